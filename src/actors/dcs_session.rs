@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Pause between attempts to reach the DCS at startup.
+/// The longest pause between attempts to reach the DCS at startup. The first ones are short, because the lease of a
+/// primary runs down while its agent restarts.
 const START_PAUSE: Duration = Duration::from_secs(5);
 /// Pause after a change, during which further changes coalesce.
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);
@@ -188,6 +189,7 @@ impl Handler<AwaitStore> for DcsSession {
     fn handle(&mut self, msg: AwaitStore, _ctx: &mut Self::Context) {
         let dcs = self.dcs.clone();
         actix::spawn(async move {
+            let mut pause = START_PAUSE / 32;
             loop {
                 match load(dcs.as_ref(), msg.budget).await {
                     Ok(cluster) => return answer(msg.answer, cluster),
@@ -197,7 +199,8 @@ impl Handler<AwaitStore> for DcsSession {
                         crate::sys::notify::status("Can not get cluster from dcs");
                     }
                 }
-                tokio::time::sleep(START_PAUSE).await;
+                tokio::time::sleep(pause).await;
+                pause = START_PAUSE.min(pause * 2);
                 if msg.answer.is_closed() {
                     return;
                 }
@@ -338,14 +341,15 @@ pub(super) async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -
 }
 
 /// A renewal creates a missing leader key. Without a valid lease that would bypass the election: the agent may have
-/// been suspended since its cycle read the key, and another member may have been the leader meanwhile.
+/// been suspended since its cycle read the key, and another member may have been the leader meanwhile. If the key
+/// is missing, the outcome is the cluster as it was read.
 async fn renew_if_present(dcs: &dyn Dcs, clock: &Clock, budget: Duration) -> Outcome {
     let deadline = clock.mono() + budget;
     let read = load_now(dcs, budget).await;
     let left = deadline.since(clock.mono());
     match read {
         Err(error) => failure(error),
-        Ok(cluster) if cluster.leader.is_none() => Outcome::Conflict,
+        Ok(cluster) if cluster.leader.is_none() => Outcome::Cluster(cluster),
         Ok(_) if left.is_zero() => Outcome::Unreachable("the DCS request timed out".to_owned()),
         Ok(_) => execute(dcs, Command::RenewLeader, left).await,
     }

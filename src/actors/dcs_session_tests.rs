@@ -87,12 +87,13 @@ fn a_lease_counts_from_before_the_request_and_is_released_with_its_position() {
 fn a_renewal_creates_the_leader_key_only_while_the_lease_runs() {
     on_paused_clock(async {
         let mut rig = rig();
-        assert_eq!(rig.execute(Command::RenewLeader).await, Outcome::Conflict, "there was no lease");
+        let is_missing = |outcome| matches!(outcome, Outcome::Cluster(cluster) if cluster.is_unlocked());
+        assert!(is_missing(rig.execute(Command::RenewLeader).await), "there was no lease");
         rig.execute(Command::AcquireLeader).await;
         rig.execute(Command::ReleaseLeader { optime: None }).await;
         assert!(matches!(rig.execute(Command::RenewLeader).await, Outcome::Leased { .. }), "the key was deleted");
         tokio::time::sleep(Duration::from_secs(31)).await;
-        assert_eq!(rig.execute(Command::RenewLeader).await, Outcome::Conflict);
+        assert!(is_missing(rig.execute(Command::RenewLeader).await));
         assert!(!rig.store.entries().contains_key(&rig.keys.key("leader")));
     });
 }

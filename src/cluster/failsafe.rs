@@ -68,8 +68,10 @@ impl FailsafeCall {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailsafeAnswer {
     pub name: String,
-    /// Any other response, or no response, counts as a refusal.
     pub accepted: bool,
+    /// The member objects, for example because it knows another leader. An error or a timeout is neither of the two.
+    #[serde(default)]
+    pub refused: bool,
     /// The member's received or replayed position.
     pub position: Option<Lsn>,
 }

@@ -214,13 +214,20 @@ impl<'a> Cycle<'a> {
 
     fn leased(&mut self, outcome: &Outcome) -> Result<Option<Lease>, Stop> {
         self.is_lock_attended = true;
+        let consent = self.memory.failsafe.until.map_or(Duration::ZERO, |until| until.since(self.view.now));
         match outcome {
             Outcome::Leased { took, .. } => {
                 self.lease = Some(Lease { took: *took });
                 self.right_renewed(outcome);
                 Ok(self.lease)
             }
-            Outcome::Conflict => {
+            // The key has just expired. No member takes it while its consent lasts, so the next cycle runs the election.
+            Outcome::Cluster(_) if !consent.is_zero() => {
+                self.forget_lock();
+                self.wake_within(Duration::ZERO);
+                Err(Stop::End(Box::new(Rule::LeaseOutlastsStore(consent.as_secs()))))
+            }
+            Outcome::Conflict | Outcome::Cluster(_) => {
                 self.forget_lease();
                 Ok(None)
             }

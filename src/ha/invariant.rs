@@ -260,7 +260,12 @@ fn rewind_failed(view: &View) -> bool {
 /// Whether the last attempt in this cycle to acquire or renew the lock was refused.
 fn lock_lost(view: &View) -> bool {
     let words = |(c, _): &&(Command, Outcome)| matches!(c, Command::RenewLeader | Command::AcquireLeader);
-    matches!(view.done.iter().rfind(words), Some((_, Outcome::Conflict)))
+    match view.done.iter().rfind(words) {
+        Some((_, Outcome::Conflict)) => true,
+        // The key has expired, and no other member has it.
+        Some((_, Outcome::Cluster(_))) => view.memory.failsafe.until.is_none_or(|until| until <= view.now),
+        _ => false,
+    }
 }
 
 fn writes(view: &View) -> bool {

@@ -29,14 +29,6 @@ pub fn stop_reserve(ttl: Duration) -> Duration {
     (ttl / 10).min(Duration::from_secs(3))
 }
 
-/// The time for one more renewal after a failsafe round has failed. The read of a short lease can time out during an
-/// election in the DCS, whose leader may have been on the host of the member that does not respond. Below 5 s, a
-/// request would use up [`stop_reserve`].
-#[must_use]
-pub fn last_renewal(ttl: Duration) -> Option<Duration> {
-    (Duration::from_secs(5)..USUAL_MIN_TTL).contains(&ttl).then(|| ttl / 8)
-}
-
 /// Whether a cycle may use cached keys, given the time since the last renewal. A member that was suspended may have
 /// missed changes to its keys. A short lease leaves no time for a failed renewal followed by a failed read.
 #[must_use]

@@ -233,7 +233,7 @@ fn only_a_unanimous_failsafe_round_extends_the_fence_deadline() {
             let called = rig.command().await;
             assert_eq!(called.budget, Duration::from_millis(4200), "two tries");
             let until = rig.clock.mono() + Duration::from_secs(30);
-            let answers = vec![FailsafeAnswer { name: "b".to_owned(), accepted, position: None }];
+            let answers = vec![FailsafeAnswer { name: "b".to_owned(), accepted, refused: false, position: None }];
             answer(&called, Outcome::Failsafe { until, answers });
             rig.command().await;
             let expected = accepted.then_some(until);

@@ -101,28 +101,23 @@ impl Coordinator {
         lease_budget::left(now, until, calls, &self.settings.global)
     }
 
-    fn has_called_failsafe(&self) -> bool {
-        let Some(Phase::Round { view, .. }) = self.cycle.as_ref().map(|cycle| &cycle.phase) else { return false };
-        view.done.iter().any(|(command, _)| matches!(command, Command::CallFailsafe { .. }))
+    fn is_calling_failsafe(&self) -> bool {
+        let Some(Phase::Round { asked, .. }) = self.cycle.as_ref().map(|cycle| &cycle.phase) else { return false };
+        asked.iter().any(|asked| matches!(asked.command, Command::CallFailsafe { .. }))
     }
 
     fn command_budget(&self, command: &Command) -> Duration {
         let usual = budget(command, &self.settings.global);
         match (route(command), command) {
-            (Route::Store, Command::RenewLeader) if self.has_called_failsafe() => {
-                lease_budget::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
+            // The round, and a renewal beside it, have until the demotion.
+            _ if self.is_calling_failsafe() => {
+                lease_budget::for_renewal(FAILSAFE_BUDGET, self.left_but(Duration::ZERO, self.clock.mono()))
             }
             (Route::Store, Command::RenewLeader) => {
                 let now = self.clock.mono();
                 let is_short = self.store.renewal_was_quick && self.has_to_know_soon(now);
                 let usual = if is_short { usual.min(lease_budget::SHORT_TIMEOUT) } else { usual };
                 lease_budget::for_renewal(usual, self.lease_left(now))
-            }
-            (_, Command::CallFailsafe { .. }) => {
-                // The last renewal gets its time only from what exceeds the reserve for this round.
-                let now = self.clock.mono();
-                let kept = crate::types::lease::last_renewal(self.settings.global.ttl).min(self.lease_left(now));
-                lease_budget::for_renewal(usual, self.left_but(kept.unwrap_or_default(), now))
             }
             (Route::Store, _) => lease_budget::for_others(usual, self.lease_left(self.clock.mono())),
             // A job starts immediately, or replaces another one when the lease is lost anyway.

@@ -264,7 +264,7 @@ fn a_failsafe_round_also_feeds_the_watchdog() {
             rig.gather().await;
             let call = rig.command().await;
             let until = rig.clock.mono() + Duration::from_secs(30);
-            let answers = vec![FailsafeAnswer { name: "b".to_owned(), accepted, position: None }];
+            let answers = vec![FailsafeAnswer { name: "b".to_owned(), accepted, refused: false, position: None }];
             answer(&call, Outcome::Failsafe { until, answers });
             rig.quiet(Duration::from_millis(500)).await;
             assert_eq!(rig.fed.try_recv().ok(), accepted.then_some(until));

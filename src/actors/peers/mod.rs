@@ -234,6 +234,7 @@ async fn call(
         pause.await;
         answer = attempt().await.unwrap_or_else(|_| late());
     }
+    let refused = answer.as_ref().is_ok_and(|answer| answer.status == 500 && answer.body != SILENT_AGENT);
     let (accepted, position) = match answer {
         Ok(PeerAnswer { status, lsn, body }) => {
             tracing::info!(target: "patroni.ha", "Got response from {name} {url}: {body}");
@@ -244,7 +245,7 @@ async fn call(
             (false, None)
         }
     };
-    FailsafeAnswer { name: name.to_owned(), accepted, position: position.filter(|lsn| lsn.0 > 0) }
+    FailsafeAnswer { name: name.to_owned(), accepted, refused, position: position.filter(|lsn| lsn.0 > 0) }
 }
 
 /// The URL of `path` on the host of a member's `api_url`.
@@ -395,6 +396,7 @@ mod tests {
         let yes = call("yes", 0).await;
         assert_eq!((yes.accepted, yes.position), (true, Some(Lsn(70))));
         assert!(!call("no", 0).await.accepted && !call("odd", 0).await.accepted);
+        assert!(call("no", 0).await.refused && !call("flaky", 3).await.refused);
         assert!(call("flaky", 2).await.accepted && !call("flaky", 3).await.accepted);
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let began = clock.mono();

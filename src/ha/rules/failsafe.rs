@@ -1,11 +1,12 @@
 //! Failsafe mode: a primary that cannot reach the DCS keeps running while every member that could replace it consents.
 //! Members that have consented do not join the leader race.
 
-use super::retention;
+use super::{demote, retention, slots};
 use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role, host_and_port};
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
-use crate::ha::{Command, JobKind, Level, Outcome};
+use crate::ha::{Cause, Command, JobKind, Level, Outcome, Rule};
 use indexmap::IndexMap;
 use std::time::Duration;
 
@@ -103,16 +104,23 @@ pub(super) fn end(cycle: &mut Cycle<'_>) {
     cycle.memory.failsafe.positions.clear();
 }
 
-/// Whether this primary may continue without the DCS: it still has the right to lead, and all members in the map
+/// A primary may continue without the DCS if it still has the right to lead, and all members in the map
 /// consent. Once that right has expired, another member may have been the leader, and consent would prove nothing.
-pub(super) fn goes_on(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+/// `None`: it must step down.
+pub(super) fn round(cycle: &mut Cycle<'_>) -> Maybe {
     let view = cycle.view;
     let leads = cycle.facts.is_leader || view.cluster.is_ok() && cycle.facts.has_lock;
     let map = cycle.memory.failsafe.members.as_ref().filter(|map| map.contains_key(cycle.me()));
-    let Some(map) = map.filter(|_| view.global.failsafe_mode) else { return Ok(false) };
+    if !view.global.failsafe_mode {
+        return Ok(None);
+    }
+    let Some(map) = map else {
+        let renewal = may_renew(cycle).then(|| cycle.ask(Command::RenewLeader)).transpose()?;
+        return after_renewal(cycle, renewal);
+    };
     if !leads {
         cycle.log(Level::Error, "failsafe mode cannot be used: the leader lease has already expired");
-        return Ok(false);
+        return Ok(None);
     }
     let members: Vec<(String, String)> =
         map.iter().filter(|(name, _)| *name != cycle.me()).map(|(name, url)| (name.clone(), url.clone())).collect();
@@ -123,16 +131,46 @@ pub(super) fn goes_on(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
         slots: cycle.facts.position.map(|position| retention::all_positions(cycle, position)),
         ttl: Some(view.global.ttl),
     });
-    let outcome = cycle.ask(Command::CallFailsafe { call, ttl: view.global.ttl, members })?;
+    let mut commands = vec![Command::CallFailsafe { call, ttl: view.global.ttl, members }];
+    commands.extend(may_renew(cycle).then_some(Command::RenewLeader));
+    let mut outcomes = cycle.ask_all(commands)?.into_iter();
+    let (round, renewal) = (outcomes.next(), outcomes.next());
+    if renewal == Some(Outcome::Conflict) {
+        return after_renewal(cycle, renewal);
+    }
+    let Some(outcome @ Outcome::Failsafe { answers, .. }) = &round else { return after_renewal(cycle, renewal) };
+    if answers.iter().any(|answer| answer.refused) {
+        return Ok(None);
+    }
+    let renewed = after_renewal(cycle, renewal)?;
     if outcome.right_to_lead().is_none() {
-        return Ok(false);
+        return Ok(renewed);
     }
-    cycle.right_renewed(&outcome);
-    if let Outcome::Failsafe { answers, .. } = outcome {
-        let positions = answers.into_iter().filter_map(|a| Some((a.name, a.position?)));
-        cycle.memory.failsafe.positions = positions.collect();
+    cycle.right_renewed(outcome);
+    cycle.memory.failsafe.positions = answers.iter().filter_map(|a| Some((a.name.clone(), a.position?))).collect();
+    slots::without_store(cycle)?;
+    Ok(Some(Rule::FailsafeLeader))
+}
+
+/// The read of a short lease can time out during an election in the DCS, whose leader may have been on the host of a
+/// member that does not respond. So the renewal is retried beside the round.
+fn may_renew(cycle: &Cycle<'_>) -> bool {
+    cycle.view.global.has_short_lease() && cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now)
+}
+
+fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Outcome>) -> Maybe {
+    match renewal {
+        Some(outcome @ Outcome::Leased { .. }) => {
+            cycle.right_renewed(&outcome);
+            cycle.wake_within(Duration::ZERO);
+            Ok(Some(Rule::LeaseOutlastsStore(cycle.view.global.ttl.as_secs())))
+        }
+        Some(Outcome::Conflict) => {
+            demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
+            Ok(Some(Rule::LostLockDemoted))
+        }
+        _ => Ok(None),
     }
-    Ok(true)
 }
 
 /// Whether this standby may take the lock, because no primary can be relying on consent from an earlier agent process

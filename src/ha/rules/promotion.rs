@@ -70,6 +70,10 @@ fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> Ma
     if !sync_primary::before_promotion(cycle)? {
         return Ok(Some(Rule::PromotionPostponed));
     }
+    // The steps above can have used up most of a short lease.
+    if cycle.view.global.has_short_lease() && cycle.renew()?.is_none() {
+        return Ok(Some(Rule::LostLockNotPromoting));
+    }
     let job = Job::Promote { wait: cycle.view.global.loop_wait, timeline: Some(timeline) };
     if let Err(refused) = cycle.start("promote", job)? {
         return Ok(Some(refused));

@@ -1,7 +1,7 @@
 //! The cycle while the DCS is unreachable and the current leader is unknown.
 
 use super::{cut_off, demote, failsafe, slots};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::{Cause, Command, JobKind, JobPhase, Level, Rule};
 use crate::types::lease;
@@ -41,26 +41,6 @@ fn lease_left(cycle: &mut Cycle<'_>) -> Option<Duration> {
     Some(left)
 }
 
-/// Tries the DCS once more after a failed failsafe round. See [`lease::last_renewal`].
-fn last_renewal(cycle: &mut Cycle<'_>) -> Maybe {
-    let global = &cycle.view.global;
-    let has_lease = cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now);
-    if !global.failsafe_mode || !has_lease || lease::last_renewal(global.ttl).is_none() {
-        return Ok(None);
-    }
-    match cycle.renew() {
-        Ok(Some(_)) => {
-            cycle.wake_within(Duration::ZERO);
-            Ok(Some(Rule::LeaseOutlastsStore(global.ttl.as_secs())))
-        }
-        Ok(None) => {
-            demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost).map(|()| Some(Rule::LostLockDemoted))
-        }
-        Err(Stop::Silent) => Ok(None),
-        Err(other) => Err(other),
-    }
-}
-
 /// Handles a DCS failure at the start or in the middle of a cycle. The DCS client has already used up its retries. A
 /// primary keeps retrying as long as its lease allows.
 pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
@@ -91,16 +71,12 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
     }
     // The cluster that has removed this host can have another primary.
     let is_revoked = cycle.view.cluster.as_ref().is_err_and(|failure| failure.is_revoked);
-    if !is_revoked && failsafe::goes_on(cycle)? {
-        slots::without_store(cycle)?;
-        return Ok(Rule::FailsafeLeader);
+    if !is_revoked && let Some(rule) = failsafe::round(cycle)? {
+        return Ok(rule);
     }
     if !is_revoked && let Some(left) = lease_left(cycle) {
         cut_off::hold_commits(cycle);
         return Ok(Rule::LeaseOutlastsStore(left.as_secs()));
-    }
-    if !is_revoked && let Some(rule) = last_renewal(cycle)? {
-        return Ok(rule);
     }
     cycle.info("demoting self because DCS is not accessible and I was a leader");
     demote::begin(cycle, DemoteMode::Offline, Cause::DcsUnreachable)?;

@@ -50,6 +50,8 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) standbys: Option<Vec<(String, String, u64)>>,
     /// Members that accept a failsafe request, and their positions.
     pub(in crate::ha) agree: Vec<(String, u64)>,
+    /// Those that object. The others do not respond.
+    pub(in crate::ha) refuse: Vec<String>,
     pub(in crate::ha) slots_to_copy: Vec<String>,
     pub(in crate::ha) unproven_slots: Vec<String>,
     pub(in crate::ha) archives: bool,
@@ -185,7 +187,12 @@ impl World {
                     .map(|(name, _)| {
                         let agrees = self.agree.iter().find(|(agrees, _)| agrees == name);
                         let position = agrees.map(|(_, lsn)| Lsn(*lsn));
-                        FailsafeAnswer { name: name.clone(), accepted: agrees.is_some(), position }
+                        FailsafeAnswer {
+                            name: name.clone(),
+                            accepted: agrees.is_some(),
+                            refused: self.refuse.contains(name),
+                            position,
+                        }
                     })
                     .collect(),
             },

@@ -54,6 +54,26 @@ fn a_short_lease_outlasts_the_loss_of_the_standby_that_led_the_dcs() {
     assert_eq!([rule(8, None), rule(20, None)], [Rule::LeaseOutlastsStore(8), Rule::DemotedOffline]);
     assert_eq!(rule(8, Some(Outcome::Conflict)), Rule::LostLockDemoted);
     assert_eq!(rule(8, Some(Outcome::Unknown("late".to_owned()))), Rule::DemotedOffline);
+    assert_eq!(rule(4, None), Rule::LeaseOutlastsStore(4));
+}
+
+#[test]
+fn a_refusal_or_another_holder_demotes_whatever_the_other_request_returns() {
+    let view = alone(&["a", "b", "c"]).lease(5).change(|v| v.global.ttl = secs(8));
+    let refusal = agree(&["b"]).change(|w| w.refuse = vec!["c".to_owned()]);
+    assert_eq!(run(&view, &refusal).finish.rule, Rule::DemotedOffline);
+    let taken = agree(&["b", "c"]).change(|w| w.renew = Some(Outcome::Conflict));
+    assert_eq!(run(&view, &taken).finish.rule, Rule::LostLockDemoted);
+}
+
+#[test]
+fn a_key_that_expires_before_the_renewal_demotes_only_a_primary_without_consent() {
+    let expired = world().change(|w| w.renew = Some(Outcome::Cluster(std::sync::Arc::default())));
+    let rule = |left| {
+        let view = view().primary().leader("a").change(|v| v.memory.failsafe.until = Some(v.now + secs(left)));
+        run(&view, &expired).finish.rule
+    };
+    assert_eq!([rule(5), rule(0)], [Rule::LeaseOutlastsStore(5), Rule::LostLockDemoted]);
 }
 
 fn called(view: View, by: &str, left: u64) -> View {

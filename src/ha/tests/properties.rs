@@ -252,6 +252,7 @@ fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
             let answer = |(name, _): &(String, String), accepted| FailsafeAnswer {
                 name: name.clone(),
                 accepted,
+                refused: false,
                 position: Some(Lsn(5)),
             };
             let all = |accepted| Outcome::Failsafe {
