@@ -1,11 +1,12 @@
 //! The client of the embedded store. It tries the local node first, then the partners in turn.
 
+use super::join_or_create::NOT_JOINED;
 use super::protocol::{Answer, Change, Failure, Question, Request};
 use super::settings::RaftSettings;
 use super::{Service, Transport, TransportError};
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Next, Retries};
-use crate::dcs::{DcsError, locked};
+use crate::dcs::{DcsError, countdown, locked};
 use crate::types::Mono;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -89,7 +90,8 @@ impl Client {
     }
 
     /// After an election the local node comes first again, because the next partner may be the lost leader.
-    async fn notice_election(&self) {
+    /// Returns whether it does.
+    async fn notice_election(&self) -> bool {
         if self.is_in_doubt()
             && let Ok(Answer::Status(status)) =
                 self.one_try(&Target::Own, Question::new(STATUS_TIMEOUT, Request::Status)).await
@@ -98,6 +100,29 @@ impl Client {
         {
             *self.failed() = None;
         }
+        !self.is_in_doubt()
+    }
+
+    /// Like [`Self::one_try`], but changes from a partner to the local node when that has a new leader.
+    async fn try_until_election(&self, place: &Target, question: Question) -> Result<Answer, Failure> {
+        if *place == Target::Own || !self.is_in_doubt() {
+            return self.one_try(place, question).await;
+        }
+        let (left, request) = (countdown(&self.clock, question.budget()), question.request.clone());
+        let election = async {
+            sleep(STATUS_TIMEOUT).await;
+            while !self.notice_election().await {
+                sleep(STATUS_TIMEOUT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = self.one_try(place, question) => return result,
+            () = election => {}
+        }
+        // The partner may have received the request.
+        let result = self.one_try(&Target::Own, Question::new(left(), request)).await;
+        result.map_err(|failure| Failure::Unknown(failure.to_string()))
     }
 
     /// The nodes in the order in which they are tried.
@@ -142,7 +167,7 @@ impl Client {
             let Some(place) = turns.next() else {
                 return Err(DcsError::Unreachable("raft: no node is known".to_owned()));
             };
-            let failure = match self.one_try(place, Question::new(time, request.clone())).await {
+            let failure = match self.try_until_election(place, Question::new(time, request.clone())).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
@@ -207,7 +232,7 @@ impl Client {
         }
         // The failure already names the partner.
         let whom = if *place == Target::Own { "the local Raft node" } else { "a Raft partner" };
-        if first {
+        if first && !matches!(failure, Failure::NotDone(text) if text == NOT_JOINED) {
             tracing::error!("Request to {whom} failed: {failure}");
         } else {
             tracing::debug!("Request to {whom} failed: {failure}");

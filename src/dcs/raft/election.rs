@@ -28,17 +28,19 @@ pub(super) async fn elections(core: &Core) -> Infallible {
     let mut ends = core.touch.ends();
     let mut soon = 0_u32;
     let vote = || core.raft.server_metrics().borrow().vote;
+    let heartbeat = || core.touch.paced(core.options.heartbeat);
     let alarm = Alarm::new(core.clock.clone());
     loop {
         let share = fastrand::f64();
         let mut vote_before = vote();
         let is_end = loop {
             core.while_leader().await;
-            let election_timeout = if soon > 0 { core.options.heartbeat } else { election_timeout(core, share) };
+            let election_timeout = if soon > 0 { heartbeat() } else { election_timeout(core, share) };
             let silence = core.clock.mono().since(core.touch.last().map_or(since, |last| last.max(since)));
             let left = election_timeout.saturating_sub(silence);
             if left.is_zero() {
-                break false;
+                // The faster timeout ends before openraft would grant a vote, so it counts as an exit.
+                break soon == 0 && core.touch.is_fast();
             }
             vote_before = vote();
             tokio::select! {
@@ -59,7 +61,7 @@ pub(super) async fn elections(core: &Core) -> Infallible {
                 tracing::debug!("No election: {error}");
             }
         }
-        sleep(core.options.heartbeat).await;
+        sleep(heartbeat()).await;
     }
 }
 
@@ -68,7 +70,7 @@ fn election_timeout(core: &Core, share: f64) -> Duration {
     if core.membership().voter_ids().all(|id| id == core.node) {
         return Duration::ZERO;
     }
-    let (least, most) = (core.touch.lasts(), core.options.election.1);
+    let (least, most) = (core.touch.lasts(), core.touch.paced(core.options.election.1));
     least + most.saturating_sub(least).mul_f64(share)
 }
 

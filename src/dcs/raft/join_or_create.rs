@@ -14,6 +14,20 @@ const ROUND: Duration = Duration::from_secs(1);
 /// Joining includes the transfer of the whole state.
 const JOIN_BUDGET: Duration = Duration::from_secs(10);
 
+/// The response to clients while a node waits for [`super::NodeOptions::vote_after`]. They use its partners.
+pub(super) const NOT_JOINED: &str = "the node has not joined the store yet";
+
+/// Whether this is a new node that may have to wait before it joins.
+pub(super) fn is_deferred(core: &Core) -> bool {
+    core.options.vote_after.is_some() && !core.options.partners.is_empty() && !core.is_initialized()
+}
+
+async fn awaits_copy(core: &Core, store: &NodeStatus) -> bool {
+    let Some(file) = core.options.vote_after.as_ref().filter(|_| is_deferred(core)) else { return false };
+    let voters = store.members.iter().filter(|member| member.voter).count();
+    voters == 1 && matches!(tokio::fs::try_exists(file).await, Ok(false))
+}
+
 /// Ensures once, at startup, that this node belongs to a store under its current address. A node that is removed while
 /// it runs does not rejoin.
 pub(super) async fn join_or_create(core: &Core) -> Infallible {
@@ -95,6 +109,9 @@ async fn join(core: &Core, stores: impl Iterator<Item = (&String, &NodeStatus)>)
             }
             // A partner without a leader may have an outdated membership.
             continue;
+        }
+        if awaits_copy(core, status).await {
+            return Some("This host gets its vote in the store after the first copy of the data".to_owned());
         }
         let reason = match core.transport.ask(address, &joining(core)).await {
             Ok(Answer::Done) => {

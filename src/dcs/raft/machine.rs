@@ -7,7 +7,6 @@ use super::types::{Snapshot, Types};
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
-use crate::types::lease::USUAL_MIN_TTL;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     BasicNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, RaftSnapshotBuilder, SnapshotMeta, StorageError,
@@ -71,10 +70,9 @@ impl Replica {
         self.bell.subscribe()
     }
 
-    /// Whether there are sessions, and none of them has a short lease.
-    pub fn has_long_leases(&self) -> bool {
-        let shortest = self.look(|state| state.sessions().map(|(_, record)| record.ttl_ms).min());
-        shortest.map(Duration::from_millis) >= Some(USUAL_MIN_TTL)
+    /// The shortest `ttl` of all sessions.
+    pub fn shortest_lease(&self) -> Option<Duration> {
+        self.look(|state| state.sessions().map(|(_, record)| record.ttl_ms).min()).map(Duration::from_millis)
     }
 
     /// When the next session expires unless it is renewed.

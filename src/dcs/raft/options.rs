@@ -19,6 +19,9 @@ pub struct NodeOptions {
     pub slack: Duration,
     /// The number of log entries between snapshots.
     pub snapshot_every: u64,
+    /// A file that exists once this host's server has its data. Until then, a new node does not become the second voter:
+    /// its loss would stop the only server.
+    pub vote_after: Option<PathBuf>,
 }
 
 impl NodeOptions {
@@ -33,6 +36,7 @@ impl NodeOptions {
             election: (Duration::from_millis(1500), Duration::from_millis(2500)),
             slack: Duration::from_millis(500),
             snapshot_every: 1000,
+            vote_after: None,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::TransportError;
 use super::core::Core;
+use super::join_or_create::{NOT_JOINED, is_deferred};
 use super::network::{APPEND, SNAPSHOT, SentSnapshot, VOTE};
 use super::protocol::{Answer, Failure, NodeId, Question, Request};
 use super::types::Types;
@@ -31,6 +32,7 @@ impl Core {
                 Answer::Failed(Failure::Refused(format!("node {target} was replaced by node {}", self.node)))
             }
             Request::Raft { call, content, .. } => self.raft(&call, content.get()).await.unwrap_or_else(Answer::Failed),
+            _ if is_deferred(self) => Answer::Failed(Failure::NotDone(NOT_JOINED.to_owned())),
             Request::Watch { prefix, after } => self.watch(&prefix, after, deadline).await,
             request => self.lead(request, question.forwarded, deadline).await.unwrap_or_else(Answer::Failed),
         }

@@ -5,9 +5,13 @@ use super::options::NodeOptions;
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
+use crate::types::lease::USUAL_MIN_TTL;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
+
+/// A shorter lease does not outlast an election with the default timers.
+const FAST_BELOW: Duration = Duration::from_secs(6);
 
 pub(super) struct Touch {
     clock: Clock,
@@ -42,12 +46,22 @@ impl Touch {
 
     /// Added to both the heartbeat interval and the timeout, so the tolerated delay stays the same.
     pub fn slack(&self) -> Duration {
-        if self.replica.has_long_leases() { self.slack } else { Duration::ZERO }
+        if self.replica.shortest_lease() >= Some(USUAL_MIN_TTL) { self.slack } else { Duration::ZERO }
+    }
+
+    /// Whether a lease needs faster timers. Configured timers, which have no slack, never change.
+    pub fn is_fast(&self) -> bool {
+        !self.slack.is_zero() && self.replica.shortest_lease().is_some_and(|ttl| ttl < FAST_BELOW)
+    }
+
+    /// A heartbeat interval or an election timeout, for the present leases.
+    pub fn paced(&self, time: Duration) -> Duration {
+        if self.is_fast() { time * 2 / 5 } else { time }
     }
 
     /// How long a contact remains valid.
     pub fn lasts(&self) -> Duration {
-        self.min_timeout + self.slack()
+        self.paced(self.min_timeout) + self.slack()
     }
 
     /// Records a contact at this time.

@@ -37,7 +37,7 @@ async fn heartbeats(core: &Core) -> Infallible {
     loop {
         core.until_leader().await;
         applied.mark_unchanged();
-        let due = core.clock.mono() + core.options.heartbeat;
+        let due = core.clock.mono() + core.touch.paced(core.options.heartbeat);
         tokio::select! {
             () = alarm.until(due + core.touch.slack()) => {}
             // A follower that missed a heartbeat needs the next one without the slack.
