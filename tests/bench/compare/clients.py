@@ -36,12 +36,30 @@ class Commit(NamedTuple):
 class Clients:
     """The probe has a thread for each member, so that no client timeout is part of the downtime."""
 
-    def __init__(self, members: list[Host]) -> None:
+    def __init__(self, members: list[Host], uris: dict[str, str]) -> None:
         self.commits: list[Commit] = []
         self.stopped = threading.Event()
         self.load: threading.Thread | None = None
         for host in members:
             threading.Thread(target=self.probe, args=[host], daemon=True).start()
+        # The times of the commits through each printed string.
+        self.times: dict[str, list[float]] = {path: [] for path in uris}
+        for path, uri in uris.items():
+            threading.Thread(target=self.use_uri, args=[uri, self.times[path]], daemon=True).start()
+
+    def use_uri(self, uri: str, times: list[float]) -> None:
+        while not self.stopped.is_set():
+            try:
+                with psycopg.connect(uri, autocommit=True) as connection:
+                    while not self.stopped.wait(PROBE_INTERVAL):
+                        connection.execute('INSERT INTO probe VALUES (%s)', [next(KEYS)])
+                        times.append(time.monotonic())
+            except psycopg.Error:
+                time.sleep(RECONNECT_INTERVAL)
+
+    def have_committed_since(self, moment: float) -> bool:
+        probe = [commit.acknowledged for commit in self.commits[-1:]]
+        return all(times and times[-1] > moment for times in [probe, *self.times.values()])
 
     def probe(self, host: Host) -> None:
         while not self.stopped.is_set():

@@ -24,6 +24,11 @@ def host_options(host: Host) -> list[str]:
     return [f'--address={host.address}', *files]
 
 
+def create_certificate(host: Host) -> None:
+    request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt'
+    host.run('openssl', *request.split(), '-subj', f'/CN={host.name}')
+
+
 class Cluster(ABC):
     def __init__(self, agent: Path, venv: Path) -> None:
         self.agent, self.venv = agent, venv
@@ -52,6 +57,21 @@ class Cluster(ABC):
     @abstractmethod
     def settings(self) -> dict[str, Any]:
         """The contender's own settings."""
+
+    def uris(self) -> dict[str, str]:
+        """The connection strings that the contender prints for applications."""
+        return {}
+
+    def create_database(self, host: Host, replication_user: str) -> None:
+        """With the options and parameters from `patroni init`. The standbys copy them."""
+        options = [it if isinstance(it, str) else '='.join(*it.items()) for it in self.bootstrap['initdb']]
+        host.run('initdb', *[f'--{option}' for option in options])
+        with open(host.data / 'postgresql.auto.conf', 'a') as file:
+            for name, value in self.bootstrap['dcs']['postgresql']['parameters'].items():
+                print(f"{name} = '{value}'", file=file)
+        with open(host.data / 'pg_hba.conf', 'a') as file:
+            print(f'hostssl all bench {SUBNET}.0/24 scram-sha-256', file=file)
+            print(f'hostssl all,replication {replication_user} {SUBNET}.0/24 trust', file=file)
 
     def wait_streaming(self, count: int) -> None:
         sql = """SELECT count(*) FROM pg_stat_replication
@@ -105,6 +125,14 @@ class Rust(Patroni):
         for host in others:
             self.enrol(host, 'join', first.address, token)
 
+    def uris(self) -> dict[str, str]:
+        host = self.members[0]
+        login = f'&user=bench&password={PASSWORD}&sslrootcert={host.home}/state/ca.crt'
+        command: list[str | Path] = [self.agent.with_name('patronictl'), '-c', host.config, 'dsn', '--uri']
+        # Version 0.2.0 prints no direct string.
+        printed = {'direct': host.ask(*command, '--direct'), 'proxy': host.run(*command).strip()}
+        return {path: uri + login for path, uri in printed.items() if uri}
+
     def enrol(self, host: Host, *arguments: str) -> str:
         """Runs `init` or `join`, and starts the agent in place of systemd."""
         log = Path(f'{host.name}-setup.log')
@@ -126,8 +154,7 @@ class Python(Patroni):
         health = ['env', 'ETCDCTL_API=3', 'etcdctl', f'--endpoints={url}', '-w', 'json', 'get', 'any']
         wait_for('etcd', lambda: self.arbiter.ask(*health))
         for count, host in enumerate(self.members):
-            request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt'
-            host.run('openssl', *request.split(), '-subj', f'/CN={host.name}')
+            create_certificate(host)
             host.config.write_text(yaml.safe_dump(self.configuration(host)))
             self.start(host)
             self.wait_streaming(count)
@@ -162,7 +189,8 @@ class AutoFailover(Cluster):
     def set_up(self) -> None:
         self.create(self.arbiter, 'monitor')
         wait_for('the monitor', lambda: self.ask_monitor('SELECT 1 FROM pgautofailover.formation'))
-        self.create_database(self.members[0])
+        # pg_autoctl adds rules only for the other nodes, so a rewound node would reject the source of its files.
+        self.create_database(self.members[0], 'pgautofailover_replicator')
         monitor = f'postgres://autoctl_node@{self.arbiter.address}/pg_auto_failover?sslmode=require'
         for count, host in enumerate(self.members):
             self.create(host, 'postgres', f'--name={host.name}', f'--monitor={monitor}', '--maximum-backup-rate=1024M')
@@ -173,18 +201,6 @@ class AutoFailover(Cluster):
     def create(self, host: Host, *arguments: str) -> None:
         options = [f'--hostname={host.address}', '--pgport=5432', '--auth=trust', '--ssl-self-signed', '--run']
         host.spawn('pg_autoctl', 'create', *arguments, *options)
-
-    def create_database(self, host: Host) -> None:
-        """With the options and parameters from `patroni init`. The standbys copy them."""
-        options = [it if isinstance(it, str) else '='.join(*it.items()) for it in self.bootstrap['initdb']]
-        host.run('initdb', *[f'--{option}' for option in options])
-        with open(host.data / 'postgresql.auto.conf', 'a') as file:
-            for name, value in self.bootstrap['dcs']['postgresql']['parameters'].items():
-                print(f"{name} = '{value}'", file=file)
-        with open(host.data / 'pg_hba.conf', 'a') as file:
-            print(f'hostssl all bench {SUBNET}.0/24 scram-sha-256', file=file)
-            # pg_autoctl adds rules only for the other nodes, so a rewound node would reject the source of its files.
-            print(f'hostssl all,replication pgautofailover_replicator {SUBNET}.0/24 trust', file=file)
 
     def ask_monitor(self, sql: str) -> list[str]:
         return self.arbiter.ask('psql', '-XAtw', '-d', 'pg_auto_failover', '-c', sql).splitlines()
@@ -208,4 +224,56 @@ class AutoFailover(Cluster):
         return dict(line.split('|') for line in self.ask_monitor(sql))
 
 
-CLUSTERS: dict[str, type[Cluster]] = {'rust': Rust, 'python': Python, 'pg_auto_failover': AutoFailover}
+class ByHand(Cluster):
+    """The least that a switchover needs, without any check."""
+
+    def set_up(self) -> None:
+        first = self.members[0]
+        self.create_database(first, 'postgres')
+        self.configure(first, listen_addresses='*', synchronous_standby_names='ANY 1 (*)', wal_log_hints='on')
+        self.configure(first, ssl='on', ssl_cert_file='../tls.crt', ssl_key_file='../tls.key')
+        # With the default, a promotion or a new connection can sleep for 5 s.
+        self.configure(first, wal_retrieve_retry_interval='10ms')
+        for count, host in enumerate(self.members):
+            create_certificate(host)
+            if host is not first:
+                host.run('pg_basebackup', '-h', first.address, '-D', host.data, '--checkpoint=fast')
+                self.follow(host, first)
+            self.start(host)
+            self.wait_streaming(count)
+
+    def configure(self, host: Host, **parameters: str) -> None:
+        with open(host.data / 'postgresql.auto.conf', 'a') as file:
+            file.writelines(f"{name} = '{value}'\n" for name, value in parameters.items())
+
+    def follow(self, host: Host, primary: Host) -> None:
+        self.configure(host, primary_conninfo=f'host={primary.address} application_name={host.name}')
+        (host.data / 'standby.signal').touch()
+
+    def start(self, host: Host) -> None:
+        host.spawn('postgres')
+
+    def switch_over(self, primary: Host) -> None:
+        other, candidate = (self.members[self.members.index(primary) - back] for back in (2, 1))
+        query(primary, 'CHECKPOINT')
+        primary.run('pg_ctl', 'stop', '--no-wait')
+        wait_for('the shutdown', lambda: not (primary.data / 'postmaster.pid').exists(), 0.005)
+        candidate.run('pg_ctl', 'promote', '--no-wait')
+        self.follow(other, candidate)
+        other.run('pg_ctl', 'reload')
+        self.follow(primary, candidate)
+        self.start(primary)
+
+    def is_settled(self, primary: Host) -> bool:
+        return query(primary, 'SELECT pg_is_in_recovery()') == 'f'
+
+    def settings(self) -> dict[str, Any]:
+        return {'wal_retrieve_retry_interval': query(self.members[0], 'SHOW wal_retrieve_retry_interval')}
+
+
+CLUSTERS: dict[str, type[Cluster]] = {
+    'by_hand': ByHand,
+    'rust': Rust,
+    'python': Python,
+    'pg_auto_failover': AutoFailover,
+}

@@ -139,10 +139,11 @@ class Usage:
 
 
 def usage(host: Host) -> dict[int, Usage]:
-    """Of each process on the host except PostgreSQL's."""
+    """Of each process on the host except PostgreSQL's, and of the local sessions, which are the agent's."""
     found = {}
     for pid in host.processes():
         with contextlib.suppress(OSError):
-            if Path(f'/proc/{pid}/exe').readlink().name != 'postgres':
+            is_session = b'[local]' in Path(f'/proc/{pid}/cmdline').read_bytes()
+            if is_session or Path(f'/proc/{pid}/exe').readlink().name != 'postgres':
                 found[pid] = Usage(pid)
     return found

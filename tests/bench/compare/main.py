@@ -41,7 +41,7 @@ NUMBERS = [
     ('window', 20, 'seconds over which idle CPU time is measured'),
 ]
 EPILOG = """words for --only, such as --only rust,switchover,pgbench:
-  contenders    rust, python, pg_auto_failover
+  contenders    rust, python, pg_auto_failover, by_hand (only the switchover)
   measurements  setup, resources (idle CPU and memory), switchover, crash (postmaster killed), host (host lost)
   loads         idle, pgbench
 
@@ -211,6 +211,8 @@ class Benchmark:
         steps = self.args.steps
         if contender == 'pg_auto_failover' and rep > self.args.slow_reps:
             steps = [step for step in steps if not step.startswith('host')]
+        if contender == 'by_hand':
+            steps = [step for step in steps if step.startswith('switchover')]
         while steps:
             with tempfile.TemporaryDirectory(dir=self.base) as directory:
                 os.chmod(directory, 0o755)

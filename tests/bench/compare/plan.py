@@ -4,8 +4,15 @@ from typing import Any
 
 Record = dict[str, Any]
 
-CONTENDERS = {'python': 'Python Patroni', 'pg_auto_failover': 'pg_auto_failover', 'rust': 'this agent'}
+CONTENDERS = {
+    'by_hand': 'PostgreSQL by hand',
+    'python': 'Python Patroni',
+    'pg_auto_failover': 'pg_auto_failover',
+    'rust': 'this agent',
+}
 EVENTS = {'switchover': 'switchover', 'crash': 'postmaster killed', 'host': 'host lost'}
+# The strings that patronictl prints.
+PATHS = {'direct': 'direct URI', 'proxy': 'proxy URI'}
 LOADS = ['idle', 'pgbench']
 # The loss of a host comes last, so that its return need not be awaited.
 STEPS = ['setup', 'resources', *[f'{event}/{load}' for load in LOADS for event in EVENTS]]

@@ -3,9 +3,11 @@
 import statistics
 from collections.abc import Iterator
 
-from plan import CONTENDERS, EVENTS, JITTER, LOADS, PROBE_INTERVAL, RECONNECT_INTERVAL, REST, Record
+from plan import CONTENDERS, EVENTS, JITTER, LOADS, PATHS, PROBE_INTERVAL, RECONNECT_INTERVAL, REST, Record
 
 SETUPS = {
+    'by_hand': 'the initdb options and PostgreSQL parameters from `patroni init`. A script stops the primary, promotes '
+    'a standby and reloads the other one, without any check.',
     'rust': '`patroni init` and `join` with their defaults. The embedded store runs on the members, so a lost host '
     'takes one of its nodes with it. The store, the REST API and replication use TLS.',
     'python': 'the `bootstrap` section from `patroni init`, with the lowest `ttl` that Patroni allows. One etcd runs '
@@ -56,7 +58,9 @@ def share(part: float, whole: float) -> str:
 
 
 def table(corner: str, contenders: list[str], rows: list[list[str]]) -> str:
-    head, *body = (f'| {" | ".join(row)} |' for row in [[corner, *[CONTENDERS[it] for it in contenders]], *rows])
+    head, *body = (
+        f'| {" | ".join(row)} |' for row in [[corner, *[(CONTENDERS | PATHS)[it] for it in contenders]], *rows]
+    )
     return '\n'.join([head, '|---' * (len(contenders) + 1) + '|', *body])
 
 
@@ -96,6 +100,10 @@ def downtime(results: Record) -> Iterator[str]:
     rate = f'{options["rate"]} transactions per second' if options['rate'] else 'full speed'
     yield '## Write downtime'
     yield table('seconds', results['contenders'], rows)
+    if own := [it for it in results['records'] if it['contender'] == 'rust']:
+        measured = [(title, step) for title, step, _ in wanted if step in results['steps']]
+        rows = [[title, *[cell(own, step, path, options['reps']) for path in PATHS]] for title, step in measured]
+        yield table('this agent, as an application with psycopg sees it', list(PATHS), rows)
     moves = [values([it for it in column if it['step'].startswith('crash')], 'moved') for column in records]
     lost = [share(sum(values(column, 'lost')), sum(values(column, 'commits'))) for column in records]
     rows = [
@@ -107,7 +115,7 @@ def downtime(results: Record) -> Iterator[str]:
     yield (
         'The downtime is the longest time between two commits of a probe. It connects directly to every member, '
         f'pauses {PROBE_INTERVAL * 1000:.0f} ms between inserts, and reconnects after '
-        f'{RECONNECT_INTERVAL * 1000:.0f} ms. Proxies and client timeouts would add to it.\n'
+        f'{RECONNECT_INTERVAL * 1000:.0f} ms. The application does the same with the printed strings.\n'
         f'pgbench runs its default script at scale {options["scale"]} with {options["clients"]} clients at {rate}. '
         f'It starts after a checkpoint, {options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. '
         'Crash recovery takes longer if the last checkpoint is older.\n'
@@ -119,6 +127,7 @@ def costs(results: Record) -> Iterator[str]:
     wanted = [
         ('three empty hosts, set up in turn, until both standbys stream, s', 'setup', 'seconds'),
         ('idle CPU time per minute, ms', 'resources', 'cpu'),
+        ("the same for the agent's lasting sessions in PostgreSQL", 'resources', 'queries'),
         ('idle private memory (USS), MiB', 'resources', 'memory'),
     ]
     if not (rows := figures(results, wanted)):

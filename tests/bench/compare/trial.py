@@ -53,10 +53,13 @@ class Trial:
         time.sleep(self.job['window'])
         minutes, after = (time.monotonic() - began) / 60, usage(self.primary)
         lasting = before.keys() & after.keys()
+        sessions = {pid for pid in lasting if after[pid].name == 'postgres'}
+        lasting -= sessions
         if not lasting:
             raise RuntimeError('the agent has ended')
         return {
             'cpu': sum(after[pid].seconds - before[pid].seconds for pid in lasting) * 1000 / minutes,
+            'queries': sum(after[pid].seconds - before[pid].seconds for pid in sessions) * 1000 / minutes,
             'memory': sum(after[pid].mebibytes for pid in lasting),
             'processes': sorted((after[pid].name, after[pid].mebibytes) for pid in lasting),
         }
@@ -87,8 +90,8 @@ class Trial:
         return count / (time.monotonic() - began)
 
     def event(self, event: str, load: str) -> Record:
-        old, clients = self.primary, Clients(self.cluster.members)
-        wait_for('the first commit', lambda: clients.commits)
+        old, clients = self.primary, Clients(self.cluster.members, self.cluster.uris())
+        wait_for('the first commit', lambda: clients.have_committed_since(0))
         result: Record = {'tps': self.warm_up(clients)} if load == 'pgbench' else {}
         time.sleep(random.uniform(0, JITTER))
         first, began = len(clients.commits) - 1, time.monotonic()
@@ -112,12 +115,14 @@ class Trial:
         if not self.lost_host:
             self.cluster.wait_healthy(clients.commits[-1].host)
         ended = time.monotonic()
-        wait_for('writes to continue', lambda: clients.commits[-1].acknowledged > ended)
+        wait_for('writes to continue', lambda: clients.have_committed_since(ended))
         commits = clients.stop()
         self.primary = commits[-1].host
         times = sorted(commit.acknowledged for commit in commits[first:])
         gaps = sorted((later - earlier for earlier, later in itertools.pairwise(times)), reverse=True)
         result.update(seconds=gaps[0], next_gaps=gaps[1:4], moved=self.primary is not old)
+        for path, times in clients.times.items():
+            result[path] = max(later - earlier for earlier, later in itertools.pairwise(times) if later > began)
         return {**result, 'commits': len(commits), 'lost': self.count_lost(commits)}
 
     def count_lost(self, commits: list[Commit]) -> int:
