@@ -1,20 +1,20 @@
-//! A small HTTP/1.1 client, with one connection per request, an overall timeout and a limit on the response size.
+//! A small HTTP/1.1 client, with an overall timeout and a limit on the response size.
 
 use super::Names;
+use super::http_connection::{Connection, Kept};
 use super::tls::{ClientTls, Verify};
+use crate::clock::Clock;
 use base64::Engine;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, Uri};
-use hyper_util::rt::TokioIo;
 use openssl::ssl::SslContext;
 use serde_json::Value;
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
@@ -115,6 +115,7 @@ pub struct HttpClient {
     connector: Mutex<Option<Built>>,
     authorization: Option<HeaderValue>,
     names: Option<Names>,
+    kept: Option<Kept>,
 }
 
 /// A TLS context and the modification times of its files.
@@ -143,13 +144,19 @@ impl HttpClient {
             value.set_sensitive(true);
             Some(value)
         });
-        Self { tls: options.tls, connector: Mutex::new(None), authorization, names: None }
+        Self { tls: options.tls, connector: Mutex::new(None), authorization, names: None, kept: None }
     }
 
     /// Resolves host names through this cache.
     #[must_use]
     pub fn with_names(self, names: Names) -> Self {
         Self { names: Some(names), ..self }
+    }
+
+    /// Reuses TLS connections for GET requests, which can be repeated if the server has closed one.
+    #[must_use]
+    pub fn keeping_connections(self, clock: Clock) -> Self {
+        Self { kept: Some(Kept::new(clock)), ..self }
     }
 
     /// Fills the cache with the addresses for this URL, in the background.
@@ -163,7 +170,13 @@ impl HttpClient {
     #[must_use]
     pub fn with_connector(connector: openssl::ssl::SslConnector) -> Self {
         let built = Built { files: Vec::new(), connector: Ok(connector.into_context()) };
-        Self { tls: ClientTls::default(), connector: Mutex::new(Some(built)), authorization: None, names: None }
+        Self {
+            tls: ClientTls::default(),
+            connector: Mutex::new(Some(built)),
+            authorization: None,
+            names: None,
+            kept: None,
+        }
     }
 
     /// Sends a request and reads the whole response. Dropping the future closes the connection.
@@ -222,15 +235,31 @@ impl HttpClient {
         }
     }
 
-    async fn exchange(&self, target: &Target, message: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
+    async fn exchange(&self, target: &Target, mut message: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
+        let Some(kept) = self.kept.as_ref().filter(|_| target.https && message.method() == Method::GET) else {
+            return talk(&mut self.open(target).await?, message, target).await;
+        };
+        message.headers_mut().remove(CONNECTION);
+        let context = self.connector().map_err(HttpError::Tls)?;
+        if let Some(mut connection) = kept.take(&target.shown, &context)
+            && let Ok(response) = talk(&mut connection, message.clone(), target).await
+        {
+            kept.put(&target.shown, context, connection);
+            return Ok(response);
+        }
+        let mut connection = self.open(target).await?;
+        talk(&mut connection, message, target).await.inspect(|_| kept.put(&target.shown, context, connection))
+    }
+
+    async fn open(&self, target: &Target) -> Result<Connection, HttpError> {
         let connect = |error| HttpError::Connect { host: target.shown.clone(), error };
         let tcp = self.connect(target).await.map_err(connect)?;
         tcp.set_nodelay(true).map_err(connect)?;
-        if target.https {
-            talk(self.handshake(target, tcp).await?, message, target).await
-        } else {
-            talk(tcp, message, target).await
-        }
+        let opened = match target.https {
+            true => Connection::over(self.handshake(target, tcp).await?).await,
+            false => Connection::over(tcp).await,
+        };
+        opened.map_err(|error| target.broken(&error))
     }
 
     async fn connect(&self, target: &Target) -> std::io::Result<TcpStream> {
@@ -317,6 +346,10 @@ impl Target {
         Ok(Self { uri, https, host, port, shown })
     }
 
+    fn broken(&self, error: &hyper::Error) -> HttpError {
+        HttpError::Exchange { host: self.shown.clone(), error: full_text(error) }
+    }
+
     /// Path and query.
     fn path(&self) -> &str {
         self.uri.path_and_query().map_or("/", |path| path.as_str())
@@ -329,26 +362,20 @@ impl Target {
 }
 
 /// Sends the message and reads the response. The connection is driven in this task, so nothing outlives the request.
-async fn talk<S>(stream: S, message: Request<Full<Bytes>>, target: &Target) -> Result<HttpResponse, HttpError>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    let broken = |error: hyper::Error| HttpError::Exchange { host: target.shown.clone(), error: full_text(&error) };
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    let driver = async move {
-        if let Err(error) = connection.await {
-            tracing::debug!("connection to {}: {error}", target.shown);
-        }
-        // The response may not have been read yet.
-        std::future::pending::<()>().await
-    };
+async fn talk(
+    connection: &mut Connection,
+    message: Request<Full<Bytes>>,
+    target: &Target,
+) -> Result<HttpResponse, HttpError> {
+    let Connection { sender, driver } = connection;
     let exchange = async {
-        let response = sender.send_request(message).await.map_err(broken)?;
-        read(response, target).await
+        sender.ready().await.map_err(|error| target.broken(&error))?;
+        read(sender.send_request(message).await.map_err(|error| target.broken(&error))?, target).await
     };
     tokio::select! {
+        biased;
         result = exchange => result,
-        () = driver => Err(HttpError::Exchange { host: target.shown.clone(), error: "connection ended".to_owned() }),
+        never = driver => match never {},
     }
 }
 

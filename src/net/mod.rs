@@ -2,6 +2,7 @@
 
 mod connect;
 pub mod http;
+mod http_connection;
 pub(crate) mod names;
 pub mod pool;
 mod silent;

@@ -39,7 +39,9 @@ impl PeerTransport for PeerHttp {
 /// only if it has a client certificate, and never verifies host names.
 #[must_use]
 pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
-    Arc::new(PeerHttp(HttpClient::new(options(settings)).with_names(NAMES.clone())))
+    Arc::new(PeerHttp(
+        HttpClient::new(options(settings)).with_names(NAMES.clone()).keeping_connections(Clock::system()),
+    ))
 }
 
 /// The certificates and credentials of [`transport`].
@@ -95,6 +97,31 @@ mod tests {
         let way = transport(&settings(change));
         let (seen, answer) = tokio::join!(serve, way.get(&url, Duration::from_secs(5)));
         answer.map(|_| seen)
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_reused_until_the_server_closes_it() {
+        let server = self_signed();
+        let key_pair = KeyPair { cert: server.cert.clone(), key: Some(server.key.clone()), password: None };
+        let tls = ServerTls { key_pair, ca_file: None, ciphers: None, clients: ClientCertificates::Ignored };
+        let (acceptor, listener) = (tls.acceptor().unwrap().build(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let url = format!("https://{}/patroni", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            for number in 1..=2 {
+                let (ssl, (tcp, _)) = (Ssl::new(acceptor.context()).unwrap(), listener.accept().await.unwrap());
+                let mut stream = tokio_openssl::SslStream::new(ssl, tcp).unwrap();
+                std::pin::Pin::new(&mut stream).accept().await.unwrap();
+                for _ in 0..2 {
+                    assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+                    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{number}");
+                    stream.write_all(response.as_bytes()).await.unwrap();
+                }
+            }
+        });
+        let way = transport(&settings(|_| ()));
+        for connection in [b"1", b"1", b"2", b"2"] {
+            assert_eq!(way.get(&url, Duration::from_secs(10)).await.unwrap(), connection);
+        }
     }
 
     #[tokio::test]
