@@ -32,9 +32,8 @@ impl Schedule {
         Self {
             base: now,
             // The DCS watch delivers each member's write to all others, so without a limit they could wake each other
-            // forever. The refill must be fast: a switchover alone uses up the burst, and an operator's change right
-            // after it must not be delayed.
-            store: Allowance::new(now, 5, REFILL),
+            // forever. The burst covers the writes of a switchover.
+            store: Allowance::new(now, 12, REFILL),
             // A job that fails immediately must not turn the cycle into a busy loop.
             other: Allowance::new(now, 20, REFILL),
         }
@@ -158,10 +157,10 @@ mod tests {
     #[test]
     fn a_storm_of_store_changes_is_slowed_down_and_nothing_is_lost() {
         let mut plan = Schedule::new(at(100.0));
-        let starts: Vec<Mono> = (0..7).map(|_| plan.woken(Wake::Store, at(100.5))).collect();
-        assert_eq!(&starts[..5], [at(100.5); 5]);
-        assert_eq!(starts[5], at(101.0));
-        assert_eq!(starts[6], at(101.0));
+        let starts: Vec<Mono> = (0..14).map(|_| plan.woken(Wake::Store, at(100.5))).collect();
+        assert_eq!(&starts[..12], [at(100.5); 12]);
+        assert_eq!(starts[12], at(101.0));
+        assert_eq!(starts[13], at(101.0));
         assert_eq!(plan.woken(Wake::PostmasterExit, at(100.5)), at(100.5));
         assert_eq!(plan.woken(Wake::Store, at(101.0)), at(101.0));
         assert_eq!(plan.woken(Wake::Store, at(101.0)), at(101.5));

@@ -15,7 +15,7 @@ use crate::types::{Lsn, Mono, Timeline};
 use std::time::Duration;
 
 /// The bounds of the pause between two checks. Member keys start no cycle.
-const MIN_PAUSE: Duration = Duration::from_millis(100);
+const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]

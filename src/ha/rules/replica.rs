@@ -1,6 +1,6 @@
 //! Makes a standby follow its upstream.
 
-use super::{abandoned, attachment, cut_off, demote, diverged, slots, sync, timelines};
+use super::{abandoned, attachment, cut_off, demote, diverged, slots, sync_quorum, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
@@ -57,7 +57,7 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
         return Ok(rule);
     }
     resume_replay(cycle);
-    sync::empty_list_of_standby(cycle);
+    sync_quorum::set_list_of_standby(cycle);
     cut_off::end_on_standby(cycle)?;
     // While there is no leader, a standby keeps its upstream: it may still receive WAL, and before PostgreSQL 13 each
     // change needs a restart. The same applies until a returning leader has written its member key.

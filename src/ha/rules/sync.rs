@@ -249,15 +249,6 @@ pub(super) fn forget(cycle: &mut Cycle<'_>) {
     sync.missing_since = None;
 }
 
-/// The list has no effect on a standby. It is emptied to avoid confusing operators.
-pub(super) fn empty_list_of_standby(cycle: &mut Cycle<'_>) {
-    let listed = cycle.view.status.as_ref().is_some_and(|s| s.in_recovery && !s.synchronous_standby_names.is_empty());
-    if listed && mode(cycle) != SynchronousMode::Off && !cycle.facts.has_lock && cycle.job.is_none() {
-        cycle.memory.sync.owned = true;
-        cycle.tail(Command::SetSyncNames(SyncNames::Own(String::new())));
-    }
-}
-
 /// A synchronous standby that is about to stop first asks to be released, so that commits do not block on it. Returns
 /// whether it must still wait.
 pub(super) fn must_wait_for_release(cycle: &mut Cycle<'_>) -> bool {

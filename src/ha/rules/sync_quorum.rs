@@ -1,8 +1,10 @@
 //! `synchronous_mode: quorum`: commits wait for any N listed standbys, and a candidate needs enough votes from the
 //! key's members to include one of them. [`crate::ha::quorum`] computes the steps.
 
-use super::sync;
-use crate::cluster::SyncState;
+use super::{candidates, sync};
+use crate::cluster::{SyncNames, SyncState};
+use crate::config::settings::SynchronousMode;
+use crate::ha::Command;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::quorum::{Goal, QuorumState, Transition, transitions};
 use crate::ha::sync::{NameSet, Observed, names};
@@ -176,6 +178,26 @@ fn mind_strictness(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<(), Sto
 /// writes itself into the key as the leader. A late write by the former leader then fails, and the former leader can no
 /// longer use the key as proof that it was the last leader. `None`: the write failed.
 pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop> {
+    let (key, text) = plan_promotion(cycle);
+    Ok(sync::write(cycle, key)?.then_some(text))
+}
+
+/// The list has no effect on a standby, and is emptied to avoid confusing operators. But a new list takes a moment to
+/// come into force, so the candidate of a switchover sets its own while the leader stops.
+pub(super) fn set_list_of_standby(cycle: &mut Cycle<'_>) {
+    let Some(status) = cycle.view.status.as_ref().filter(|status| status.in_recovery) else { return };
+    if sync::mode(cycle) == SynchronousMode::Off || cycle.facts.has_lock || cycle.job.is_some() {
+        return;
+    }
+    let is_candidate = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
+    let text = if is_candidate && sync::quorum_is_active(cycle) { plan_promotion(cycle).1 } else { String::new() };
+    if status.synchronous_standby_names != text {
+        cycle.memory.sync.owned = true;
+        cycle.tail(Command::SetSyncNames(SyncNames::Own(text)));
+    }
+}
+
+fn plan_promotion(cycle: &Cycle<'_>) -> (SyncState, String) {
     let state = &cycle.cluster.sync;
     let members = sync::members(state);
     let others = members.without(cycle.me());
@@ -193,6 +215,5 @@ pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<Strin
         true => (SyncState { sync_standby: others.to_vec(), quorum, ..sync::alone(cycle) }, num, listed),
         false => (sync::alone(cycle), usize::from(strict), NameSet::default()),
     };
-    let text = names::any_of(num, &listed, cycle.facts.version, sync::filler(cycle));
-    Ok(sync::write(cycle, key)?.then_some(text))
+    (key, names::any_of(num, &listed, cycle.facts.version, sync::filler(cycle)))
 }

@@ -17,7 +17,7 @@ use crate::ha::{Cause, Rule};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The interval between two elections under the lock.
+/// The pause between two elections under the lock grows with the wait, up to this.
 const CHECK: Duration = Duration::from_millis(100);
 
 enum Decision {
@@ -88,7 +88,7 @@ pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
         Stage::Final => true,
     };
     let decision = if is_decided { Decision::Promote } else { hold_election(cycle, &mut takeover, status)? };
-    let origin = takeover.origin;
+    let (origin, waited) = (takeover.origin, cycle.view.now.since(takeover.since));
     cycle.memory.takeover = Some(takeover);
     let rule = match decision {
         Decision::Promote => return Ok(None),
@@ -101,7 +101,7 @@ pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
             Rule::CatchingUp(name)
         }
     };
-    cycle.wake_within(CHECK);
+    cycle.wake_within((waited / 4).clamp(CHECK / 5, CHECK));
     Ok(Some(rule))
 }
 
