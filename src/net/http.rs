@@ -11,6 +11,7 @@ use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, 
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, Uri};
 use openssl::ssl::SslContext;
+use rustix::net::sockopt;
 use serde_json::Value;
 use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
@@ -168,8 +169,8 @@ impl HttpClient {
 
     /// A client that verifies chains and host names with this context, and sends no credentials.
     #[must_use]
-    pub fn with_connector(connector: openssl::ssl::SslConnector) -> Self {
-        let built = Built { files: Vec::new(), connector: Ok(connector.into_context()) };
+    pub fn with_connector(connector: SslContext) -> Self {
+        let built = Built { files: Vec::new(), connector: Ok(connector) };
         Self {
             tls: ClientTls::default(),
             connector: Mutex::new(Some(built)),
@@ -255,6 +256,7 @@ impl HttpClient {
         let connect = |error| HttpError::Connect { host: target.shown.clone(), error };
         let tcp = self.connect(target).await.map_err(connect)?;
         tcp.set_nodelay(true).map_err(connect)?;
+        keep_alive(&tcp).map_err(connect)?;
         let opened = match target.https {
             true => Connection::over(self.handshake(target, tcp).await?).await,
             false => Connection::over(tcp).await,
@@ -359,6 +361,14 @@ impl Target {
     fn authority(&self) -> &str {
         self.uri.authority().map_or("", |a| a.as_str().rsplit('@').next().unwrap_or_default())
     }
+}
+
+/// Some requests, such as a switchover, have a long timeout. They end about 30 s after the server's host is lost.
+fn keep_alive(tcp: &TcpStream) -> std::io::Result<()> {
+    sockopt::set_socket_keepalive(tcp, true)?;
+    sockopt::set_tcp_keepidle(tcp, Duration::from_secs(10))?;
+    sockopt::set_tcp_keepintvl(tcp, Duration::from_secs(5))?;
+    Ok(sockopt::set_tcp_keepcnt(tcp, 4)?)
 }
 
 /// Sends the message and reads the response. The connection is driven in this task, so nothing outlives the request.

@@ -16,7 +16,7 @@ use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
-use openssl::ssl::{Ssl, SslConnector, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
+use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
 use openssl::x509::{X509Ref, X509VerifyResult};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -376,7 +376,7 @@ impl Means {
 fn by_certificates(ca_file: PathBuf, key_pair: KeyPair, revoked: Vec<String>) -> Result<Contexts, TlsError> {
     let (ca_file, verify) = (Some(ca_file), Verify::Chain);
     let ours = ClientTls { ca_file: ca_file.clone(), key_pair: Some(key_pair.clone()), ciphers: None, verify };
-    let mut client = SslConnector::builder(SslMethod::tls_client())?;
+    let mut client = crate::net::tls_client::builder()?;
     ours.apply(&mut client)?;
     let clients = ClientCertificates::Required;
     let mut server = ServerTls { key_pair, ca_file, ciphers: None, clients }.acceptor()?;
@@ -384,7 +384,7 @@ fn by_certificates(ca_file: PathBuf, key_pair: KeyPair, revoked: Vec<String>) ->
         is_valid || is_listed(&revoked, store.chain().and_then(|chain| key_of(chain.get(0)?)).as_deref())
     });
     modern(&mut client, &mut server)?;
-    Ok(Contexts { client: client.build().into_context(), server: server.build().into_context() })
+    Ok(Contexts { client: client.build(), server: server.build().into_context() })
 }
 
 /// TLS 1.3 with the pre-shared key and an ephemeral Diffie-Hellman exchange, so recorded traffic stays secret if the

@@ -17,7 +17,6 @@ use crate::membership::{self, Stage, State, authority_file, pki};
 use crate::net::{ClientTls, HttpClient, HttpError, HttpOptions, HttpRequest, Verify};
 use crate::types::address::{self, split_host_port};
 use hyper::Method;
-use openssl::ssl::{SslConnector, SslMethod};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::io::Read as _;
@@ -118,7 +117,7 @@ impl Peer {
                  new token there with `patronictl token create`"
             ));
         }
-        let mut connector = SslConnector::builder(SslMethod::tls_client()).map_err(text)?;
+        let mut connector = crate::net::tls_client::builder().map_err(text)?;
         connector.set_cert_store(pki::trust(&authorities).map_err(text)?.build());
         Ok(Self { host, port, url, client: HttpClient::with_connector(connector.build()), token })
     }
