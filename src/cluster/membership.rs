@@ -238,8 +238,9 @@ impl Membership {
     pub fn witness_advice(&self) -> Option<&'static str> {
         let voters = self.members.values().filter(|member| member.ports.raft.is_some()).count();
         (voters == 2).then_some(
-            "With two members there is no automatic failover: if either host is lost, the other has no majority and \
-             stops accepting writes. Add a third member, or a witness with `patroni join --witness`.",
+            "With two members there is no automatic failover: while either host is down, even for a reboot, the other \
+             has no majority and accepts no writes. Add a third member, or a witness: run `patronictl token create`, \
+             and on another host the `patroni join` command that it prints, with --witness.",
         )
     }
 }

@@ -242,6 +242,8 @@ pub struct Scope<'a> {
     /// The Citus group.
     group: Option<u32>,
     ttl: Duration,
+    /// The data directory, if `patroni init` or `join` has set this member up.
+    joined_data_dir: Option<&'a std::path::Path>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -330,12 +332,19 @@ pub fn end(time_limit: Duration) {
 impl<'a> Scope<'a> {
     fn of(settings: &'a Settings) -> Self {
         let group = settings.citus.as_ref().map(|citus| citus.group);
-        Self { namespace: &settings.namespace, scope: &settings.scope, group, ttl: settings.global.ttl }
+        let joined_data_dir = settings.membership.dir.as_ref().map(|_| settings.postgresql.data_dir.as_path());
+        Self {
+            namespace: &settings.namespace,
+            scope: &settings.scope,
+            group,
+            ttl: settings.global.ttl,
+            joined_data_dir,
+        }
     }
 
     /// For a client that never requests a lease.
     fn for_reading(namespace: &'a str, scope: &'a str, group: Option<u32>) -> Self {
-        Self { namespace, scope, group, ttl: crate::config::Global::default().ttl }
+        Self { namespace, scope, group, ttl: crate::config::Global::default().ttl, joined_data_dir: None }
     }
 
     fn keys(&self) -> Keys {

@@ -74,3 +74,22 @@ fn a_leader_outlasts_a_lost_heartbeat_and_is_replaced_in_time_when_it_stays_sile
         });
     }
 }
+
+#[test]
+fn a_silent_leader_is_replaced_within_half_of_a_very_short_lease() {
+    for seed in 1..=20 {
+        run(seed, async |world| {
+            let (leader, others) = quiet_store(&world, 4000).await;
+            let (client, session) = (Client::new(&world, &others, 0), Some(SessionLife { id: 1, ttl_ms: 4000 }));
+            client.act(session, Action::KeepAlive, Duration::from_secs(10)).await.unwrap().unwrap();
+            sleep(Duration::from_millis(700)).await;
+            for other in &others {
+                world.cut(&leader.address, other);
+                world.cut(other, &leader.address);
+            }
+            sleep(Duration::from_millis(1800)).await;
+            let successor = world.status(&others[0]).await.unwrap().leader;
+            assert!(successor.is_some_and(|node| node != leader.node), "seed {seed}");
+        });
+    }
+}

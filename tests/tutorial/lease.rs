@@ -1,4 +1,4 @@
-//! The measurement behind the default `ttl` of `patroni init`.
+//! A healthy primary keeps the short lease of `patroni init`.
 
 use crate::tutorial::lab::Lab;
 use crate::tutorial::page::token_in;
@@ -45,14 +45,16 @@ fn saturating_load_causes_no_failover() {
 }
 
 #[apply(system_test)]
-#[needs(Full, Hosts)]
-#[real_time]
-fn the_primary_outlasts_the_loss_of_a_standby_that_leads_the_embedded_store() {
+#[needs(Hosts)]
+fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
     let lab = &mut Lab::new();
-    super::membership::follow_readme(lab);
-    lab.until("db1", "patronictl switchover --candidate db2 --force | grep Successfully");
-    assert_eq!(lab.leader("db2", "db1", 2), "db2");
-    lab.ok("db2", "patronictl raft | grep -w leader | grep 10.0.0.1");
-    lab.ok("db1", "ip link set eth0 down");
-    assert_eq!(lab.sql("db2", "SELECT pg_is_in_recovery() FROM pg_sleep(12)"), "f");
+    ["db1", "db2"].into_iter().for_each(|host| lab.install(host));
+    let token = token_in(&lab.ok("db1", "patroni init --name prod --ttl 20")).unwrap();
+    lab.ok("db1", "patronictl edit-config --force -s postgresql.basebackup.max-rate=100k");
+    lab.ok("db2", &format!("patroni join db1 {token} >/dev/null 2>&1 &"));
+    lab.until("db1", "patronictl list | grep 'creating replica'");
+    lab.power_off("db2");
+    lab.ok("db1", "patronictl edit-config --force -s postgresql.basebackup.max-rate=null");
+    lab.ok("db2", &format!("patroni join db1 {token}"));
+    lab.until("db1", "(patronictl doctor || true) | grep '2 of 2 voters'");
 }

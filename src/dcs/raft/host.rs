@@ -12,6 +12,7 @@ use crate::dcs::{ConnectError, locked};
 use crate::sys::BLOCKING_KEPT;
 use async_trait::async_trait;
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -52,6 +53,7 @@ pub struct Host {
 struct Work {
     address: String,
     raft: RaftSettings,
+    vote_after: Option<PathBuf>,
     security: Arc<Security>,
     clock: Clock,
     stand: watch::Sender<Stand>,
@@ -65,12 +67,17 @@ struct Work {
 ///
 /// # Errors
 /// The certificates are invalid, or the thread cannot be created.
-pub(super) fn host(raft: &RaftSettings, address: &str, clock: &Clock) -> Result<Arc<Host>, ConnectError> {
+pub(super) fn host(
+    raft: &RaftSettings,
+    address: &str,
+    vote_after: Option<PathBuf>,
+    clock: &Clock,
+) -> Result<Arc<Host>, ConnectError> {
     let mut hosts = locked(&HOSTS);
     if let Some(host) = hosts.iter().find(|host| host.address == address) {
         return Ok(Arc::clone(host));
     }
-    let host = Arc::new(Host::start(raft, address, clock)?);
+    let host = Arc::new(Host::spawn(raft, address, vote_after, clock)?);
     hosts.push(Arc::clone(&host));
     Ok(host)
 }
@@ -89,6 +96,15 @@ impl Host {
     /// # Errors
     /// The certificates are invalid, or the thread cannot be created.
     pub fn start(raft: &RaftSettings, address: &str, clock: &Clock) -> Result<Self, ConnectError> {
+        Self::spawn(raft, address, None, clock)
+    }
+
+    fn spawn(
+        raft: &RaftSettings,
+        address: &str,
+        vote_after: Option<PathBuf>,
+        clock: &Clock,
+    ) -> Result<Self, ConnectError> {
         let security = Security::for_node(raft).map_err(|error| ConnectError::Invalid(format!("raft: {error}")))?;
         let security = Arc::new(security);
         let (sender, stand) = watch::channel(Stand::Opening);
@@ -97,6 +113,7 @@ impl Host {
         let work = Work {
             address: address.to_owned(),
             raft: raft.clone(),
+            vote_after,
             security: Arc::clone(&security),
             clock: clock.clone(),
             stand: sender,
@@ -206,6 +223,7 @@ impl Work {
             heartbeat: pace.heartbeat,
             election: (pace.min_timeout, pace.max_timeout),
             slack: pace.slack,
+            vote_after: self.vote_after.clone(),
             ..NodeOptions::new(self.address.clone(), partner_addrs.clone(), data_dir.clone())
         };
         match Node::open(options, self.clock.clone(), transport).await {

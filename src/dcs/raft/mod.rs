@@ -85,7 +85,9 @@ pub(super) fn connect(
     let mut partners = raft.partner_addrs.clone();
     let (own, security) = match (role, &raft.self_addr) {
         (ClientRole::Member(_), Some(address)) => {
-            let host = host::host(raft, address, clock)?;
+            // PostgreSQL writes this file when it starts, and backups omit it.
+            let vote_after = place.joined_data_dir.map(|dir| dir.join("postmaster.opts")).filter(|file| !file.exists());
+            let host = host::host(raft, address, vote_after, clock)?;
             let security = host.security();
             (Some(host as Arc<dyn Service>), security)
         }
