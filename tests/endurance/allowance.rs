@@ -33,7 +33,8 @@ pub struct Allowance {
 pub fn allowance(step: Step, standbys: usize, is_strict: bool, client: Client) -> Allowance {
     let effect = |part: Option<Aimed>| part.map_or(Effect::None, |part| part.event.effect);
     let (command, fault) = (effect(step.command), effect(step.fault));
-    let stops = |part: &Aimed| !matches!(part.event.effect, Effect::None | Effect::Delay | Effect::Pause);
+    let stops =
+        |part: &Aimed| !matches!(part.event.effect, Effect::None | Effect::Delay | Effect::Pause | Effect::Refusal);
     let stopped = |role: &str| step.parts().filter(stops).filter(|part| part.role.starts_with(role)).count();
     let has_no_standby = stopped("standby") + stopped("primary") >= standbys;
     let is_undisturbed = stopped("primary") == 0 && !has_no_standby;
@@ -47,7 +48,7 @@ pub fn allowance(step: Step, standbys: usize, is_strict: bool, client: Client) -
     };
     let waits = is_second_loss && !is_undisturbed
         || is_strict && has_no_standby
-        || fault == Effect::Refusal && !client.keeps_connection;
+        || [command, fault].contains(&Effect::Refusal) && !client.keeps_connection;
 
     let is_direct = client.path == "direct";
     let failover = SHORT_TTL + RESTART + KEEPALIVE + client.connect_timeout;

@@ -76,10 +76,12 @@ impl Cluster {
     }
 
     fn is_quiet(&self, operator: &str) -> Result<(), String> {
-        // Four voters tolerate no more failures than three.
-        let is_explained = |finding: &Value| self.host("spare").is_none() && finding.to_string().contains("even");
-        let findings = self.findings(operator)?.into_iter().filter(|finding| !is_explained(finding));
-        let reports: Vec<Value> = findings.chain(self.alerts()?).collect();
+        let mut reports = [self.findings(operator)?, self.alerts()?].concat();
+        // The only warning that a topology explains. Its alert has just the name of the check.
+        if self.setup.has("strict") && self.servers.len() == 2 {
+            let is_alert = |it: &Value| it["check"] == "settings" && it["severity"] == "warning";
+            reports.retain(|it| !it.to_string().contains("no spare standby") && !is_alert(it));
+        }
         reports.is_empty().then_some(()).ok_or(format!("a healed cluster reports {}", Value::from(reports)))
     }
 

@@ -19,7 +19,7 @@ pub const REJECTED: &str = "db8";
 /// It also runs Prometheus.
 pub const APPLICATION: &str = "db9";
 const OLD_MAJOR: u32 = 13;
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The options of a cluster.
 pub struct Setup(pub Vec<&'static str>);

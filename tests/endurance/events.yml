@@ -6,6 +6,7 @@ commands:
   - {name: rolling-restart, weight: 2, at: [primary], effect: restart, run: rolling_restart}
   - {name: parameter, at: [primary], run: ctl edit-config --force -p work_mem=$((5000 + NUMBER))}
   - {name: pg_hba, weight: 2, at: [primary], run: set_pg_hba $NUMBER}
+  - {name: shut-out, at: [primary], alone: true, effect: refusal, run: shut_out}
   - {name: reinit, at: [standby, standby2], effect: copy, run: ctl reinit prod $HOST --force --wait}
   - {name: join, at: [spare], local: true, effect: members, run: join_again}
   - {name: remove, weight: 8, at: [primary, standby], when: has_four_hosts, effect: members, run: remove}
@@ -30,7 +31,7 @@ faults:
   - {name: postmaster-frozen, at: [primary, standby], effect: hang, seconds: 20, run: signal_postmaster STOP, end: signal_postmaster CONT}
   - {name: partition, at: [primary, standby, witness], effect: loss, seconds: 20, run: cut_off 10.0.0.0/24, end: reconnect}
   - {name: partition-with-clients, at: [primary, standby2], effect: loss, seconds: 20, run: cut_off 10.0.0.1-10.0.0.4, end: reconnect}
-  - {name: disk-slow, at: [primary, standby], effect: delay, seconds: 15, run: slow_disk, end: pkill -x strace}
+  - {name: disk-slow, at: [primary, standby], effect: delay, seconds: 15, run: slow_disk, end: pkill -KILL -x strace}
   - {name: disk-full, at: [primary, standby], effect: hang, seconds: 15, reported: disk, run: fill_disk, end: free_disk}
   - {name: repository-down, weight: 2, at: [repository], seconds: 20, reported: archiv|backup, run: pkill -KILL -x minio, end: start_s3}
   - {name: repository-hangs, at: [repository], seconds: 20, reported: archiv|backup, run: pkill -STOP -x minio, end: pkill -CONT -x minio}

@@ -102,10 +102,20 @@ publish() {
 set_pg_hba() {
     local peer='local all all peer' others='hostssl all all all scram-sha-256' reject='host all all 10.0.0.8/32 reject'
     local listed='hostssl all all 10.0.0.0/29 scram-sha-256, hostssl all all 10.0.0.9/32 scram-sha-256'
-    local variants=("$peer, $reject, $others" "$peer, $listed" "$peer, $listed, host all all all reject") rules
-    if [ "$1" = open ]; then rules="$peer, $others"; else rules=${variants[$1 % ${#variants[@]}]}; fi
+    local variants=("$peer, $reject, $others" "$peer, $listed" "$listed, host all all all reject") rules
+    case $1 in
+    open) rules="$peer, $others" ;;
+    members) rules="$peer, $(servers 32 | sed -E 's|([0-9.]+):32|hostssl all all \1/32 scram-sha-256|g'), host all all all reject" ;;
+    *) rules=${variants[$1 % ${#variants[@]}]} ;;
+    esac
     patronictl edit-config --force --set "postgresql.pg_hba=[$rules]"
     sleep 4
+}
+
+# A cluster from version 0.2.0 refuses the change, because its proxy would admit every client.
+shut_out() {
+    if set_pg_hba members; then sleep 6; fi
+    set_pg_hba 0
 }
 
 rolling_restart() {

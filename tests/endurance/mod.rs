@@ -108,13 +108,17 @@ fn random_events() {
     println!("make endurance MINUTES={minutes} SEED={seed}");
     let only = regex_lite::Regex::new(&option("ONLY").unwrap_or_default()).expect("ONLY must be a regular expression");
     let end = Instant::now() + Duration::from_secs(60 * minutes);
-    let (mut run, mut rng) = (Run::default(), fastrand::Rng::with_seed(seed));
+    let (mut run, mut rng, mut drawn) = (Run::default(), fastrand::Rng::with_seed(seed), Vec::new());
     while Instant::now() < end {
         let setup = option("SETUP").map_or_else(|| Setup::draw(&mut rng), |text| Setup::parse(&text));
         run.on_new_cluster(setup, |cluster| {
             let possible = Step::possible(|part| cluster.is_possible(part));
-            let mut steps = std::iter::repeat_with(|| Step::draw(&mut rng, &possible)).take(10_000);
-            let step = steps.find(|step| only.is_match(&step.to_string())).expect("ONLY matches no possible step");
+            let steps = std::iter::repeat_with(|| Step::draw(&mut rng, &possible)).take(10_000);
+            // Preferring new steps covers more of the table.
+            let steps = steps.filter(|step| only.is_match(&step.to_string())).take(5);
+            let step =
+                steps.min_by_key(|step| drawn.contains(&step.to_string())).expect("ONLY matches no possible step");
+            drawn.push(step.to_string());
             (Instant::now() < end).then_some(step)
         });
     }

@@ -2,7 +2,7 @@
 
 use super::allowance::{Allowance, Client, allowance};
 use super::checks::{Check, Failure, HEALING, within};
-use super::cluster::Cluster;
+use super::cluster::{COMMAND_TIMEOUT, Cluster};
 use super::events::{Aimed, Step};
 use super::history::now;
 use crate::tutorial::lab::Running;
@@ -109,6 +109,9 @@ impl Cluster {
             if succeeded { Ok(()) } else { Err(format!("{} failed:\n{output}", command.event.name)) }
         };
         match outcome(running.wait()) {
+            Err(reason) if now() - self.began >= COMMAND_TIMEOUT => {
+                Err(Failure(Check::Healing, format!("{reason}(timeout)")))?
+            }
             // A fault may make a command fail, but not its repetition afterwards.
             Err(_) if fault.is_some() => Check::Healing.of(within(HEALING, || {
                 // A failover may have changed the roles. A host that joins or leaves must remain the target.
