@@ -156,6 +156,13 @@ impl Job {
         *mode == StopMode::Fast && (*checkpoint || role.is_none())
     }
 
+    /// Whether this is the stop of a primary for an upgrade, a restore or `switch-cluster`, which need its last WAL in
+    /// the archive and have their own timeout.
+    #[must_use]
+    pub fn needs_archiver(&self) -> bool {
+        matches!(self, Self::Stop { mode: StopMode::Fast, checkpoint: true, role: None, .. })
+    }
+
     #[must_use]
     pub fn kind(&self) -> JobKind {
         match self {

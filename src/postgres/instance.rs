@@ -34,6 +34,8 @@ pub struct Instance {
     pub dropped_parameters: RefCell<Vec<String>>,
     /// For the next status.
     pub archive_report: RefCell<Option<ArchiveReport>>,
+    /// When a rejoin last stopped waiting for `archive_command`.
+    pub archiver_stalled_at: Cell<Option<crate::types::Mono>>,
     /// The WAL to keep because it is not archived, in bytes and in segments.
     pub wal_retention: Cell<(u64, u64)>,
 }
@@ -62,6 +64,7 @@ impl Instance {
             claim: Claim::default(),
             dropped_parameters: RefCell::default(),
             archive_report: RefCell::default(),
+            archiver_stalled_at: Cell::default(),
             wal_retention: Cell::default(),
         }
     }

@@ -69,9 +69,19 @@ fn the_key_is_handed_over_while_archiving_holds_the_old_primary() {
     cluster.wait_leader(10);
     eprintln!("handed over after {:?}", started.elapsed());
     assert_eq!(cluster.nodes[old].postmaster(), postmaster, "it archives still\n{}", cluster.logs());
-    std::fs::remove_file(&slow).unwrap();
     cluster.wait_streaming(1, 90);
     assert!(!cluster.nodes[old].log().contains("running pg_rewind from"), "{}", cluster.logs());
+
+    // A restart does not wait for the archiver either, and leaves its work for later.
+    let new = &cluster.nodes[1 - old];
+    new.sql("CREATE TABLE t ()").unwrap();
+    let segment = new.sql("SELECT pg_walfile_name(pg_switch_wal())").unwrap();
+    let is_marked = |status: &str| new.data_dir.join(format!("pg_wal/archive_status/{segment}.{status}")).exists();
+    assert_eq!(cluster.ctl(&["restart", &cluster.scope, &new.name, "--force"]).0, 0);
+    cluster.wait("writes", 30, || new.sql("DROP TABLE t").is_ok());
+    assert!(is_marked("ready") && !new.log().contains("not properly shut down"), "{}", cluster.logs());
+    std::fs::remove_file(&slow).unwrap();
+    cluster.wait("the archiver", 30, || is_marked("done"));
 }
 
 #[apply(system_test)]

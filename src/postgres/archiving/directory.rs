@@ -63,6 +63,11 @@ pub(super) fn list(wal_dir: &Path, segment_size: u64) -> io::Result<LocalWal> {
     Ok(wal)
 }
 
+pub(super) fn count_ready(wal_dir: &Path) -> io::Result<usize> {
+    let marks = fs::read_dir(wal_dir.join("archive_status"))?.flatten();
+    Ok(marks.filter(|mark| mark.path().extension().is_some_and(|it| it == "ready")).count())
+}
+
 fn is_backup(path: &Path) -> bool {
     let is_label = |line: &str| line.starts_with("LABEL: ") && line != DEFAULT_LABEL;
     fs::read(path).is_ok_and(|text| String::from_utf8_lossy(&text).lines().any(is_label))

@@ -94,6 +94,11 @@ impl ArchiveKeeper {
         }
     }
 
+    /// The number of files that wait for the server's archiver.
+    pub async fn backlog(&self) -> Option<usize> {
+        self.disk.run(self.instance().wal_dir(), directory::count_ready).await.ok()
+    }
+
     async fn list(&self, segment_size: u64) -> Result<LocalWal, PgError> {
         self.disk.run(self.instance().wal_dir(), move |wal_dir| directory::list(wal_dir, segment_size)).await
     }

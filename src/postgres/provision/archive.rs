@@ -13,6 +13,10 @@ use tracing::{error, info};
 const LAST_SEGMENT: &str = "Latest checkpoint's REDO WAL file";
 /// Timeout for archiving one segment outside the server's archiver.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a stop or a rejoin waits while `archive_command` completes no file.
+pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The later steps of the same rejoin do not wait again.
+const STALL_MEMORY: Duration = Duration::from_secs(60);
 
 /// `archive_command`, if archiving is enabled in the configuration files.
 pub async fn archive_command(instance: &Instance) -> Option<String> {
@@ -52,6 +56,10 @@ pub async fn archive_checkpoint(instance: &Instance, control: &ControlFile, canc
 /// Archives the segments that are marked ready, which could otherwise be lost: the new primary may have recycled them,
 /// and this server will not archive them as a standby. A failure is only logged.
 pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), PgError> {
+    let clock = instance.clock();
+    if instance.archiver_stalled_at.get().is_some_and(|at| clock.mono().since(at) < STALL_MEMORY) {
+        return Ok(());
+    }
     let Some(command) = archive_command(instance).await else { return Ok(()) };
     let wal_dir = instance.wal_dir();
     let status_dir = wal_dir.join("archive_status");
@@ -63,6 +71,7 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
         }
     };
     ready.sort();
+    let mut deadline = clock.mono() + ARCHIVER_TIMEOUT;
     for segment in ready {
         let marker = status_dir.join(format!("{segment}.ready"));
         if !marker.is_file() || !wal_dir.join(&segment).is_file() {
@@ -71,8 +80,10 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
         let line = expand(&command, &wal_dir, &segment);
         info!("Trying to archive {segment}: {line}");
         // PostgreSQL runs archive_command through a shell in the data directory, so it may use relative paths.
-        match Program::shell(instance, &in_data_dir(instance, &line)).within(SEGMENT_TIMEOUT).run(cancel).await {
+        let program = Program::shell(instance, &in_data_dir(instance, &line));
+        match program.within(deadline.since(clock.mono())).run(cancel).await {
             Ok(finished) if finished.success() => {
+                deadline = clock.mono() + ARCHIVER_TIMEOUT;
                 let done = status_dir.join(format!("{segment}.done"));
                 if let Err(reason) = std::fs::rename(&marker, &done) {
                     error!("Unable to rename {} to {}: {reason}", marker.display(), done.display());
@@ -81,6 +92,10 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
             Ok(_) => info!("Failed to archive WAL segment {segment}"),
             Err(PgError::Cancelled) => return Err(PgError::Cancelled),
             Err(reason) => info!("Failed to archive WAL segment {segment}: {reason}"),
+        }
+        if clock.mono() >= deadline {
+            instance.archiver_stalled_at.set(Some(clock.mono()));
+            break;
         }
     }
     Ok(())
@@ -101,7 +116,7 @@ fn in_data_dir(instance: &Instance, line: &str) -> String {
 }
 
 /// Names of segments (also `.partial`) with a `.ready` marker.
-fn ready_segments(status_dir: &Path) -> std::io::Result<Vec<String>> {
+pub(in crate::postgres) fn ready_segments(status_dir: &Path) -> std::io::Result<Vec<String>> {
     let mut ready = Vec::new();
     for entry in std::fs::read_dir(status_dir)? {
         let name = entry?.file_name();

@@ -39,6 +39,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 struct JobContext {
     server: Rc<Server>,
     cancel: Cancel,
+    needs_archiver: bool,
 }
 
 /// Starts a job in a separate task. `None` if another job is running.
@@ -47,7 +48,7 @@ pub(super) fn start(server: &Rc<Server>, job: Job) -> Option<JobId> {
     debug!("job {} begins: {:?}", id.0, job.kind());
     let server = Rc::clone(server);
     actix::spawn(async move {
-        let context = JobContext { server: Rc::clone(&server), cancel };
+        let context = JobContext { server: Rc::clone(&server), cancel, needs_archiver: job.needs_archiver() };
         let end = tokio::select! {
             biased;
             () = server.job_abandoned.notified() => Err(PgError::Cancelled),

@@ -6,6 +6,7 @@ use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
 use crate::cluster::{ControlState, PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
 use crate::postgres::process::activity::unchanged_for;
+use crate::postgres::provision::archive::ARCHIVER_TIMEOUT;
 use crate::postgres::{PgError, ShutdownPoint};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -174,6 +175,9 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
         () = context.cancelled() => return Err(PgError::Cancelled),
         () = over => warn!("{TIMED_OUT}"),
         () = stalls(context, postmaster, stall_timeout) => warn!("{TIMED_OUT}"),
+        () = archiver_stalls(context, postmaster), if plan.mode == StopMode::Fast && !context.needs_archiver => {
+            warn!("Not waiting for archive_command, which delays the shutdown. The remaining WAL is archived later");
+        }
         () = crash_recovery(context, postmaster), if plan.mode == StopMode::Fast => {
             warn!("PostgreSQL is in crash recovery and cannot shut down cleanly: stopping it immediately");
         }
@@ -246,6 +250,29 @@ async fn stalls(context: &JobContext, postmaster: Postmaster, limit: Duration) {
     };
     unchanged_for(limit, progress).await;
     warn!("The shutdown of PostgreSQL has made no progress for {} s", limit.as_secs());
+}
+
+/// Returns when only the archiver delays the exit, and has completed no file for too long. An immediate stop then
+/// changes neither the control file nor the `.ready` marks.
+async fn archiver_stalls(context: &JobContext, postmaster: Postmaster) {
+    let Some(keeper) = context.control().archive_keeper() else { return std::future::pending().await };
+    let (server, mut last) = (&context.server, (None, context.server.clock.mono()));
+    loop {
+        tokio::time::sleep(SLOWEST_LOOK).await;
+        // The new source of a standby cluster may get this WAL only through the archive.
+        if server.settings().global.standby_cluster.is_some() || point(context).await.is_none() {
+            continue;
+        }
+        let (backlog, now) = (keeper.backlog().await, server.clock.mono());
+        if backlog != last.0 {
+            last = (backlog, now);
+        }
+        let is_stalled = backlog > Some(0) && now.since(last.1) >= ARCHIVER_TIMEOUT;
+        // A WAL sender exits when its standby has the shutdown checkpoint.
+        if is_stalled && context.control().sender_progress(postmaster).is_empty() {
+            return;
+        }
+    }
 }
 
 async fn point(context: &JobContext) -> Option<ShutdownPoint> {
