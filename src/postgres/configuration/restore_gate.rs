@@ -63,6 +63,16 @@ pub fn fetched_bytes(instance: &Instance) -> Option<u64> {
     Some(std::fs::metadata(instance.wal_dir().join("RECOVERYXLOG")).ok()?.len())
 }
 
+/// PostgreSQL exits if `restore_command` is not found, although a standby can stream without pgBackRest.
+fn require_program(settings: &Settings) -> String {
+    let (backup, command) = (&settings.backup, configured(settings).unwrap_or_default());
+    if !command.contains(&crate::config::backup::command_word(&backup.config_file())) {
+        return String::new();
+    }
+    let program = backup.program.to_string_lossy();
+    format!("test -x \"$(command -v {})\" || exit 1\n", shlex::try_quote(&program).unwrap_or_default())
+}
+
 fn script(access: ArchiveAccess, host: &[u8], data_dir: &Path) -> Vec<u8> {
     let quoted = |text: &[u8]| {
         [b"'", &text.split(|byte| *byte == b'\'').collect::<Vec<_>>().join(&b"'\\''"[..])[..], b"'"].concat()
@@ -104,7 +114,8 @@ impl RestoreGate {
         let path = instance.wal_dir().join(SCRIPT);
         let step = if configured(&instance.settings()).is_some() {
             let data_dir = std::path::absolute(instance.data_dir()).unwrap_or_else(|_| instance.data_dir());
-            let content = script(self.access.get(), rustix::system::uname().nodename().to_bytes(), &data_dir);
+            let mut content = require_program(&instance.settings()).into_bytes();
+            content.extend(script(self.access.get(), rustix::system::uname().nodename().to_bytes(), &data_dir));
             Step::Write { path, content, mode: files::data_file_mode(&data_dir) }
         } else {
             Step::Remove(path)
@@ -236,6 +247,19 @@ mod tests {
             }
             end_command(&sys::stat(pid).unwrap());
             assert_eq!(child.wait().unwrap().code(), Some(1), "{command}");
+        }
+    }
+
+    #[test]
+    fn without_pgbackrest_every_file_is_missing() {
+        let dir = standby(ArchiveAccess::Open);
+        let mut settings = crate::postgres::test_settings::settings(dir.path());
+        for (program, code) in [("true", 0), ("not installed", 1), ("/etc/passwd", 1)] {
+            settings.backup.program = program.into();
+            let command = crate::config::backup::command(Path::new(program), &settings.backup.config_file(), "s");
+            settings.postgresql.recovery_conf.insert("restore_command".to_owned(), command.clone());
+            std::fs::write(dir.path().join("pg_wal").join(SCRIPT), require_program(&settings)).unwrap();
+            assert_eq!(shell(dir.path(), &command, "x").status().unwrap().code(), Some(code), "{program}");
         }
     }
 
