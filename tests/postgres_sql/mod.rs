@@ -553,3 +553,23 @@ fn a_custom_method_makes_a_cluster() {
         tokio::time::timeout(Duration::from_secs(30), node.server.exited(postmaster)).await.unwrap();
     });
 }
+
+#[apply(system_test)]
+#[needs(FailoverSlots)]
+fn a_password_is_hashed_with_the_configured_iterations() {
+    as_postgres(async {
+        let node = Node::primary("primary").await;
+        let session = local::open(&node.server.instance, &SessionOptions::unlimited()).await.unwrap();
+        session.query("CREATE ROLE app LOGIN; SET scram_iterations = 5000").await.unwrap();
+        for secret in ["it's plain", "soft\u{ad}hyphen"] {
+            password::set(&session, "app", secret, password::Commit::Local).await.unwrap();
+            let hash = sql(&node.server, "SELECT rolpassword FROM pg_authid WHERE rolname = 'app'").await;
+            assert!(hash.starts_with("SCRAM-SHA-256$5000:"), "{hash}");
+            let mut conn = local::conninfo(&node.server.instance);
+            conn.extend(
+                [("host", "127.0.0.1"), ("user", "app"), ("password", secret)].map(|(k, v)| (k.into(), v.into())),
+            );
+            Session::open(&conn, &SessionOptions::unlimited()).await.unwrap();
+        }
+    });
+}
