@@ -172,13 +172,27 @@ fn sites(page: &mut Page, facts: &Facts, voters: &Voters) {
 #[must_use]
 pub fn render_backups(facts: &Facts, now: Wall) -> String {
     let cluster = facts.cluster.as_ref().filter(|_| facts.snapshot.settings.global.standby_cluster.is_none());
-    let Some(status) = cluster.map(|cluster| BackupStatus::of(cluster, now)).filter(|status| status.enabled) else {
+    let Some(status) = cluster.map(|cluster| BackupStatus::of(cluster, now)).filter(|it| it.enabled || it.stopped)
+    else {
         return String::new();
     };
+    let mut page = Page::new(facts);
+    let help = "1 if the section backup was removed without patronictl backup disable, else 0.";
+    page.gauge("patroni_backup_stopped", help, u8::from(status.stopped));
+    let help = "Age of the oldest completed WAL segment that the repository lacks; NaN if it is unknown.";
+    page.gauge(
+        "patroni_archive_lag_seconds",
+        help,
+        status.archive_lag_seconds.map_or("NaN".into(), |it| it.to_string()),
+    );
+    if status.stopped {
+        return page.text;
+    }
+    let help = "1 if the repository lacks a segment and the last run of archive_command has failed, else 0.";
+    page.gauge("patroni_archive_failing", help, u8::from(status.archive_failing));
     let (last, window, verified) =
         (status.last_backup.as_ref(), status.windows.last(), status.last_verification.as_ref());
     let unix = |time: Option<Wall>| time.map_or(0, Wall::as_second);
-    let mut page = Page::new(facts);
     let help = "End of the last backup as Unix time; 0 without one.";
     page.gauge("patroni_backup_last_timestamp_seconds", help, unix(last.map(|it| it.ended_at)));
     let help = "1 while a backup is running, else 0.";

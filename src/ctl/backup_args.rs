@@ -96,6 +96,9 @@ pub struct Restore {
     /// Follow this timeline, for a target in WAL that an earlier restore has discarded
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
     pub timeline: Option<u32>,
+    /// Use only this backup. Default: the newest intact one that leads to the target
+    #[arg(long, value_name = "LABEL")]
+    pub backup: Option<String>,
     /// Restore into this directory on this member's host, and start a private server there. The cluster is not changed
     #[arg(long, value_name = "DIR")]
     pub copy: Option<PathBuf>,

@@ -1,5 +1,6 @@
 //! The state of the backups, as GET /backup, the metrics, the page and `doctor` show it.
 
+use super::units::span;
 use crate::cluster::Cluster;
 use crate::cluster::backup::{Backup, Run, RunEnd, Window};
 use crate::config::backup::Policy;
@@ -11,10 +12,19 @@ use std::time::Duration;
 
 /// The least time that a run may be late.
 const GRACE: Duration = Duration::from_hours(1);
+/// The primary refreshes its measurement of the archive every minute.
+const MEASUREMENT_LIFETIME: Duration = Duration::from_mins(3);
+const LATE_SECONDS: u64 = 60;
+
+pub const STOPPED: &str = "the backups have stopped, because the section backup was removed from the configuration";
+pub const STOPPED_ADVICE: &str = "Run `patronictl backup enable` to continue them, and add the section to the file that \
+    has replaced the configuration. To go without them, run patronictl backup disable.";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct BackupStatus {
     pub enabled: bool,
+    /// The section was removed without `patronictl backup disable`.
+    pub stopped: bool,
     pub repo: Option<String>,
     pub last_backup: Option<Backup>,
     /// The last backup is older than one and a half intervals.
@@ -29,13 +39,21 @@ pub struct BackupStatus {
     pub running: Option<Run>,
     /// Why a member cannot use the repository.
     pub problems: BTreeMap<String, String>,
+    /// The age of the oldest completed segment that the repository lacks. `None`: unknown.
+    pub archive_lag_seconds: Option<u64>,
+    /// That segment, according to the last measurement.
+    pub archive_lacks: Option<String>,
+    pub archive_failing: bool,
 }
 
 impl BackupStatus {
     #[must_use]
     pub fn of(cluster: &Cluster, now: Wall) -> Self {
         let Some(policy) = cluster.config.as_ref().and_then(|config| Policy::of_dynamic(&config.data, "")) else {
-            return Self::default();
+            return Self {
+                stopped: cluster.backup.as_ref().is_some_and(|state| state.catalog.is_some()),
+                ..Self::default()
+            };
         };
         let mut state = cluster.backup.as_deref().cloned().unwrap_or_default();
         state.problems.retain(|name, _| cluster.member(name).is_some());
@@ -43,8 +61,18 @@ impl BackupStatus {
         let last_backup = catalog.as_ref().and_then(|catalog| catalog.backups.last().cloned());
         let is_late = |time: Wall, interval: Duration| age(time, now) > interval + (interval / 2).max(GRACE);
         let verified_at = state.last_verification.as_ref().map(|end| end.at);
+        let primary = cluster.leader_member().filter(|leader| leader.is_primary() && leader.is_running());
+        let lag = state.archive.as_ref().filter(|lag| {
+            primary.is_some_and(|it| it.data.timeline == Some(lag.timeline))
+                && age(lag.measured_at, now) < MEASUREMENT_LIFETIME
+        });
         Self {
             enabled: true,
+            stopped: false,
+            archive_lag_seconds: lag
+                .map(|lag| lag.lacking.as_ref().map_or(0, |(_, at)| age(*at, now).as_secs().max(1))),
+            archive_lacks: state.archive.as_ref().and_then(|lag| Some(lag.lacking.clone()?.0)),
+            archive_failing: lag.is_some_and(|lag| lag.is_failing),
             // An invalid value may contain a login.
             repo: policy.location().map(|_| policy.repo.clone()),
             backup_overdue: last_backup
@@ -58,6 +86,22 @@ impl BackupStatus {
             last_verification: state.last_verification,
             running: state.run,
             problems: state.problems,
+        }
+    }
+
+    #[must_use]
+    pub fn archive_is_late(&self) -> bool {
+        self.archive_failing || self.archive_lag_seconds >= Some(LATE_SECONDS)
+    }
+
+    #[must_use]
+    pub fn describe_lag(&self) -> String {
+        let cause = if self.archive_failing { ", and archive_command fails" } else { "" };
+        match (self.archive_lag_seconds.map(Duration::from_secs), &self.archive_lacks) {
+            (Some(lag), Some(segment)) => format!("{}; the repository lacks {segment}{cause}", span(lag)),
+            (Some(_), None) => "none; the repository has all completed segments".to_owned(),
+            (None, Some(segment)) => format!("unknown; at the last measurement the repository lacked {segment}"),
+            (None, None) => "unknown; no primary has compared its WAL with the repository recently".to_owned(),
         }
     }
 }

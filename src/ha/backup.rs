@@ -98,10 +98,19 @@ fn blocking_operation(cluster: &Cluster) -> Option<String> {
     blocks.then(|| format!("an operation is under way ({}); try again when it has ended", operation.summary()))
 }
 
-/// A rollback needs the backups from before a restore or an upgrade.
+/// Older backups stay while a rollback can need them, and while the newest ones are not known to replace them.
 #[must_use]
-pub fn may_expire(cluster: &Cluster) -> bool {
-    cluster.running_operation().is_none_or(|it| it.restore().is_none() && it.upgrade().is_none())
+pub fn may_expire(cluster: &Cluster, catalog: &Catalog) -> bool {
+    let (Some(full), Some(last)) = (catalog.last_full(), catalog.backups.last()) else { return false };
+    let is_sound = !full.has_bad_pages && !last.has_bad_pages && catalog.open_window().is_some();
+    is_sound && cluster.running_operation().is_none_or(|it| it.restore().is_none() && it.upgrade().is_none())
+}
+
+/// Whether a test restore has failed since the last full backup.
+#[must_use]
+pub fn is_in_doubt(state: &BackupState, catalog: &Catalog) -> bool {
+    let failed_at = state.last_verification.as_ref().filter(|end| end.error.is_some()).map(|end| end.at);
+    failed_at > catalog.last_full().map(|full| full.ended_at)
 }
 
 /// Whether this generation of the data has no full backup.

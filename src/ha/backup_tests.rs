@@ -73,3 +73,17 @@ fn only_the_leader_runs_a_backup_and_its_successor_waits() {
     assert_eq!(with(|it| it.me = "b"), Some(Next::Release));
     assert_eq!(decide(&state(), json!({}), "09T00:00", |it| it.leads_for = None), None);
 }
+
+#[test]
+fn nothing_expires_unless_the_newest_backups_are_good() {
+    let allows = |change: fn(&mut Catalog)| {
+        let mut catalog = state().catalog.unwrap();
+        catalog.backups.push(Backup::default());
+        change(&mut catalog);
+        may_expire(&Cluster::default(), &catalog)
+    };
+    assert!(allows(|_| ()));
+    assert!(!allows(|it| it.backups[0].has_bad_pages = true));
+    assert!(!allows(|it| it.backups[1].has_bad_pages = true));
+    assert!(!allows(|it| it.windows[0].missing = Some("segment".to_owned())));
+}

@@ -58,6 +58,15 @@ pub fn upgrade_versions() -> Option<(PathBuf, PathBuf)> {
     VERSIONS.clone()
 }
 
+/// `PATRONI_TEST_PGBACKREST`, or that of Debian unstable.
+pub fn newest_pgbackrest() -> Option<PathBuf> {
+    variable("PATRONI_TEST_PGBACKREST").or_else(|| {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/pgbackrest-of");
+        let output = Command::new(script).args(["--find", "sid"]).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().into())
+    })
+}
+
 pub fn major_of(bin: &Path) -> u32 {
     let output = Command::new(bin.join("postgres")).arg("--version").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

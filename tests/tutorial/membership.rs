@@ -63,9 +63,10 @@ impl Lab {
         self.ok(member, "patronictl token create").lines().last().unwrap().trim().to_owned()
     }
 
-    /// Waits until `doctor` has no finding. The grades of a busy or nearly full test machine do not count.
+    /// Waits until `doctor` has no finding. The grades of a busy or nearly full test machine do not count,
+    /// nor does the lack of backups.
     pub(super) fn is_healthy(&self, host: &str) {
-        let own = "a DCS read takes|free of";
+        let own = "a DCS read takes|free of|has no backups";
         let script = format!(
             "patronictl doctor >/tmp/doctor || true; cat /tmp/doctor; grep -q '^OK .*certificate' /tmp/doctor
             ! grep -E '^(WARNING|CRITICAL|UNKNOWN) ' /tmp/doctor | grep -vE '{own}'"

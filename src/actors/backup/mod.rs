@@ -1,6 +1,7 @@
 //! The backup manager. It keeps this member's pgBackRest configuration and the `backup` key up to date, and carries out
 //! what [`crate::ha::backup`] decides. It only reads snapshots, so no cycle ever waits for it or for the repository.
 
+mod lag;
 mod repository;
 mod runs;
 mod secrets;
@@ -9,6 +10,7 @@ use crate::api::{Gateway, Snapshot};
 use crate::cluster::Cluster;
 use crate::cluster::backup::BackupState;
 use crate::config::Settings;
+use crate::config::backup::Policy;
 use crate::dcs::DcsError;
 use crate::postgres::instance::Instance;
 use crate::types::Timeline;
@@ -36,6 +38,7 @@ pub fn start(gateway: Arc<dyn Gateway>, mut snapshots: watch::Receiver<Arc<Snaps
         actix::spawn(Box::pin(secrets::exchange(link())));
         actix::spawn(Box::pin(repository::answer_checks(link())));
         actix::spawn(Box::pin(repository::watch(link())));
+        actix::spawn(Box::pin(lag::watch(link())));
         actix::spawn(Box::pin(runs::schedule(link())));
     });
 }
@@ -89,9 +92,14 @@ impl Link {
     /// Applies a change to the current value of the key. Returns the result, or `None` if the DCS has not confirmed it.
     async fn update(&self, change: impl Fn(&mut BackupState)) -> Option<BackupState> {
         for _ in 0..TRIES {
-            let before = self.gateway.load_cluster().await.ok()?.backup.clone().unwrap_or_default();
+            let cluster = self.gateway.load_cluster().await.ok()?;
+            let before = cluster.backup.clone().unwrap_or_default();
             let mut next = BackupState::clone(&before);
             change(&mut next);
+            // A catalog without the section means that nobody has run `backup disable`.
+            if cluster.config.as_ref().is_none_or(|config| Policy::of_dynamic(&config.data, "").is_none()) {
+                next.catalog.clone_from(&before.catalog);
+            }
             if next == *before {
                 return Some(next);
             }

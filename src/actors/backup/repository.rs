@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_mins(10);
 /// After a failure, and after a promotion, when the members may still be archiving the former primary's WAL.
 const RETRY: Duration = Duration::from_secs(30);
 
-fn never() -> Cancel {
+pub(super) fn never() -> Cancel {
     tokio::sync::watch::channel(false).1
 }
 
@@ -28,7 +28,7 @@ pub(super) async fn answer_checks(mut link: Link) {
         if let Some(ended) = begun.take_if(|begun| pending.is_none_or(|pending| pending.id != begun.id))
             && let Err(error) = check::clean_up(&link.instance(), &ended, &never()).await
         {
-            warn!("Could not remove the test file from the backup repository: {error}");
+            warn!("Could not remove the test stanza from the backup repository: {error}");
         }
         let is_due = |it: &&Check| match it.results.get(&it.first) {
             None => it.first == *me,
@@ -115,6 +115,7 @@ async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> 
     if let Some(error) = result.as_ref().err().filter(|error| facts.state.problems.get(me) != Some(error)) {
         warn!("This member cannot use the backup repository: {error}");
     }
+    let section = facts.cluster.config.as_ref().and_then(|config| config.data.get("backup")?.as_object());
     let is_other = |name: &String| name != me && now.cluster.member(name).is_some();
     let change = |state: &mut BackupState| {
         state.ready.retain(is_other);
@@ -126,6 +127,7 @@ async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> 
         // A backup that has ended meanwhile has published a newer one.
         if let (Ok(Found::Catalog(catalog)), true) = (&result, state.last_backup == facts.state.last_backup) {
             state.catalog = Some(catalog.clone());
+            state.disabled = section.cloned().or(state.disabled.take());
         }
     };
     link.update(change).await.is_some() && result.is_ok()

@@ -152,6 +152,17 @@ impl Scheduler {
     }
 }
 
+async fn free_space(link: &Link, facts: &Facts, repository: &Repository, activity: &Activity) -> Result<bool, PgError> {
+    let Some(timeline) = link.facts().leads_on else { return Ok(false) };
+    let catalog = jobs::catalog(&link.instance(), repository, facts.system_id(), timeline).await?;
+    let may_expire = || backup::may_expire(&link.facts().cluster, &catalog);
+    // A restore can begin while the repository is read.
+    if !may_expire() || !jobs::can_free_space(repository, &catalog, activity).await? || !may_expire() {
+        return Ok(false);
+    }
+    jobs::expire(repository, &catalog).await.map(|()| true)
+}
+
 async fn work(
     link: &Link,
     facts: &Facts,
@@ -165,17 +176,29 @@ async fn work(
         return Ok((jobs::verify(&instance, &repository, (facts.system_id(), marker), activity).await?, None));
     }
     let (began, timeline) = (clock.mono(), facts.leads_on.unwrap_or_default());
-    jobs::back_up(&instance, &repository, run.job == Job::Full, activity).await?;
+    let back_up = || jobs::back_up(&instance, &repository, run.job == Job::Full, activity);
+    if let Err(error) = back_up().await {
+        // The repository may be full.
+        match free_space(link, facts, &repository, activity).await {
+            Ok(true) => back_up().await?,
+            Err(PgError::Program(reason)) => {
+                warn!("No backup has expired: {reason}");
+                return Err(error);
+            }
+            _ => return Err(error),
+        }
+    }
     let took = clock.mono().since(began);
     let mut catalog = jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?;
     let known = facts.state.catalog.as_ref().and_then(|known| known.backups.last());
     if catalog.open_window().is_none() || catalog.backups.last() == known {
         return Err(PgError::Program("the archive lacks WAL of the new backup; see patronictl doctor".to_owned()));
     }
-    // Backups with intact pages may be needed to repair the damaged ones.
-    let is_sound = catalog.backups.last().is_some_and(|last| !last.has_bad_pages);
-    if is_sound && catalog.backups.len() > 1 && backup::may_expire(&link.facts().cluster) {
-        repository.expire().await?;
+    if backup::may_expire(&link.facts().cluster, &catalog)
+        && !backup::is_in_doubt(&facts.state, &catalog)
+        && catalog.backups.len() > 1
+    {
+        jobs::expire(&repository, &catalog).await?;
         catalog = jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?;
     }
     Ok((took, Some(catalog.abridged())))

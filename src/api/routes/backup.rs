@@ -14,8 +14,8 @@ use actix_web::web::Payload;
 use serde_json::{Map, Value, json};
 
 const TARGETS: [&str; 4] = ["to", "to_lsn", "to_name", "before_drop"];
-pub(super) const RESTORE_KEYS: [&str; 8] =
-    ["to", "to_lsn", "to_name", "before_drop", "timeline", "member", "confirmed", "no_rollback"];
+pub(super) const RESTORE_KEYS: [&str; 9] =
+    ["to", "to_lsn", "to_name", "before_drop", "timeline", "backup", "member", "confirmed", "no_rollback"];
 
 pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     if call.request.method().as_str() == "GET" {
@@ -81,5 +81,6 @@ pub(super) fn restore_wish(
         given("timeline").map(|value| number(value).ok_or("timeline must be a positive number")).transpose()?;
     let member =
         given("member").map(|it| it.as_str().map(abridged).ok_or("member must be a member's name")).transpose()?;
-    Ok(RestoreWish { target, timeline, member, is_confirmed, needs_way_back: !no_rollback, mark: None })
+    let backup = given("backup").map(|it| it.as_str().map(abridged).ok_or("backup must be a label")).transpose()?;
+    Ok(RestoreWish { target, timeline, backup, member, is_confirmed, needs_way_back: !no_rollback, mark: None })
 }

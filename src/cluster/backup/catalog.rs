@@ -18,6 +18,8 @@ pub struct Catalog {
     pub windows: Vec<Window>,
     /// A tablespace was created after the last backup.
     pub lacks_tablespace: bool,
+    /// The backups from before the last major upgrade or its rollback, oldest first.
+    pub earlier: Vec<Backup>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,6 +51,14 @@ pub struct Window {
     pub missing: Option<String>,
 }
 
+impl Window {
+    /// The last position in it.
+    #[must_use]
+    pub fn last_lsn(&self) -> Lsn {
+        Lsn(self.to_lsn.0.saturating_sub(1))
+    }
+}
+
 impl Catalog {
     /// The window that grows as WAL is archived.
     #[must_use]
@@ -61,13 +71,42 @@ impl Catalog {
         self.backups.iter().rfind(|backup| backup.is_full)
     }
 
+    /// The backups from which the WAL is complete up to `lsn`, in the order in which a restore tries them: the newest
+    /// first, and those with bad pages last.
+    #[must_use]
+    pub fn candidates(&self, lsn: Lsn) -> Vec<&Backup> {
+        let Some(window) = self.windows.iter().find(|it| (it.from_lsn..it.to_lsn).contains(&lsn)) else {
+            return Vec::new();
+        };
+        let mut found: Vec<_> =
+            self.backups.iter().rev().filter(|it| (window.from_lsn..=lsn).contains(&it.stop_lsn)).collect();
+        found.sort_by_key(|backup| backup.has_bad_pages);
+        found
+    }
+
     /// The part that the DCS keeps.
     #[must_use]
     pub fn abridged(mut self) -> Self {
         const WINDOWS: usize = 4;
         let last = self.backups.last().filter(|last| !last.is_full);
         self.backups = self.last_full().into_iter().chain(last).cloned().collect();
+        self.earlier.clear();
         self.windows.drain(..self.windows.len().saturating_sub(WINDOWS));
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_with_bad_pages_is_the_last_choice_within_its_window() {
+        let backup = |stop| Backup { stop_lsn: Lsn(stop), has_bad_pages: stop == 50, ..Backup::default() };
+        let window = |(from, to)| Window { from_lsn: Lsn(from), to_lsn: Lsn(to), ..Window::default() };
+        let (backups, windows) = ([10, 30, 40, 50, 60].map(backup).into(), [(10, 20), (30, 70)].map(window).into());
+        let catalog = Catalog { backups, windows, ..Catalog::default() };
+        let stops = |lsn| catalog.candidates(Lsn(lsn)).iter().map(|it| it.stop_lsn.0).collect::<Vec<_>>();
+        assert_eq!([15, 25, 55].map(stops), [vec![10], vec![], vec![40, 30, 50]]);
     }
 }

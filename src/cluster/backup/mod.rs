@@ -9,7 +9,7 @@ pub use catalog::{Backup, Catalog, Window};
 pub use target::{ArchiveMark, Plan, Point, TableName, Target, WalPoint, utc};
 
 use super::Revision;
-use crate::types::Wall;
+use crate::types::{Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub struct BackupState {
     /// Version of the key; `None` if it does not exist.
     #[serde(skip)]
     pub revision: Option<Revision>,
-    /// The section that `patronictl backup disable` has removed, so that `enable` can continue with it.
+    /// The last section that worked, so that `enable` can continue with it after its removal.
     pub disabled: Option<Map<String, Value>>,
     pub check: Option<Check>,
     /// The members that wait for secrets.
@@ -38,6 +38,19 @@ pub struct BackupState {
     pub problems: BTreeMap<String, String>,
     pub last_backup: Option<RunEnd>,
     pub last_verification: Option<RunEnd>,
+    /// Agents of version 0.2 drop this field, and the leader writes it again.
+    pub archive: Option<ArchiveLag>,
+}
+
+/// The primary's comparison of its completed segments with the repository.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ArchiveLag {
+    pub timeline: Timeline,
+    pub measured_at: Wall,
+    /// The oldest segment that the repository lacks, and when it was completed.
+    pub lacking: Option<(String, Wall)>,
+    /// The last run of `archive_command` has failed.
+    pub is_failing: bool,
 }
 
 /// A section that all members try before it becomes part of the configuration.
@@ -45,10 +58,13 @@ pub struct BackupState {
 pub struct Check {
     pub id: String,
     pub section: Map<String, Value>,
-    /// The member that begins. It leaves a file in the repository, which the others must find.
+    /// The member that begins. It leaves a stanza in the repository, which the others must find.
     pub first: String,
     /// The stanza may exist already.
     pub reuses_stanza: bool,
+    /// No agent has version 0.2, which looks for a file instead of that stanza.
+    #[serde(default)]
+    pub has_only_new_agents: bool,
     pub results: BTreeMap<String, CheckResult>,
 }
 

@@ -20,15 +20,25 @@ pub enum RestoreWork {
         system_id: String,
         target: Target,
         timeline: Option<Timeline>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        backup: Option<String>,
         /// The cluster's timeline.
         current: Timeline,
         /// The archive must be complete up to here.
         reaches: Option<Lsn>,
     },
     /// Promote the scratch server to this timeline or a later one, give its roles the current passwords, and stop it.
-    Prepare { plan: Plan, timeline: Timeline, is_rollback: bool, primary: Option<Box<Upstream>> },
-    /// Check that the stopped primary has archived all commits. The archive was complete on the timeline `checked`.
-    CheckArchive { checked: Option<Timeline> },
+    Prepare {
+        plan: Plan,
+        timeline: Timeline,
+        is_rollback: bool,
+        primary: Option<Box<Upstream>>,
+        /// The WAL for a rollback has been read up to here.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        proven: Option<WalPoint>,
+    },
+    /// Check that the stopped primary has archived all commits, and read the WAL after `proven`.
+    CheckArchive { proven: Option<WalPoint> },
     /// Exchange the files of the stopped server for the recovered ones.
     Install,
     /// Remove the scratch directory.

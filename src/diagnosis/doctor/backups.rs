@@ -5,7 +5,9 @@ use super::{ClusterReport, Findings, Grade};
 use crate::cluster::Operation;
 use crate::cluster::backup::{Job, utc};
 use crate::cluster::operation::RestoreStep;
-use crate::diagnosis::backups::BackupStatus;
+use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE};
+
+const CRITICAL_LAG_SECONDS: u64 = 300;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     if let Some(operation) = report.cluster.running_operation() {
@@ -15,14 +17,18 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     match (status.enabled, report.global.standby_cluster.is_some()) {
         (true, false) => enabled(&status, report.cluster.leader_name().map(|name| name.as_str()), out),
         (true, true) => out.ok("backup", None, "none is taken while this is a standby cluster"),
+        (false, false) if status.stopped => out.add(Grade::Critical, "backup", None, STOPPED, STOPPED_ADVICE),
         (false, false) if keeps_no_wal(report) => {
-            out.ok("backup", None, "this cluster has no backups; see `patronictl backup enable`");
+            let advice = "Enable them with patronictl backup enable --repo URL. If you need no WAL archive, set \
+                          archive_mode to off.";
+            out.add(Grade::Warning, "backup", None, "this cluster has no backups", advice);
         }
         (false, _) => {}
     }
 }
 
-/// Whether it is known that no other tool archives or streams the WAL.
+/// Whether archiving is prepared, as by `patroni init`, but no tool archives or streams the WAL. Without `archive_mode`,
+/// the operator may rely on dumps or snapshots, of which nothing is known.
 fn keeps_no_wal(report: &ClusterReport<'_>) -> bool {
     let rows = report.members.iter().filter_map(|member| member.told("replication")?.as_array()).flatten();
     let mut clients = rows.filter_map(|row| row.get("application_name")?.as_str());
@@ -30,6 +36,7 @@ fn keeps_no_wal(report: &ClusterReport<'_>) -> bool {
         || report.members.iter().filter_map(|it| Some((&it.member.name, it.checkup.as_ref()?.server.archives?)));
     known().any(|(name, _)| Some(name) == report.cluster.leader_name())
         && !known().any(|(_, archives)| archives)
+        && report.members.iter().any(|it| it.setting("archive_mode").is_some_and(|mode| mode != "off"))
         && !clients.any(|name| WAL_STREAMERS.contains(&name))
 }
 
@@ -59,7 +66,24 @@ fn enabled(status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
     }
     backup(status, out);
     window(status, out);
+    lag(status, out);
     verification(status, out);
+}
+
+fn lag(status: &BackupStatus, out: &mut Findings) {
+    let repair = "Check the primary's log for errors of archive_command. If the repository is full, lower the retention. \
+                  If the segment is lost, run `patronictl backup now`.";
+    let (grade, advice) = match status.archive_lag_seconds {
+        // The lag counts from the first backup.
+        None if status.windows.is_empty() => return,
+        None => {
+            (Grade::Unknown, "It needs a running primary that can read the repository, with an agent of 0.3 or later.")
+        }
+        Some(CRITICAL_LAG_SECONDS..) => (Grade::Critical, repair),
+        Some(_) if status.archive_is_late() => (Grade::Warning, repair),
+        Some(_) => (Grade::Ok, ""),
+    };
+    out.add(grade, "archive lag", None, status.describe_lag(), advice);
 }
 
 fn backup(status: &BackupStatus, out: &mut Findings) {
@@ -132,6 +156,7 @@ mod tests {
             last_backup: Some(Backup::default()),
             windows: vec![Window { missing: Some("x".into()), ..Window::default() }, Window::default()],
             last_verification: Some(end),
+            archive_lag_seconds: Some(59),
             ..BackupStatus::default()
         };
         change(&mut status);
@@ -151,6 +176,10 @@ mod tests {
         assert_eq!(problems(|it| it.windows.truncate(1)), ["CRITICAL restore window"]);
         assert_eq!(problems(|it| it.verification_overdue = true), ["CRITICAL verification"]);
         assert_eq!(problems(|it| it.last_verification.as_mut().unwrap().error = error()), ["CRITICAL verification"]);
+        assert_eq!(problems(|it| it.archive_lag_seconds = None), ["UNKNOWN archive lag"]);
+        assert_eq!(problems(|it| it.archive_failing = true), ["WARNING archive lag"]);
+        assert_eq!(problems(|it| it.archive_lag_seconds = Some(60)), ["WARNING archive lag"]);
+        assert_eq!(problems(|it| it.archive_lag_seconds = Some(300)), ["CRITICAL archive lag"]);
         let both = ["a", "b"].map(|name| (name.to_owned(), "no".to_owned()));
         assert_eq!(problems(|it| it.problems.extend(both)), ["CRITICAL repository", "WARNING repository"]);
     }
@@ -165,11 +194,14 @@ mod tests {
         ] {
             let problems = sick(|report| {
                 server(report, 0).archives = archives;
+                for checkup in report.members.iter_mut().filter_map(|it| it.checkup.as_mut()) {
+                    checkup.server.settings.insert("archive_mode".to_owned(), "on".to_owned());
+                }
                 let status = report.members[0].status.as_mut().unwrap();
                 status.insert("replication".to_owned(), json!([{"application_name": client}]));
                 assert_eq!(super::super::examine(report).iter().any(|finding| finding.check == "backup"), is_mentioned);
             });
-            assert_eq!(problems, [""; 0]);
+            assert_eq!(problems.len(), usize::from(is_mentioned), "{problems:?}");
         }
     }
 

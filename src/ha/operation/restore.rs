@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 pub struct RestoreWish {
     pub target: Target,
     pub timeline: Option<Timeline>,
+    pub backup: Option<String>,
     pub member: Option<String>,
     pub is_confirmed: bool,
     pub needs_way_back: bool,
@@ -42,6 +43,7 @@ pub(super) fn plan(situation: &Situation<'_>, wish: &RestoreWish) -> Result<Rest
     Ok(Restore {
         target: wish.target.clone(),
         timeline: wish.timeline,
+        backup: wish.backup.clone(),
         member: choose_member(cluster, wish.member.as_deref(), None)?,
         step: RestoreStep::Recover,
         serial: 0,

@@ -42,6 +42,11 @@ pub(super) fn segment_size(backups: &[(Backup, String)]) -> u64 {
 }
 
 impl Archive {
+    /// A history without any segments.
+    pub fn new(segment_size: u64, timeline: Timeline, history: &str) -> Self {
+        Self { segment_size, timeline, ancestors: ancestors(history), runs: Vec::new() }
+    }
+
     /// Adds a path of the repository, if it is a complete segment.
     pub fn add(&mut self, path: &str) -> Option<()> {
         let (name, rest) = path.rsplit('/').next()?.split_once('-')?;
@@ -76,7 +81,7 @@ impl Archive {
     }
 
     /// The parts of the runs that belong to this history, in order.
-    fn own_runs(&self) -> Vec<Range<u64>> {
+    pub fn own_runs(&self) -> Vec<Range<u64>> {
         let ends = self.ancestors.iter().map(|(timeline, end)| (*timeline, self.number(*end)));
         let (mut own, mut start) = (Vec::new(), 0);
         for (timeline, end) in ends.chain([(self.timeline, u64::MAX)]) {

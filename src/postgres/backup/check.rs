@@ -1,17 +1,19 @@
 //! A member's check of a repository, before backups are enabled.
 
-use super::pgbackrest::Repository;
-use super::{QUERY_TIMEOUT, config_file, failure};
+use super::pgbackrest::{PROBE, Repository};
+use super::work_directory::WorkDirectory;
+use super::{QUERY_TIMEOUT, config_file, failure, on_disk};
 use crate::cluster::backup::{Check, CheckResult};
 use crate::cluster::operation::{UpgradeTask, UpgradeWork};
-use crate::config::backup::{Policy, command_word, discards};
+use crate::config::backup::{Policy, Secrets, command_word, discards};
 use crate::postgres::configuration::parameters;
 use crate::postgres::configuration::places::conf_name;
 use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
 use crate::postgres::instance::Instance;
-use crate::postgres::{Cancel, PgError};
+use crate::postgres::process::program::Program;
+use crate::postgres::{Cancel, PgError, programs};
 use std::path::Path;
 
 const ARCHIVING: &str = "SELECT name, reset_val, sourcefile FROM pg_catalog.pg_settings \
@@ -29,8 +31,10 @@ fn repository(instance: &Instance, policy: &Policy, cancel: &Cancel) -> Reposito
     Repository::new(&backup.program, backup.dir.join("check.conf"), policy, cancel)
 }
 
-fn probe_name(check: &Check, member: &str) -> String {
-    format!("patroni-check-{}-{member}", check.id).replace(|c: char| !c.is_ascii_alphanumeric(), "-")
+/// The stanza with which a member proves that it can write to the repository.
+fn probe(repository: &Repository, check: &Check, member: &str) -> Repository {
+    let stanza = format!("{PROBE}{}-{member}", check.id).replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    Repository { stanza, ..repository.clone() }
 }
 
 pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &Cancel) -> Result<CheckResult, PgError> {
@@ -44,6 +48,7 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
     if Path::new(policy.repo.trim_start_matches("file://")).starts_with(instance.data_dir()) {
         return failure("the repository must be outside the data directory");
     }
+    config_file::require_agreement(&settings, &policy).await?;
     config_file::write(&settings, &policy, repository.config_file.clone()).await?;
     repository.require_known_options().await?;
     let place = &repository.place;
@@ -59,21 +64,46 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
         }
         _ => {}
     }
-    let (is_first, first) = (check.first == settings.name, &check.first);
-    if !is_first && repository.files("", &format!("^{}$", probe_name(check, first))).await?.is_empty() {
-        let repo = &policy.repo;
+    let is_first = check.first == settings.name;
+    if !is_first && !is_visible(&probe(&repository, check, &check.first)).await? {
+        let (repo, first) = (&policy.repo, &check.first);
         return failure(format!("{repo} is not shared with {first}; mount it on all members, or use object storage"));
     }
-    repository.create_empty(&probe_name(check, &settings.name)).await?;
-    if !is_first {
-        clean_up(instance, check, cancel).await?;
+    let written = write_probe(instance, &probe(&repository, check, &settings.name), check).await;
+    if written.is_err() || !is_first {
+        written.and(clean_up(instance, check, cancel).await)?;
     }
     Ok(result)
 }
 
-/// Removes this member's file from the repository. The first member does so when the check has ended.
+/// Reading the stanza also proves the passphrase. An agent of version 0.2 leaves a file instead.
+async fn is_visible(probe: &Repository) -> Result<bool, PgError> {
+    Ok(probe.read_stanza().await?.is_some() || has_file(probe).await?)
+}
+
+async fn has_file(probe: &Repository) -> Result<bool, PgError> {
+    Ok(!probe.files("", &format!("^{}$", probe.stanza)).await?.is_empty())
+}
+
+async fn write_probe(instance: &Instance, probe: &Repository, check: &Check) -> Result<(), PgError> {
+    probe.create_probe(&instance.data_dir()).await?;
+    if !is_visible(probe).await? {
+        return failure(format!("{} does not return what was written to it", probe.place));
+    }
+    let needs_file = !check.has_only_new_agents && check.first == instance.settings().name;
+    if needs_file && let Err(error) = probe.create_empty(&probe.stanza).await {
+        tracing::warn!("Agents of version 0.2 cannot check this repository, and must be upgraded first: {error}");
+    }
+    Ok(())
+}
+
+/// Removes this member's probe from the repository. The first member does so when the check has ended.
 pub async fn clean_up(instance: &Instance, check: &Check, cancel: &Cancel) -> Result<(), PgError> {
-    repository(instance, &policy(instance, check), cancel).remove(&probe_name(check, &instance.settings().name)).await
+    let probe = probe(&repository(instance, &policy(instance, check), cancel), check, &instance.settings().name);
+    if has_file(&probe).await? {
+        probe.remove(&probe.stanza).await?;
+    }
+    probe.delete_probe(&instance.data_dir()).await
 }
 
 /// The value of a command is not shown, because it can contain a password.
@@ -108,8 +138,33 @@ pub(in crate::postgres) async fn before_upgrade(
     task: &UpgradeTask,
     cancel: &Cancel,
 ) -> Result<(), PgError> {
-    match (&task.work, Repository::of(&instance.settings(), cancel)) {
-        (UpgradeWork::Check { .. }, Ok(repository)) => repository.require_support(task.to).await,
-        _ => Ok(()),
+    let (UpgradeWork::Check { .. }, Ok(repository)) = (&task.work, Repository::of(&instance.settings(), cancel)) else {
+        return Ok(());
+    };
+    repository.require_support(task.to).await?;
+    // The upgrade's own check reports missing binaries.
+    let Ok(bin_dir) = programs::directory(instance, task.to).await else { return Ok(()) };
+    let directory = WorkDirectory::new(&instance.data_dir(), "probe");
+    let remove = async |it: WorkDirectory| on_disk("remove the scratch directory", move || it.remove()).await;
+    remove(directory.clone()).await?;
+    let initdb = Program::of_version(instance, instance.bin_in(Some(&bin_dir), "initdb"));
+    let result = try_version(&repository, initdb, &directory.scratch(), task.to).await;
+    result.and(remove(directory).await)
+}
+
+/// Creates a stanza for an empty cluster, in a scratch repository.
+async fn try_version(real: &Repository, initdb: Program, dir: &Path, major: u32) -> Result<(), PgError> {
+    let section = serde_json::json!({"repo": dir.join("repository"), "encrypt": false});
+    let policy = Policy::parse(&section.as_object().cloned().unwrap_or_default(), PROBE);
+    let (data_dir, file) = (dir.join("data"), dir.join("pgbackrest.conf"));
+    config_file::write_private(file.clone(), config_file::render(&policy, &Secrets::default(), dir, &data_dir)).await?;
+    let initdb = initdb.args(["--no-sync", "--no-locale", "--username=postgres"]).arg(&data_dir);
+    let finished = initdb.keep_output().run(&real.cancel).await?;
+    if !finished.success() {
+        return failure(format!("initdb of PostgreSQL {major} has failed: {}", finished.stderr.trim()));
+    }
+    match Repository::new(&real.program, file, &policy, &real.cancel).create_probe(&data_dir).await {
+        Err(PgError::Program(reason)) => failure(format!("PostgreSQL {major} could not be backed up: {reason}")),
+        other => other,
     }
 }

@@ -3,35 +3,101 @@
 //! `recovery_target_time` replays everything before the next commit. That can include a DROP DATABASE, whose removal of
 //! the files is not transactional.
 
+use super::reader::Reader;
 use super::recovery::Recovery;
+use super::survey::Contents;
 use super::{failure, wal};
 use crate::cluster::backup::{Point, Target, utc};
 use crate::postgres::PgError;
-use crate::types::{Lsn, Wall};
+use crate::types::{Lsn, Timeline, Wall};
 use std::ops::Range;
 
-/// The repository's clock may differ from the primary's by this many seconds.
-const SKEW: i64 = 60;
 /// Segments that are read at once.
 const STEP: u64 = 3;
 
+/// The history that the cluster was on at this time, if a restore has left it since. Only the times in backups and in
+/// commits count, because a copy of the repository gives its files new ones.
+pub(super) async fn abandoned_at(
+    recovery: &mut Recovery<'_>,
+    contents: &Contents<'_>,
+    time: Wall,
+) -> Result<Option<Timeline>, PgError> {
+    let now = recovery.activity.clock().wall();
+    for restored in contents.restores_since_backup(time).await? {
+        let left = contents.newest_before(restored).await?;
+        let has_later_backup = contents.backups().any(|it| it.timeline < restored && it.ended_at > time);
+        let usable = recovery.survey.catalog.backups.iter().rfind(|it| it.ended_at <= time).map(|it| it.stop_lsn);
+        let (false, Some(lsn)) = (has_later_backup, usable) else { return Ok(Some(left)) };
+        recovery.prepare_reading(lsn).await?;
+        let (old, new) = (contents.survey(left, None, now).await?, contents.survey(restored, None, now).await?);
+        // The former primary still commits for a moment after the restored timeline has begun.
+        let is_earlier = async {
+            Ok(first_commit(Reader { archive: &new.archive, ..recovery.reader() }).await?.is_none_or(|at| at > time)
+                || last_commit(Reader { archive: &old.archive, ..recovery.reader() }).await? > Some(time))
+        };
+        match is_earlier.await {
+            Ok(true) => return Ok(Some(left)),
+            Ok(false) => {}
+            Err(PgError::Program(reason)) => {
+                return failure(format!(
+                    "a restore has replaced timeline {left} by {restored}, and its time is unknown; choose the history \
+                     with --timeline. The cause: {reason}"
+                ));
+            }
+            Err(other) => return Err(other),
+        }
+    }
+    Ok(None)
+}
+
+/// The first archived commit after the last switch point.
+async fn first_commit(reader: Reader<'_>) -> Result<Option<Wall>, PgError> {
+    let archive = reader.archive;
+    let start = archive.ancestors.last().map(|(_, end)| *end).unwrap_or_default();
+    for run in archive.own_runs() {
+        let range = start..archive.start_of(run.end);
+        for number in run.start.max(archive.number(start))..run.end {
+            if let Some((_, at)) = commits(reader, &range, number).await?.first() {
+                return Ok(Some(*at));
+            }
+        }
+    }
+    Ok(None)
+}
+
+async fn last_commit(reader: Reader<'_>) -> Result<Option<Wall>, PgError> {
+    for run in reader.archive.own_runs().into_iter().rev() {
+        let range = Lsn(0)..reader.archive.start_of(run.end);
+        for number in run.rev() {
+            if let Some((_, at)) = commits(reader, &range, number).await?.last() {
+                return Ok(Some(*at));
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the point and its description.
-pub(super) async fn find(recovery: &mut Recovery<'_>, time: Wall) -> Result<(Point, String), PgError> {
+pub(super) async fn find(
+    recovery: &mut Recovery<'_>,
+    contents: &Contents<'_>,
+    time: Wall,
+) -> Result<(Point, String), PgError> {
     let (catalog, seconds) = (recovery.survey.catalog.clone(), time.as_second());
-    let window = catalog.windows.iter().rfind(|it| it.from <= time).filter(|it| seconds <= it.to.as_second() + SKEW);
+    let window = catalog.windows.iter().rfind(|it| it.from <= time);
     let Some(window) = window else { return recovery.survey.outside(Target::Time(time)) };
     let mut backups = catalog.backups.iter().filter(|backup| backup.stop_lsn <= window.to_lsn);
     // pgBackRest records whole seconds.
     let backup = backups.rfind(|it| it.ended_at.as_second() < seconds || it.stop_lsn == window.from_lsn);
     let Some(backup) = backup else { return recovery.survey.outside(Target::Time(time)) };
-    recovery.unpack(backup).await?;
+    recovery.prepare_reading(backup.stop_lsn).await?;
 
     let (archive, range) = (&recovery.survey.archive, backup.start_lsn..window.to_lsn);
     let (first, end) = (archive.number(range.start), archive.number(range.end));
     let guess = first_archived_after(recovery, first..end, time).await?;
     let (mut last, mut is_passed) = (None, false);
     for number in (guess..end).filter(|number| (number - guess) % STEP == 0) {
-        let commits = commits(recovery, &range, number).await?;
+        let commits = commits(recovery.reader(), &range, number).await?;
         last = commits.iter().take_while(|(_, at)| *at <= time).last().copied().or(last);
         is_passed = commits.iter().any(|(_, at)| *at > time);
         if is_passed {
@@ -41,15 +107,16 @@ pub(super) async fn find(recovery: &mut Recovery<'_>, time: Wall) -> Result<(Poi
     let mut number = guess;
     while last.is_none() && number > first {
         number = number.saturating_sub(STEP).max(first);
-        last = commits(recovery, &range, number).await?.into_iter().take_while(|(_, at)| *at <= time).last();
+        last = commits(recovery.reader(), &range, number).await?.into_iter().take_while(|(_, at)| *at <= time).last();
     }
     let of_last = last.map(|(_, at)| format!(" (last commit: {})", at.strftime("%Y-%m-%d %H:%M:%S%.6f UTC")));
     let description = utc(time) + &of_last.unwrap_or_default();
+    let generation = if contents.is_superseded { format!(" --backup {}", backup.label) } else { String::new() };
     match last.filter(|(lsn, _)| *lsn >= backup.stop_lsn) {
         _ if !is_passed && window.missing.is_some() => recovery.survey.outside(Target::Time(time)),
         // Only a later commit proves that the archive has all earlier ones.
         _ if !is_passed => failure(format!(
-            "the archive ends before any commit after {description}; for all of it, use --to latest --timeline {}",
+            "the archive ends before any commit after {description}; for all of it, use --to latest --timeline {}{generation}",
             archive.timeline
         )),
         Some((lsn, _)) => Ok((Point::After(lsn), description)),
@@ -62,15 +129,15 @@ pub(super) async fn find(recovery: &mut Recovery<'_>, time: Wall) -> Result<(Poi
 
 /// Whether the backup itself contains a later commit.
 async fn ends_after(recovery: &Recovery<'_>, stop: Lsn, range: &Range<Lsn>, time: Wall) -> Result<bool, PgError> {
-    let commits = commits(recovery, range, recovery.survey.archive.number(stop).saturating_sub(STEP)).await?;
+    let commits = commits(recovery.reader(), range, recovery.survey.archive.number(stop).saturating_sub(STEP)).await?;
     Ok(commits.iter().any(|(lsn, at)| *lsn < stop && *at > time))
 }
 
 /// Those from this segment on. One more segment is read, because a record can continue there.
-async fn commits(recovery: &Recovery<'_>, range: &Range<Lsn>, number: u64) -> Result<Vec<(Lsn, Wall)>, PgError> {
-    let archive = &recovery.survey.archive;
+async fn commits(reader: Reader<'_>, range: &Range<Lsn>, number: u64) -> Result<Vec<(Lsn, Wall)>, PgError> {
+    let archive = reader.archive;
     let part = archive.start_of(number).max(range.start)..archive.start_of(number + STEP + 1).min(range.end);
-    recovery.scan(part, Some("Transaction"), wal::commit_time).await
+    reader.scan(part, Some("Transaction"), wal::commit_time).await
 }
 
 /// A binary search. The result only saves reading, so wrong times of the files do no harm.

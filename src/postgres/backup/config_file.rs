@@ -22,19 +22,42 @@ pub async fn store_secrets(settings: &Settings, id: &str, secrets: &Secrets) -> 
     write_private(secrets_path(settings, id), serde_json::to_string(secrets).unwrap_or_default()).await
 }
 
+async fn distributed(settings: &Settings, policy: Option<&Policy>) -> Secrets {
+    match policy.and_then(|policy| policy.secrets_id.as_ref()) {
+        Some(id) => stored_secrets(settings, id).await.unwrap_or_default(),
+        None => Secrets::default(),
+    }
+}
+
+async fn local_secrets(settings: &Settings) -> Result<Secrets, PgError> {
+    let file = settings.backup.secrets_file.clone();
+    let collect = move || Secrets::collect(file.as_deref()).map_err(std::io::Error::other);
+    on_disk("read pgbackrest.secrets_file", collect).await
+}
+
+/// A member's own secrets take precedence, so the operator would keep a passphrase or a new key that is not in use.
+pub(super) async fn require_agreement(settings: &Settings, policy: &Policy) -> Result<(), PgError> {
+    let (local, before) =
+        (local_secrets(settings).await?, distributed(settings, settings.backup.policy.as_ref()).await);
+    for (name, value) in &distributed(settings, Some(policy)).await.0 {
+        let matters = if name == Secrets::PASSPHRASE { policy.encrypt } else { before.0.get(name) != Some(value) };
+        if matters && local.0.get(name).is_some_and(|own| own != value) {
+            return failure(format!(
+                "pgbackrest.secrets_file or the agent's environment has another {name}, which takes precedence. Give \
+                 the same value with --secrets-file, or remove it there"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Writes the file for this member.
 pub async fn write(settings: &Settings, policy: &Policy, path: PathBuf) -> Result<(), PgError> {
     if let Some(problem) = policy.problems.first() {
         return failure(problem);
     }
-    let file = settings.backup.secrets_file.clone();
-    let collect = move || Secrets::collect(file.as_deref()).map_err(std::io::Error::other);
-    let local = on_disk("read pgbackrest.secrets_file", collect).await?;
-    let mut secrets = match &policy.secrets_id {
-        Some(id) => stored_secrets(settings, id).await.unwrap_or_default(),
-        None => Secrets::default(),
-    };
-    secrets.0.extend(local.0);
+    let mut secrets = distributed(settings, Some(policy)).await;
+    secrets.0.extend(local_secrets(settings).await?.0);
     if policy.encrypt && !secrets.0.contains_key(Secrets::PASSPHRASE) {
         return failure(
             "this member lacks the passphrase of the repository. Start a member that has it, or put repo1-cipher-pass \

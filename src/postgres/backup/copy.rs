@@ -1,11 +1,11 @@
 //! Restores outside a cluster: a side copy, and the data directory of a new cluster.
 
 use super::activity::Activity;
-use super::dropped::Loss;
 use super::pgbackrest::Repository;
 use super::recovery::{Placement, Recovery};
+use super::rescue::{self, Rescue};
 use super::scratch::{self, Ending, Installation, Scratch};
-use super::survey::{Contents, Survey};
+use super::survey::Contents;
 use super::target::{self, Resolved, local_history};
 use super::work_directory::tablespaces;
 use super::{failure, on_disk};
@@ -33,6 +33,8 @@ pub struct Request<'a> {
     pub repository: &'a Repository,
     pub target: &'a Target,
     pub timeline: Option<Timeline>,
+    /// The label of the only backup that may be used.
+    pub backup: Option<&'a str>,
     /// It must be empty or missing.
     pub dir: &'a Path,
     pub activity: &'a Activity,
@@ -41,7 +43,7 @@ pub struct Request<'a> {
 /// A copy whose server is running.
 pub struct SideCopy {
     pub plan: Plan,
-    pub loss: Option<Loss>,
+    pub rescue: Option<Rescue>,
     pub warnings: Vec<String>,
     pub conninfo: Conninfo,
     pub bin_dir: PathBuf,
@@ -63,24 +65,27 @@ pub struct NewCluster {
     pub dynamic: Map<String, Value>,
 }
 
+/// The major version of the data at the target.
+pub async fn major_for(repository: &Repository, target: &Target, backup: Option<&str>) -> Result<u32, PgError> {
+    Ok(Contents::read_for(repository, None, target, backup).await?.stanza.major)
+}
+
 impl<'a> Request<'a> {
-    async fn survey(
+    /// Without the timeline of a member, it follows the newest one in the repository.
+    async fn recovery(
         &self,
         contents: &Contents<'_>,
-        current: Timeline,
-        known: Option<String>,
-    ) -> Result<Survey, PgError> {
-        let now = self.activity.clock().wall();
-        let survey = contents.survey(current, known, now).await?;
-        match target::other_timeline(contents, &survey, self.target, self.timeline).await? {
-            Some(other) => contents.survey(other, None, now).await,
-            None => Ok(survey),
-        }
-    }
-
-    fn recovery(&self, installation: Installation, survey: Survey, placement: Placement) -> Recovery<'a> {
-        let (repository, dir, activity) = (self.repository, self.dir.to_owned(), self.activity);
-        Recovery { repository, installation, survey, dir, placement, live: None, activity, unpacked: None }
+        installation: Installation,
+        placement: Placement,
+        member: Option<(PathBuf, Timeline)>,
+    ) -> Result<Recovery<'a>, PgError> {
+        let (timeline, known) = match member.as_ref().filter(|_| !contents.is_superseded) {
+            Some((data_dir, timeline)) => (*timeline, local_history(data_dir, *timeline)),
+            None => (contents.newest_before(Timeline(u32::MAX)).await?, None),
+        };
+        let survey = contents.survey(timeline, known, self.activity.clock().wall()).await?;
+        let (place, live) = ((self.dir.to_owned(), placement), member.map(|(data_dir, _)| data_dir));
+        Ok(Recovery::new(self.repository, installation, survey, place, live, self.activity))
     }
 
     /// After a failure, empties the directories again, so that the command can be repeated.
@@ -106,28 +111,37 @@ impl<'a> Request<'a> {
         if self.dir.starts_with(&data_dir) || data_dir.canonicalize().is_ok_and(|own| existing.starts_with(own)) {
             return failure("the copy must be outside the member's data directory");
         }
-        let contents = Contents::read(self.repository, Some(system_id)).await?;
-        let survey = self.survey(&contents, current, local_history(&data_dir, current)).await?;
-        let installation = Installation::of(instance, survey.major).await?;
-        let mut recovery = self.recovery(installation.clone(), survey, Placement::Below(tablespaces.clone()));
-        recovery.live = Some(data_dir);
-        let (Resolved { plan, loss, warnings }, server) = match self.recover(&mut recovery).await {
+        let contents = Contents::read_for(self.repository, Some(system_id), self.target, self.backup).await?;
+        let mut installation = Installation::of(instance, contents.stanza.major).await?;
+        if contents.is_superseded {
+            installation.parameters.clear();
+        }
+        let placement = Placement::Below(tablespaces.clone());
+        let mut recovery = self.recovery(&contents, installation.clone(), placement, Some((data_dir, current))).await?;
+        let (Resolved { plan, loss, mut warnings }, server) = match self.recover(&mut recovery, &contents).await {
             Ok(recovered) => recovered,
             Err(error) => return self.undo(&installation, vec![tablespaces], error).await,
         };
+        let mut rescue = None;
+        if let (Target::BeforeDrop(table), Some(loss)) = (self.target, loss) {
+            self.activity.begin("counting the rows");
+            match rescue::examine(&server, table, &loss, &self.repository.cancel).await {
+                Ok(found) => rescue = Some(found),
+                Err(error) => warnings.push(format!("the lost tables could not be read in the copy: {error}")),
+            }
+        }
         let conninfo = server.conninfo(&instance.settings().postgresql.database);
         server.leave_running();
         let directories = [self.dir.to_owned(), tablespaces].into_iter().filter(|it| it.exists()).collect();
-        Ok(SideCopy { plan, loss, warnings, conninfo, bin_dir: installation.bin_dir, directories })
+        Ok(SideCopy { plan, rescue, warnings, conninfo, bin_dir: installation.bin_dir, directories })
     }
 
-    async fn recover(&self, recovery: &mut Recovery<'_>) -> Result<(Resolved, Scratch), PgError> {
-        let resolved = target::resolve(recovery, self.target).await?;
-        if recovery.live.is_none() {
-            // Recovery needs the libraries and limits of the cluster that was backed up.
-            let text = std::fs::read_to_string(self.dir.join("postgresql.conf")).unwrap_or_default();
-            recovery.installation.parameters = conf_file::parse(&text).into_iter().collect();
-        }
+    async fn recover(
+        &self,
+        recovery: &mut Recovery<'_>,
+        contents: &Contents<'_>,
+    ) -> Result<(Resolved, Scratch), PgError> {
+        let resolved = target::resolve(recovery, contents, self.target, self.timeline).await?;
         let mut server = recovery.replay(resolved.plan.point, Ending::Promote).await?;
         if let Placement::Below(parent) = &recovery.placement
             && tablespaces(self.dir).values().any(|location| !location.starts_with(parent))
@@ -160,22 +174,33 @@ impl<'a> Request<'a> {
 
     /// Leaves a stopped primary.
     pub async fn new_cluster(&self, installation: Installation, roles: &Roles) -> Result<NewCluster, PgError> {
-        let contents = Contents::read(self.repository, None).await?;
-        let survey = self.survey(&contents, contents.newest_before(Timeline(u32::MAX)).await?, None).await?;
-        let mut locations = vec![self.dir.to_owned()];
-        for backup in &survey.catalog.backups {
-            locations.extend(self.repository.tablespaces(&backup.label).await?.into_values());
+        let contents = Contents::read_for(self.repository, None, self.target, self.backup).await?;
+        let (mut locations, mut unreadable) = (vec![self.dir.to_owned()], Vec::new());
+        for backup in contents.backups() {
+            match self.repository.tablespaces(&backup.label).await {
+                Ok(found) => locations.extend(found.into_values()),
+                Err(error) => unreadable.push((backup, error)),
+            }
         }
         require_empty(&locations)?;
-        let mut recovery = self.recovery(installation.clone(), survey, Placement::Original);
-        match self.adapt(&mut recovery, roles).await {
+        let mut recovery = self.recovery(&contents, installation.clone(), Placement::Original, None).await?;
+        // Their tablespaces are not known to be empty.
+        for (backup, error) in unreadable {
+            recovery.reject(backup, error).await?;
+        }
+        match self.adapt(&mut recovery, &contents, roles).await {
             Err(error) => self.undo(&installation, locations, error).await,
             done => done,
         }
     }
 
-    async fn adapt(&self, recovery: &mut Recovery<'_>, roles: &Roles) -> Result<NewCluster, PgError> {
-        let (Resolved { plan, mut warnings, .. }, server) = self.recover(recovery).await?;
+    async fn adapt(
+        &self,
+        recovery: &mut Recovery<'_>,
+        contents: &Contents<'_>,
+        roles: &Roles,
+    ) -> Result<NewCluster, PgError> {
+        let (Resolved { plan, mut warnings, .. }, server) = self.recover(recovery, contents).await?;
         let session = server.connect("postgres").await?;
         if let Some(secret) = &roles.superuser_password {
             password::set(&session, &recovery.installation.superuser, secret, Commit::Local).await?;

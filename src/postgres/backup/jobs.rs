@@ -6,7 +6,7 @@ use super::pgbackrest::Repository;
 use super::recovery::{Placement, Recovery};
 use super::scratch::{self, Ending, Installation};
 use super::survey::{Contents, Survey};
-use super::target::{backup_for, local_history};
+use super::target::local_history;
 use super::work_directory::{WorkDirectory, tablespaces};
 use super::{QUERY_TIMEOUT, failure, on_disk};
 use crate::cluster::backup::{ArchiveMark, Catalog, Point, WalPoint};
@@ -107,6 +107,28 @@ pub async fn back_up(
     repository.back_up(instance, is_full, activity).await
 }
 
+/// Removes the backups beyond the retention. pgBackRest keeps the newest full one, whichever history that is on.
+pub async fn expire(repository: &Repository, catalog: &Catalog) -> Result<(), PgError> {
+    let contents = Contents::read(repository, Some(&catalog.system_id)).await?;
+    if contents.backups().filter(|backup| backup.is_full).last() != catalog.last_full() {
+        return Ok(());
+    }
+    repository.expire().await
+}
+
+/// Whether a backup is beyond the retention. No new backup replaces it, so the one that would stay is read.
+pub async fn can_free_space(repository: &Repository, catalog: &Catalog, activity: &Activity) -> Result<bool, PgError> {
+    let Some(kept) = catalog.backups.last() else { return Ok(false) };
+    if !repository.has_expired_backups().await? {
+        return Ok(false);
+    }
+    activity.begin(&format!("checking the backup {} before older ones expire", kept.label));
+    if !repository.is_intact(kept).await? {
+        return failure(format!("the backup {} is damaged", kept.label));
+    }
+    Ok(true)
+}
+
 /// Restores up to the marker, checks the result, and removes it. Returns the time until the server was ready.
 pub async fn verify(
     instance: &Instance,
@@ -119,7 +141,7 @@ pub async fn verify(
     let installation = Installation::of(instance, survey.major).await?;
     let (dir, live) = (WorkDirectory::new(&instance.data_dir(), "verify").scratch(), Some(instance.data_dir()));
     let placement = Placement::Below(dir.with_file_name("tablespaces"));
-    let recovery = Recovery { repository, installation, survey, dir, placement, live, activity, unpacked: None };
+    let recovery = Recovery::new(repository, installation, survey, (dir, placement), live, activity);
     let result = restore_and_check(recovery, Point::After(marker.lsn)).await;
     remove_verification(instance).await.and(result)
 }
@@ -133,8 +155,12 @@ pub async fn remove_verification(instance: &Instance) -> Result<(), PgError> {
 
 async fn restore_and_check(mut recovery: Recovery<'_>, point: Point) -> Result<Duration, PgError> {
     let (activity, major) = (recovery.activity, recovery.survey.major);
-    let (began, backup) = (activity.clock().mono(), backup_for(&recovery.survey, point)?);
-    recovery.unpack(&backup).await?;
+    let began = activity.clock().mono();
+    recovery.unpack_for(point.lsn()).await?;
+    // A restore would go on with an older backup, but the operator must learn of the damage.
+    if let Some(reason) = recovery.failed.values().next_back() {
+        return failure(reason);
+    }
     activity.begin("replaying WAL");
     let server = recovery.replay(point, Ending::Promote).await?;
     let took = activity.clock().mono().since(began);

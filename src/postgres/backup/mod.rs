@@ -8,9 +8,12 @@ pub mod config_file;
 pub mod copy;
 mod dropped;
 pub mod jobs;
+pub mod lag;
 mod pgbackrest;
+mod reader;
 mod recovery;
 pub(super) mod replica;
+mod rescue;
 pub(super) mod restore;
 mod roles;
 pub(super) mod saved;
@@ -21,8 +24,8 @@ mod wal;
 mod work_directory;
 
 pub use activity::Activity;
-pub use dropped::Loss;
 pub use pgbackrest::Repository;
+pub use rescue::{CopyBack, Rescue};
 pub use scratch::Installation;
 
 use super::{Cancel, PgError};

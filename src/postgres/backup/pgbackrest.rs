@@ -22,6 +22,10 @@ const SHORT: Duration = Duration::from_secs(40);
 const LONG: Duration = Duration::from_mins(5);
 /// The first release of pgBackRest 2 that works with each major version, and that has all options used here.
 const RELEASES: [(u32, u32); 4] = [(13, 41), (16, 46), (17, 52), (18, 55)];
+/// The start of the name of a stanza that exists only during a check.
+pub(super) const PROBE: &str = "patroni-check-";
+/// Version 2.60 neither restores nor expires a backup with bad pages by default. Earlier ones ignore the variable.
+const PAGE_ERROR: &str = "PGBACKREST_CHECKSUM_PAGE_ERROR";
 const WRONG_PASSPHRASE: &str = "the repository cannot be decrypted. Supply its passphrase as repo1-cipher-pass in a \
     secrets file, or choose another repository or stanza";
 
@@ -34,7 +38,7 @@ pub struct Repository {
     pub cancel: Cancel,
 }
 
-/// The newest system identifier of a stanza, with its backups.
+/// One generation of a stanza, with its backups. A major upgrade begins a new one, and so does its rollback.
 pub struct Stanza {
     pub system_id: String,
     pub major: u32,
@@ -62,6 +66,11 @@ impl Repository {
     fn command(&self, name: &str) -> Program {
         let options = [format!("--config={}", self.config_file.display()), format!("--stanza={}", self.stanza)];
         Program::new(&self.program).in_directory("/".into()).args(options).arg(name).keep_output()
+    }
+
+    fn on(&self, name: &str, data_dir: &Path) -> Program {
+        let path: PathBuf = std::path::absolute(data_dir).as_deref().unwrap_or(data_dir).components().collect();
+        self.command(name).arg(format!("--pg1-path={}", path.display()))
     }
 
     /// A command that logs in to the local server as the agent does.
@@ -127,9 +136,16 @@ impl Repository {
 
     /// `None`: the stanza has not been created.
     pub async fn read_stanza(&self) -> Result<Option<Stanza>, PgError> {
-        let Some(info) = self.info(None).await? else { return Ok(None) };
-        parse_stanza(&info, &self.stanza)
-            .map_or(failure("the output of pgbackrest info is incomplete"), |it| Ok(Some(it)))
+        Ok(self.generations().await?.pop())
+    }
+
+    /// Oldest first.
+    pub(super) async fn generations(&self) -> Result<Vec<Stanza>, PgError> {
+        let Some(info) = self.info(None).await? else { return Ok(Vec::new()) };
+        let mut databases: Vec<&Value> = info.get("db").and_then(Value::as_array).into_iter().flatten().collect();
+        databases.sort_by_key(|db| db.get("id").and_then(Value::as_u64));
+        let all: Option<Vec<_>> = databases.into_iter().map(|db| parse_stanza(&info, db, &self.stanza)).collect();
+        all.filter(|all| !all.is_empty()).map_or(failure("the output of pgbackrest info is incomplete"), Ok)
     }
 
     /// The location of each tablespace in a backup, by OID.
@@ -141,7 +157,8 @@ impl Repository {
     }
 
     pub async fn stanzas(&self) -> Result<Vec<String>, PgError> {
-        Ok(self.run(self.command("repo-ls").arg("backup").within(SHORT)).await?.lines().map(str::to_owned).collect())
+        let names = self.run(self.command("repo-ls").arg("backup").within(SHORT)).await?;
+        Ok(names.lines().filter(|name| !name.starts_with(PROBE)).map(str::to_owned).collect())
     }
 
     /// The matching files of a directory, with the time when each was written.
@@ -172,6 +189,22 @@ impl Repository {
         self.run(self.command("repo-get").arg(path).within(SHORT)).await
     }
 
+    /// Creates the stanza from the control file alone, which a standby has too.
+    pub(super) async fn create_probe(&self, data_dir: &Path) -> Result<(), PgError> {
+        self.run(self.on("stanza-create", data_dir).arg("--no-online").within(SHORT)).await.map(drop)
+    }
+
+    pub(super) async fn delete_probe(&self, data_dir: &Path) -> Result<(), PgError> {
+        if !self.stanza.starts_with(PROBE) {
+            return failure(format!("the stanza {} is not that of a check", self.stanza));
+        }
+        self.run(self.command("stop").within(SHORT)).await?;
+        let deleted = self.run(self.on("stanza-delete", data_dir).arg("--force").within(SHORT)).await;
+        // The stop file stays unless a stanza was deleted.
+        deleted.and(self.run(self.command("start").within(SHORT)).await).map(drop)
+    }
+
+    /// Only for agents of version 0.2, which look for such a file. pgBackRest 2.60 lacks this command and the next.
     pub(super) async fn create_empty(&self, name: &str) -> Result<(), PgError> {
         self.run(self.command("repo-put").args(["--raw", name]).within(SHORT)).await.map(drop)
     }
@@ -191,8 +224,19 @@ impl Repository {
         self.run(with_progress(program, "copying the files".to_owned(), activity)).await.map(drop)
     }
 
-    pub async fn expire(&self) -> Result<(), PgError> {
-        self.run(self.command("expire")).await.map(drop)
+    pub(super) async fn expire(&self) -> Result<(), PgError> {
+        self.run(self.command("expire").env(PAGE_ERROR, "n")).await.map(drop)
+    }
+
+    pub(super) async fn has_expired_backups(&self) -> Result<bool, PgError> {
+        let program = self.command("expire").env(PAGE_ERROR, "n").args(["--dry-run", "--log-level-console=info"]);
+        Ok(self.run(program.within(LONG)).await?.contains("repo1: expire "))
+    }
+
+    /// Reads the whole repository. `verify` exits with 0 whatever it finds.
+    pub(super) async fn is_intact(&self, backup: &Backup) -> Result<bool, PgError> {
+        let report = self.run(self.command("verify").args(["--output=text", "--verbose"])).await?;
+        Ok(report.contains(&format!("backup: {}, status: valid", backup.label)))
     }
 
     /// Restores the files of a backup, and keeps those that are equal. The caller writes the recovery settings.
@@ -200,6 +244,7 @@ impl Repository {
         // Restores into different directories may run at the same time.
         let lock = self.config_file.with_file_name("lock").join(hex(&sha256(data_dir.as_os_str().as_encoded_bytes())));
         let program = self.command("restore").env("PGBACKREST_LOCK_PATH", &lock.to_string_lossy());
+        let program = if backup.has_bad_pages { program.env(PAGE_ERROR, "n") } else { program };
         let program = program.args(["--delta", "--type=standby", "--target-timeline=current"]);
         let program = program.args([format!("--set={}", backup.label), format!("--pg1-path={}", data_dir.display())]);
         with_progress(program, format!("restoring the backup {}", backup.label), activity)
@@ -207,8 +252,8 @@ impl Repository {
 
     /// pgBackRest reads the system identifier from `data_dir`.
     pub(super) async fn fetch_segment(&self, name: &str, to: &Path, data_dir: &Path) -> Result<(), PgError> {
-        let program = self.command("archive-get").args(["--no-archive-async", name]).arg(to);
-        self.run(program.arg(format!("--pg1-path={}", data_dir.display())).within(LONG)).await.map(drop)
+        let program = self.on("archive-get", data_dir).args(["--no-archive-async", name]);
+        self.run(program.arg(std::path::absolute(to).as_deref().unwrap_or(to)).within(LONG)).await.map(drop)
     }
 
     pub(super) fn restore_command(&self, data_dir: &Path) -> String {
@@ -238,6 +283,8 @@ fn explain(message: &str) -> String {
     let advice = match start {
         _ if start.contains("with 403") || start.contains("with 401") => " check the keys and their permissions",
         _ if start.contains("with 404") => " check that the bucket exists",
+        _ if start.contains("unexpected control version") => " Install a newer pgBackRest",
+        _ if start.contains("No space left") => "; if the repository is full, lower the retention",
         _ if start.contains("requires option") => "; give secrets in a secrets file, and other options with --option",
         _ => "",
     };
@@ -248,12 +295,11 @@ fn time(seconds: &Value) -> Option<Wall> {
     Wall::from_second(seconds.as_i64()?).ok()
 }
 
-fn parse_stanza(info: &Value, name: &str) -> Option<Stanza> {
-    let newest = info.get("db")?.as_array()?.iter().max_by_key(|db| db.get("id").and_then(Value::as_u64))?;
-    let (id, version) = (newest.get("id")?, newest.get("version")?.as_str()?);
+fn parse_stanza(info: &Value, database: &Value, name: &str) -> Option<Stanza> {
+    let (id, version) = (database.get("id")?, database.get("version")?.as_str()?);
     let own = info.get("backup")?.as_array()?.iter().filter(|backup| backup.pointer("/database/id") == Some(id));
     Some(Stanza {
-        system_id: newest.get("system-id")?.as_u64()?.to_string(),
+        system_id: database.get("system-id")?.as_u64()?.to_string(),
         major: version.split('.').next()?.parse().ok()?,
         archive: format!("archive/{name}/{version}-{id}"),
         backups: own.filter_map(parse_backup).collect(),

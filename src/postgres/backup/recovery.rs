@@ -3,22 +3,17 @@
 use super::activity::Activity;
 use super::archive::segment_name;
 use super::pgbackrest::Repository;
+use super::reader::Reader;
 use super::scratch::{self, Ending, Installation, Launch, RESERVE, Scratch};
 use super::survey::Survey;
 use super::work_directory::{self, tablespaces};
-use super::{failure, on_disk, wal};
-use crate::cluster::backup::{Backup, Point};
+use super::{failure, on_disk};
+use crate::cluster::backup::{Backup, Point, Target};
 use crate::postgres::PgError;
-use crate::postgres::upgrade::layout::remove;
 use crate::types::{Lsn, Timeline};
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
-
-/// Segments for one run of `pg_waldump`.
-const BATCH: u64 = 8;
 
 /// Where the tablespaces of a backup go.
 pub(super) enum Placement {
@@ -37,25 +32,92 @@ pub(super) struct Recovery<'a> {
     /// The data directory of this host's member.
     pub live: Option<PathBuf>,
     pub activity: &'a Activity,
-    pub unpacked: Option<Unpacked>,
+    unpacked: Option<Unpacked>,
+    /// The backups that could not be restored, with the reasons.
+    pub failed: BTreeMap<String, String>,
 }
 
-pub(super) struct Unpacked {
+struct Unpacked {
     backup: Backup,
     has_run: bool,
     /// The creation of a tablespace that this host's member uses. Its replay would overwrite that member's files.
     barrier: Option<(Lsn, PathBuf)>,
 }
 
-impl Recovery<'_> {
-    /// Makes the directory equal to this backup.
-    pub async fn unpack(&mut self, backup: &Backup) -> Result<(), PgError> {
-        if self.unpacked.as_ref().is_some_and(|it| it.backup == *backup && !it.has_run) {
-            return Ok(());
+impl<'a> Recovery<'a> {
+    pub fn new(
+        repository: &'a Repository,
+        installation: Installation,
+        survey: Survey,
+        (dir, placement): (PathBuf, Placement),
+        live: Option<PathBuf>,
+        activity: &'a Activity,
+    ) -> Self {
+        Self {
+            repository,
+            installation,
+            survey,
+            dir,
+            placement,
+            live,
+            activity,
+            unpacked: None,
+            failed: BTreeMap::new(),
         }
+    }
+
+    /// Changes to another history, or to another choice of backups.
+    pub fn follow(&mut self, survey: Survey) {
+        (self.survey, self.unpacked) = (survey, None);
+    }
+
+    /// Makes the directory equal to the best backup that leads to `lsn` and can be restored.
+    pub async fn unpack_for(&mut self, lsn: Lsn) -> Result<Backup, PgError> {
+        let candidates: Vec<Backup> = self.survey.catalog.candidates(lsn).into_iter().cloned().collect();
+        for backup in &candidates {
+            if !self.failed.contains_key(&backup.label) && self.unpack(backup).await? {
+                return Ok(backup.clone());
+            }
+        }
+        match candidates.first().and_then(|best| self.failed.get(&best.label)) {
+            Some(reason) => failure(reason),
+            None => self.survey.outside(Target::Lsn(lsn)),
+        }
+    }
+
+    /// pgBackRest fetches WAL only for a data directory, and that of any backup serves.
+    pub async fn prepare_reading(&mut self, lsn: Lsn) -> Result<(), PgError> {
+        if self.unpacked.is_none() {
+            self.unpack_for(lsn).await?;
+        }
+        Ok(())
+    }
+
+    /// What the operator must know about the choice of this backup.
+    pub fn warnings(&self, used: &Backup, lsn: Lsn) -> Vec<String> {
+        let (mut warnings, label): (Vec<String>, _) = (self.failed.values().cloned().collect(), &used.label);
+        let is_skipped = |it: &&Backup| it.has_bad_pages && it.stop_lsn > used.stop_lsn;
+        if used.has_bad_pages {
+            warnings
+                .push(format!("the backup {label} has pages with a wrong checksum, so the restored data is damaged"));
+        } else if let Some(bad) = self.survey.catalog.candidates(lsn).into_iter().find(is_skipped) {
+            warnings.push(format!("the backup {} has pages with a wrong checksum, so {label} is used", bad.label));
+        }
+        warnings
+    }
+
+    /// `false`: pgBackRest could not restore this backup.
+    async fn unpack(&mut self, backup: &Backup) -> Result<bool, PgError> {
+        if self.unpacked.as_ref().is_some_and(|it| it.backup == *backup && !it.has_run) {
+            return Ok(true);
+        }
+        self.unpacked = None;
         scratch::end_leftovers(&self.dir, &self.installation.postgres).await;
-        let (own, live) = (self.repository.tablespaces(&backup.label).await?, self.live.as_deref().map(tablespaces));
-        let live = live.unwrap_or_default();
+        let own = match self.repository.tablespaces(&backup.label).await {
+            Ok(own) => own,
+            Err(error) => return self.reject(backup, error).await,
+        };
+        let live = self.live.as_deref().map(tablespaces).unwrap_or_default();
         let place = |(oid, location): (&String, &PathBuf)| match &self.placement {
             Placement::Original => (oid.clone(), location.clone()),
             Placement::Below(parent) => (oid.clone(), parent.join(oid)),
@@ -68,7 +130,10 @@ impl Recovery<'_> {
         let (dir, kept) = (self.dir.clone(), places.clone());
         on_disk("prepare the directory", move || work_directory::clear_leftovers(&dir, &kept)).await?;
         let maps = places.iter().map(|(oid, path)| format!("--tablespace-map={oid}={}", path.display()));
-        self.repository.run(self.repository.restore(backup, &self.dir, self.activity).args(maps)).await?;
+        let program = self.repository.restore(backup, &self.dir, self.activity).args(maps);
+        if let Err(error) = self.repository.run(program).await {
+            return self.reject(backup, error).await;
+        }
         let limit = Timeline(self.survey.archive.timeline.0.saturating_add(1));
         self.survey.write_histories(self.dir.join("pg_wal"), limit).await?;
         let is_abandoned = self.survey.archive.runs.iter().any(|(timeline, _)| *timeline >= limit);
@@ -77,7 +142,16 @@ impl Recovery<'_> {
             false => None,
         };
         self.unpacked = Some(Unpacked { backup: backup.clone(), has_run: false, barrier });
-        Ok(())
+        Ok(true)
+    }
+
+    /// Excludes a backup from the choice, and returns `false`.
+    pub async fn reject(&mut self, backup: &Backup, error: PgError) -> Result<bool, PgError> {
+        let PgError::Program(reason) = error else { return Err(error) };
+        // If the repository itself has failed, every other backup would fail too.
+        self.repository.read_stanza().await?;
+        self.failed.insert(backup.label.clone(), format!("the backup {} cannot be restored: {reason}", backup.label));
+        Ok(false)
     }
 
     fn require_space(&self, backup: &Backup, places: &BTreeMap<String, PathBuf>) -> Result<(), PgError> {
@@ -106,7 +180,8 @@ impl Recovery<'_> {
     ) -> Result<Option<(Lsn, PathBuf)>, PgError> {
         let location =
             |text: &str| Some(PathBuf::from(text.strip_prefix("CREATE ")?.split_once('"')?.1.strip_suffix('"')?));
-        let created = self.scan(backup.start_lsn..self.window_end(backup), Some("Tablespace"), location).await?;
+        let created =
+            self.reader().scan(backup.start_lsn..self.window_end(backup), Some("Tablespace"), location).await?;
         let is_live = |path: &PathBuf| live.values().any(|it| it.canonicalize().ok() == path.canonicalize().ok());
         Ok(created.into_iter().find(|(_, path)| is_live(path)))
     }
@@ -159,44 +234,9 @@ impl Recovery<'_> {
         server.stop(self.activity, &self.repository.cancel).await
     }
 
-    /// The records in this range for whose description `select` returns a value. A backup must have been unpacked.
-    pub async fn scan<T: Send + 'static>(
-        &self,
-        range: Range<Lsn>,
-        manager: Option<&str>,
-        select: impl Fn(&str) -> Option<T> + Send + Sync + Clone + 'static,
-    ) -> Result<Vec<(Lsn, T)>, PgError> {
-        let (archive, dir) = (&self.survey.archive, self.dir.join("pg_wal/scan"));
-        let (first, end) = (archive.number(range.start), range.end.0.div_ceil(archive.segment_size));
-        let found = Arc::new(Mutex::new(BTreeMap::new()));
-        let mut start = first;
-        while start < end {
-            self.activity.update(|| format!("searching the WAL: segment {} of {}", start - first + 1, end - first));
-            let (stop, made) = (end.min(start + BATCH), dir.clone());
-            on_disk("make a directory for WAL", move || remove(&made).and_then(|()| std::fs::create_dir(&made)))
-                .await?;
-            for number in start..stop {
-                // pg_waldump reads files of one timeline only.
-                let path = dir.join(segment_name(archive.timeline, number, archive.segment_size));
-                self.repository.fetch_segment(&archive.name(number), &path, &self.dir).await?;
-            }
-            let (range, select, shared) = (range.clone(), select.clone(), Arc::clone(&found));
-            let program = self.installation.program("pg_waldump").read_lines(move |line| {
-                let record = wal::record(line).filter(|(lsn, _)| range.contains(lsn));
-                let selected = record.and_then(|(lsn, description)| Some((lsn, select(description)?)));
-                shared.lock().unwrap_or_else(PoisonError::into_inner).extend(selected);
-            });
-            let bounds = [format!("--start={}", archive.start_of(start)), format!("--end={}", archive.start_of(stop))];
-            let program = program.arg("--path").arg(&dir).arg(format!("--timeline={}", archive.timeline)).args(bounds);
-            let finished = program.args(manager.map(|it| format!("--rmgr={it}"))).run(&self.repository.cancel).await?;
-            if !finished.success() {
-                return failure(format!("the archived WAL cannot be read: {}", finished.stderr.trim()));
-            }
-            // The batches overlap, because a record can continue in the next segment.
-            start = if stop == end { end } else { stop - 1 };
-        }
-        on_disk("remove the fetched WAL", move || remove(&dir)).await?;
-        let found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
-        Ok(found.into_iter().collect())
+    /// A backup must have been unpacked.
+    pub fn reader(&self) -> Reader<'_> {
+        let Self { repository, installation, survey, dir, activity, .. } = self;
+        Reader { repository, installation, archive: &survey.archive, dir, activity }
     }
 }

@@ -78,8 +78,10 @@ async fn restore(instance: &Instance, source: &Upstream, cancel: &Cancel) -> Res
     drop(session);
     let contents = Contents::read(&repository, Some(&system.system_id)).await?;
     let survey = contents.survey(system.timeline, history, instance.clock().wall()).await?;
-    let (Some(window), Some(backup)) = (survey.catalog.open_window(), survey.catalog.backups.last()) else {
-        return failure(format!("no backup leads to the present WAL of {}", source.name));
+    let window = survey.catalog.open_window();
+    let best = window.and_then(|window| survey.catalog.candidates(window.last_lsn()).into_iter().next());
+    let (Some(window), Some(backup)) = (window, best.filter(|backup| !backup.has_bad_pages)) else {
+        return failure(format!("no intact backup leads to the present WAL of {}", source.name));
     };
     // A hole at the end of the archive does not show in the listing.
     let next = survey.archive.ancestors.iter().find(|(_, end)| window.to_lsn < *end).map_or(system.timeline, |it| it.0);

@@ -1,7 +1,9 @@
 //! A member's local work in a restore of the cluster. The rules decide when each task runs.
 
 use super::activity::Activity;
+use super::archive::Archive;
 use super::pgbackrest::Repository;
+use super::reader::Reader;
 use super::recovery::{Placement, Recovery};
 use super::scratch::{self, Ending, Installation};
 use super::survey::{Contents, Survey};
@@ -20,11 +22,15 @@ use crate::postgres::provision::{create_replica, rewind_marker};
 use crate::postgres::upgrade::layout::entries;
 use crate::postgres::{Cancel, PgError};
 use crate::types::{Lsn, Timeline};
+use std::ops::Range;
+use std::time::Duration;
 
 /// Lines of the history file in the record. A member on an older timeline is copied.
 const KEPT_ANCESTORS: usize = 16;
 /// The offset of the first record in a segment.
 const FIRST_RECORD: u64 = 40;
+/// The cluster has no primary meanwhile.
+const LAST_WAL_TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Work<'a> {
     instance: &'a Instance,
@@ -44,13 +50,13 @@ pub(in crate::postgres) async fn run(
     scratch::end_leftovers(&directory.scratch(), &instance.bin("postgres")).await;
     let (work, done) = (Work { instance, id: &task.id, directory, activity, cancel }, |()| RestoreReport::default());
     let result = match &task.work {
-        RestoreWork::Recover { system_id, target, timeline, current, reaches } => {
-            work.recover(system_id, (target, *timeline), *current, *reaches).await
+        RestoreWork::Recover { system_id, target, timeline, backup, current, reaches } => {
+            work.recover(system_id, (target, *timeline, backup.as_deref()), *current, *reaches).await
         }
-        RestoreWork::Prepare { plan, timeline, is_rollback, primary } => {
-            work.prepare(plan, *timeline, *is_rollback, primary.as_deref()).await
+        RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven } => {
+            work.prepare(plan, *timeline, *is_rollback, primary.as_deref(), *proven).await
         }
-        RestoreWork::CheckArchive { checked } => work.check_archive(control, *checked).await,
+        RestoreWork::CheckArchive { proven } => work.check_archive(control, *proven).await,
         RestoreWork::Install => work.install().await.map(done),
         RestoreWork::Discard => work.on_disk("remove the scratch directory", |it, _| it.discard()).await.map(done),
         RestoreWork::CleanUp => work.on_disk("remove the files of the restore", |it, _| it.clean_up()).await.map(done),
@@ -61,15 +67,35 @@ pub(in crate::postgres) async fn run(
     result
 }
 
-/// The end of the archive, if the cluster's history can be restored up to it and it is not before `lsn`.
-fn way_back(survey: &Survey, lsn: Lsn) -> Result<WalPoint, PgError> {
-    match survey.catalog.open_window().filter(|window| window.to_lsn >= lsn) {
-        Some(window) => Ok(WalPoint { timeline: survey.archive.timeline, lsn: window.to_lsn }),
-        None => failure(
-            "the repository cannot restore the present state, which a rollback needs. Run patronictl backup now, or use \
-             --no-rollback",
-        ),
-    }
+fn no_way_back(error: PgError) -> PgError {
+    let PgError::Program(reason) = error else { return error };
+    PgError::Program(format!(
+        "the repository cannot restore the present state, which a rollback needs. Run patronictl backup now --full, or use \
+         --no-rollback. The cause: {reason}"
+    ))
+}
+
+/// Reads the backup and the WAL that a rollback would use. Returns the end of the archive, which is not before `lsn`.
+async fn prove_way_back(recovery: &mut Recovery<'_>, lsn: Lsn) -> Result<WalPoint, PgError> {
+    let Some(window) = recovery.survey.catalog.open_window().filter(|window| window.to_lsn >= lsn).cloned() else {
+        return failure("the archive lacks WAL");
+    };
+    let backup = recovery.unpack_for(window.last_lsn()).await?;
+    prove_wal(recovery.reader(), backup.start_lsn..window.to_lsn).await
+}
+
+async fn prove_wal(reader: Reader<'_>, range: Range<Lsn>) -> Result<WalPoint, PgError> {
+    reader.activity.begin("checking the WAL for a rollback");
+    reader.scan(range.clone(), Some("XLOG"), |_| None::<()>).await?;
+    Ok(WalPoint { timeline: reader.archive.timeline, lsn: range.end })
+}
+
+/// Continues an earlier proof up to `end`. One segment is read again, because a record can span two.
+async fn prove_rest(reader: Reader<'_>, proven: WalPoint, end: Lsn) -> Result<WalPoint, PgError> {
+    // A failover can have left that timeline at an earlier point.
+    let fork = reader.archive.ancestors.iter().rfind(|(timeline, _)| *timeline <= proven.timeline);
+    let fork = fork.filter(|_| reader.archive.timeline != proven.timeline).map_or(proven.lsn, |(_, lsn)| *lsn);
+    prove_wal(reader, Lsn(proven.lsn.min(fork).0.saturating_sub(1))..end).await.map_err(no_way_back)
 }
 
 impl Work<'_> {
@@ -95,22 +121,13 @@ impl Work<'_> {
     async fn recovery<'r>(&'r self, repository: &'r Repository, survey: Survey) -> Result<Recovery<'r>, PgError> {
         let installation = Installation::of(self.instance, survey.major).await?;
         let (dir, live, activity) = (self.directory.scratch(), Some(self.instance.data_dir()), self.activity);
-        Ok(Recovery {
-            repository,
-            installation,
-            survey,
-            dir,
-            placement: Placement::Beside,
-            live,
-            activity,
-            unpacked: None,
-        })
+        Ok(Recovery::new(repository, installation, survey, (dir, Placement::Beside), live, activity))
     }
 
     async fn recover(
         &self,
         system_id: &str,
-        (target, wanted): (&Target, Option<Timeline>),
+        (target, wanted, label): (&Target, Option<Timeline>, Option<&str>),
         current: Timeline,
         reaches: Option<Lsn>,
     ) -> Result<RestoreReport, PgError> {
@@ -122,10 +139,20 @@ impl Work<'_> {
         };
         self.on_disk("make the scratch directory", begin).await?;
         let repository = Repository::of(&self.instance.settings(), self.cancel)?;
-        let contents = Contents::read(&repository, Some(system_id)).await?;
-        let (mut survey, mut warnings) = (self.survey(&contents, current).await?, Vec::new());
-        let way_back = reaches.map(|lsn| way_back(&survey, lsn)).transpose()?;
-        if let Some(window) = survey.catalog.open_window().filter(|_| reaches == Some(Lsn(0))) {
+        let mut contents = Contents::read_for(&repository, Some(system_id), target, label).await?;
+        if contents.is_superseded {
+            return failure(
+                "that data is from before a major upgrade or its rollback; use --copy, or patroni init --from-backup",
+            );
+        }
+        // A rollback may use any backup.
+        let label = contents.label.take();
+        let mut recovery = self.recovery(&repository, self.survey(&contents, current).await?).await?;
+        let (mut way_back, mut warnings) = (None, Vec::new());
+        if let Some(lsn) = reaches {
+            way_back = Some(prove_way_back(&mut recovery, lsn).await.map_err(no_way_back)?);
+        }
+        if let Some(window) = recovery.survey.catalog.open_window().filter(|_| reaches == Some(Lsn(0))) {
             warnings.push(format!(
                 "no primary is running, so a rollback returns only to the WAL that was archived until {}. Later \
                  commits are lost, unless you copy the last primary's data directory first. Without a running server, \
@@ -133,11 +160,11 @@ impl Work<'_> {
                 utc(window.to)
             ));
         }
-        if let Some(other) = target::other_timeline(&contents, &survey, target, wanted).await? {
-            survey = self.survey(&contents, other).await?;
+        if label.is_some() {
+            contents.label = label;
+            recovery.follow(self.survey(&contents, current).await?);
         }
-        let mut recovery = self.recovery(&repository, survey).await?;
-        let resolved = target::resolve(&mut recovery, target).await?;
+        let resolved = target::resolve(&mut recovery, &contents, target, wanted).await?;
         let server = recovery.replay(resolved.plan.point, Ending::Shutdown).await?;
         recovery.stop(server).await?;
         self.on_disk("mark the recovery as done", |directory, id| directory.mark("recovered", id)).await?;
@@ -151,12 +178,20 @@ impl Work<'_> {
         timeline: Timeline,
         is_rollback: bool,
         primary: Option<&Upstream>,
+        proven: Option<WalPoint>,
     ) -> Result<RestoreReport, PgError> {
         self.require("recovered")?;
         let repository = Repository::of(&self.instance.settings(), self.cancel)?;
         let contents = Contents::read(&repository, None).await?;
         let mut recovery = self.recovery(&repository, self.survey(&contents, plan.timeline).await?).await?;
-        let above_archive = contents.timelines.keys().last().map(|newest| Timeline(newest.0.saturating_add(1)));
+        let mut way_back = None;
+        // The confirmation can have taken hours. What is read now does not add to the downtime.
+        if let Some(proven) = proven {
+            let archive = &self.survey(&contents, proven.timeline).await?.archive;
+            let end = archive.own_runs().last().map_or(proven.lsn, |run| archive.start_of(run.end).max(proven.lsn));
+            way_back = Some(prove_rest(Reader { archive, ..recovery.reader() }, proven, end).await?);
+        }
+        let above_archive = contents.timelines.last().map(|newest| Timeline(newest.0.saturating_add(1)));
         if recovery.dir.join("recovery.signal").exists() {
             let timeline = timeline.max(above_archive.unwrap_or_default());
             recovery.survey.write_histories(recovery.dir.join("pg_wal"), timeline).await?;
@@ -184,28 +219,29 @@ impl Work<'_> {
             checkpoint: control.checkpoint_lsn,
             history: last.copied().collect(),
         };
-        Ok(RestoreReport { prepared: Some(prepared), warnings, ..RestoreReport::default() })
+        Ok(RestoreReport { prepared: Some(prepared), warnings, way_back, plan: None })
     }
 
     /// A primary that archives switches the segment just before its shutdown checkpoint.
-    async fn check_archive(&self, file: &ControlFile, checked: Option<Timeline>) -> Result<RestoreReport, PgError> {
+    async fn check_archive(&self, file: &ControlFile, proven: Option<WalPoint>) -> Result<RestoreReport, PgError> {
         let Some(control) = file.read().await.filter(|control| control.state == ControlState::ShutDown) else {
             return failure("the primary did not shut down cleanly");
         };
-        let size =
-            control.lines.iter().find(|(label, _)| label == "Bytes per WAL segment").and_then(|it| it.1.parse().ok());
-        let has_switched = size.and_then(|size| control.checkpoint_lsn.0.checked_rem(size)) == Some(FIRST_RECORD);
+        let size = super::lag::segment_size(&control).unwrap_or_default();
+        let has_switched = control.checkpoint_lsn.0.checked_rem(size) == Some(FIRST_RECORD);
         let status = self.instance.wal_dir().join("archive_status");
         let files = on_disk("read archive_status", move || entries(&status)).await?;
         if !has_switched || files.iter().any(|file| file.path().extension().is_some_and(|it| it == "ready")) {
             return failure("the primary could not archive its last WAL; see its log");
         }
-        let end = WalPoint { timeline: control.timeline, lsn: Lsn(control.checkpoint_lsn.0 - FIRST_RECORD) };
-        // A failover can leave a hole. Without one the archiver has worked in order, and a listing would add downtime.
-        if checked != Some(end.timeline) {
-            let repository = Repository::of(&self.instance.settings(), self.cancel)?;
-            way_back(&self.survey(&Contents::read(&repository, None).await?, end.timeline).await?, end.lsn)?;
-        }
+        let Some(proven) = proven else { return failure("the earlier WAL has not been checked") };
+        let (repository, dir) = (&Repository::of(&self.instance.settings(), self.cancel)?, &self.instance.data_dir());
+        let installation = &Installation::of(self.instance, self.instance.any_version().await.number()).await?;
+        let archive = &Archive::new(size, control.timeline, &local_history(dir, control.timeline).unwrap_or_default());
+        let reader = Reader { repository, installation, archive, dir, activity: self.activity };
+        let rest = prove_rest(reader, proven, Lsn(control.checkpoint_lsn.0 - FIRST_RECORD));
+        let late = |_| failure("the last WAL could not be read from the repository within a minute; try again");
+        let end = tokio::time::timeout(LAST_WAL_TIMEOUT, rest).await.unwrap_or_else(late)?;
         Ok(RestoreReport { way_back: Some(end), ..RestoreReport::default() })
     }
 

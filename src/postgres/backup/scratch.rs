@@ -5,8 +5,8 @@ use super::activity::Activity;
 use super::{failure, on_disk};
 use crate::cluster::ControlData;
 use crate::cluster::backup::Point;
-use crate::postgres::configuration::conf_file;
 use crate::postgres::configuration::parameters::{self, Parameters};
+use crate::postgres::configuration::{conf_file, guc};
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
@@ -29,6 +29,15 @@ use std::time::Duration;
 const PORT: &str = "50432";
 const HEADER: &str = "# Written by Patroni for a scratch server. The backup's file has the suffix .restored.\n";
 const REPLACED: [&str; 2] = ["postgresql.conf", "postgresql.auto.conf"];
+const LIBRARIES: &str = "shared_preload_libraries";
+/// The configuration files in a backup, by rising precedence. A separate `config_dir` leaves only copies.
+const SAVED: [&str; 5] = [
+    "postgresql.base.conf.backup",
+    "postgresql.conf.backup",
+    "postgresql.base.conf",
+    "postgresql.conf",
+    "postgresql.auto.conf",
+];
 const HBA: &str = "scratch_hba";
 const LOG: &str = "scratch.log";
 const POLL: Duration = Duration::from_millis(50);
@@ -45,17 +54,24 @@ pub struct Installation {
     pub bin_dir: PathBuf,
     pub postgres: PathBuf,
     pub superuser: String,
+    /// Where these lack a library list or a limit, that of the backup applies.
     pub parameters: Parameters,
 }
 
 impl Installation {
     pub(super) async fn of(instance: &Instance, major: u32) -> Result<Self, PgError> {
         let bin_dir = programs::directory(instance, major).await?;
+        let mut parameters = instance.settings().postgresql.parameters.clone();
+        // ALTER SYSTEM and included files count too.
+        if let Ok(effective) = guc::offline(instance, LIBRARIES).await {
+            parameters.retain(|name, _| !name.eq_ignore_ascii_case(LIBRARIES));
+            parameters.insert(LIBRARIES.to_owned(), effective.unwrap_or_default());
+        }
         Ok(Self {
             postgres: instance.bin_in(Some(&bin_dir), "postgres"),
             bin_dir,
             superuser: instance.superuser().username.or_else(sys::user_name).unwrap_or_default(),
-            parameters: instance.settings().postgresql.parameters.clone(),
+            parameters,
         })
     }
 
@@ -96,22 +112,39 @@ pub(super) struct Scratch {
     superuser: String,
 }
 
+/// The settings of the primary that the control file records.
+fn recorded(control: &ControlData) -> impl Iterator<Item = (&str, &String)> {
+    control.lines.iter().filter_map(|(label, value)| match label.strip_suffix(" setting")? {
+        "max_prepared_xacts" => Some(("max_prepared_transactions", value)),
+        "max_locks_per_xact" => Some(("max_locks_per_transaction", value)),
+        other => Some((other, value)),
+    })
+}
+
+/// Returns whether the control file has a higher limit than `settings` had.
+fn raise_limits(settings: &mut Parameters, control: &ControlData) -> bool {
+    let mut is_raised = false;
+    for (name, value) in recorded(control) {
+        let current = settings.entry(name.to_owned()).or_insert_with(|| value.clone());
+        if current.parse::<u64>().ok() < value.parse().ok() {
+            current.clone_from(value);
+            is_raised = true;
+        }
+    }
+    is_raised
+}
+
+fn saved_parameters(dir: &Path) -> Parameters {
+    let read = |name: &&str| fs::read(dir.join(format!("{name}.restored"))).or_else(|_| fs::read(dir.join(name))).ok();
+    let lines = SAVED.iter().filter_map(read).flat_map(|text| conf_file::parse(&String::from_utf8_lossy(&text)));
+    lines.map(|(name, value)| (name.to_lowercase(), value)).collect()
+}
+
 impl Launch<'_> {
-    fn configuration(&self, control: &ControlData, sockets: &Path) -> String {
+    fn configuration(&self, settings: &Parameters, sockets: &Path) -> String {
         let mut lines: Vec<(&str, String)> =
             FIXED.split_whitespace().filter_map(|it| it.split_once('=')).map(|(name, it)| (name, it.into())).collect();
-        let configured = |name: &str| parameters::get(&self.installation.parameters, name);
-        for (label, value) in control.lines.iter() {
-            let Some(name) = label.strip_suffix(" setting") else { continue };
-            let name = match name {
-                "max_prepared_xacts" => "max_prepared_transactions",
-                "max_locks_per_xact" => "max_locks_per_transaction",
-                other => other,
-            };
-            let current = configured(name).unwrap_or(value);
-            let is_lower = current.parse::<u64>().ok() < value.parse().ok();
-            lines.push((name, if is_lower { value.clone() } else { current.to_owned() }));
-        }
+        lines.extend(settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
         let (action, archive_mode) = match self.ending {
             Ending::Pause => ("pause", "off"),
             Ending::Shutdown => ("shutdown", "off"),
@@ -121,7 +154,6 @@ impl Launch<'_> {
         if self.ending != Ending::Pause {
             lines.extend([("hot_standby", "off".into()), ("max_worker_processes", "0".into())]);
         }
-        lines.extend(configured("shared_preload_libraries").map(|it| ("shared_preload_libraries", it.to_owned())));
         lines.extend([
             ("port", PORT.into()),
             ("unix_socket_directories", format!("\"{}\"", sockets.display())),
@@ -138,11 +170,31 @@ impl Launch<'_> {
 
     /// Starts the server, and waits until it is at the target.
     pub async fn run(&self, activity: &Activity, cancel: &Cancel) -> Result<Scratch, PgError> {
+        let (control, dir) = (self.installation.control_data(self.dir, cancel).await?, self.dir.to_owned());
+        let saved = on_disk("read the configuration", move || Ok(saved_parameters(&dir))).await?;
+        let configured = |name: &str| {
+            let value = parameters::get(&self.installation.parameters, name).or(parameters::get(&saved, name))?;
+            Some((name.to_owned(), value.to_owned()))
+        };
+        let mut settings = recorded(&control).map(|(name, _)| name).chain([LIBRARIES]).filter_map(configured).collect();
+        raise_limits(&mut settings, &control);
+        loop {
+            let result = self.attempt(&settings, activity, cancel).await;
+            let Err(PgError::Program(_)) = result else { return result };
+            // Recovery writes a higher limit of the primary to the control file before it fails for the lack of it.
+            let control = self.installation.control_data(self.dir, cancel).await;
+            if !control.is_ok_and(|control| raise_limits(&mut settings, &control)) {
+                return result;
+            }
+        }
+    }
+
+    async fn attempt(&self, settings: &Parameters, activity: &Activity, cancel: &Cancel) -> Result<Scratch, PgError> {
         end_leftovers(self.dir, &self.installation.postgres).await;
         // The path of a socket has at most 107 bytes.
         let temporary = || std::env::temp_dir().join(format!("patroni-{:016x}", fastrand::u64(..)));
         let sockets = if self.dir.as_os_str().len() < 90 { self.dir.to_owned() } else { temporary() };
-        let text = self.configuration(&self.installation.control_data(self.dir, cancel).await?, &sockets);
+        let text = self.configuration(settings, &sockets);
         let (dir, made) = (self.dir.to_owned(), sockets.clone());
         let log = on_disk("configure the scratch server", move || configure(&dir, &made, &text)).await?;
         let mut command = tokio::process::Command::new(&self.installation.postgres);

@@ -1,14 +1,14 @@
 //! Reads what a repository can restore along one history.
 
-use super::archive::{Archive, ancestors, segment_size};
+use super::archive::{Archive, segment_size};
 use super::pgbackrest::{Repository, Stanza};
 use super::{failure, on_disk};
-use crate::cluster::backup::{Catalog, utc};
+use crate::cluster::backup::{Backup, Catalog, Target, utc};
 use crate::postgres::PgError;
 use crate::postgres::data_dir::history;
 use crate::sys::durable;
 use crate::types::{Timeline, Wall};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -25,29 +25,70 @@ pub(super) struct Survey {
 /// A stanza, and the history files in its archive.
 pub(super) struct Contents<'a> {
     repository: &'a Repository,
-    stanza: Stanza,
-    /// With the time when each was archived.
-    pub timelines: BTreeMap<Timeline, Wall>,
+    pub stanza: Stanza,
+    pub timelines: BTreeSet<Timeline>,
+    /// The backups of the generations before it.
+    earlier: Vec<Backup>,
+    /// A later generation exists.
+    pub is_superseded: bool,
+    /// The only backup that may be used.
+    pub label: Option<String>,
+}
+
+/// The generation with this backup, or else the one that had the data at the target.
+fn generation_for(all: &[Stanza], target: &Target, label: Option<&str>) -> Option<usize> {
+    let with = |test: &dyn Fn(&Backup) -> bool| all.iter().rposition(|it| it.backups.iter().any(|(it, _)| test(it)));
+    match (label, target) {
+        (Some(label), _) => with(&|backup| backup.label == label),
+        (None, Target::Time(time)) => with(&|backup| backup.ended_at <= *time),
+        (None, _) => None,
+    }
 }
 
 impl<'a> Contents<'a> {
+    /// Reads the newest generation.
     pub async fn read(repository: &'a Repository, system_id: Option<&str>) -> Result<Self, PgError> {
-        let place = &repository.place;
-        let Some(stanza) = repository.read_stanza().await? else {
-            return failure(format!("{place} has no backups; if it is a directory, check that it is mounted"));
-        };
-        if system_id.is_some_and(|own| own != stanza.system_id) {
+        Self::read_for(repository, system_id, &Target::Latest, None).await
+    }
+
+    pub async fn read_for(
+        repository: &'a Repository,
+        system_id: Option<&str>,
+        target: &Target,
+        label: Option<&str>,
+    ) -> Result<Self, PgError> {
+        let (place, mut all) = (&repository.place, repository.generations().await?);
+        if system_id.zip(all.last()).is_some_and(|(own, newest)| own != newest.system_id) {
             return failure(format!("{place} has the backups of another cluster; choose another path or stanza"));
         }
+        let backups_of =
+            |all: &[Stanza]| -> Vec<Backup> { all.iter().flat_map(|it| &it.backups).map(|it| it.0.clone()).collect() };
+        let count = match (generation_for(&all, target, label), label) {
+            (Some(index), _) => index + 1,
+            (None, Some(label)) if !all.is_empty() => {
+                let known: Vec<_> = backups_of(&all).into_iter().rev().take(10).map(|it| it.label).collect();
+                return failure(format!("{place} has no backup {label}; its newest are {}", known.join(", ")));
+            }
+            (None, _) => all.len(),
+        };
+        let is_superseded = count < all.len();
+        all.truncate(count);
+        let Some(stanza) = all.pop() else {
+            return failure(format!("{place} has no backups; if it is a directory, check that it is mounted"));
+        };
         let files = repository.files(&stanza.archive, r"\.history$").await?;
-        let number = |name: &str| u32::from_str_radix(name.strip_suffix(".history")?, 16).ok().map(Timeline);
-        let timelines = files.into_iter().filter_map(|(name, time)| Some((number(&name)?, time))).collect();
-        Ok(Self { repository, stanza, timelines })
+        let number = |name: &String| u32::from_str_radix(name.strip_suffix(".history")?, 16).ok().map(Timeline);
+        let (timelines, label) = (files.keys().filter_map(number).collect(), label.map(str::to_owned));
+        Ok(Self { repository, stanza, timelines, earlier: backups_of(&all), is_superseded, label })
+    }
+
+    pub fn backups(&self) -> impl Iterator<Item = &Backup> {
+        self.stanza.backups.iter().map(|(backup, _)| backup)
     }
 
     /// `None`: the archive lacks the file, or has a placeholder.
     async fn history(&self, timeline: Timeline) -> Result<Option<String>, PgError> {
-        if !self.timelines.contains_key(&timeline) {
+        if !self.timelines.contains(&timeline) {
             return Ok(None);
         }
         let text = self.repository.read(&format!("{}/{}", self.stanza.archive, history::file_name(timeline))).await?;
@@ -56,9 +97,9 @@ impl<'a> Contents<'a> {
 
     /// The newest timeline below this one that had a primary.
     pub async fn newest_before(&self, limit: Timeline) -> Result<Timeline, PgError> {
-        let of_backups = self.stanza.backups.iter().map(|(backup, _)| backup.timeline).filter(|it| *it < limit);
+        let of_backups = self.backups().map(|backup| backup.timeline).filter(|it| *it < limit);
         let oldest = of_backups.max().unwrap_or(Timeline(1));
-        for timeline in self.timelines.keys().rev().filter(|it| (oldest..limit).contains(it)) {
+        for timeline in self.timelines.iter().rev().filter(|it| (oldest..limit).contains(it)) {
             if self.history(*timeline).await?.is_some() {
                 return Ok(*timeline);
             }
@@ -66,18 +107,19 @@ impl<'a> Contents<'a> {
         Ok(oldest)
     }
 
-    /// The history that the cluster was on at this time, if a restore has left it since.
-    pub async fn abandoned_at(&self, time: Wall) -> Result<Option<Timeline>, PgError> {
-        if self.stanza.backups.iter().all(|(backup, _)| backup.ended_at > time) {
-            return Ok(None);
-        }
-        for (timeline, _) in self.timelines.iter().filter(|(_, archived_at)| **archived_at > time) {
+    /// The timelines that a restore has begun after the last backup before this time.
+    pub async fn restores_since_backup(&self, time: Wall) -> Result<Vec<Timeline>, PgError> {
+        let mut found = Vec::new();
+        let Some(last) = self.backups().filter(|it| it.ended_at <= time).map(|it| it.timeline).max() else {
+            return Ok(found);
+        };
+        for timeline in self.timelines.iter().filter(|it| **it > last) {
             let lines = history::parse(&self.history(*timeline).await?.unwrap_or_default());
             if lines.last().is_some_and(|line| line.is_recovery_target()) {
-                return self.newest_before(*timeline).await.map(Some);
+                found.push(*timeline);
             }
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// `known` is the timeline's history file according to a member. The archive may not have it.
@@ -87,21 +129,29 @@ impl<'a> Contents<'a> {
             Some(text) => text,
             None => self.history(timeline).await?.unwrap_or_default(),
         };
-        let ancestors = ancestors(&history);
-        let empty = Archive { segment_size: segment_size(&stanza.backups), timeline, ancestors, runs: Vec::new() };
+        let empty = Archive::new(segment_size(&stanza.backups), timeline, &history);
         let shared = Arc::new(Mutex::new(empty));
         let filled = Arc::clone(&shared);
         let add = move |path: &str| filled.lock().unwrap_or_else(PoisonError::into_inner).add(path).unwrap_or_default();
         repository.walk(&stanza.archive, add).await?;
         let archive = shared.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let (backups, mut windows) = archive.windows(stanza.backups.iter().map(|(backup, _)| backup.clone()).collect());
+        let allowed = self.backups().filter(|backup| self.label.as_ref().is_none_or(|label| *label == backup.label));
+        let (backups, mut windows) = archive.windows(allowed.cloned().collect());
         for window in &mut windows {
             let name = archive.name(archive.number(window.to_lsn).saturating_sub(1));
             window.to = repository.archived_at(&stanza.archive, &name).await?.unwrap_or_default().max(window.from);
         }
         let (place, system_id) = (repository.place.clone(), stanza.system_id.clone());
-        let catalog =
-            Catalog { checked_at: now, place, system_id, timeline, backups, windows, lacks_tablespace: false };
+        let catalog = Catalog {
+            checked_at: now,
+            place,
+            system_id,
+            timeline,
+            backups,
+            windows,
+            lacks_tablespace: false,
+            earlier: self.earlier.clone(),
+        };
         Ok(Survey { catalog, archive, directory: stanza.archive.clone(), major: stanza.major, history })
     }
 }
@@ -113,12 +163,19 @@ impl Survey {
             let hole = it.missing.as_ref().map(|name| format!("; the segment {name} is missing")).unwrap_or_default();
             format!("from {} to {} (LSN {} to {}{hole})", utc(it.from), utc(it.to), it.from_lsn, it.to_lsn)
         });
-        failure(match windows.collect::<Vec<_>>().join(" and ") {
+        let earlier = self.catalog.earlier.last().map(|it| {
+            format!(
+                ". For the data from before the last upgrade, use --copy or --from-backup with --backup {}",
+                it.label
+            )
+        });
+        let text = match windows.collect::<Vec<_>>().join(" and ") {
             list if list.is_empty() => {
                 format!("no backup leads to timeline {}; see patronictl backup list", self.archive.timeline)
             }
             list => format!("{target} cannot be reached: a restore is possible {list}"),
-        })
+        };
+        failure(text + &earlier.unwrap_or_default())
     }
 
     /// Gives a restored directory a history file for each number below `limit`, so that recovery does not depend on those
@@ -141,5 +198,22 @@ impl Survey {
             Ok(())
         };
         on_disk("write the history files", write).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_or_a_label_selects_a_generation_from_before_an_upgrade() {
+        let at = |second| Wall::from_second(second).unwrap();
+        let all = [(17, 10), (18, 20), (17, 30)].map(|(major, second)| {
+            let backup = Backup { label: format!("{second}F"), ended_at: at(second), ..Backup::default() };
+            Stanza { system_id: String::new(), major, archive: String::new(), backups: vec![(backup, String::new())] }
+        });
+        let by_time = [5, 15, 25, 35].map(|second| generation_for(&all, &Target::Time(at(second)), None));
+        assert_eq!(by_time, [None, Some(0), Some(1), Some(2)]);
+        assert_eq!([Some("10F"), None].map(|label| generation_for(&all, &Target::Latest, label)), [Some(0), None]);
     }
 }

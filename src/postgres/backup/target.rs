@@ -4,7 +4,7 @@ use super::dropped::{self, Loss};
 use super::recovery::Recovery;
 use super::survey::{Contents, Survey};
 use super::{commit_time, failure};
-use crate::cluster::backup::{Backup, Plan, Point, Target, utc};
+use crate::cluster::backup::{Plan, Point, Target, utc};
 use crate::postgres::PgError;
 use crate::postgres::data_dir::history;
 use crate::types::{Lsn, Timeline};
@@ -20,44 +20,55 @@ pub(super) fn local_history(data_dir: &Path, timeline: Timeline) -> Option<Strin
     std::fs::read_to_string(data_dir.join("pg_wal").join(history::file_name(timeline))).ok()
 }
 
-/// The history with the target, if it is not `current`'s. A time means the data that the cluster had then.
-pub(super) async fn other_timeline(
+/// Changes to the history with the target. A time means the data that the cluster had then.
+async fn choose_history(
+    recovery: &mut Recovery<'_>,
     contents: &Contents<'_>,
-    current: &Survey,
     target: &Target,
     wanted: Option<Timeline>,
-) -> Result<Option<Timeline>, PgError> {
-    let archive = &current.archive;
+) -> Result<(), PgError> {
     let found = match (wanted, target) {
-        (None, Target::Time(time)) => contents.abandoned_at(*time).await?,
-        (None, Target::Lsn(lsn)) => {
-            let lines = history::parse(&current.history);
-            let is_after_restore = lines.iter().any(|line| line.is_recovery_target() && line.lsn < *lsn);
-            let has_left =
-                |of: Timeline| of != archive.timeline && lines.iter().all(|it| it.timeline != of || it.lsn < *lsn);
-            let other = archive.runs.iter().rfind(|(of, run)| run.contains(&archive.number(*lsn)) && has_left(*of));
-            if let Some((other, _)) = other.filter(|_| is_after_restore) {
-                return failure(format!(
-                    "LSN {lsn} is ambiguous after an earlier restore. Add --timeline {} for the current history, or \
-                     --timeline {other} for the discarded one",
-                    archive.timeline
-                ));
-            }
-            None
-        }
+        (None, Target::Time(time)) => commit_time::abandoned_at(recovery, contents, *time).await?,
+        (None, Target::Lsn(lsn)) => return require_unambiguous(&recovery.survey, *lsn),
         _ => wanted,
     };
-    Ok(found.filter(|timeline| *timeline != archive.timeline))
+    if let Some(timeline) = found.filter(|timeline| *timeline != recovery.survey.archive.timeline) {
+        let known =
+            recovery.live.as_ref().filter(|_| !contents.is_superseded).and_then(|dir| local_history(dir, timeline));
+        recovery.follow(contents.survey(timeline, known, recovery.activity.clock().wall()).await?);
+    }
+    Ok(())
+}
+
+fn require_unambiguous(current: &Survey, lsn: Lsn) -> Result<(), PgError> {
+    let (archive, lines) = (&current.archive, history::parse(&current.history));
+    let is_after_restore = lines.iter().any(|line| line.is_recovery_target() && line.lsn < lsn);
+    let has_left = |of: Timeline| of != archive.timeline && lines.iter().all(|it| it.timeline != of || it.lsn < lsn);
+    match archive.runs.iter().rfind(|(of, run)| run.contains(&archive.number(lsn)) && has_left(*of)) {
+        Some((other, _)) if is_after_restore => failure(format!(
+            "LSN {lsn} is ambiguous after an earlier restore. Add --timeline {} for the current history, or \
+             --timeline {other} for the discarded one",
+            archive.timeline
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Leaves the backup of the plan unpacked.
-pub(super) async fn resolve(recovery: &mut Recovery<'_>, target: &Target) -> Result<Resolved, PgError> {
+pub(super) async fn resolve(
+    recovery: &mut Recovery<'_>,
+    contents: &Contents<'_>,
+    target: &Target,
+    timeline: Option<Timeline>,
+) -> Result<Resolved, PgError> {
+    choose_history(recovery, contents, target, timeline).await?;
     let Some(last) = recovery.survey.catalog.windows.last().cloned() else { return recovery.survey.outside(target) };
     let (mut loss, mut warnings) = (None, Vec::new());
     let (point, description) = match target {
-        Target::Time(time) => commit_time::find(recovery, *time).await?,
+        Target::Time(time) => commit_time::find(recovery, contents, *time).await?,
         Target::Lsn(lsn) => (Point::Before(*lsn), target.to_string()),
         Target::Name(name) => {
+            recovery.prepare_reading(last.last_lsn()).await?;
             let lsn = find_name(recovery, name).await?;
             (Point::After(lsn), format!("{target} (LSN {lsn})"))
         }
@@ -73,40 +84,29 @@ pub(super) async fn resolve(recovery: &mut Recovery<'_>, target: &Target) -> Res
         }
         Target::SegmentsBefore(lsn) => (last_record(recovery, *lsn).await?, "the state before the restore".to_owned()),
     };
-    let backup = backup_for(&recovery.survey, point)?;
-    recovery.unpack(&backup).await?;
+    let backup = recovery.unpack_for(point.lsn()).await?;
+    warnings.extend(recovery.warnings(&backup, point.lsn()));
     let timeline = recovery.survey.archive.timeline;
     recovery.activity.begin("replaying WAL");
     Ok(Resolved { plan: Plan { backup: backup.label, timeline, point, description }, loss, warnings })
 }
 
-/// The newest backup from which the WAL is complete up to this point.
-pub(super) fn backup_for(survey: &Survey, point: Point) -> Result<Backup, PgError> {
-    let (catalog, lsn) = (&survey.catalog, point.lsn());
-    let is_covered = catalog.windows.iter().any(|window| (window.from_lsn..window.to_lsn).contains(&lsn));
-    let found = catalog.backups.iter().rfind(|backup| is_covered && backup.stop_lsn <= lsn);
-    found.cloned().map_or_else(|| survey.outside(Target::Lsn(lsn)), Ok)
-}
-
 async fn last_record(recovery: &mut Recovery<'_>, before: Lsn) -> Result<Point, PgError> {
     let archive = &recovery.survey.archive;
     let range = archive.start_of(archive.number(before).saturating_sub(1))..archive.start_of(archive.number(before));
-    let backup = backup_for(&recovery.survey, Point::Before(Lsn(range.end.0.saturating_sub(1))))?;
-    recovery.unpack(&backup).await?;
-    match recovery.scan(range, None, |_| Some(())).await?.last() {
+    recovery.prepare_reading(Lsn(range.end.0.saturating_sub(1))).await?;
+    match recovery.reader().scan(range, None, |_| Some(())).await?.last() {
         Some((lsn, ())) => Ok(Point::After(*lsn)),
         None => failure("the last segment has no complete record; choose an earlier target"),
     }
 }
 
-async fn find_name(recovery: &mut Recovery<'_>, name: &str) -> Result<Lsn, PgError> {
-    let newest = recovery.survey.catalog.backups.last().cloned().unwrap_or_default();
-    recovery.unpack(&newest).await?;
+async fn find_name(recovery: &Recovery<'_>, name: &str) -> Result<Lsn, PgError> {
     recovery.activity.begin("searching the WAL");
     let (wanted, mut found) = (format!("RESTORE_POINT {name}"), Vec::new());
     let is_wanted = move |description: &str| (description == wanted).then_some(());
     for window in &recovery.survey.catalog.windows {
-        found.extend(recovery.scan(window.from_lsn..window.to_lsn, Some("XLOG"), is_wanted.clone()).await?);
+        found.extend(recovery.reader().scan(window.from_lsn..window.to_lsn, Some("XLOG"), is_wanted.clone()).await?);
     }
     match found.as_slice() {
         [] => failure(format!("the archived WAL has no restore point {name}; see patronictl backup list")),

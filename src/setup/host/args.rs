@@ -66,6 +66,9 @@ pub struct BackupArguments {
     /// Follow this timeline. Default: the one that the cluster was on at that time
     #[arg(long, value_name = "NUMBER", requires = "from_backup", value_parser = value_parser!(u32).range(1..))]
     pub timeline: Option<u32>,
+    /// Use only this backup. Default: the newest intact one that leads to the target
+    #[arg(long, value_name = "LABEL", requires = "from_backup")]
+    pub backup: Option<String>,
 }
 
 /// Add this host to a cluster that `patroni init` created, and wait until it streams from the primary.

@@ -11,7 +11,7 @@ use crate::config::settings::PgUser;
 use crate::config::{patch, permanent_slots_key};
 use crate::membership::{REPLICATION_USER, REWIND_USER, State};
 use crate::postgres::PgError;
-use crate::postgres::backup::copy::{Request, Roles};
+use crate::postgres::backup::copy::{Request, Roles, major_for};
 use crate::postgres::backup::{Activity, Installation, Repository, config_file, interruptible};
 use crate::types::Timeline;
 use serde_json::{Map, Value, json};
@@ -23,6 +23,7 @@ pub struct Source {
     secrets: Secrets,
     target: Target,
     timeline: Option<Timeline>,
+    backup: Option<String>,
     pub major: u32,
 }
 
@@ -41,7 +42,14 @@ impl Source {
         if !policy.problems.is_empty() {
             return Err(policy.problems.join("; "));
         }
-        let mut source = Self { policy, secrets, target, timeline: args.timeline.map(Timeline), major: 0 };
+        let mut source = Self {
+            policy,
+            secrets,
+            target,
+            timeline: args.timeline.map(Timeline),
+            backup: args.backup.clone(),
+            major: 0,
+        };
         let stanzas = source.with_repository(machine, async |repository| repository.stanzas().await)?;
         // After an earlier restore, the stanza with the cluster's name is not the one with its newest data.
         source.policy.stanza = match (stanzas.as_slice(), &args.stanza) {
@@ -51,8 +59,7 @@ impl Source {
             (all, _) => return Err(format!("{repo} has the stanzas {}; choose one with --stanza", all.join(", "))),
         };
         source.major = source.with_repository(machine, async |repository| {
-            let missing = || PgError::Program(format!("{} has no backups", repository.place));
-            let major = repository.read_stanza().await?.ok_or_else(missing)?.major;
+            let major = major_for(repository, &source.target, args.backup.as_deref()).await?;
             repository.require_support(major).await.map(|()| major)
         })?;
         say(format!("Restoring {} to {}", source.policy.place(), source.target));
@@ -97,8 +104,14 @@ impl Source {
         let installation = Installation { bin_dir, postgres, superuser: machine.user.clone(), parameters: [].into() };
         let restored = self.with_repository(machine, async |repository| {
             let activity = &Activity::printed(|line| say(format!("  {line}")));
-            let request =
-                Request { repository, target: &self.target, timeline: self.timeline, dir: path("data_dir"), activity };
+            let request = Request {
+                repository,
+                target: &self.target,
+                timeline: self.timeline,
+                backup: self.backup.as_deref(),
+                dir: path("data_dir"),
+                activity,
+            };
             request.new_cluster(installation, &roles).await
         })?;
         say(format!("Restored to {}", restored.plan.description));

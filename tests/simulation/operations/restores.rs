@@ -173,7 +173,7 @@ impl Run {
             let mark =
                 Some(ArchiveMark { marker: world.archive_state(primary)?, is_archived: true, readers: Vec::new() });
             let member = is_on_primary.then(|| world.name(primary));
-            RestoreWish { target, timeline: None, member, is_confirmed, needs_way_back: true, mark }
+            RestoreWish { target, timeline: None, backup: None, member, is_confirmed, needs_way_back: true, mark }
         };
         self.begin(0, &Wish::Restore(Box::new(wish))).await?;
         for _ in 0..90 {

@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
+const KEPT: &str = "repo1-retention-full";
+const KEPT_UNIT: &str = "repo1-retention-full-type";
 
 pub(super) async fn run(
     context: &mut Context<'_>,
@@ -24,17 +26,21 @@ pub(super) async fn run(
 ) -> Result<(), CtlError> {
     let before = section(cluster).or(cluster.backup.as_ref().and_then(|state| state.disabled.as_ref()));
     let (id, earlier) = (new_id(), before.map(|section| Policy::parse(section, name)));
-    let next = next_section(before, args, &id)?;
+    let mut next = next_section(before, args, &id)?;
     let policy = Policy::parse(&next, name);
     if !policy.problems.is_empty() {
         return Err(CtlError::Usage(policy.problems.join("; ")));
     }
+    let retention = retention(&policy, args).map_err(CtlError::Usage)?;
     let is_same_place = earlier.as_ref().is_some_and(|earlier| earlier.place() == policy.place());
     if !is_same_place {
         refuse_during_restore(cluster)?;
     }
     let same_repo = earlier.filter(|earlier| earlier.repo == policy.repo);
     let mut secrets = Secrets::collect(args.secrets_file.as_deref()).map_err(CtlError::Message)?;
+    if args.no_encryption && secrets.0.contains_key(Secrets::PASSPHRASE) {
+        return Err(CtlError::Usage(format!("--no-encryption contradicts the secret {}", Secrets::PASSPHRASE)));
+    }
     let mut generated = None;
     if policy.encrypt && same_repo.is_none() && !secrets.0.contains_key(Secrets::PASSPHRASE) {
         let passphrase = generated.insert(random_hex::<24>().map_err(|error| CtlError::message(error.to_string()))?);
@@ -42,10 +48,18 @@ pub(super) async fn run(
     }
     let message = Message { base: same_repo.and_then(|earlier| earlier.secrets_id), secrets };
     let (first, reuses_stanza) = (primary(cluster)?, is_same_place || args.reuse);
-    require_support(context, cluster).await?;
-    context.console.line(&format!("Checking {} from all members", policy.place()));
-    let check = Check { id, section: next, first, reuses_stanza, results: BTreeMap::new() };
-    let needs_restart = run_check(context, name, cluster, &check, &message).await?;
+    let has_only_new_agents = old_agent(context, cluster).await?.is_none();
+    let mut needs_restart = false;
+    if section(cluster).is_some() && sets_only_retention(args) {
+        // The check writes to the repository, which may be full.
+        next.shift_remove("secrets_id");
+        next.extend(message.base.map(|id| ("secrets_id".to_owned(), id.into())));
+    } else {
+        context.console.line(&format!("Checking {} from all members", policy.place()));
+        let (section, results) = (next.clone(), BTreeMap::new());
+        let check = Check { id, section, first, reuses_stanza, has_only_new_agents, results };
+        needs_restart = run_check(context, name, cluster, &check, &message).await?;
+    }
 
     // This comes first, so that no interruption leaves a repository whose passphrase the operator has not seen.
     context.console.line(&advice(&policy, generated.as_deref()));
@@ -57,7 +71,7 @@ pub(super) async fn run(
         let request = request.clone();
         *state = BackupState { revision, disabled, run, request, last_verification, ..BackupState::default() };
     };
-    write_section(context, name, Some(&check.section)).await?;
+    write_section(context, name, Some(&next)).await?;
     update(context, name, begin).await?;
     match &request {
         Some(request) => watch(context, name, request).await?,
@@ -66,10 +80,43 @@ pub(super) async fn run(
              patronictl restart {name} --rolling --pending"
         )),
     }
-    let (every, full, days) =
-        (span(policy.every), span(policy.full_every), policy.retention.as_secs().div_ceil(86_400));
-    context.console.line(&format!("Backups are enabled: every {every}, a full one every {full}, kept for {days} d."));
+    let (every, full) = (span(policy.every), span(policy.full_every));
+    context.console.line(&format!("Backups are enabled: every {every}, a full one every {full}, {retention}."));
     Ok(())
+}
+
+fn sets_only_retention(args: &Enable) -> bool {
+    let option =
+        args.option.iter().filter(|it| it.split('=').next().is_some_and(|name| [KEPT, KEPT_UNIT].contains(&name)));
+    let only = Enable { retention: args.retention.clone(), option: option.cloned().collect(), ..Enable::default() };
+    *args == only && only != Enable::default()
+}
+
+/// Describes what is kept. The error names options that contradict each other.
+fn retention(policy: &Policy, args: &Enable) -> Result<String, String> {
+    let option = |name: &str| policy.options.get(name).map(String::as_str);
+    let overriding = policy.options.iter().find(|(name, value)| match name.as_str() {
+        KEPT => args.retention.is_some(),
+        KEPT_UNIT => option(KEPT).is_none() && *value != "time",
+        "repo1-retention-archive" => option(KEPT).is_none(),
+        _ => false,
+    });
+    let days = policy.retention.as_secs().div_ceil(86_400);
+    match (overriding, option(KEPT)) {
+        (Some((name, _)), _) => Err(format!(
+            "The option {name} contradicts the retention of {days} d. Remove it with -o {name}=, or use -o {KEPT}=N \
+             instead of --retention"
+        )),
+        (None, None) => Ok(format!("kept for {days} d")),
+        (None, Some(number)) if !number.parse::<u32>().is_ok_and(|it| (1..10_000_000).contains(&it)) => {
+            Err(format!("{KEPT} must be a number from 1 to 9999999"))
+        }
+        (None, Some(days)) if option(KEPT_UNIT) == Some("time") => Ok(format!("kept for {days} d")),
+        (None, Some(count)) if option(KEPT_UNIT).is_none_or(|unit| unit == "count") => {
+            Ok(format!("full backups kept: {count}"))
+        }
+        (None, Some(_)) => Err(format!("{KEPT_UNIT} must be count or time")),
+    }
 }
 
 /// Options that are not given keep their values, except those of another repository.
@@ -91,18 +138,26 @@ fn next_section(before: Option<&Map<String, Value>>, args: &Enable, id: &str) ->
     Ok(section)
 }
 
-/// A member that ignores the section would discard the WAL when it becomes the primary.
-async fn require_support(context: &Context<'_>, cluster: &Cluster) -> Result<(), CtlError> {
+/// A member with an agent of version 0.2. Fails if one ignores the section, which would discard the WAL as a primary.
+pub(in crate::ctl::commands) async fn old_agent(
+    context: &Context<'_>,
+    cluster: &Cluster,
+) -> Result<Option<String>, CtlError> {
+    let mut old = None;
     let members: Vec<_> = cluster.members.iter().collect();
     for (member, answer) in members.iter().zip(ask::all(context, &members, "backup", ask::TIMEOUT).await) {
         let reason = match answer.result {
-            Ok(answer) if answer.json().is_some_and(|body| body.get("enabled").is_some()) => continue,
+            Ok(answer) if answer.json().is_some_and(|body| body.get("archive_failing").is_some()) => continue,
+            Ok(answer) if answer.json().is_some_and(|body| body.get("enabled").is_some()) => {
+                old = Some(member.name.to_string());
+                continue;
+            }
             Ok(_) => "runs Python Patroni or an older agent; replace its agent first".to_owned(),
             Err(error) => format!("does not respond ({error}); start it, or wait until it has left patronictl list"),
         };
         return Err(CtlError::message(format!("{} {reason}", member.name)));
     }
-    Ok(())
+    Ok(old)
 }
 
 /// Hands out the secrets, and waits for all results. Returns whether a member needs a restart.
@@ -154,4 +209,28 @@ fn advice(policy: &Policy, generated: Option<&str>) -> String {
         None => {}
     }
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_retention_is_stated_as_it_applies_or_refused() {
+        for (days, options, expected) in [
+            (Some("3d"), "full-type=time", Some("kept for 3 d")),
+            (None, "full=2", Some("full backups kept: 2")),
+            (None, "full=2 full-type=time", Some("kept for 2 d")),
+            (Some("30d"), "full=2", None),
+            (None, "full-type=count", None),
+            (None, "archive=1", None),
+            (None, "full=0", None),
+            (None, "full=2 full-type=days", None),
+        ] {
+            let option = options.split(' ').map(|it| format!("repo1-retention-{it}")).collect();
+            let args = Enable { retention: days.map(str::to_owned), option, ..Enable::default() };
+            let section = next_section(json!({"repo": "/r"}).as_object(), &args, "id").unwrap();
+            assert_eq!(retention(&Policy::parse(&section, "s"), &args).ok().as_deref(), expected, "{options}");
+        }
+    }
 }

@@ -21,7 +21,8 @@ pub(super) async fn run(
     let text = match format {
         ReportFormat::Pretty => report(name, &catalog, &status),
         _ => json!({"repo": status.repo, "backups": catalog.backups, "windows": catalog.windows, "running": status.running,
-            "last_verification": status.last_verification, "backup_error": status.backup_error, "problems": status.problems})
+            "last_verification": status.last_verification, "backup_error": status.backup_error, "problems": status.problems,
+            "earlier_backups": catalog.earlier, "archive_lag_seconds": status.archive_lag_seconds, "archive_failing": status.archive_failing})
         .to_string(),
     };
     context.console.line(&text);
@@ -43,6 +44,10 @@ async fn read(context: &Context<'_>, cluster: &Cluster) -> Result<Catalog, CtlEr
         }
     }
     Err(CtlError::message(format!("no member can read the repository{}", errors.concat())))
+}
+
+pub(in crate::ctl::commands) fn archive_line(status: &BackupStatus) -> String {
+    format!("{}Archive lag: {}.", if status.archive_is_late() { "WARNING: " } else { "" }, status.describe_lag())
 }
 
 pub(super) fn running(run: &Run) -> String {
@@ -79,6 +84,11 @@ fn report(name: &str, catalog: &Catalog, status: &BackupStatus) -> String {
     }
     if catalog.open_window().is_none() {
         lines.push("WARNING: the present state cannot be restored; run patronictl backup now.".to_owned());
+    }
+    lines.push(archive_line(status));
+    if !catalog.earlier.is_empty() {
+        lines.push("From before a major upgrade or its rollback, for --copy and --from-backup:".to_owned());
+        lines.extend(catalog.earlier.iter().map(|it| format!("  {}, finished {}", it.label, utc(it.ended_at))));
     }
     lines.push(match status.last_verification.as_ref().map(|end| (end, &end.error)) {
         None => "Never verified; run patronictl backup verify.".to_owned(),

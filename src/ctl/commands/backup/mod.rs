@@ -3,6 +3,9 @@
 mod enable;
 mod list;
 
+pub(super) use enable::old_agent;
+pub(super) use list::archive_line;
+
 use super::operation::confirm;
 use crate::cluster::Cluster;
 use crate::cluster::backup::{BackupState, Job, Request};
@@ -11,6 +14,7 @@ use crate::ctl::CtlError;
 use crate::ctl::backup_args::{Backup, BackupAction, Enable};
 use crate::ctl::context::{Context, QUICK, store_error};
 use crate::dcs::DcsError;
+use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -29,8 +33,11 @@ pub async fn run(context: &mut Context<'_>, args: &Backup) -> Result<(), CtlErro
     }
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let cluster = context.load(&name).await?;
+    let has_stopped = BackupStatus::of(&cluster, context.clock.wall()).stopped;
     match args.action {
         BackupAction::Enable => enable::run(context, &name, &cluster, &args.enable).await,
+        BackupAction::Disable if has_stopped => forget(context, &name).await,
+        _ if has_stopped => Err(CtlError::message(format!("{STOPPED}. {STOPPED_ADVICE}"))),
         _ if section(&cluster).is_none() => {
             Err(CtlError::message(format!("{name} has no backups; run patronictl backup enable --repo URL")))
         }
@@ -126,6 +133,10 @@ async fn disable(context: &mut Context<'_>, name: &str, cluster: &Cluster, force
     archive_last_wal(context, cluster).await;
     update(context, name, |state| state.disabled = section(cluster).cloned()).await?;
     write_section(context, name, None).await?;
+    forget(context, name).await
+}
+
+async fn forget(context: &mut Context<'_>, name: &str) -> Result<(), CtlError> {
     let clear = |state: &mut BackupState| {
         *state = BackupState { revision: state.revision, disabled: state.disabled.take(), ..BackupState::default() };
     };

@@ -9,7 +9,7 @@ use crate::ctl::CtlError;
 use crate::ctl::commands::backup::archive_last_wal;
 use crate::ctl::context::Context;
 use crate::postgres::backup::copy::{Request, SideCopy};
-use crate::postgres::backup::{Activity, Loss, Repository, config_file, interruptible};
+use crate::postgres::backup::{Activity, CopyBack, Repository, Rescue, config_file, interruptible};
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::local;
 use crate::postgres::instance::Instance;
@@ -22,12 +22,14 @@ use std::sync::Arc;
 
 /// The superuser's password for the printed command.
 const PASSFILE: &str = "cluster.pgpass";
+/// With a pipe, psql would commit the first part of a dump that has failed.
+const DUMP: &str = "rescue.sql";
 
 pub(super) async fn run(
     context: &mut Context<'_>,
     name: &str,
     target: &Target,
-    timeline: Option<u32>,
+    (timeline, backup): (Option<u32>, Option<&str>),
     dir: &Path,
 ) -> Result<(), CtlError> {
     let cluster = context.load(name).await?;
@@ -42,11 +44,11 @@ pub(super) async fn run(
             let instance = Instance::new(Arc::clone(&settings), Clock::system());
             let activity = &Activity::printed(|line| writeln!(std::io::stdout(), "{line}").unwrap_or_default());
             let (repository, timeline) = (&Repository::of(&settings, &cancel)?, timeline.map(Timeline));
-            let copy = Request { repository, target, timeline, dir, activity }
+            let copy = Request { repository, target, timeline, backup, dir, activity }
                 .side_copy(&instance, &system_id, current)
                 .await?;
             let mut primary = local::conninfo(&instance);
-            if let Some(password) = primary.shift_remove("password").filter(|_| copy.loss.is_some()) {
+            if let Some(password) = primary.shift_remove("password").filter(|_| copy.rescue.is_some()) {
                 let line = format!("*:*:*:*:{}\n", password.replace('\\', "\\\\").replace(':', "\\:"));
                 config_file::write_private(dir.join(PASSFILE), line).await?;
             }
@@ -64,8 +66,12 @@ pub(super) async fn run(
     primary.extend(other.and_then(|leader| conn_kwargs(leader.data.conn_url.as_deref()?)).into_iter().flatten());
     let sudo = owner.map(|(user, _)| format!("sudo -u {} ", quoted(&user))).unwrap_or_default();
     context.console.line(&instructions(&copy, dir, &sudo));
-    if let (Target::BeforeDrop(table), Some(loss)) = (target, &copy.loss) {
-        context.console.line(&copy_back(&copy, (table, loss), dir, &primary, &sudo));
+    if let (Target::BeforeDrop(table), Some(rescue)) = (target, &copy.rescue) {
+        context.console.line(&affected(rescue));
+        context.console.line(&match &rescue.copy_back {
+            Ok(how) => copy_back(&copy, (table, how), dir, &primary, &sudo),
+            Err(reason) => format!("WARNING: copy the data back by hand, because {reason}."),
+        });
     }
     Ok(())
 }
@@ -115,25 +121,48 @@ fn instructions(copy: &SideCopy, dir: &Path, sudo: &str) -> String {
     )
 }
 
+fn affected(rescue: &Rescue) -> String {
+    let mut lines =
+        vec!["The commit has dropped, emptied or rewritten these tables. In the copy they have:".to_owned()];
+    for table in &rescue.tables {
+        let rows = table.rows.map_or("an unknown number of".to_owned(), |rows| rows.to_string());
+        let is_left_out = !table.is_copied && rescue.copy_back.is_ok();
+        let note = if is_left_out { " (NOT copied by the command below)" } else { "" };
+        lines.push(format!("  {}: {rows} rows{note}", table.name));
+    }
+    lines.join("\n")
+}
+
 fn copy_back(
     copy: &SideCopy,
-    (table, loss): (&TableName, &Loss),
+    (table, how): (&TableName, &CopyBack),
     dir: &Path,
     primary: &Conninfo,
     sudo: &str,
 ) -> String {
-    let (what, option) = match loss.is_drop {
-        Some(true) => ("the table back", ""),
-        Some(false) => ("the rows back", " --data-only"),
-        None => ("the table back; if it still exists, add --data-only to pg_dump", ""),
+    let each = |option: &str, names: &[String]| -> String {
+        names.iter().map(|name| format!(" {option} {}", quoted(name))).collect()
     };
-    let skipped = loss.live_sequences.iter().map(|name| format!(" --exclude-table-data={}", quoted(name)));
-    let tables: String = loss.tables.iter().map(|name| format!(" -t {}", quoted(name))).chain(skipped).collect();
+    let mut first = "SET session_replication_role = replica".to_owned();
+    let (what, options) = match how {
+        CopyBack::Schema(name) => {
+            // It may have been created again. This fails unless it is empty.
+            first += &format!("; DROP SCHEMA IF EXISTS {name} RESTRICT");
+            ("the schema back", format!(" -n {}", quoted(name)))
+        }
+        CopyBack::Tables(tables) => ("the table back", each("-t", tables)),
+        CopyBack::Rows { tables, live_sequences } => (
+            "the rows back, in addition to the present ones, without triggers and checks of foreign keys",
+            format!(" --data-only{}{}", each("-t", tables), each("--exclude-table-data", live_sequences)),
+        ),
+    };
+    let (first, dump) = (quoted(first), quoted(dir.join(DUMP)));
     // The option -d would read a name with an equals sign as a connection string.
     let (start, bin) =
         (format!("{sudo}env PGDATABASE={}", quoted(&table.database)), |name| quoted(copy.bin_dir.join(name)));
     format!(
-        "Copy {what}:\n  {start} {}{}{option}{tables} | {start} PGPASSFILE={} {}{} -X -1 -v ON_ERROR_STOP=1 -f -",
+        "Copy {what}:\n  {start} {}{}{options} --strict-names -f {dump} && \
+         {start} PGPASSFILE={} {}{} -X -1 -v ON_ERROR_STOP=1 -c {first} -f {dump}",
         bin("pg_dump"),
         login(&copy.conninfo),
         quoted(dir.join(PASSFILE)),

@@ -2,12 +2,14 @@
 
 mod copy;
 
+use super::backup::{archive_line, old_agent};
 use super::operation::{self, confirm};
 use crate::cluster::Operation;
 use crate::cluster::backup::{TableName, Target, utc};
 use crate::cluster::operation::{Restore, RestoreStep};
 use crate::ctl::context::Context;
 use crate::ctl::{CtlError, backup_args};
+use crate::diagnosis::backups::BackupStatus;
 use hyper::Method;
 use serde_json::json;
 
@@ -27,15 +29,21 @@ pub async fn run(context: &mut Context<'_>, args: &backup_args::Restore) -> Resu
     ];
     let targets: Vec<Target> = targets.into_iter().flatten().collect();
     let is_in_place = args.member.is_some() || args.no_rollback;
-    let has_options = is_in_place || args.copy.is_some() || args.timeline.is_some();
+    let has_options = is_in_place || args.copy.is_some() || args.timeline.is_some() || args.backup.is_some();
     match (targets.as_slice(), args.confirm, args.finish, args.rollback) {
         ([target], false, false, false) if args.copy.is_none() || !is_in_place => {
             if let Target::Time(time) = target {
                 let local = time.to_zoned(context.local_now().time_zone().clone());
                 context.console.line(&format!("The target is {}.", local.strftime("%Y-%m-%d %H:%M:%S%.f %Z (%:z)")));
             }
+            if *target == Target::Latest {
+                let status = BackupStatus::of(&context.load(&name).await?, context.clock.wall());
+                if status.enabled {
+                    context.console.line(&archive_line(&status));
+                }
+            }
             match &args.copy {
-                Some(dir) => copy::run(context, &name, target, args.timeline, dir).await,
+                Some(dir) => copy::run(context, &name, target, (args.timeline, args.backup.as_deref()), dir).await,
                 None => begin(context, &name, target, args).await,
             }
         }
@@ -77,8 +85,15 @@ async fn begin(
         Target::Name(name) => ("to_name", name.clone()),
         Target::BeforeDrop(table) => ("before_drop", table.to_string()),
     };
-    let body = json!({"kind": "restore", key: value, "timeline": args.timeline, "member": args.member,
+    let mut body = json!({"kind": "restore", key: value, "timeline": args.timeline, "member": args.member,
         "confirmed": args.force, "no_rollback": args.no_rollback});
+    if let (Some(label), Some(body)) = (&args.backup, body.as_object_mut()) {
+        let cluster = context.load(name).await?;
+        if let Some(member) = old_agent(context, &cluster).await? {
+            return Err(CtlError::message(format!("the agent of {member} would ignore --backup; upgrade it first")));
+        }
+        body.insert("backup".to_owned(), json!(label));
+    }
     let begun = operation::begin(context, name, body).await?;
     begun.restore().iter().flat_map(|it| &it.warnings).for_each(|it| context.console.line(&format!("WARNING: {it}")));
     complete(context, name, begun, args.force).await

@@ -52,7 +52,7 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         return held(cycle, record.operation.summary());
     }
     let result = match restore.needs_way_back && !restore.is_rollback {
-        true => record.run(cycle, RestoreWork::CheckArchive { checked: restore.marker.map(|it| it.timeline) })?,
+        true => record.run(cycle, RestoreWork::CheckArchive { proven: restore.way_back })?,
         false => Some(Ok(Default::default())),
     };
     match result {

@@ -198,6 +198,7 @@ fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
         system_id: cycle.cluster.initialize.clone().unwrap_or_default(),
         target,
         timeline,
+        backup: restore.backup.clone().filter(|_| !restore.is_rollback),
         // A change of the task would begin it again, so a failover must not change this.
         current: restore.marker.map_or(cycle.cluster.timeline().max(Timeline(1)), |marker| marker.timeline),
         reaches: needs_way_back.then(|| restore.marker.map(|marker| marker.lsn).unwrap_or_default()),
@@ -230,14 +231,14 @@ fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     let Some(plan) = record.restore.plan.clone() else { return record.write(cycle, Restore::recover_again) };
     let primary = primary(cycle).and_then(|member| upstream::to_member(member, cycle.view)).map(Box::new);
     let timeline = Timeline(highest_timeline(cycle).0.saturating_add(1));
-    match record
-        .run(cycle, RestoreWork::Prepare { plan, timeline, is_rollback: record.restore.is_rollback, primary })?
-    {
+    let is_rollback = record.restore.is_rollback;
+    let proven = record.restore.way_back.filter(|_| !is_rollback);
+    match record.run(cycle, RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven })? {
         None => Ok(()),
         Some(Err(error)) => record.cancel(cycle, error),
         Some(Ok(report)) => record.write(cycle, |next| {
             add_warnings(next, &report.warnings);
-            next.prepared = report.prepared;
+            (next.prepared, next.way_back) = (report.prepared, report.way_back.or(next.way_back));
             next.go_to(RestoreStep::Stop);
         }),
     }

@@ -1,0 +1,78 @@
+//! Fetches archived WAL and reads it with `pg_waldump`, which checks each record.
+
+use super::activity::Activity;
+use super::archive::{Archive, segment_name};
+use super::pgbackrest::Repository;
+use super::scratch::Installation;
+use super::{failure, on_disk, wal};
+use crate::postgres::PgError;
+use crate::postgres::upgrade::layout::remove;
+use crate::types::Lsn;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Segments for one run of `pg_waldump`.
+const BATCH: u64 = 8;
+/// Backups skip this directory, and the server removes it at a start.
+const FETCHED: &str = "base/pgsql_tmp/pgsql_tmp.wal";
+
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'a> {
+    pub repository: &'a Repository,
+    pub installation: &'a Installation,
+    pub archive: &'a Archive,
+    /// A data directory of the cluster, whose server is stopped.
+    pub dir: &'a Path,
+    pub activity: &'a Activity,
+}
+
+impl Reader<'_> {
+    /// The records in this range for whose description `select` returns a value.
+    pub async fn scan<T: Send + 'static>(
+        &self,
+        range: Range<Lsn>,
+        manager: Option<&str>,
+        select: impl Fn(&str) -> Option<T> + Send + Sync + Clone + 'static,
+    ) -> Result<Vec<(Lsn, T)>, PgError> {
+        let (archive, dir) = (self.archive, self.dir.join(FETCHED));
+        let (first, end) = (archive.number(range.start), range.end.0.div_ceil(archive.segment_size));
+        let found = Arc::new(Mutex::new(BTreeMap::new()));
+        let mut start = first;
+        while start < end {
+            self.activity.update(|| format!("reading the WAL:  segment {} of {}", start - first + 1, end - first));
+            let (stop, made) = (end.min(start + BATCH), dir.clone());
+            on_disk("make a directory for WAL", move || remove(&made).and_then(|()| std::fs::create_dir_all(&made)))
+                .await?;
+            for number in start..stop {
+                // pg_waldump reads files of one timeline only.
+                let path = dir.join(segment_name(archive.timeline, number, archive.segment_size));
+                let name = archive.name(number);
+                match self.repository.fetch_segment(&name, &path, self.dir).await {
+                    Err(PgError::Program(reason)) => {
+                        return failure(format!("the segment {name} cannot be read: {reason}"));
+                    }
+                    other => other?,
+                }
+            }
+            let (range, select, shared) = (range.clone(), select.clone(), Arc::clone(&found));
+            let program = self.installation.program("pg_waldump").read_lines(move |line| {
+                let record = wal::record(line).filter(|(lsn, _)| range.contains(lsn));
+                let selected = record.and_then(|(lsn, description)| Some((lsn, select(description)?)));
+                shared.lock().unwrap_or_else(PoisonError::into_inner).extend(selected);
+            });
+            let bounds = [format!("--start={}", archive.start_of(start)), format!("--end={}", archive.start_of(stop))];
+            let program = program.arg("--path").arg(&dir).arg(format!("--timeline={}", archive.timeline)).args(bounds);
+            let finished = program.args(manager.map(|it| format!("--rmgr={it}"))).run(&self.repository.cancel).await?;
+            if !finished.success() {
+                return failure(format!("the archived WAL cannot be read: {}", finished.stderr.trim()));
+            }
+            // The batches overlap, because a record can continue in the next segment.
+            start = if stop == end { end } else { stop - 1 };
+        }
+        on_disk("remove the fetched WAL", move || remove(&dir)).await?;
+        let found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
+        Ok(found.into_iter().collect())
+    }
+}

@@ -1,0 +1,123 @@
+//! What a commit has removed, according to the copy from just before it, and how `pg_dump` can bring that back.
+
+use super::QUERY_TIMEOUT;
+use super::dropped::{Loss, any_of};
+use super::scratch::Scratch;
+use crate::cluster::backup::TableName;
+use crate::postgres::connection::session::{Session, identifier, literal};
+use crate::postgres::process::program::pause;
+use crate::postgres::{Cancel, PgError};
+use std::time::Duration;
+
+/// For counting the rows of all tables.
+const COUNT_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Names are quoted as in SQL.
+pub struct Rescue {
+    /// The tables whose files the commit has removed.
+    pub tables: Vec<Table>,
+    /// The error says why no command is known to be right.
+    pub copy_back: Result<CopyBack, String>,
+}
+
+pub struct Table {
+    pub name: String,
+    /// `None`: counting has failed or has taken too long.
+    pub rows: Option<u64>,
+    pub is_copied: bool,
+}
+
+pub enum CopyBack {
+    Schema(String),
+    Tables(Vec<String>),
+    /// The sequences that the commit has left alone have moved on, and must not be set back.
+    Rows {
+        tables: Vec<String>,
+        live_sequences: Vec<String>,
+    },
+}
+
+pub(super) async fn examine(
+    server: &Scratch,
+    table: &TableName,
+    loss: &Loss,
+    cancel: &Cancel,
+) -> Result<Rescue, PgError> {
+    let session = server.connect(&table.database).await?;
+    let files = any_of(loss.commit.files.iter().map(|(_, file)| *file));
+    // TRUNCATE ONLY leaves the children as they are.
+    let lost = any_of(loss.tree.iter().filter(|it| it.file == 0 || !loss.left.contains(it)).map(|it| it.oid));
+    let scope = match loss.drops_schema {
+        true => format!("nspname = {}", literal(&table.schema)),
+        false => format!("c.oid = {lost}"),
+    };
+    let copied = names(&session, &scope).await?;
+    let copy_back = match obstacle(&session, loss, &lost, &scope).await? {
+        Some(reason) => Err(reason),
+        None if loss.drops_schema => Ok(CopyBack::Schema(identifier(&table.schema))),
+        None if loss.is_drop => Ok(CopyBack::Tables(copied.clone())),
+        None => {
+            let is_live = format!(
+                "relkind = 'S' AND NOT relfilenode = {files} AND c.oid IN \
+                 (SELECT objid FROM pg_catalog.pg_depend WHERE classid = c.tableoid AND refobjid = {lost})"
+            );
+            Ok(CopyBack::Rows { tables: copied.clone(), live_sequences: names(&session, &is_live).await? })
+        }
+    };
+    let affected = names(&session, &format!("relkind IN ('r', 'm') AND relfilenode = {files}")).await?;
+    let mut tables: Vec<_> =
+        affected.into_iter().map(|name| Table { is_copied: copied.contains(&name), name, rows: None }).collect();
+    tables.sort_by_key(|table| !table.is_copied);
+    tokio::select! {
+        () = count(&session, &mut tables) => {}
+        _ = pause(COUNT_TIMEOUT, cancel) => {}
+    }
+    Ok(Rescue { tables, copy_back })
+}
+
+async fn count(session: &Session, tables: &mut [Table]) {
+    for table in tables {
+        let sql = format!("SELECT pg_catalog.count(*) FROM ONLY {}", table.name);
+        table.rows = session.query_within(&sql, COUNT_TIMEOUT).await.ok().and_then(|rows| rows.first()?.parse(0));
+    }
+}
+
+async fn names(session: &Session, condition: &str) -> Result<Vec<String>, PgError> {
+    let sql = format!(
+        "SELECT pg_catalog.format('%I.%I', nspname, relname) FROM pg_catalog.pg_class c \
+         JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE {condition} ORDER BY 1"
+    );
+    let rows = session.query_within(&sql, QUERY_TIMEOUT).await?;
+    Ok(rows.iter().filter_map(|row| row.text(0).map(str::to_owned)).collect())
+}
+
+async fn obstacle(session: &Session, loss: &Loss, lost: &str, scope: &str) -> Result<Option<String>, PgError> {
+    let left = any_of(loss.left.iter().map(|it| it.oid));
+    let other_fate = format!("(c.oid = {left}) = {}", loss.is_drop);
+    let (is_outside, is_refreshed) = (format!("NOT {scope}"), format!("relkind = 'm' AND c.oid = {left}"));
+    // The triggers of a dropped table are created after its rows, except those that a partition inherits.
+    let always_fires = format!(
+        "c.oid IN (SELECT tgrelid FROM pg_catalog.pg_trigger WHERE tgenabled IN ('A', 'R') AND tgtype & 4 > 0) \
+         AND (c.oid = {left} OR relispartition)"
+    );
+    let obstacles = [
+        ("nspname = '_timescaledb_internal'", "is a chunk of a hypertable, which TimescaleDB must create itself"),
+        (
+            "c.oid IN (SELECT objid FROM pg_catalog.pg_depend WHERE classid = c.tableoid \
+             AND refclassid = 'pg_catalog.pg_extension'::pg_catalog.regclass)",
+            "is managed by an extension, which may keep its rows elsewhere",
+        ),
+        ("relkind = 'f'", "is a foreign table, whose rows are not in the backup"),
+        ("relpersistence = 'u'", "is unlogged, so its rows are not in the backup"),
+        (&is_refreshed, "is a materialized view, which only REFRESH can fill"),
+        (&other_fate, "is a child table, and only one of it and its parent was dropped"),
+        (&is_outside, "is a child table outside the dropped schema"),
+        (&always_fires, "has a trigger that is enabled as ALWAYS or REPLICA, and would fire"),
+    ];
+    for (condition, reason) in obstacles {
+        if let Some(name) = names(session, &format!("c.oid = {lost} AND {condition}")).await?.first() {
+            return Ok(Some(format!("{name} {reason}")));
+        }
+    }
+    Ok(None)
+}
