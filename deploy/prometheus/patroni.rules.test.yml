@@ -181,6 +181,12 @@ tests:
       - {series: 'patroni_primary{scope="a",name="one"}', values: '1x10'}
       - {series: 'patroni_primary{scope="a",name="two"}', values: '0x10'}
       - {series: 'patroni_primary{scope="repaired",name="one"}', values: '1x10'}
+      - {series: 'patroni_archive_lag_seconds{scope="a",name="one"}', values: '0+60x10'}
+      - {series: 'patroni_archive_lag_seconds{scope="repaired",name="one"}', values: '90x2 0x8'}
+      - {series: 'patroni_archive_lag_seconds{scope="unknown",name="one"}', values: 'NaN NaN NaN NaN NaN NaN NaN NaN NaN'}
+      - {series: 'patroni_archive_lag_seconds{scope="first",name="one"}', values: 'NaN NaN NaN NaN NaN NaN NaN NaN NaN'}
+      - {series: 'patroni_archive_failing{scope="a",name="one"}', values: '0x7 1x2'}
+      - {series: 'patroni_backup_stopped{scope="a",name="one"}', values: '1x10'}
       # A running backup excuses the lack of a window only if it is the first.
       - {series: 'patroni_backup_window_open{scope="a",name="one"}', values: '0x10'}
       - {series: 'patroni_backup_running{scope="a",name="one"}', values: '1x10'}
@@ -189,6 +195,34 @@ tests:
       - {series: 'patroni_backup_running{scope="first",name="one"}', values: '1x10'}
       - {series: 'patroni_backup_last_timestamp_seconds{scope="first",name="one"}', values: '0x10'}
     alert_rule_test:
+      - eval_time: 8m
+        alertname: PatroniArchiveLag
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "WAL of a does not reach the backup repository"
+              description: Recent commits cannot be restored, and WAL may accumulate. See `patronictl doctor`.
+      - eval_time: 8m
+        alertname: PatroniArchiveFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: a}
+            exp_annotations:
+              summary: "The archive_command of a fails"
+              description: The primary's log shows the error.
+      - eval_time: 8m
+        alertname: PatroniArchiveLagUnknown
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: unknown}
+            exp_annotations:
+              summary: "The archive lag of unknown is unknown"
+              description: No primary has compared its WAL with the repository. See `patronictl doctor`.
+      - eval_time: 8m
+        alertname: PatroniBackupStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: "The backups of a have stopped"
+              description: The section `backup` was removed from the configuration. Run `patronictl backup enable`.
       - eval_time: 8m
         alertname: PatroniBackupFailed
         exp_alerts:

@@ -220,6 +220,36 @@ groups:
   # Only clusters with backups have these metrics.
   - name: patroni-backup
     rules:
+      - alert: PatroniArchiveLag
+        expr: max by (scope) (patroni_archive_lag_seconds) >= 60
+        for: 4m
+        labels: {severity: critical}
+        annotations:
+          summary: "WAL of {{ $labels.scope }} does not reach the backup repository"
+          description: Recent commits cannot be restored, and WAL may accumulate. See `patronictl doctor`.
+      - alert: PatroniArchiveFailing
+        expr: max by (scope) (patroni_archive_failing) == 1
+        for: 0m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive_command of {{ $labels.scope }} fails"
+          description: The primary's log shows the error.
+      - alert: PatroniArchiveLagUnknown
+        expr: >-
+          count by (scope) (patroni_archive_lag_seconds) unless count by (scope) (patroni_archive_lag_seconds >= 0)
+          unless max by (scope) (patroni_backup_last_timestamp_seconds) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive lag of {{ $labels.scope }} is unknown"
+          description: No primary has compared its WAL with the repository. See `patronictl doctor`.
+      - alert: PatroniBackupStopped
+        expr: max by (scope) (patroni_backup_stopped) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backups of {{ $labels.scope }} have stopped"
+          description: The section `backup` was removed from the configuration. Run `patronictl backup enable`.
       - alert: PatroniBackupFailed
         expr: max by (scope) (patroni_backup_failed) == 1
         for: 5m

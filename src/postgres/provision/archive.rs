@@ -219,6 +219,33 @@ mod tests {
         assert!(!restore_segment(&instance, " ", "SEG", &cancel).await.unwrap());
     }
 
+    #[tokio::test]
+    async fn a_rejoin_waits_once_for_a_command_that_hangs() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        let (program, wal) = (dir.path().join("postgres"), dir.path().join("pg_wal"));
+        std::fs::write(
+            &program,
+            "#!/bin/sh\ncase $4 in archive_mode) echo on ;; *) echo 'echo >>runs; sleep 99' ;; esac",
+        )
+        .unwrap();
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        std::fs::create_dir_all(wal.join("archive_status")).unwrap();
+        for name in ["000000010000000000000003", "000000010000000000000004"] {
+            std::fs::write(wal.join(name), "").unwrap();
+            std::fs::write(wal.join(format!("archive_status/{name}.ready")), "").unwrap();
+        }
+        let mut settings = crate::postgres::test_settings::settings(dir.path());
+        settings.postgresql.bin_dir = Some(dir.path().to_owned());
+        let instance = Instance::new(settings.into(), crate::clock::Clock::system());
+        let (_owner, cancel) = tokio::sync::watch::channel(false);
+        for _ in 0..2 {
+            archive_ready(&instance, &cancel).await.unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(dir.path().join("runs")).unwrap(), "\n");
+        assert_eq!(ready_segments(&wal.join("archive_status")).unwrap().len(), 2);
+    }
+
     #[test]
     fn the_missing_segment_is_found_in_the_output() {
         let name = "0000000A00006AA100000068";

@@ -23,11 +23,19 @@ fn status(cluster: &Cluster) -> Value {
 }
 
 fn start(name: &str, program: &Path) -> Cluster {
-    let mut cluster = Cluster::new(name);
+    enable(Cluster::new(name), program, None)
+}
+
+fn enable(mut cluster: Cluster, program: &Path, postgresql: Option<Value>) -> Cluster {
     run(&cluster, "echo repo1-cipher-pass=own >secrets");
     let dcs = json!({"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "/bin/true"}}});
     let pgbackrest = json!({"program": program, "secrets_file": cluster.dir.join("secrets")});
-    cluster.add(NodeOptions::new(0).with(json!({"pgbackrest": pgbackrest, "bootstrap": {"dcs": dcs}})));
+    cluster.uses_template = postgresql.is_none();
+    let postgresql = postgresql.unwrap_or(json!({}));
+    cluster.add(
+        NodeOptions::new(0)
+            .with(json!({"pgbackrest": pgbackrest, "postgresql": postgresql, "bootstrap": {"dcs": dcs}})),
+    );
     cluster.wait_leader(40);
     cluster.wait_cycles(0, 1);
     let repo = format!("--repo={}/repo", cluster.dir.display());
@@ -195,4 +203,28 @@ fn the_history_of_a_time_does_not_depend_on_the_times_of_files() {
         run(cluster, &format!("touch -d {date} repo/archive/*/*/*.history"));
         with_copy(cluster, &["--to", &time], |output| expect_in_copy(cluster, output, "SELECT sum(n) FROM t", sum));
     }
+}
+
+#[apply(system_test)]
+#[needs(Full, NewestPgBackRest, TwoMajors)]
+fn an_upgrade_asks_pgbackrest_and_keeps_the_earlier_backups_usable() {
+    let (cluster, (old, new)) = (Cluster::new("majors"), installed::upgrade_versions().unwrap());
+    let (program, major) = (cluster.dir.join("pgbackrest"), installed::major_of(&new).to_string());
+    let (dir, real) = (cluster.dir.display().to_string(), installed::newest_pgbackrest().unwrap());
+    let refusal = format!("test ! -e {dir}/outdated || {{ echo unexpected control version >&2; exit 46; }}");
+    let script = format!("#!/bin/sh\ncase $* in *stanza-create*) {refusal} ;; esac\nexec {} \"$@\"\n", real.display());
+    std::fs::write(cluster.dir.join("script"), script).unwrap();
+    run(&cluster, &format!("install script pgbackrest && ln -s {} {major}", new.display()));
+    let binaries = json!({"bin_dir": old, "bin_dir_template": format!("{dir}/{{version}}")});
+    let cluster = &enable(cluster, &program, Some(binaries));
+    sql(cluster, "CREATE TABLE t AS SELECT 1");
+    let (time, upgrade) = (sql(cluster, "SELECT now()"), ["upgrade", &cluster.scope, "--to", &major, "--force"]);
+    sql(cluster, "DELETE FROM t");
+    run(cluster, "touch outdated");
+    assert!(ctl(cluster, &upgrade, 1).contains("Install a newer pgBackRest"));
+    run(cluster, "rm outdated");
+    ctl(cluster, &upgrade, 0);
+    ctl(cluster, &["backup", "now"], 0);
+    assert!(ctl(cluster, &["backup", "list"], 0).contains("From before a major upgrade"));
+    with_copy(cluster, &["--to", &time], |output| expect_in_copy(cluster, output, "TABLE t", "1"));
 }
