@@ -275,7 +275,7 @@ fn with_progress(program: Program, what: String, activity: &Activity) -> Program
 
 /// One line for the operator. The dump of an HTTP request is left out, because it can name the access key.
 fn explain(message: &str) -> String {
-    if message.contains("CryptoError") || message.contains("FormatError") && message.contains(".info") {
+    if (message.contains("CryptoError") || message.contains("FormatError")) && message.contains(".info") {
         return WRONG_PASSPHRASE.to_owned();
     }
     let start = message.split("***").next().unwrap_or_default();
@@ -285,6 +285,7 @@ fn explain(message: &str) -> String {
         _ if start.contains("with 404") => " check that the bucket exists",
         _ if start.contains("unexpected control version") => " Install a newer pgBackRest",
         _ if start.contains("No space left") => "; if the repository is full, lower the retention",
+        _ if start.contains("CryptoError") => "; the file is damaged, or the passphrase is wrong",
         _ if start.contains("requires option") => "; give secrets in a secrets file, and other options with --option",
         _ => "",
     };
