@@ -21,11 +21,15 @@ pub fn directory(config: &Path) -> Option<PathBuf> {
 pub(super) fn read(section: &Section<'_>, postgresql: &mut Postgresql) -> MembershipSettings {
     let lines = |key: &str| section.get::<Lines>(key).map(|lines| lines.0).unwrap_or_default();
     let (pg_hba, pg_ident) = (lines("pg_hba"), lines("pg_ident"));
+    let superuser = postgresql.superuser.username.clone().filter(|_| !pg_hba.is_empty());
     let Postgresql { pg_hba: hba, pg_ident: ident, by_role, .. } = postgresql;
     let roles = [&mut by_role.primary, &mut by_role.replica, &mut by_role.standby_leader].into_iter().flatten();
     for (hba, ident) in roles.map(|role| (&mut role.pg_hba, &mut role.pg_ident)).chain([(hba, ident)]) {
         // Without `pg_hba` the operator maintains the file, and these rules alone would lock out all clients.
         if let Some(given) = hba {
+            if let Some(superuser) = &superuser {
+                admit_agent(given, superuser);
+            }
             given.splice(0..0, pg_hba.clone());
         }
         if !pg_ident.is_empty() {
@@ -34,4 +38,23 @@ pub(super) fn read(section: &Section<'_>, postgresql: &mut Postgresql) -> Member
     }
     let version = section.number("version").and_then(|version| u64::try_from(version).ok());
     MembershipSettings { dir: section.path("dir"), version: version.unwrap_or_default() }
+}
+
+/// Adds the rule for the agent's own login. It comes as late as possible, so the operator's methods keep their effect.
+fn admit_agent(lines: &mut Vec<String>, superuser: &str) {
+    let position = lines.iter().position(|line| super::hba::rejects_locally(line, superuser));
+    lines.insert(position.unwrap_or(lines.len()), format!("local all \"{}\" peer", superuser.replace('"', "\"\"")));
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_agents_rule_precedes_only_its_rejection() {
+        for (last, position) in [("local all all md5", 2), ("host all all all reject", 2), ("local all all reject", 1)]
+        {
+            let mut lines = vec!["local all app reject".to_owned(), last.to_owned()];
+            super::admit_agent(&mut lines, "postgres");
+            assert_eq!(lines[position], "local all \"postgres\" peer");
+        }
+    }
 }
