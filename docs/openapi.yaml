@@ -369,6 +369,7 @@ paths:
                       installed_server: {type: integer, nullable: true}
                       running_agent: {type: string, nullable: true}
                       installed_agent: {type: string, nullable: true, description: Null unless the agent's file has been replaced}
+                  proxy_unlisted_clients: {type: string, enum: [Auto, Admit, Refuse, Strict], description: Absent without a proxy}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   vip:
                     type: object

@@ -4,6 +4,7 @@
 //! it and manages PgBouncer; it exists only once one of the two is configured, or a proxy has asked for the pg_hba rules.
 
 mod access;
+mod local_server;
 mod metrics;
 mod pgbouncer;
 mod process;
@@ -33,13 +34,17 @@ use router::Router;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use view::{ClientSettings, Handover, Input, View};
 
 /// An agent that exits during a handover waits this long for the next primary, and again for the pools to be resumed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for a proxy's answer, and for the leader to stop, beyond `proxy.hold_timeout`.
 const MARGIN: Duration = Duration::from_secs(4);
+/// How long a planned stop waits for a member that has only to make new connections wait.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The steps of a cycle renew several times of the view. Unless the cycle takes longer than this, they are sent together.
+const RENEWAL_DELAY: Duration = Duration::from_millis(100);
 /// Between a panic on the thread and its next start.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// Each name lookup takes a thread and a descriptor.
@@ -54,7 +59,8 @@ pub fn is_wanted(settings: &Settings) -> bool {
 /// How long a planned stop of the primary waits for clients. `None` if it is not announced.
 #[must_use]
 pub fn pause_timeout(settings: &Settings) -> Option<Duration> {
-    settings.pgbouncer.as_ref().map(|config| config.pause_timeout).max(hold_timeout(settings))
+    let for_transactions = settings.pgbouncer.as_ref().map(|config| config.pause_timeout).max(hold_timeout(settings));
+    for_transactions.or(settings.proxy.is_on().then_some(ANNOUNCE_TIMEOUT))
 }
 
 fn hold_timeout(settings: &Settings) -> Option<Duration> {
@@ -68,6 +74,11 @@ pub async fn list_sessions(settings: &Settings, listing: Listing) -> Option<Vec<
         Listing::Checked => (Question::Check, settings.proxy.hold_timeout + MARGIN),
     };
     process::ask(&process::socket_name(settings), question, limit).await
+}
+
+/// Whether this member's proxy has closed its listeners for a stop, and still has sessions.
+pub async fn is_draining(settings: &Settings) -> bool {
+    process::is_draining(&process::socket_name(settings)).await
 }
 
 async fn sessions_held(settings: &Settings, since: Mono) -> Result<(), String> {
@@ -136,6 +147,7 @@ impl Clients {
                 self.snapshots.clone(),
                 self.access.clone(),
             )),
+            local.spawn_local(local_server::follow(self.snapshots.clone(), self.access.clone())),
             local.spawn_local(process::supervise(name, inputs.subscribe(), self.exit.subscribe())),
             local.spawn_local(self.clone().manage_pools(inputs.subscribe())),
             local.spawn_local(self.clone().feed(inputs, http)),
@@ -158,8 +170,7 @@ impl Clients {
         // The order matters: the snapshot must not be older than the handover.
         let handover = self.handover.borrow().clone();
         let snapshot = Arc::clone(&self.snapshots.borrow());
-        let settings =
-            ClientSettings::of(&snapshot.settings, http(&snapshot.settings), self.access.borrow().policies.clone());
+        let settings = ClientSettings::of(&snapshot.settings, http(&snapshot.settings), &self.access.borrow());
         Input { settings: Arc::new(settings), view: Arc::new(View::of(&snapshot, handover)), orphaned_at: None }
     }
 
@@ -170,15 +181,22 @@ impl Clients {
         drop(self.snapshots.wait_for(|now| now.cluster.is_some() && (!now.cycle_open || now.status.is_some())).await);
         loop {
             let (new, old) = (self.input(http), inputs.borrow().clone());
+            let (is_open, started) = {
+                let snapshot = self.snapshots.borrow();
+                (snapshot.cycle_open, snapshot.cycle_started)
+            };
+            let delay = (started + RENEWAL_DELAY).since(self.clock.mono());
+            let is_deferred = is_open && !delay.is_zero() && new.view.renews(&old.view);
             if new.settings != old.settings {
                 inputs.send_replace(new);
-            } else if new.view != old.view {
+            } else if new.view != old.view && !is_deferred {
                 inputs.send_replace(Input { view: new.view, ..old });
             }
             tokio::select! {
                 Ok(()) = self.snapshots.changed() => {}
                 _ = handover.changed() => {}
                 _ = access.changed() => {}
+                () = sleep(delay), if is_deferred => {}
             }
         }
     }
@@ -190,7 +208,7 @@ impl Clients {
         let effect = if access.policies.is_some() { "keeps the previous rules" } else { "admits no remote client" };
         let gap = |text| Gap { text, needs_tls: false, advice: Some("Correct pg_hba, and reload.".to_owned()) };
         let of_server = access.server_problem.clone();
-        if !settings.proxy.passes_through() || settings.proxy.use_proxy_address {
+        if settings.proxy.client_check().is_none() {
             return of_server.map(|gap| vec![gap]);
         }
         let error = access.error.iter().map(|error| gap(format!("the proxy {effect}: {error}")));
@@ -211,8 +229,11 @@ impl Clients {
         let settings = Arc::clone(&self.snapshots.borrow().settings);
         let for_pools = pgbouncer::local(&settings.pgbouncer).map(|it| it.pause_timeout + it.resume_timeout);
         // Held sessions go on waiting for a primary after the handover, so it has to last only until the stop.
-        let for_sessions = hold_timeout(&settings).and(pause_timeout(&settings)).map(|limit| limit + MARGIN);
-        let (since, Some(length)) = (self.clock.mono(), for_pools.max(for_sessions)) else { return Ok(()) };
+        let for_proxy = pause_timeout(&settings).filter(|_| settings.proxy.is_on()).map(|limit| limit + MARGIN);
+        let for_sessions = hold_timeout(&settings).and(for_proxy);
+        let (since, Some(length)) = (self.clock.mono(), for_pools.max(for_sessions).or(for_proxy)) else {
+            return Ok(());
+        };
         self.handover.send_replace(Some(Handover { leader, since, until: since + length }));
         let (pools, sessions) = tokio::join!(self.pools_paused(&settings, since), sessions_held(&settings, since));
         pools.and(sessions)
@@ -228,7 +249,7 @@ impl Clients {
     }
 
     /// Called when the agent exits. Paused pools get a moment to follow the next primary, and are resumed in any case.
-    /// Then the proxy is told.
+    /// Then the proxy is told, and ends its sessions if no agent follows.
     pub async fn finish(&self, exit: Exit) {
         let mut pools = self.pools.subscribe();
         drop(timeout(EXIT_TIMEOUT, pools.wait_for(|pools| !pools.paused)).await);
@@ -237,6 +258,6 @@ impl Clients {
             tracing::error!("PgBouncer may still be paused: start the agent again, or run RESUME on its console");
         }
         self.exit.send_replace(Some(exit));
-        drop(timeout(EXIT_TIMEOUT, self.exit.closed()).await);
+        drop(timeout(EXIT_TIMEOUT + proxy::DRAIN_TIMEOUT, self.exit.closed()).await);
     }
 }

@@ -44,6 +44,16 @@ impl Own {
         Self { data, status_until, lease_until: snapshot.lease_until }
     }
 
+    /// Without the times until which it is valid.
+    pub fn undated(&self) -> Self {
+        let undated = |until: Option<Mono>| until.map(|_| Mono::default());
+        Self {
+            data: self.data.clone(),
+            status_until: undated(self.status_until),
+            lease_until: undated(self.lease_until),
+        }
+    }
+
     pub fn report(&self, now: Mono) -> Report {
         let mut data = self.data.clone();
         if self.status_until.is_none_or(|until| until <= now) {

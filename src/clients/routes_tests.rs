@@ -50,7 +50,7 @@ impl Case {
     }
 
     fn routes(&mut self) -> Routes {
-        let settings = Arc::new(ClientSettings::of(&self.snapshot.settings, Default::default(), None));
+        let settings = Arc::new(ClientSettings::of(&self.snapshot.settings, Default::default(), &Default::default()));
         let view = Arc::new(View::of(&self.snapshot, None));
         self.knowledge.advance(Input { settings, view, orphaned_at: self.orphaned_at }, self.now)
     }
@@ -264,5 +264,22 @@ fn without_an_agent_the_own_server_leads_until_its_lease_ends_or_another_member_
         let mut case = orphan();
         assert_eq!(case.hear("b", 200, "primary", "running").leader(), "b");
         assert_eq!(case.after(1).hear("b", 503, "replica", "running").leader(), "()");
+    }
+}
+
+#[test]
+fn only_later_times_count_as_a_renewal() {
+    let changes: [(Change, bool); 4] = [
+        (|case| _ = case.after(1).read(), true),
+        (|case| case.read().leader = None, false),
+        (|case| case.snapshot.lease_until = None, false),
+        (|case| case.snapshot.lease_until = Some(NOW), false),
+    ];
+    for (change, renews) in changes {
+        let mut case = Case::new();
+        case.snapshot.lease_until = Some(NOW + Duration::from_secs(8));
+        let former = View::of(&case.snapshot, None);
+        change(&mut case);
+        assert_eq!(View::of(&case.snapshot, None).renews(&former), renews);
     }
 }

@@ -2,23 +2,30 @@
 
 use super::sessions::{Certificate, Options};
 use crate::config::Settings;
-use crate::config::settings::Postgresql;
-use crate::postgres::configuration::parameters;
+use crate::config::settings::{PgUser, Postgresql};
+use crate::postgres::configuration::parameters::{self, Parameters};
 use crate::postgres::connection::conninfo::{Conninfo, add_user};
 use crate::postgres::connection::listening::Listening;
 use crate::types::quantity::parse_bool;
 
-/// `None` without the port.
-pub fn of(settings: &Settings) -> Option<Options> {
+/// `reported` has the server's own TLS parameters. The other ports need only the certificate, for their errors.
+pub fn of(settings: &Settings, reported: &Parameters) -> Options {
     let (proxy, postgresql) = (&settings.proxy, &settings.postgresql);
-    proxy.session_listen.as_ref()?;
-    let parameter = |name| parameters::get(&postgresql.parameters, name);
+    let parameter = |name| parameters::get(&postgresql.parameters, name).or(parameters::get(reported, name));
     let file = |name, default| postgresql.data_dir.join(parameter(name).unwrap_or(default));
     let certificate = (parameter("ssl").and_then(parse_bool) == Some(true)).then(|| Certificate {
         cert: file("ssl_cert_file", "server.crt"),
         key: file("ssl_key_file", "server.key"),
         ciphers: parameter("ssl_ciphers").map(str::to_owned),
         needs_tls_1_3: parameter("ssl_min_protocol_version").is_some_and(|it| it.eq_ignore_ascii_case("TLSv1.3")),
+    });
+    if proxy.session_listen.is_none() {
+        return Options { certificate, ..Options::default() };
+    }
+    let role_reader = role_reader(settings).map(|user| {
+        let mut login = Conninfo::from([("dbname".to_owned(), postgresql.database.clone())]);
+        add_user(&mut login, user);
+        login
     });
     // Servers are verified as a standby verifies its primary.
     let mut verification = Conninfo::new();
@@ -27,7 +34,7 @@ pub fn of(settings: &Settings) -> Option<Options> {
         "sslmode" => value == "require" || value.starts_with("verify"),
         other => ["sslrootcert", "sslcrl", "sslcrldir"].contains(&other),
     });
-    Some(Options {
+    Options {
         member: settings.name.clone(),
         hold_timeout: proxy.hold_timeout,
         wait_timeout: proxy.wait_timeout,
@@ -35,7 +42,19 @@ pub fn of(settings: &Settings) -> Option<Options> {
         certificate,
         verification,
         superuser: local_superuser(postgresql),
-    })
+        role_reader,
+        moves_listeners: proxy.move_listeners,
+    }
+}
+
+/// The user that reads `pg_authid` for the session port if the primary refuses the superuser. In a cluster from
+/// `patroni init`, the agent's own rules admit the rewind user, which can read every file of the server in any case.
+pub fn role_reader(settings: &Settings) -> Option<&PgUser> {
+    settings
+        .postgresql
+        .rewind
+        .as_ref()
+        .filter(|_| settings.membership.dir.is_some() && settings.proxy.session_listen.is_some())
 }
 
 /// The login to this member's server.

@@ -1,6 +1,6 @@
 //! What the agent tells a router.
 
-use super::access::Policies;
+use super::access::{Access, Policies};
 use super::report::Own;
 use super::{session_options, sessions};
 use crate::api::Snapshot;
@@ -36,12 +36,12 @@ pub struct ClientSettings {
     pub http: HttpOptions,
     /// `None` until the pg_hba rules have been read.
     pub policies: Option<Arc<Policies>>,
-    /// `None` without a session port.
+    /// Version 0.2.0 sends `None` without a session port.
     pub sessions: Option<Arc<sessions::Options>>,
 }
 
 impl ClientSettings {
-    pub fn of(settings: &Settings, http: HttpOptions, policies: Option<Arc<Policies>>) -> Self {
+    pub fn of(settings: &Settings, http: HttpOptions, access: &Access) -> Self {
         Self {
             scope: settings.scope.clone(),
             name: settings.name.clone(),
@@ -50,8 +50,8 @@ impl ClientSettings {
             vip: settings.vip.clone(),
             pgbouncer: settings.pgbouncer.clone(),
             http,
-            policies,
-            sessions: session_options::of(settings).map(Arc::new),
+            policies: access.policies.clone(),
+            sessions: Some(Arc::new(session_options::of(settings, &access.tls))),
         }
     }
 }
@@ -117,6 +117,16 @@ impl RunningOperation {
 }
 
 impl View {
+    /// Whether it only confirms the former view for a longer time.
+    pub fn renews(&self, former: &Self) -> bool {
+        let undated = |view: &Self| Self {
+            own: view.own.undated(),
+            read_at: view.read_at.map(|_| Mono::default()),
+            ..view.clone()
+        };
+        self.own.lease_until >= former.own.lease_until && undated(self) == undated(former)
+    }
+
     pub fn of(snapshot: &Snapshot, handover: Option<Handover>) -> Self {
         let global = &snapshot.settings.global;
         let remote = global.standby_cluster.iter().flat_map(|it| it.addresses().into_iter().zip(&it.api_urls));

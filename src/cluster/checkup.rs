@@ -74,6 +74,9 @@ pub struct ServerCheckup {
     pub host: Option<HostCheckup>,
     #[serde(default)]
     pub versions: Versions,
+    /// `None` without a proxy that applies pg_hba.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_unlisted_clients: Option<crate::config::hba::Unlisted>,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
 }

@@ -31,6 +31,8 @@ pub enum Reason {
     Cancel,
     Unplanned,
     Restore,
+    Listening,
+    ProxyStop,
     /// Also stands for the reasons of later versions.
     #[serde(other)]
     Unreadable,
@@ -61,6 +63,8 @@ impl Reason {
             Self::Cancel => ("cancel", "an incomplete request was cancelled"),
             Self::Unplanned => ("unplanned", "the server was lost, or it ended the session"),
             Self::Restore => ("restore", "the data was set back to an earlier state"),
+            Self::Listening => ("listening", "LISTEN could miss notifications; see proxy.move_listeners"),
+            Self::ProxyStop => ("proxy_stop", "the member of this proxy is stopping"),
             Self::Unreadable => ("unreadable", "the state could not be read"),
         }
     }

@@ -35,9 +35,10 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         "auto" => Unlisted::Auto,
         "admit" => Unlisted::Admit,
         "refuse" => Unlisted::Refuse,
+        "strict" => Unlisted::Strict,
         other => {
-            section.problem("unlisted_clients", &format!("'{other}' is not one of auto, admit, refuse"));
-            Unlisted::Refuse
+            section.problem("unlisted_clients", &format!("'{other}' is not one of auto, admit, refuse, strict"));
+            Unlisted::Strict
         }
     };
     let network = |text: &String| {
@@ -56,6 +57,7 @@ pub(super) fn proxy(section: &Section<'_>) -> Proxy {
         session_listen: listen(section, "session_listen"),
         hold_timeout: Duration::from_secs(number(section, "hold_timeout")),
         session_settings: session_settings(&section.section("session_settings")),
+        move_listeners: section.flag("move_listeners"),
         max_connections: number(section, "max_connections"),
         wait_timeout: Duration::from_secs(number(section, "wait_timeout")),
         connect_timeout: Duration::from_secs(number(section, "connect_timeout")),

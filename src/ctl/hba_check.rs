@@ -1,72 +1,41 @@
-//! Finds the new pg_hba rules that would not hold for clients of the proxy.
+//! Reviews a change of pg_hba under the settings of the members' proxies.
 
-use super::ask;
 use super::context::Context;
-use crate::cluster::{Checkup, Cluster};
-use crate::config::hba::{self, Address, Gap, Policy, Unlisted};
-use crate::config::loose::Lines;
-use serde::Deserialize;
+use super::{CtlError, ask};
+use crate::cluster::{Checkup, Cluster, ServerCheckup};
+use crate::config::hba::{Change, Review, Unlisted};
+use crate::net::Names;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
-const KEYS: [&str; 4] = ["pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_hba_standby_leader"];
-
-/// The members' local settings, such as `proxy.allowlist`, are not known here.
-pub async fn problems(
+/// Fails for a change that must not be written. The members' `proxy.allowlist` is not known here.
+pub async fn review(
     context: &Context<'_>,
     cluster: &Cluster,
     before: &Map<String, Value>,
     after: &Map<String, Value>,
-) -> Vec<String> {
-    let (before, after) = (texts(before), texts(after));
-    if before == after {
-        return Vec::new();
+) -> Result<Review, CtlError> {
+    let refusal = |reason| CtlError::message(format!("The configuration was not changed: {reason}"));
+    let mut all = Review::default();
+    let Some(mut change) = Change::between(before, after).map_err(refusal)? else { return Ok(all) };
+    let answers = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
+    let servers: Vec<_> = answers.iter().filter_map(|answer| Some(answer.read::<Checkup>()?.server)).collect();
+    // Version 0.2.0 does not report the setting.
+    let setting = |it: &ServerCheckup| it.proxy_unlisted_clients.or(it.proxy_hba_gaps.as_ref().map(|_| Unlisted::Auto));
+    let mut settings: BTreeSet<_> = servers.iter().filter_map(setting).collect();
+    // A cluster from `patroni init` has proxies, even if no agent responds.
+    if servers.is_empty() && cluster.enrolled().is_some() {
+        settings.insert(Unlisted::Auto);
     }
-    let mut members = BTreeSet::new();
-    for host in cluster.server_hosts() {
-        members.extend(resolve(&host).await.unwrap_or_default());
+    if !settings.is_empty() {
+        change.resolve(cluster.server_hosts(), Names::addresses_of).await;
     }
-    let mut new = &gaps(&after, &members).await - &gaps(&before, &members).await;
-    // A cluster from `patroni init` has both the proxy and TLS.
-    if !new.is_empty() && cluster.enrolled().is_none() {
-        let answers = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::TIMEOUT).await;
-        let servers = answers.iter().filter_map(|answer| Some(answer.read::<Checkup>()?.server));
-        let proxies: Vec<_> = servers.filter(|server| server.proxy_hba_gaps.is_some()).collect();
-        let has_tls = proxies.iter().any(|server| server.settings.get("ssl").is_none_or(|ssl| ssl != "off"));
-        new.retain(|gap| !proxies.is_empty() && (has_tls || !gap.needs_tls));
+    let lacks_tls =
+        !servers.is_empty() && servers.iter().all(|it| it.settings.get("ssl").is_some_and(|ssl| ssl == "off"));
+    for unlisted in settings {
+        let review = change.review(unlisted).map_err(refusal)?;
+        all.effects.extend(review.effects);
+        all.gaps.extend(review.gaps.into_iter().filter(|gap| !(gap.needs_tls && lacks_tls)));
     }
-    new.into_iter().map(|gap| format!("pg_hba: {}", gap.text)).collect()
-}
-
-fn texts(data: &Map<String, Value>) -> Vec<String> {
-    let text = |key| Some(Lines::deserialize(data.get("postgresql")?.get(key)?).ok()?.0.join("\n"));
-    KEYS.into_iter().filter_map(text).collect()
-}
-
-async fn gaps(texts: &[String], members: &BTreeSet<IpAddr>) -> BTreeSet<Gap> {
-    let mut gaps = BTreeSet::new();
-    for text in texts {
-        let mut rules = hba::rules(text).unwrap_or_else(|error| {
-            gaps.insert(Gap {
-                text: format!("{error}, so the proxy would not load the rules"),
-                needs_tls: false,
-                advice: None,
-            });
-            Vec::new()
-        });
-        for rule in &mut rules {
-            if let Address::Host(name, addresses) = &mut rule.address {
-                *addresses = resolve(name).await;
-            }
-        }
-        let policy = Policy::new(rules, Unlisted::Auto, members);
-        gaps.extend(members.iter().flat_map(|member| policy.gaps(*member, &[])));
-    }
-    gaps
-}
-
-async fn resolve(host: &str) -> Option<Vec<IpAddr>> {
-    let found = tokio::time::timeout(ask::TIMEOUT, tokio::net::lookup_host((host, 0))).await.ok()?.ok()?;
-    Some(found.map(|address| address.ip()).collect())
+    Ok(all)
 }

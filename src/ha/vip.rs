@@ -15,9 +15,32 @@ pub struct Health {
     pub served_at: Option<Mono>,
     /// Since when the leader's host has been unreachable while it kept its lock.
     pub cut_off_since: Option<Mono>,
+    /// The last result.
+    pub probe: Probe,
+}
+
+/// The result of a check of the proxy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Probe {
+    Serving,
+    /// Its member stops, and its last sessions still need the address.
+    Draining,
+    #[default]
+    Silent,
 }
 
 impl Health {
+    #[must_use]
+    pub fn after(self, probe: Probe, now: Mono) -> Self {
+        let served_at = match (self.probe, probe) {
+            (_, Probe::Serving | Probe::Draining) => Some(now),
+            // It will not return, so the address moves at once.
+            (Probe::Draining, Probe::Silent) => None,
+            (Probe::Serving | Probe::Silent, Probe::Silent) => self.served_at,
+        };
+        Self { served_at, probe, ..self }
+    }
+
     /// Why the proxy should not have the address. A move ends all sessions, so short faults do not count.
     #[must_use]
     pub fn fault(self, now: Mono, ttl: Duration) -> Option<&'static str> {
@@ -88,10 +111,18 @@ mod tests {
     }
 
     #[test]
+    fn the_address_moves_when_the_drain_has_ended() {
+        let now = view().now;
+        let stays = |first, next| Health::default().after(first, now).after(next, now).fault(now, MIN_TTL).is_none();
+        assert!(stays(Probe::Serving, Probe::Silent) && stays(Probe::Silent, Probe::Draining));
+        assert!(!stays(Probe::Draining, Probe::Silent));
+    }
+
+    #[test]
     fn only_a_lasting_fault_moves_the_address() {
         let start = view().now;
         let fault = |served, now| {
-            Health { served_at: Some(start + secs(served)), cut_off_since: Some(start) }
+            Health { served_at: Some(start + secs(served)), cut_off_since: Some(start), probe: Probe::Serving }
                 .fault(start + secs(now), MIN_TTL)
         };
         assert_eq!([fault(0, 3), fault(12, 12)], [None, None]);

@@ -54,6 +54,13 @@ impl Names {
         Self::with(clock, system_lookup())
     }
 
+    /// One lookup without a cache. `None` if it fails or takes more than 2 s.
+    pub async fn addresses_of(host: &str) -> Option<Vec<std::net::IpAddr>> {
+        let found =
+            tokio::time::timeout(Duration::from_secs(2), tokio::net::lookup_host((host, 0))).await.ok()?.ok()?;
+        Some(found.map(|address| address.ip().to_canonical()).collect())
+    }
+
     fn with(clock: Clock, lookup: Lookup) -> Self {
         Self { clock, lookup, fresh: FRESH, timeout: TIMEOUT, known: Arc::default() }
     }

@@ -150,8 +150,12 @@ fn rules_hold_or_are_named(lab: &Lab) {
     // The output can also mention the lost host.
     let output = edit("host all all 10.0.0.5/32 reject");
     assert!(output.ends_with("Configuration changed") && !output.contains("pg_hba"), "{output}");
-    // The proxy declines TLS, and the server has no rule for the attempt without it.
-    until(lab, "db5", &format!("({login} 2>&1 || true) | grep 'no pg_hba.conf entry.*no encryption'"));
+    until(lab, "db5", &format!("export PGSSLMODE=require; {is_refused}"));
+    // db3 has the strict proxy of the member that it has joined.
+    assert!(edit("host all app 10.0.0.5/32 reject").contains("can log in directly, but not through the proxy"));
+    until(lab, "db5", &format!("({login} 2>&1 || true) | grep 'pg_hba.conf may reject'"));
+    ok(lab, "db3", "patroni set-unlisted-clients auto --force");
+    until(lab, "db5", login);
     for (rule, result) in
         [("host all postgres 10.0.0.5/32 reject", login), ("host all all 10.0.0.0/30 trust", &is_refused)]
     {

@@ -34,4 +34,11 @@ fn a_session_outlasts_new_secrets_and_a_switchover() {
     lab.until("db5", "cat w.log; grep -F '10.0.0.2|777kB' w.log");
     lab.copy("db1", "/var/lib/postgresql/patroni/ca.crt", "db5", "ca.crt");
     lab.ok("db5", &format!("{psql} -U app -c ''"));
+
+    // The rules do not admit the superuser, and the server of the first proxy is stopped.
+    lab.ok("db2", "patronictl edit-config --force -s 'postgresql.pg_hba=[hostssl all +app all scram-sha-256]'");
+    lab.until("db2", "grep -F +app ~postgres/prod/data/pg_hba.conf && patronictl pause --wait");
+    lab.ok("db1", "kill -INT $(head -1 ~postgres/prod/data/postmaster.pid)");
+    lab.sql("db2", "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'Patroni proxy'");
+    lab.ok("db5", "PGPASSWORD=secret psql 'host=db1 port=5002 user=app dbname=postgres' -c ''");
 }

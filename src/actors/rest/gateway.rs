@@ -307,7 +307,11 @@ impl Gateway for RestGateway {
             watchdog_failed: snapshot.watchdog_failed,
             watchdog_unstoppable: snapshot.settings.watchdog.mode != WatchdogMode::Off
                 && Standing::of(&snapshot.settings.watchdog.device).unstoppable,
-            server: ServerCheckup { proxy_hba_gaps: gaps.ok().and_then(Result::ok).flatten(), ..server },
+            server: ServerCheckup {
+                proxy_hba_gaps: gaps.ok().and_then(Result::ok).flatten(),
+                proxy_unlisted_clients: snapshot.settings.proxy.client_check(),
+                ..server
+            },
             time: self.clock.wall(),
         }
     }

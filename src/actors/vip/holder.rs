@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::config::{Global, Settings};
 use crate::dcs::{self, Dcs, DcsError};
 use crate::ha::short_leases::ttl_in_force;
-use crate::ha::vip::{Action, Grant, Health, MIN_TTL, decide};
+use crate::ha::vip::{Action, Grant, Health, MIN_TTL, Probe, decide};
 use crate::sys::vip::{Link, Network};
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -131,11 +131,12 @@ impl Holder {
         {
             return Ok(State::Elsewhere(mac));
         }
-        if let Some(listen) = &settings.proxy.primary_listen
-            && probes::proxy_serves(listen).await
-        {
-            self.health.update(|health| Health { served_at: Some(self.clock.mono()), ..health });
-        }
+        let probe = match &settings.proxy.primary_listen {
+            Some(listen) if probes::proxy_serves(listen).await => Probe::Serving,
+            _ if link.is_assigned() && crate::clients::is_draining(&settings).await => Probe::Draining,
+            _ => Probe::Silent,
+        };
+        self.health.update(|health| health.after(probe, self.clock.mono()));
         if let Some(fault) = self.health.get().fault(self.clock.mono(), ttl) {
             self.give_up(&link).await?;
             return Err(fault.to_owned());

@@ -1,13 +1,15 @@
 //! The dynamic configuration: GET, PATCH and PUT /config.
 
-use super::{Call, Refusal, info};
+use super::{Call, Refusal, info, refusal};
 use crate::api::Reply;
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::cluster::{Cluster, PgState};
 use crate::config;
+use crate::config::hba::{Change, Unlisted};
 use crate::dcs::DcsError;
 use actix_web::web::Payload;
+use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
     let Some(config) = &cluster.config else { return Ok(Reply::error(503)) };
     let mut data = (*config.data).clone();
     if config::patch(&mut data, &request) {
+        check_rules(call, &cluster, &data).await?;
         let written = call.app.gateway.write_config(data.clone(), Some(config.revision)).await;
         if let Err(error) = written {
             return Ok(not_written(&error, 409));
@@ -45,12 +48,28 @@ pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     let cluster = initialized(call, info::load(call).await?).await?;
     let same = cluster.config.as_ref().is_some_and(|config| config::same(&request, &config.data));
     if !same {
+        check_rules(call, &cluster, &request).await?;
         if let Err(error) = call.app.gateway.write_config(request.clone(), None).await {
             return Ok(not_written(&error, 502));
         }
         call.wake();
     }
     Ok(Reply::json(200, &request))
+}
+
+/// Refuses pg_hba rules that are invalid, or that would open this member's proxy to clients that they do not admit.
+async fn check_rules(call: &Call<'_>, cluster: &Cluster, after: &Map<String, Value>) -> Result<(), Refusal> {
+    let before = cluster.config.as_ref().map(|config| Arc::clone(&config.data)).unwrap_or_default();
+    let Some(mut change) = Change::between(&before, after).map_err(|reason| refusal(400, reason))? else {
+        return Ok(());
+    };
+    if call.snapshot.settings.proxy.client_check() != Some(Unlisted::Auto) {
+        return Ok(());
+    }
+    change.resolve(cluster.server_hosts(), crate::net::Names::addresses_of).await;
+    // A long file must not delay health checks.
+    let review = tokio::task::spawn_blocking(move || change.review(Unlisted::Auto)).await;
+    review.map_err(|error| refusal(500, error.to_string()))?.map(drop).map_err(|reason| refusal(400, reason))
 }
 
 /// A bootstrapped or adopted server is reported as running shortly before its agent writes the cluster's keys. Waits for

@@ -8,8 +8,10 @@ pub use server::ServerRules;
 use crate::api::Snapshot;
 use crate::clock::Clock;
 use crate::config::hba::{Address, Gap, Policy, Rule, Unlisted};
+use crate::config::settings::Proxy;
 use crate::config::{PgRole, Settings};
 use crate::net::Names;
+use crate::postgres::configuration::parameters::Parameters;
 use crate::types::address::{bare, split_port};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -41,6 +43,8 @@ pub struct Access {
     pub error: Option<String>,
     /// Why this member's server does not use the rules of its file.
     pub server_problem: Option<Gap>,
+    /// The TLS parameters of this member's server, from whichever file.
+    pub tls: Parameters,
 }
 
 /// Keeps `access` current. While a disk hangs, the last rules stay in effect and no further thread is blocked.
@@ -59,16 +63,11 @@ pub async fn follow(clock: Clock, mut snapshots: watch::Receiver<Arc<Snapshot>>,
         let error = loaded.as_ref().err().cloned();
         if let Ok(policies) = loaded {
             let own = resolve(&names, bare(split_port(&settings.postgresql.connect_address).0)).await;
-            let inputs = (Arc::clone(&policies), own.unwrap_or_default(), settings.proxy.allowlist.clone());
+            let inputs = (Arc::clone(&policies), own.unwrap_or_default(), settings.proxy.clone());
             if examined.as_ref() != Some(&inputs) {
                 access.send_modify(|access| access.policies = Some(policies));
-                let (policies, own, allowlist) = examined.insert(inputs).clone();
-                let gaps = spawn_blocking(move || {
-                    let of =
-                        |source| &policies.leader.gaps(source, &allowlist) | &policies.replica.gaps(source, &allowlist);
-                    own.into_iter().flat_map(of).collect()
-                });
-                let gaps = gaps.await.unwrap_or_default();
+                let (policies, own, proxy) = examined.insert(inputs).clone();
+                let gaps = spawn_blocking(move || gaps(&policies, &own, &proxy)).await.unwrap_or_default();
                 access.send_modify(|access| access.gaps = gaps);
             }
         }
@@ -82,6 +81,23 @@ pub async fn follow(clock: Clock, mut snapshots: watch::Receiver<Arc<Snapshot>>,
             names.doubt();
         }
     }
+}
+
+/// Whom the proxy at these addresses treats differently from the server.
+fn gaps(policies: &Policies, own: &[IpAddr], proxy: &Proxy) -> BTreeSet<Gap> {
+    let mut gaps = BTreeSet::new();
+    for policy in [&policies.leader, &policies.replica] {
+        if proxy.session_listen.is_some() {
+            gaps.extend(policy.session_gaps());
+        }
+        for source in own.iter().filter(|_| proxy.passes_through() && !proxy.use_proxy_address) {
+            gaps.extend(policy.differences(proxy.unlisted_clients, *source, &proxy.allowlist));
+            if proxy.unlisted_clients == Unlisted::Auto {
+                gaps.extend(policy.unrecognized(*source));
+            }
+        }
+    }
+    gaps
 }
 
 async fn load(settings: &Arc<Settings>, hosts: &BTreeSet<String>, names: &Names) -> Result<Policies, String> {

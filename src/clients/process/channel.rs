@@ -69,7 +69,7 @@ pub fn socket_name(settings: &Settings) -> String {
 /// What only a new process can change: the binary and the limit of descriptors.
 pub fn build() -> String {
     let binary = std::fs::metadata("/proc/self/exe").map(|it| (it.dev(), it.ino(), it.mtime()));
-    format!("{binary:?} {:?}", getrlimit(Resource::Nofile).current)
+    format!("{binary:?} {:?}", getrlimit(Resource::Nofile).maximum)
 }
 
 /// An abstract socket needs no directory, vanishes with its process, and is in the same namespace as the ports.

@@ -11,6 +11,6 @@ mod supervise;
 mod telemetry;
 
 pub use channel::{Exit, socket_name};
-pub use questions::{Question, ask};
+pub use questions::{Question, ask, is_draining};
 pub use run::{PROXY_COMMAND, run_proxy};
 pub use supervise::supervise;

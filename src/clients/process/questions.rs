@@ -13,6 +13,8 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The virtual IP address is not renewed meanwhile.
+const DRAINING_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
 pub enum Question {
@@ -21,16 +23,26 @@ pub enum Question {
     List,
     Check,
     Cancel(CancelKey),
+    /// Answered only by a proxy that is draining.
+    Draining,
 }
 
 /// The sessions in the answers. `None` if a proxy takes longer than `limit`.
 pub async fn ask(name: &str, question: Question, limit: Duration) -> Option<Vec<SessionInfo>> {
+    Some(answers(name, question, limit).await?.concat())
+}
+
+pub async fn is_draining(name: &str) -> bool {
+    answers(name, Question::Draining, DRAINING_TIMEOUT).await.is_some_and(|answers| !answers.is_empty())
+}
+
+async fn answers(name: &str, question: Question, limit: Duration) -> Option<Vec<Vec<SessionInfo>>> {
     let one = async |slot| {
         let (mut reader, mut writer) = channel::split(channel::connect(name, slot, QUESTION).await?);
         writer.send(&question).await.ok()?;
         reader.next::<Vec<SessionInfo>>().await
     };
-    Some(timeout(limit, join_all((0..SLOTS).map(one))).await.ok()?.into_iter().flatten().flatten().collect())
+    Some(timeout(limit, join_all((0..SLOTS).map(one))).await.ok()?.into_iter().flatten().collect())
 }
 
 /// Only the newest proxy has the listeners, so it gets the cancel requests for the sessions of all.
@@ -41,12 +53,16 @@ pub async fn forward_cancel(name: String, key: CancelKey) {
 pub async fn answer(shared: Rc<Shared>, stream: UnixStream) {
     let ((mut reader, mut writer), port) = (channel::split(stream), &shared.session_port);
     let Ok(Some(question)) = timeout(TIMEOUT, reader.next()).await else { return };
+    if matches!(question, Question::Draining) && !*shared.is_draining.borrow() {
+        return;
+    }
     let work = async {
         match question {
             Question::List => return port.list(),
             Question::Check => return port.check(&*shared).await,
             Question::Held(since) => port.held(since).await,
             Question::Cancel(key) => drop(port.cancel(&*shared, key).await),
+            Question::Draining => {}
         }
         Vec::new()
     };

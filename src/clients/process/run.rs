@@ -8,6 +8,7 @@ use crate::clients::proxy::{self, Listeners, Shared};
 use crate::clients::router::Router;
 use crate::clients::view::Input;
 use crate::clock::Clock;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::{Cell, OnceCell};
 use std::ffi::CStr;
 use std::io;
@@ -61,6 +62,10 @@ pub fn run_proxy(name: &str) -> io::Result<()> {
         .map_err(io::Error::other)?;
     std::panic::set_hook(Box::new(|panic| tracing::error!("proxy: {panic}")));
     metrics::set_global_recorder(meters.clone()).map_err(|error| io::Error::other(error.to_string()))?;
+    let files = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }) {
+        tracing::debug!("proxy: the limit of open files cannot be raised: {error}");
+    }
     let process = Rc::new(Process {
         clock: Clock::system(),
         meters,
@@ -146,9 +151,21 @@ impl Process {
                     self.inputs.get_or_init(|| watch::Sender::new(input.clone())).send_replace(input);
                     self.informed.notify_one();
                 }
-                Order::Exit(exit) => return Some(exit),
+                Order::Exit(Exit::MayReturn) => return Some(Exit::MayReturn),
+                Order::Exit(Exit::Final) => {
+                    self.drain().await;
+                    return Some(Exit::Final);
+                }
             }
         }
+    }
+
+    /// Lets the sessions finish their work. The agent waits for this, but sends no further views.
+    async fn drain(&self) {
+        let (Some(inputs), Some(shared)) = (self.inputs.get(), self.shared.get()) else { return };
+        inputs.send_modify(|input| input.orphaned_at = input.orphaned_at.or(Some(self.clock.mono())));
+        shared.is_draining.send_replace(true);
+        drop(timeout(proxy::DRAIN_TIMEOUT, shared.emptied()).await);
     }
 
     async fn report(&self, mut writer: Writer, lines: &mut LogLines) -> io::Result<()> {
@@ -180,18 +197,19 @@ impl Process {
             self.is_listening.set(true);
             let successor = tokio::select! {
                 () = proxy::serve(&shared, &mut ports) => return,
-                Some(successor) = successors.recv() => successor,
+                () = shared.draining() => None,
+                Some(successor) = successors.recv() => Some(successor),
             };
             self.is_listening.set(false);
-            self.is_retired.set(true);
-            if !matches!(timeout(CALL_TIMEOUT, channel::send_listeners(&successor, &ports)).await, Ok(Ok(()))) {
-                tracing::warn!("proxy: the listeners could not be passed on, so the next process opens them again");
+            if let Some(successor) = successor {
+                self.is_retired.set(true);
+                if !matches!(timeout(CALL_TIMEOUT, channel::send_listeners(&successor, &ports)).await, Ok(Ok(()))) {
+                    tracing::warn!("proxy: the listeners could not be passed on, so the next process opens them again");
+                }
+                tracing::info!("proxy: process {} is replaced, and exits with its last session", std::process::id());
             }
-            drop((ports, successor));
-            tracing::info!("proxy: process {} is replaced, and exits with its last session", std::process::id());
-            while shared.clients.get() > 0 {
-                shared.room.notified().await;
-            }
+            drop(ports);
+            shared.emptied().await;
         };
         tokio::select! {
             // Sessions must not outlive the router that would cut them.
@@ -208,7 +226,8 @@ impl Process {
         while let Ok(input) = inputs.wait_for(|input| input.orphaned_at.is_some()).await.map(|input| input.clone()) {
             let is_late =
                 input.orphaned_at.is_some_and(|at| self.clock.mono().since(at) >= input.settings.proxy.agent_timeout);
-            if is_late || self.has_agent_left.get() && shared.is_unused_for(UNUSED_AFTER) {
+            let is_unused = self.has_agent_left.get() && shared.is_unused_for(UNUSED_AFTER);
+            if (is_late || is_unused) && !*shared.is_draining.borrow() {
                 return;
             }
             sleep(STATUS_EVERY / 4).await;

@@ -27,6 +27,8 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
+/// How long the proxy of a stopping member waits for its sessions.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the ports that the settings name, as long as there are routes. Must be called within a `LocalSet`.
@@ -53,7 +55,7 @@ async fn follow_routes(shared: &Shared) {
             if last.replace((wanted, limit)) != Some((wanted, limit)) && limit < wanted {
                 let needed = balance::descriptors_for(wanted);
                 tracing::warn!(
-                    "proxy: only {limit} of {wanted} connections are allowed: raise `ulimit -n` to {needed}"
+                    "proxy: only {limit} of {wanted} connections are allowed: raise `ulimit -Hn` to {needed}"
                 );
             }
             shared.limit.set(limit);
@@ -122,7 +124,7 @@ async fn accept(shared: &Rc<Shared>, port: Port, socket: &TcpListener) {
                         shared.clients.update(|count| count - 1);
                         shared.room.notify_waiters();
                     });
-                    // A client outside the allowlist gets the refusal of the other ports, and no TLS handshake.
+                    // A client outside the allowlist gets the refusal of the other ports.
                     if port == Port::Session && shared.is_in_allowlist(address.ip()) {
                         Box::pin(session_port::serve(&shared, client, address)).await;
                     } else {

@@ -3,7 +3,7 @@
 use super::rule_cache::Source;
 use super::shared::Shared;
 use crate::clients::routes::Server;
-use crate::config::hba::{Coverage, LoadedRules, Policy};
+use crate::config::hba::{Coverage, LoadedRules, Policy, Unlisted};
 use crate::net::{HttpError, HttpRequest};
 use crate::types::Mono;
 use crate::types::address::UrlParts;
@@ -57,7 +57,8 @@ pub async fn policies(shared: &Shared, server: &Server, need: Need) -> io::Resul
     let own = routes.settings.policies.as_ref().ok_or_else(unknown)?;
     let own = if routes.leader_name() == Some(&server.name) { &own.leader } else { &own.replica };
     let age = if let Need::Since(opened_at) = need { known.received_at.since(opened_at) } else { Duration::ZERO };
-    let reported = known.rules.policies(age).map(|it| it.clone().with(routes.settings.proxy.unlisted_clients));
+    let unlisted = if own.is_strict() { Unlisted::Strict } else { routes.settings.proxy.unlisted_clients };
+    let reported = known.rules.policies(age).map(|it| it.clone().with(unlisted));
     Ok(std::iter::once(own.clone()).chain(reported.filter(|it| it != own)).collect())
 }
 

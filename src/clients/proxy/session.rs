@@ -7,12 +7,14 @@ use super::server_rules::{self, Need};
 use super::shared::{Choice, OnDrop, Shared, set_options};
 use crate::clients::metrics::{BYTES, ENDED, WAITING};
 use crate::clients::routes::Server;
-use crate::config::hba::{Hop, Refusal};
+use crate::config::hba::{Hop, Refusal, Transport};
 use crate::types::Mono;
 use futures_util::future::join_all;
+use openssl::ssl::Ssl;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -26,6 +28,9 @@ const MOST_PACKETS: usize = 3;
 /// Pauses between attempts while the routes stay the same.
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LONGEST_RETRY: Duration = Duration::from_millis(500);
+/// A draining proxy passes requests on for this long, and then only responses. It cannot see transactions inside TLS,
+/// but this way a client gets the result of every request that the server has received.
+const DRAIN_REQUESTS: Duration = Duration::from_secs(3);
 /// Per direction. Pages that no message has reached take no memory.
 const BUFFER: usize = 32 * 1024;
 
@@ -73,6 +78,9 @@ impl End {
             Self::Limit => Some(("53300", "too many clients for proxy.max_connections".to_owned())),
             Self::Loopback => Some(("28000", loopback.to_owned())),
             Self::Allowlist => Some(("28000", "this address is not in proxy.allowlist".to_owned())),
+            Self::Rules(Refusal::InDoubt(_)) => {
+                Some(("28000", "pg_hba.conf may reject this client: connect to PostgreSQL directly".to_owned()))
+            }
             Self::Rules(_) => Some(("28000", "pg_hba.conf rejects this client".to_owned())),
             Self::Unreadable => Some(("28000", "expected protocol 3, with user and database in UTF-8".to_owned())),
             Self::NoServer(_) => Some((CANNOT_CONNECT_NOW, format!("no {} within proxy.wait_timeout", port.name()))),
@@ -123,8 +131,8 @@ impl<'a> Session<'a> {
             let (found, answer) = match found {
                 Ok(found) => found,
                 // After a rejection by the server, libpq would try the next transport, which can have other rules.
-                Err(end @ End::Rules(Refusal::Rule(_) | Refusal::Unlisted))
-                    if packet.kind == Kind::EncryptionRequest =>
+                Err(end @ End::Rules(Refusal::Rule(_) | Refusal::Unlisted | Refusal::InDoubt(_)))
+                    if packet.kind == Kind::EncryptionRequest && self.tls_for(&packet).await.is_none() =>
                 {
                     self.log_refusal(&end);
                     self.client.write_all(DECLINED).await?;
@@ -302,24 +310,62 @@ impl<'a> Session<'a> {
         End::Cancel
     }
 
-    /// Sends the client the reason for its rejection. libpq shows no error from before its startup packet, so
-    /// encryption is declined first.
-    async fn refuse(&mut self, mut packet: Packet, end: End) -> End {
+    async fn refuse(&mut self, packet: Packet, end: End) -> End {
         let Some((code, text)) = end.refusal(self.port) else { return end };
-        for _ in 1..MOST_PACKETS {
-            if packet.kind != Kind::EncryptionRequest || self.client.write_all(DECLINED).await.is_err() {
-                break;
-            }
-            let Ok(next) = self.packet().await else { break };
-            packet = next;
-        }
-        match packet.kind {
-            Kind::Cancel if self.shared.is_in_allowlist(self.address.ip()) => return self.cancel(&packet).await,
-            Kind::Startup => drop(self.client.write_all(&protocol::fatal(code, &text)).await),
-            Kind::Cancel | Kind::EncryptionRequest | Kind::DirectTls => {}
+        let (shared, error) = (self.shared, protocol::fatal(code, &text));
+        let sent =
+            Box::pin(shared.silent.unless_evicted(timeout(PACKET_TIMEOUT, self.send_error(packet, &error)))).await;
+        if let Some(Ok(Ok(last))) = sent
+            && last.kind == Kind::Cancel
+            && shared.is_in_allowlist(self.address.ip())
+        {
+            return self.cancel(&last).await;
         }
         self.log_refusal(&end);
         end
+    }
+
+    /// libpq shows no error from before its startup packet, so encryption is negotiated first. Returns the last packet.
+    async fn send_error(&mut self, mut packet: Packet, error: &[u8]) -> io::Result<Packet> {
+        for _ in 1..MOST_PACKETS {
+            if let Some(tls) = self.tls_for(&packet).await {
+                return self.send_encrypted_error(&packet, tls, error).await;
+            }
+            if packet.kind != Kind::EncryptionRequest {
+                break;
+            }
+            self.client.write_all(DECLINED).await?;
+            packet = self.packet().await?;
+        }
+        if packet.kind == Kind::Startup {
+            self.client.write_all(error).await?;
+        }
+        Ok(packet)
+    }
+
+    async fn send_encrypted_error(&mut self, request: &Packet, tls: Ssl, error: &[u8]) -> io::Result<Packet> {
+        let (reader, mut writer) = self.client.split();
+        let mut handshake = request.bytes.as_slice();
+        if request.kind == Kind::EncryptionRequest {
+            writer.write_all(b"S").await?;
+            handshake = &[];
+        }
+        let mut stream = tokio_openssl::SslStream::new(tls, tokio::io::join(handshake.chain(reader), writer))?;
+        Pin::new(&mut stream).accept().await.map_err(io::Error::other)?;
+        let packet = Packet::read(&mut stream).await?;
+        if packet.kind == Kind::Startup {
+            stream.write_all(error).await?;
+            stream.shutdown().await?;
+        }
+        Ok(packet)
+    }
+
+    /// `None` if the packet does not ask for TLS, or the certificate of this member's server cannot be used.
+    async fn tls_for(&self, packet: &Packet) -> Option<Ssl> {
+        if packet.transport() != Transport::Tls {
+            return None;
+        }
+        self.shared.session_port.accept_tls(self.shared.clock.mono()).await
     }
 
     /// Only the log has the details, because the client is not authenticated.
@@ -335,23 +381,30 @@ impl<'a> Session<'a> {
 
     async fn relay(&mut self, (choice, mut server): Backend<'a>) -> End {
         let bytes = |direction| metrics::counter!(BYTES, "port" => self.port.name(), "direction" => direction);
-        let ((from_client, to_client), (from_server, to_server)) = (self.client.split(), server.split());
+        let ((from_client, mut to_client), (from_server, mut to_server)) = (self.client.split(), server.split());
         let upstream = async {
-            copy(from_client, to_server, bytes("to_server")).await;
+            let drained = async {
+                self.shared.draining().await;
+                sleep(DRAIN_REQUESTS).await;
+            };
+            tokio::select! {
+                () = copy(from_client, &mut to_server, bytes("to_server")) => {}
+                () = drained => drop(to_server.shutdown().await),
+            }
             // The server may still send data. It ends the session when it sees the end of its input.
             std::future::pending().await
         };
         tokio::select! {
             biased;
             () = self.shared.withdrawn(self.port, &choice.server.name) => End::Cut,
-            () = copy(from_server, to_client, bytes("to_client")) => End::Closed,
+            () = copy(from_server, &mut to_client, bytes("to_client")) => End::Closed,
             end = upstream => end,
         }
     }
 }
 
 /// Copies until the input ends or either side fails, and passes the end on.
-async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, bytes: metrics::Counter) {
+async fn copy(mut from: ReadHalf<'_>, to: &mut WriteHalf<'_>, bytes: metrics::Counter) {
     let mut buffer = Vec::with_capacity(BUFFER);
     while from.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) && to.write_all(&buffer).await.is_ok() {
         bytes.increment(buffer.len() as u64);

@@ -7,7 +7,7 @@ use crate::clients::metrics::{CONNECT_FAILURES, ENDED, SESSIONS, SESSIONS_CLOSED
 use crate::clients::routes::{Routes, Server};
 use crate::clients::sessions::protocol::startup::CancelKey;
 use crate::clients::sessions::{self, Denial, Event, Host, Route, Target};
-use crate::config::hba::{Hop, Login, Transport};
+use crate::config::hba::{Hop, Login, Policy, Transport};
 use crate::net::Silent;
 use crate::types::Mono;
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -26,32 +26,35 @@ pub async fn serve(shared: &Shared, client: TcpStream, address: SocketAddr) {
 
 /// Passes the routes on, as long as there are any. A retired proxy needs this too.
 pub async fn steer_sessions(shared: &Shared) {
-    let mut routes = shared.routes.clone();
+    // A core file would contain the keys of the server and of the clients.
+    if let Err(error) = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }) {
+        shared.warn(&format!("core files cannot be disabled: {error}"));
+    }
+    let (mut routes, mut is_draining) = (shared.routes.clone(), shared.is_draining.subscribe());
     loop {
-        let route = route(&routes.borrow_and_update());
-        // A core file would contain the clients' keys.
-        if route.is_some()
-            && let Err(error) = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })
-        {
-            shared.warn(&format!("core files cannot be disabled: {error}"));
-        }
-        shared.session_port.set_route(route.unwrap_or_default());
-        if routes.changed().await.is_err() {
+        let route = route(&routes.borrow_and_update(), *is_draining.borrow_and_update());
+        shared.session_port.set_route(route);
+        let changed = tokio::select! {
+            changed = routes.changed() => changed,
+            changed = is_draining.changed() => changed,
+        };
+        if changed.is_err() {
             return;
         }
     }
 }
 
-fn route(routes: &Routes) -> Option<Route> {
+fn route(routes: &Routes, is_draining: bool) -> Route {
     let target = |server: Server| server.address.map(|(host, port)| Target { name: server.name, host, port });
-    Some(Route {
-        options: routes.settings.sessions.clone()?,
-        leader: routes.leader.clone().and_then(target),
+    Route {
+        options: routes.settings.sessions.clone().unwrap_or_default(),
+        leader: routes.leader.clone().filter(|_| routes.settings.proxy.session_listen.is_some()).and_then(target),
         is_ready: routes.ready,
         hold: routes.handover.as_ref().map(|handover| handover.since),
         extends_wait: routes.is_held,
         is_restoring: routes.is_restoring,
-    })
+        is_draining,
+    }
 }
 
 /// The address that a server would see. Connecting a UDP socket sends nothing.
@@ -104,7 +107,12 @@ impl Host for Shared {
         let hop = addresses.into_iter().find_map(hop).ok_or(io::ErrorKind::NetworkUnreachable)?;
         let leader = self.routes.borrow().leader.clone().filter(|leader| leader.name == server.name);
         let leader = leader.ok_or_else(|| io::Error::other("it is no longer the leader"))?;
-        let policies = server_rules::policies(self, &leader, Need::Recent).await?;
+        let mut policies = server_rules::policies(self, &leader, Need::Recent).await?;
+        if policies.iter().any(Policy::has_groups)
+            && let Some(roles) = self.session_port.roles_of(login.user, server, self.now()).await?
+        {
+            policies.iter_mut().for_each(|policy| policy.resolve_groups(login.user, &roles));
+        }
         if !settings.proxy.allow_loopback && gains_loopback(client, hop.source) {
             let advice = "change postgresql.connect_address, or set proxy.allow_loopback";
             return Ok(Err(Denial::new("loopback", "28000", "pg_hba.conf would see this client as loopback", advice)));

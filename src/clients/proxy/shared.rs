@@ -50,6 +50,8 @@ pub struct Shared {
     pub room: Notify,
     /// Clients whose first packet has not come yet.
     pub silent: Silent,
+    /// The member stops, so the listeners are closed and the sessions are to end.
+    pub is_draining: watch::Sender<bool>,
     pub cancels: Semaphore,
     pub admission: Admission,
     pub server_rules: RuleCache,
@@ -75,6 +77,7 @@ impl Shared {
             clients: Cell::new(0),
             room: Notify::new(),
             silent: Silent::default(),
+            is_draining: watch::Sender::default(),
             cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
             admission: Admission::default(),
             server_rules: RuleCache::default(),
@@ -105,6 +108,17 @@ impl Shared {
                 self.used_at.set(self.clock.mono());
             })
         })
+    }
+
+    pub async fn draining(&self) {
+        drop(self.is_draining.subscribe().wait_for(|is_draining| *is_draining).await);
+    }
+
+    /// Resolves when the last client has left.
+    pub async fn emptied(&self) {
+        while self.clients.get() > 0 {
+            self.room.notified().await;
+        }
     }
 
     pub fn is_unused_for(&self, time: Duration) -> bool {
@@ -205,12 +219,13 @@ impl Drop for Choice<'_> {
     }
 }
 
-/// Sessions have no idle timeout, so keepalives end that of a vanished peer, and its locks, after 11 s.
+/// Sessions have no idle timeout, so keepalives end that of a vanished peer, and its locks, after a minute.
+/// A shorter time would end idle sessions while a VPN reconnects.
 /// `TCP_USER_TIMEOUT` is not set, because it also ends a session whose peer merely stops reading.
 pub fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, Duration::from_secs(5))?;
-    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(2))?;
+    sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
+    sockopt::set_tcp_keepintvl(stream, Duration::from_secs(10))?;
     Ok(sockopt::set_tcp_keepcnt(stream, 3)?)
 }

@@ -3,7 +3,7 @@
 use super::balance::{Usage, choose, descriptors_for, session_limit};
 use super::protocol::{fatal, proxy_header};
 use super::*;
-use crate::clients::access::Policies;
+use crate::clients::access::{Access, Policies};
 use crate::clients::routes::{Routes, Server};
 use crate::clients::view::ClientSettings;
 use crate::clock::Clock;
@@ -39,7 +39,11 @@ fn routes(port: u16, change: impl FnOnce(&mut Proxy)) -> Routes {
     });
     let policy = Policy::new(hba::rules(RULES).unwrap(), Unlisted::Auto, &BTreeSet::new());
     let policies = Arc::new(Policies { leader: policy.clone(), replica: policy });
-    let settings = Arc::new(ClientSettings::of(&settings, Default::default(), Some(policies)));
+    let settings = Arc::new(ClientSettings::of(
+        &settings,
+        Default::default(),
+        &Access { policies: Some(policies), ..Access::default() },
+    ));
     let (members, replicas) = (["a", "b", "c"].map(server).into(), ["b", "c"].map(server).into());
     Routes { members, leader: Some(server("a")), ready: true, replicas, ..Routes::empty(settings) }
 }

@@ -26,11 +26,18 @@ const DEFAULTS: &str = "SELECT r.rolname, d.datname, unnest(setconfig) FROM pg_d
     LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase
     WHERE (r.rolname = SESSION_USER) IS NOT FALSE AND (d.datname = current_database()) IS NOT FALSE ORDER BY 1, 2, 3";
 
-/// Changes when a function is dropped or replaced. `$1` is the highest OID at the login. The statistics cover later
-/// functions too, but arrive some seconds late.
-const FUNCTIONS: &str = "SELECT coalesce(max(oid), 0), count(*), sum(xmin::text::bigint),
-    pg_stat_get_tuples_updated('pg_proc'::regclass) + pg_stat_get_tuples_deleted('pg_proc'::regclass)
-    FROM pg_proc WHERE oid BETWEEN 16384 AND $1";
+/// The highest OID of a function, a hash of those up to `$1` that may set a setting, and how many rows were deleted and
+/// updated. These statistics cover later functions too, but arrive some seconds late.
+fn functions(version: u32) -> String {
+    let body = if version >= 14 { "prosqlbody" } else { "NULL" };
+    format!(
+        "SELECT coalesce(max(oid), 0), sum(hashtextextended(concat(source, proconfig), 0))
+            FILTER (WHERE oid <= $1 AND (source ~ '[sS][eE][tT]' OR proconfig IS NOT NULL)),
+        pg_stat_get_tuples_deleted('pg_proc'::regclass), pg_stat_get_tuples_updated('pg_proc'::regclass)
+        FROM pg_proc, concat(prosrc, proargdefaults, {body}) source WHERE oid >= 16384"
+    )
+}
+
 const HIGHEST_OID: &[u8] = b"4294967295";
 
 #[derive(Debug, thiserror::Error)]
@@ -71,15 +78,23 @@ impl Failure {
     }
 }
 
-/// Negotiates TLS if `tls` is given. Returns the data for channel binding too.
-pub async fn secure(stream: TcpStream, tls: Option<Ssl>) -> io::Result<(Peer, Option<Vec<u8>>)> {
-    let Some(tls) = tls else { return Ok((Peer::new(Box::new(stream)), None)) };
-    let mut stream = buffered(stream);
+/// Requests TLS.
+pub async fn offers_tls(stream: &mut TcpStream) -> io::Result<bool> {
     stream.write_all(&startup::tls_request()).await?;
-    if stream.read_u8().await? != b'S' {
+    match stream.read_u8().await? {
+        b'S' => Ok(true),
+        b'N' => Ok(false),
+        _ => Err(Malformed.into()),
+    }
+}
+
+/// Negotiates TLS if `tls` is given. Returns the data for channel binding too.
+pub async fn secure(mut stream: TcpStream, tls: Option<Ssl>) -> io::Result<(Peer, Option<Vec<u8>>)> {
+    let Some(tls) = tls else { return Ok((Peer::new(Box::new(stream)), None)) };
+    if !offers_tls(&mut stream).await? {
         return Err(io::Error::other("the server does not accept TLS"));
     }
-    let mut stream = tokio_openssl::SslStream::new(tls, stream)?;
+    let mut stream = tokio_openssl::SslStream::new(tls, buffered(stream))?;
     Pin::new(&mut stream).connect().await.map_err(io::Error::other)?;
     let binding = stream.ssl().peer_certificate().and_then(|certificate| certificate_hash(&certificate));
     Ok((Peer::new(Box::new(stream)), binding))
@@ -131,6 +146,8 @@ pub struct Results {
     pub descriptions: Vec<(Bytes, Option<Bytes>)>,
 }
 
+pub type Defaults = Option<Vec<Vec<Vec<u8>>>>;
+
 pub struct Backend {
     pub peer: Peer,
     pub key: CancelKey,
@@ -141,8 +158,8 @@ pub struct Backend {
     /// Messages for the client.
     pub undelivered: Vec<u8>,
     /// The settings of the role and the database at the login, to which RESET returns. `None` if unreadable.
-    defaults: Option<Vec<Vec<Vec<u8>>>>,
-    /// The result of [`FUNCTIONS`] at the login.
+    pub defaults: Defaults,
+    /// The result of [`functions`] at the login.
     functions: Option<Vec<Vec<u8>>>,
 }
 
@@ -184,7 +201,7 @@ impl Backend {
         let mut batch = Batch::begin();
         batch.run("SET LOCAL search_path = pg_catalog, pg_temp", &[]);
         batch.run(DEFAULTS, &[]);
-        batch.run(FUNCTIONS, &[HIGHEST_OID]);
+        batch.run(functions(own.version), &[HIGHEST_OID]);
         own.defaults = match own.run(batch).await {
             Err(Failure::Statement(_)) => None,
             results => Some(results?.rows),
@@ -195,13 +212,14 @@ impl Backend {
 
     /// Whether no function was dropped or replaced since the login. `batch` must set `search_path`.
     pub async fn has_same_functions(&mut self, mut batch: Batch) -> Result<bool, Failure> {
-        let Some([highest, ..]) = self.functions.as_deref() else { return Ok(false) };
-        batch.run(FUNCTIONS, &[highest]);
-        Ok(self.run(batch).await?.rows.pop() == self.functions)
-    }
-
-    pub fn has_defaults_of(&self, other: &Self) -> bool {
-        self.defaults.is_some() && self.defaults == other.defaults
+        let before = self.functions.clone();
+        let Some([highest, hash, deleted, updated]) = before.as_deref() else { return Ok(false) };
+        batch.run(functions(self.version), &[highest]);
+        let now = self.run(batch).await?.rows.pop();
+        let Some([highest_now, hash_now, deleted_now, updated_now]) = now.as_deref() else { return Ok(false) };
+        // The hash omits functions that were created after the login, so any update may have replaced one of those.
+        let may_hide_change = highest_now != highest && updated_now != updated;
+        Ok(hash_now == hash && deleted_now == deleted && !may_hide_change)
     }
 
     /// Sends a request, and returns the data of the Authentication message of this kind.

@@ -54,7 +54,7 @@ impl Certificates {
                 Ok(contexts) => (loader.current, loader.error) = (Some(contexts), None),
                 Err(error) if loader.error.as_ref() == Some(&error) => {}
                 Err(error) => {
-                    tracing::error!("proxy: the session port cannot load its TLS files: {error}");
+                    tracing::error!("proxy: cannot load the TLS files of the server: {error}");
                     loader.error = Some(error);
                 }
             }

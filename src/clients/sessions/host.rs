@@ -37,6 +37,9 @@ pub struct Options {
     pub verification: Conninfo,
     /// For this member's server.
     pub superuser: Conninfo,
+    /// For a primary that refuses the superuser.
+    pub role_reader: Option<Conninfo>,
+    pub moves_listeners: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +62,8 @@ pub struct Route {
     pub extends_wait: bool,
     /// The next primary has an earlier state of the data.
     pub is_restoring: bool,
+    /// The proxy stops, so each session ends after its transaction.
+    pub is_draining: bool,
 }
 
 impl Route {

@@ -1,6 +1,6 @@
 //! A client before its session: TLS, the startup packet, pg_hba and SCRAM.
 
-use super::backend::{Backend, Failure};
+use super::backend::{Backend, Failure, offers_tls, secure};
 use super::host::{Denial, Host, Target};
 use super::peer::{Peer, buffered};
 use super::port::SessionPort;
@@ -12,7 +12,6 @@ use crate::config::hba::{Login, Transport};
 use crate::postgres::connection::wire::certificate_hash;
 use crate::types::digest::random_hex;
 use bytes::Bytes;
-use openssl::ssl::Ssl;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -55,6 +54,7 @@ impl From<Denial> for Refusal {
 pub struct Channel {
     pub transport: Transport,
     binding: Option<Vec<u8>>,
+    has_asked_for_tls: bool,
 }
 
 type Packet = Result<Opening, &'static str>;
@@ -74,16 +74,18 @@ pub async fn open(port: &SessionPort, host: &impl Host, stream: TcpStream) -> Op
 async fn negotiate(port: &SessionPort, host: &impl Host, stream: TcpStream) -> io::Result<(Peer, Channel, Packet)> {
     let mut stream = buffered(stream);
     let is_direct = stream.fill_buf().await?.first() == Some(&TLS_HANDSHAKE);
-    let contexts = port.certificates.get(&port.options(), host.now()).await;
-    let (mut wants_tls, mut declined) = (is_direct, 0);
+    let tls = port.accept_tls(host.now()).await;
+    let (mut wants_tls, mut has_asked_for_tls, mut declined) = (is_direct, is_direct, 0);
     while !wants_tls {
-        match read_packet(&mut stream).await? {
-            Ok(Opening::Tls) if contexts.is_some() => wants_tls = true,
+        let packet = read_packet(&mut stream).await?;
+        has_asked_for_tls |= matches!(packet, Ok(Opening::Tls));
+        match packet {
+            Ok(Opening::Tls) if tls.is_some() => wants_tls = true,
             Ok(Opening::Tls | Opening::Gss) if declined < 2 => declined += 1,
             packet => {
                 return Ok((
                     Peer::new(Box::new(stream)),
-                    Channel { transport: Transport::Plain, binding: None },
+                    Channel { transport: Transport::Plain, binding: None, has_asked_for_tls },
                     packet,
                 ));
             }
@@ -91,13 +93,16 @@ async fn negotiate(port: &SessionPort, host: &impl Host, stream: TcpStream) -> i
         stream.write_all(if wants_tls { b"S" } else { b"N" }).await?;
     }
     // Bytes that are already buffered go into the handshake, so none can pass for encrypted.
-    let tls = Ssl::new(contexts.ok_or(Malformed)?.for_clients.context())?;
-    let mut stream = tokio_openssl::SslStream::new(tls, stream)?;
+    let mut stream = tokio_openssl::SslStream::new(tls.ok_or(Malformed)?, stream)?;
     Pin::new(&mut stream).accept().await.map_err(io::Error::other)?;
     if is_direct && stream.ssl().selected_alpn_protocol().is_none() {
         return Err(Malformed.into());
     }
-    let channel = Channel { transport: Transport::Tls, binding: stream.ssl().certificate().and_then(certificate_hash) };
+    let channel = Channel {
+        transport: Transport::Tls,
+        binding: stream.ssl().certificate().and_then(certificate_hash),
+        has_asked_for_tls,
+    };
     let packet = read_packet(&mut stream).await?;
     Ok((Peer::new(Box::new(stream)), channel, packet))
 }
@@ -169,7 +174,18 @@ impl<H: Host> Applicant<'_, H> {
             return Ok(Err(denial.into()));
         }
         let active = Some(self.port.active.join());
-        let connection = self.port.connect(self.host, server, self.channel.transport == Transport::Tls).await?;
+        let has_tls = self.channel.transport == Transport::Tls;
+        let connection = if self.channel.has_asked_for_tls && !has_tls {
+            let mut stream = self.host.dial(server).await?;
+            if offers_tls(&mut stream).await? {
+                let text = "the server has TLS, but the session port cannot use its certificate";
+                let advice = "this member's server needs ssl = on and a key without a passphrase";
+                return Ok(Err(Denial::new("unsupported", "08004", text, advice).into()));
+            }
+            secure(stream, None).await?
+        } else {
+            self.port.connect(self.host, server, has_tls).await?
+        };
         Ok(match Backend::log_in(connection, &self.startup, keys).await {
             Ok((backend, notices)) => Ok((Link { server: server.clone(), backend, active }, notices)),
             Err(failure) if failure.is_temporary() => return Err(io::Error::other(failure)),

@@ -1,8 +1,9 @@
 //! The server's side of a move: read the state, wait for the stop, and restore it on the next primary.
 
 use super::backend::{Batch, Failure};
-use super::host::{Event, Host, Route};
+use super::host::{Event, Host, Route, Target};
 use super::login::{Applicant, Link, Refusal};
+use super::protocol::frames::{error_field, message};
 use super::protocol::scram::Keys;
 use super::protocol::tracker::Tracker;
 use super::registry::Entry;
@@ -19,6 +20,16 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// For the last message of a server that has lost its role.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 const LISTENERS_TIMEOUT: Duration = Duration::from_secs(10);
+const TOO_MANY_CONNECTIONS: &[u8] = b"53300";
+
+/// How a session goes on after its state was read.
+pub enum Outcome {
+    /// It has moved, or the stop was called off.
+    Resumed,
+    /// There was no hold.
+    Read(Box<State>),
+    Stays(Obstacle),
+}
 
 pub struct Mover<'a, H> {
     pub who: &'a Applicant<'a, H>,
@@ -30,8 +41,8 @@ pub struct Mover<'a, H> {
 
 impl<H: Host> Mover<'_, H> {
     /// At a boundary: reads the state for the hold or check that began at `round`, and moves if there is a hold.
-    /// Returns why the session has to stay on its server. An error ends it.
-    pub async fn run(mut self, round: Mono) -> Result<Option<Obstacle>, Obstacle> {
+    /// An error ends the session.
+    pub async fn run(mut self, round: Mono) -> Result<Outcome, Obstacle> {
         let (mut routes, server) = (self.who.port.route.subscribe(), self.link.server.clone());
         let read = tokio::select! {
             read = timeout(READ_TIMEOUT, self.read(round)) => read.map_err(|_| Reason::Unreadable)?,
@@ -43,11 +54,12 @@ impl<H: Host> Mover<'_, H> {
             Err(StateError::Broken(failure)) => return Err(Reason::Unreadable.with(failure)),
         };
         self.entry.info.borrow_mut().obstacle = state.as_ref().err().cloned();
-        self.entry.check.take();
         let state = match state {
             Ok(state) if routes.borrow().hold == Some(round) => state,
-            other => return Ok(other.err()),
+            Ok(state) => return Ok(Outcome::Read(Box::new(state))),
+            Err(obstacle) => return Ok(Outcome::Stays(obstacle)),
         };
+        self.entry.check.take();
         self.entry.info.borrow_mut().held = true;
         tokio::select! {
             biased;
@@ -55,7 +67,7 @@ impl<H: Host> Mover<'_, H> {
             held = self.hold(&state) => held?,
         }
         self.entry.info.borrow_mut().held = false;
-        Ok(None)
+        Ok(Outcome::Resumed)
     }
 
     async fn read(&mut self, round: Mono) -> Result<State, StateError> {
@@ -70,9 +82,17 @@ impl<H: Host> Mover<'_, H> {
         if let (Some(object), None) = (&catalog.computed_in, listed) {
             return Err(StateError::Obstacle(Reason::ComputedSettings.with(format!("in {object}"))));
         }
+        if listed.is_none() && !traces.receivers.is_disjoint(&catalog.executors) {
+            return Err(StateError::Obstacle(
+                Reason::ComputedSettings.with("in a string that a function may have run"),
+            ));
+        }
         let names = traces.names.iter().chain(&catalog.names).chain(listed.into_iter().flatten());
         let names: BTreeSet<&str> = names.map(String::as_str).collect();
         let state = State::read(backend, Vec::from_iter(names).join(","), self.tracker.unnamed()).await?;
+        if state.listens() && !options.moves_listeners {
+            return Err(Reason::Listening.into());
+        }
         if listed.is_none() {
             Catalog::check_is_complete(backend).await?;
         }
@@ -114,29 +134,57 @@ impl<H: Host> Mover<'_, H> {
     async fn restore(&mut self, state: &State) -> Result<(), Obstacle> {
         let (who, keys) = (self.who, self.keys);
         self.link.backend.peer.close();
-        let restored = who.port.on_primary(who.host, async |server| {
-            let mut link = match who.log_in(server, keys).await? {
-                Ok((link, _)) => link,
-                Err(Refusal::Denied(denial)) => return Ok(Err(Reason::Login.with(denial.text))),
-                Err(Refusal::ByServer(body)) => return Ok(Err(Reason::Login.with(Failure::Fatal(body)))),
-                Err(Refusal::Abandoned) => return Ok(Err(Reason::Login.into())),
-            };
-            if !link.backend.has_defaults_of(&self.link.backend) {
-                return Ok(Err(Reason::Settings.with("the defaults of the role or the database have changed")));
-            }
-            match state.restore(&mut link.backend).await {
-                Ok(()) => Ok(Ok(link)),
-                Err(StateError::Obstacle(obstacle)) => Ok(Err(obstacle)),
-                Err(StateError::Broken(failure)) if failure.is_temporary() => Err(io::Error::other(failure)),
-                Err(StateError::Broken(failure)) => Ok(Err(Reason::Settings.with(failure))),
-            }
-        });
-        let former = std::mem::replace(self.link, restored.await.map_err(|error| Reason::NoPrimary.with(error))??);
+        let reopened = who.port.on_primary(who.host, async |server| reopen(who, keys, server, state).await);
+        let (link, restored) = reopened.await.map_err(|error| Reason::NoPrimary.with(error))??;
+        state.check_successor(&restored)?;
+        let former = std::mem::replace(self.link, link);
         self.link.backend.undelivered.splice(0..0, former.backend.undelivered);
         let mut info = self.entry.info.borrow_mut();
         (info.server, info.pid, info.moves) = (self.link.server.name.clone(), self.link.backend.pid(), info.moves + 1);
         who.host.report(who.address, Event::Moved);
         Ok(())
+    }
+}
+
+/// Logs in and restores the state. Returns it as read back too. The outer error is temporary.
+async fn reopen<H: Host>(
+    who: &Applicant<'_, H>,
+    keys: &Keys,
+    server: &Target,
+    state: &State,
+) -> io::Result<Result<(Link, State), Obstacle>> {
+    let mut link = match who.log_in(server, keys).await? {
+        Ok((link, _)) => link,
+        Err(Refusal::Denied(denial)) => return Ok(Err(Reason::Login.with(denial.text))),
+        Err(Refusal::ByServer(body)) if error_field(&body, b'C') == TOO_MANY_CONNECTIONS => {
+            return Err(io::Error::other(Failure::Fatal(body)));
+        }
+        Err(Refusal::ByServer(body)) => return Ok(Err(Reason::Login.with(Failure::Fatal(body)))),
+        Err(Refusal::Abandoned) => return Ok(Err(Reason::Login.into())),
+    };
+    match state.restore(&mut link.backend).await {
+        Ok(restored) => Ok(Ok((link, restored))),
+        Err(StateError::Obstacle(obstacle)) => Ok(Err(obstacle)),
+        Err(StateError::Broken(failure)) if failure.is_temporary() => Err(io::Error::other(failure)),
+        Err(StateError::Broken(failure)) => Ok(Err(Reason::Settings.with(failure))),
+    }
+}
+
+/// Restores the state in a second session on the same server, to see what would close it in a move.
+pub async fn rehearse<H: Host>(
+    who: &Applicant<'_, H>,
+    keys: &Keys,
+    server: Target,
+    state: Box<State>,
+) -> Option<Obstacle> {
+    let _alone = who.port.rehearsing.lock().await;
+    match reopen(who, keys, &server, &state).await.ok()? {
+        Ok((mut link, _)) => {
+            link.backend.peer.queue(&message(b'X', &[]));
+            drop(link.backend.peer.finish().await);
+            None
+        }
+        Err(obstacle) => Some(obstacle),
     }
 }
 

@@ -10,8 +10,9 @@ use super::state::Catalog;
 use super::verifiers::Verifiers;
 use crate::cluster::sessions::{Reason, SessionInfo};
 use crate::types::Mono;
+use openssl::ssl::Ssl;
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub struct SessionPort {
     pub(super) listeners: Group,
     catalogs: RefCell<HashMap<CatalogKey, Rc<OnceCell<Catalog>>>>,
     checking: Mutex<()>,
+    /// A rehearsal takes a further connection to the server, so they run one at a time.
+    pub(super) rehearsing: Mutex<()>,
 }
 
 impl SessionPort {
@@ -51,6 +54,16 @@ impl SessionPort {
 
     pub(super) fn options(&self) -> Arc<Options> {
         Arc::clone(&self.route.borrow().options)
+    }
+
+    /// The server's side of a TLS connection, with the certificate of this member's server.
+    pub async fn accept_tls(&self, now: Mono) -> Option<Ssl> {
+        Ssl::new(self.certificates.get(&self.options(), now).await?.for_clients.context()).ok()
+    }
+
+    /// The roles that the user is a member of. `None` if only a standby can be asked, which may lack a REVOKE.
+    pub async fn roles_of(&self, user: &str, primary: &Target, now: Mono) -> io::Result<Option<BTreeSet<String>>> {
+        self.verifiers.roles_of(user, primary, &self.options(), now).await
     }
 
     /// Waits until every session is held for the stop announced at `since`, or is known to be unable to move. The
@@ -65,7 +78,7 @@ impl SessionPort {
         self.registry.all().iter().map(|entry| SessionInfo { obstacle: None, ..entry.info.borrow().clone() }).collect()
     }
 
-    /// Lists the sessions after each has read its state as for a move.
+    /// Lists the sessions after each has rehearsed a move.
     pub async fn check(&self, host: &impl Host) -> Vec<SessionInfo> {
         let _alone = self.checking.lock().await;
         let (unanswered, now) = (Group::default(), host.now());

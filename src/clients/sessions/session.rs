@@ -2,7 +2,7 @@
 
 use super::host::{Denial, Event, Host, Route};
 use super::login::{self, Applicant, Link, Refusal};
-use super::moving::{Mover, await_listeners};
+use super::moving::{Mover, Outcome, await_listeners, rehearse};
 use super::peer::Peer;
 use super::port::SessionPort;
 use super::protocol::frames::{self, message};
@@ -16,6 +16,7 @@ use crate::cluster::sessions::{Obstacle, Reason, SessionInfo};
 use crate::config::hba::Transport;
 use crate::types::Mono;
 use bytes::Buf as _;
+use futures_util::future::{LocalBoxFuture, OptionFuture};
 use std::future::poll_fn;
 use std::mem::take;
 use std::net::SocketAddr;
@@ -82,7 +83,7 @@ async fn run<H: Host>(who: &Applicant<'_, H>, client: &mut Peer) -> Result<&'sta
     client.queue(&greeting);
     link.backend.undelivered.splice(0..0, [message(b'K', &[&registration.key]), message(b'Z', &[b"I"])].concat());
     let (tracker, entry) = (Tracker::default(), &*registration.entry);
-    let mut session = Session { who, keys, client, link, tracker, entry, stay: None };
+    let mut session = Session { who, keys: &keys, client, link, tracker, entry, stay: None, rehearsal: None };
     session.attach();
     let Err(obstacle) = session.run().await else {
         drop(timeout(CLOSE_TIMEOUT, session.link.backend.peer.finish()).await);
@@ -104,12 +105,14 @@ struct Stay {
 
 struct Session<'a, H> {
     who: &'a Applicant<'a, H>,
-    keys: Keys,
+    keys: &'a Keys,
     client: &'a mut Peer,
     link: Link,
     tracker: Tracker,
     entry: &'a Entry,
     stay: Option<Stay>,
+    /// The rest of a check. The client does not wait for it.
+    rehearsal: Option<LocalBoxFuture<'a, Option<Obstacle>>>,
 }
 
 impl<H: Host> Session<'_, H> {
@@ -125,19 +128,26 @@ impl<H: Host> Session<'_, H> {
             let grace = CURRVAL_GRACE.min(route.options.hold_timeout / 2);
             let grace = route.hold.map(|since| (since + grace).since(self.who.host.now())).unwrap_or_default();
             let seeks = |tracker: &Tracker| {
-                round.is_some()
-                    && tried_at != Some(tracker.requests())
-                    && (grace.is_zero() || !tracker.expects_currval())
+                route.is_draining
+                    || round.is_some()
+                        && tried_at != Some(tracker.requests())
+                        && (grace.is_zero() || !tracker.expects_currval())
             };
-            let Self { client, link, tracker, entry, .. } = self;
+            let Self { client, link, tracker, entry, rehearsal, .. } = self;
             let stop = tokio::select! {
                 biased;
                 _ = routes.changed() => continue,
                 () = entry.wake.notified() => continue,
                 () = sleep(grace), if !grace.is_zero() => continue,
+                Some(obstacle) = OptionFuture::from(rehearsal.as_mut()) => {
+                    entry.info.borrow_mut().obstacle = obstacle;
+                    entry.check.take();
+                    continue;
+                }
                 stop = poll_fn(|context| relay::poll(context, (client, &mut link.backend.peer), tracker, seeks)) => stop,
             };
             match (stop, round) {
+                (Stop::Boundary, _) if route.is_draining => return Err(Reason::ProxyStop.into()),
                 (Stop::Boundary, Some(round)) if self.tracker.traces().pin.is_none() => {
                     if !Box::pin(self.pause(round)).await? {
                         return Ok(());
@@ -154,7 +164,11 @@ impl<H: Host> Session<'_, H> {
 
     /// The hold or check for which a boundary is wanted, and the number of requests at which that was tried in vain.
     fn plan(&mut self, route: &Route) -> (Option<Mono>, Option<u64>) {
+        if route.hold.is_some() || self.entry.check.borrow().is_none() {
+            self.rehearsal = None;
+        }
         if let Some(reason) = self.tracker.traces().pin {
+            self.rehearsal = None;
             self.entry.info.borrow_mut().obstacle = Some(reason.into());
             self.entry.check.take();
             self.link.active = None;
@@ -162,7 +176,7 @@ impl<H: Host> Session<'_, H> {
         }
         self.stay.take_if(|stay| Some(stay.hold) != route.hold);
         self.link.active = self.stay.is_none().then(|| self.who.port.active.join());
-        let check = self.entry.check.borrow().as_ref().map(|(since, _)| *since);
+        let check = self.entry.check.borrow().as_ref().map(|(since, _)| *since).filter(|_| self.rehearsal.is_none());
         (route.hold.or(check), self.stay.as_ref().filter(|_| check.is_none()).map(|stay| stay.requests))
     }
 
@@ -188,11 +202,21 @@ impl<H: Host> Session<'_, H> {
         };
         self.attach();
         // The stop can interrupt a further attempt.
-        let obstacle = result.map_err(|error| match self.stay.take() {
+        let outcome = result.map_err(|error| match self.stay.take() {
             Some(stay) if error.reason == Reason::Unreadable => stay.obstacle,
             _ => error,
         })?;
-        self.stay = obstacle.map(|obstacle| Stay { hold: round, requests: self.tracker.requests(), obstacle });
+        self.stay = None;
+        match outcome {
+            Outcome::Resumed => {}
+            Outcome::Read(state) => {
+                self.rehearsal = Some(Box::pin(rehearse(self.who, self.keys, self.link.server.clone(), state)));
+            }
+            Outcome::Stays(obstacle) => {
+                self.entry.check.take();
+                self.stay = Some(Stay { hold: round, requests: self.tracker.requests(), obstacle });
+            }
+        }
         Ok(true)
     }
 

@@ -3,7 +3,7 @@
 //! The statements run in the client's session, so they qualify every name until they have set `search_path`. Texts
 //! stay in the client's encoding. Reading changes nothing that outlasts its transaction.
 
-use super::backend::{Backend, Batch, Failure, OWN_STATEMENT};
+use super::backend::{Backend, Batch, Defaults, Failure, OWN_STATEMENT};
 use super::protocol::frames::{Fields, Malformed};
 use super::protocol::sql;
 use crate::cluster::sessions::{Obstacle, Reason};
@@ -15,13 +15,15 @@ const TIMEOUT: &str = "'5s'";
 /// Every row of these statements consists of a kind, a name and a value.
 const IDENTITY: &str = "VALUES ('identity', 'role', pg_catalog.current_setting('role')),
     ('identity', 'session_authorization', pg_catalog.current_setting('session_authorization')),
+    ('path', '', pg_catalog.current_setting('search_path')),
     ('identity', 'client_encoding', pg_catalog.current_setting('client_encoding'))";
 const SETTINGS: &str = "SELECT source, name, setting FROM pg_catalog.pg_settings
-    WHERE source OPERATOR(pg_catalog.=) ANY ('{session,global,database,user,database user}')
+    WHERE source OPERATOR(pg_catalog.=) 'session'
     AND name OPERATOR(pg_catalog.<>) ALL
         ('{statement_timeout,transaction_timeout,transaction_isolation,transaction_read_only,transaction_deferrable}')";
 const OBJECTS: &str = "SELECT 'custom', name, current_setting(name, true) FROM unnest(string_to_array($1, ',')) name
         WHERE current_setting(name, true) IS NOT NULL AND name NOT IN (SELECT lower(s.name) FROM pg_settings s)
+    UNION ALL SELECT 'defined', name, context FROM pg_settings WHERE strpos(name, '.') > 0
     UNION ALL SELECT 'listen', quote_ident(name), '' FROM pg_listening_channels() name
     UNION ALL SELECT CASE WHEN from_sql THEN 'prepare' ELSE 'parse' END, name, statement
         FROM pg_prepared_statement() WHERE name <> $2
@@ -50,8 +52,19 @@ const SOURCES: &str = "SELECT 'function ' || oid::regproc, replace(prosrc, 'set_
     UNION ALL SELECT 'domain ' || typname, typdefault FROM pg_type WHERE typdefaultbin::text ~ $1";
 const SOURCES_14: &str = "SELECT 'function ' || oid::regproc, pg_get_functiondef(oid)
     FROM pg_proc WHERE oid >= 16384 AND prosqlbody::text ~ $1";
+/// The functions that can run a string as SQL.
+const EXECUTORS: &str =
+    "SELECT lower(proname), '', '' FROM pg_proc WHERE oid >= 16384 AND prosrc ~* 'execute|spi_exec'";
 /// The OIDs of `set_config` and `current_setting`.
 const CALL: &[u8] = b":funcid (2077|2078|3294) ";
+
+/// Appends the schemas to `search_path` that are not controlled by other users. The server analyses a statement again
+/// whenever the path has changed, so any path will do under which it has the same parameters and columns.
+const WIDEN_PATH: &str = "SELECT set_config('search_path', concat_ws(',', nullif($1, ''),
+        string_agg(quote_ident(nspname), ',' ORDER BY nspname)), true)
+    FROM pg_namespace n JOIN pg_roles r ON r.oid = nspowner JOIN pg_database ON datname = current_database()
+    WHERE nspname !~ '^pg_' AND (rolsuper OR rolname = CURRENT_USER OR nspowner = datdba)
+    AND NOT has_schema_privilege('public', n.oid, 'CREATE')";
 
 const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
 const SET_IF_DIFFERENT: &str = "SELECT CASE WHEN pg_catalog.texteq(pg_catalog.current_setting($1, true), $2) \
@@ -116,6 +129,8 @@ pub struct Catalog {
     pub names: BTreeSet<String>,
     /// An object that computes the name of a setting.
     pub computed_in: Option<String>,
+    /// The names of the functions that can run a string as SQL, in lower case.
+    pub executors: BTreeSet<Vec<u8>>,
 }
 
 impl Catalog {
@@ -132,12 +147,16 @@ impl Catalog {
         use_catalog(&mut batch, backend);
         batch.run("SET LOCAL client_encoding = SQL_ASCII", &[]);
         batch.run("SET LOCAL quote_all_identifiers = off", &[]);
+        batch.run(EXECUTORS, &[]);
         batch.run(SOURCES, &[CALL]);
         if backend.version >= 14 {
             batch.run(SOURCES_14, &[CALL]);
         }
         let mut catalog = Self::default();
         for row in backend.run(batch).await.map_err(because(Reason::Unreadable))?.rows {
+            if let [name, _, _] = row.as_slice() {
+                catalog.executors.insert(name.clone());
+            }
             let [object, text] = row.as_slice() else { continue };
             let found = sql::scan(text);
             if found.computes_names || !found.parameters.is_empty() {
@@ -156,8 +175,6 @@ struct Settings {
     /// The role, the session user and the encoding.
     identity: Values,
     session: Values,
-    /// From ALTER ROLE and ALTER DATABASE. They cannot be restored as defaults, so they must not have changed.
-    defaults: Values,
     custom: Values,
     channels: BTreeSet<Vec<u8>>,
 }
@@ -187,6 +204,13 @@ pub struct State {
     names: String,
     timeouts: Vec<(&'static str, Vec<u8>)>,
     settings: Settings,
+    /// The parameters of the loaded extensions, with their contexts.
+    defined: Values,
+    /// From ALTER ROLE and ALTER DATABASE. They cannot be restored as defaults, so they must not have changed.
+    defaults: Defaults,
+    search_path: Vec<u8>,
+    /// A statement was prepared under another `search_path`.
+    needs_wide_path: bool,
     statements: BTreeMap<Vec<u8>, Origin>,
     shapes: Vec<Shape>,
     server_started: Vec<u8>,
@@ -198,7 +222,12 @@ pub struct State {
 impl State {
     /// `unnamed` is the Parse of the unnamed statement.
     pub async fn read(backend: &mut Backend, names: String, unnamed: Option<&[u8]>) -> Result<Self, StateError> {
-        Self::query(backend, names, unnamed, Some(PINS)).await
+        let mut state = Self::query(backend, names, unnamed, Some(PINS)).await?;
+        match state.describe(backend).await {
+            Err(StateError::Obstacle(_)) => state.needs_wide_path = true,
+            result => return result.map(|()| state),
+        }
+        state.describe(backend).await.map(|()| state)
     }
 
     async fn query(
@@ -219,12 +248,12 @@ impl State {
         }
         let mut rows = backend.run(batch).await.map_err(because(Reason::Unreadable))?.rows.into_iter();
         let timeouts = timeouts(backend).iter().zip(&mut rows).map(|(name, row)| (*name, row.concat())).collect();
-        let mut state = Self { names, timeouts, version: backend.version, ..Self::default() };
+        let mut state =
+            Self { names, timeouts, version: backend.version, defaults: backend.defaults.clone(), ..Self::default() };
         for row in rows {
             state.add(row.try_into().map_err(|_| Malformed)?)?;
         }
         state.statements.extend(unnamed.map(|parse| (Vec::new(), Origin::Unnamed(parse.to_vec()))));
-        state.describe(backend).await?;
         Ok(state)
     }
 
@@ -233,7 +262,8 @@ impl State {
         match kind.as_slice() {
             b"identity" => drop(settings.identity.insert(name, value)),
             b"session" => drop(settings.session.insert(name, value)),
-            b"global" | b"database" | b"user" | b"database user" => drop(settings.defaults.insert(name, value)),
+            b"defined" => drop(self.defined.insert(name, value)),
+            b"path" => self.search_path = value,
             b"custom" => drop(settings.custom.insert(name, value)),
             b"listen" => drop(settings.channels.insert(name)),
             b"parse" => drop(self.statements.insert(name, Origin::Parse(value))),
@@ -248,12 +278,21 @@ impl State {
         Ok(())
     }
 
+    fn statement_batch(&self, backend: &Backend) -> Batch {
+        let mut batch = begin(backend);
+        if self.needs_wide_path {
+            use_catalog(&mut batch, backend);
+            batch.run(WIDEN_PATH, &[&self.search_path]);
+        }
+        batch
+    }
+
     /// Fails for a statement whose result has changed since it was prepared. The client would misread its rows.
     async fn describe(&mut self, backend: &mut Backend) -> Result<(), StateError> {
         if self.statements.is_empty() {
             return Ok(());
         }
-        let mut batch = begin(backend);
+        let mut batch = self.statement_batch(backend);
         for name in self.statements.keys() {
             batch.push(b'D', &[b"S", name, b"\0"]);
         }
@@ -274,9 +313,14 @@ impl State {
     }
 
     /// Restores the state in a new session, and reads it back to see that it is the same.
-    pub async fn restore(&self, backend: &mut Backend) -> Result<(), StateError> {
+    pub async fn restore(&self, backend: &mut Backend) -> Result<Self, StateError> {
+        if self.defaults.is_none() || self.defaults != backend.defaults {
+            return Err(StateError::Obstacle(
+                Reason::Settings.with("the defaults of the role or the database have changed"),
+            ));
+        }
         backend.run(self.settings_batch()?).await.map_err(because(Reason::Settings))?;
-        let (mut batch, mut unnamed) = (begin(backend), None);
+        let (mut batch, mut unnamed) = (self.statement_batch(backend), None);
         for ((name, origin), shape) in self.statements.iter().zip(&self.shapes) {
             match origin {
                 Origin::Prepare(command) => batch.run(command, &[]),
@@ -287,21 +331,37 @@ impl State {
         if !self.statements.is_empty() {
             backend.run(batch).await.map_err(because(Reason::PreparedStatement))?;
         }
-        let new = Self::query(backend, self.names.clone(), unnamed, None).await?;
-        // The server has not stopped, so it was pg_terminate_backend that ended the session.
-        if new.server_started == self.server_started {
-            return Err(Reason::Unplanned.into());
+        let mut names = vec![self.names.as_str().into()];
+        names.extend(self.extension_settings().map(|name| String::from_utf8_lossy(name)));
+        let new = Self::query(backend, names.join(","), unnamed, None).await?;
+        let mut new = Self { needs_wide_path: self.needs_wide_path, ..new };
+        new.describe(backend).await?;
+        // Until the new session loads an extension, its parameters are custom settings there.
+        for name in self.extension_settings() {
+            new.settings.session.extend(new.settings.custom.remove_entry(name));
         }
-        if new.position < self.position || new.version < self.version {
-            return Err(Reason::Restore.into());
-        }
+        new.settings.custom.retain(|name, _| !self.defined.contains_key(name));
         if new.settings != self.settings || !new.timeouts.starts_with(&self.timeouts) {
             return Err(Reason::Settings.into());
         }
         if new.statements != self.statements || new.shapes != self.shapes {
             return Err(Reason::PreparedStatement.into());
         }
-        Ok(())
+        Ok(new)
+    }
+
+    /// Those that the session has set. An extension can discard a privileged one when it is loaded.
+    fn extension_settings(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.settings.session.keys().filter(|name| self.defined.get(*name).is_some_and(|context| context == b"user"))
+    }
+
+    /// Whether the server of `new` continues where this one has stopped.
+    pub fn check_successor(&self, new: &Self) -> Result<(), Reason> {
+        // The server has not stopped, so it was pg_terminate_backend that ended the session.
+        if new.server_started == self.server_started {
+            return Err(Reason::Unplanned);
+        }
+        if new.position < self.position || new.version < self.version { Err(Reason::Restore) } else { Ok(()) }
     }
 
     fn settings_batch(&self) -> Result<Batch, Malformed> {
@@ -313,7 +373,7 @@ impl State {
         }
         batch.run(SET_IF_DIFFERENT, &identity(b"client_encoding")?);
         // Until its library is loaded, a parameter of PL/pgSQL is not in pg_settings.
-        if settings.session.keys().chain(settings.defaults.keys()).any(|name| name.starts_with(b"plpgsql.")) {
+        if settings.session.keys().any(|name| name.starts_with(b"plpgsql.")) {
             batch.run("DO 'BEGIN END'", &[]);
         }
         for (name, value) in &settings.session {

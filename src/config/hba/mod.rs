@@ -1,5 +1,7 @@
 //! The rules of pg_hba.conf for TCP connections, and which logins they match. Pure.
 
+mod change;
+mod effect;
 mod loaded;
 mod network;
 mod parse;
@@ -7,9 +9,10 @@ mod relay;
 #[cfg(test)]
 mod tests;
 
+pub use change::{Change, Review};
 pub use loaded::{Coverage, FileState, History, LoadedRules, hide_secrets};
 pub use network::Network;
-pub use parse::{Entry, entries, rules};
+pub use parse::{Entry, entries, rejects_locally, rules};
 pub use relay::{Gap, Hop, Policy, Refusal, Unlisted};
 
 use serde::{Deserialize, Serialize};
@@ -106,6 +109,9 @@ pub struct Rule {
     pub transports: Vec<Transport>,
     pub databases: Vec<Name>,
     pub users: Vec<Name>,
+    /// The roles of the `+role` items, each of which is a [`Name::Pattern`] in `users`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
     pub address: Address,
     pub method: String,
     pub options: Vec<String>,
@@ -133,6 +139,21 @@ impl Rule {
             _ => Match::Maybe,
         });
         users.max().unwrap_or(Match::No)
+    }
+
+    /// Replaces each `+role` by the user that `member` gives for it.
+    fn resolve_groups(&mut self, member: impl Fn(&str) -> Option<String>) {
+        for group in std::mem::take(&mut self.groups) {
+            if let Some(index) = self.users.iter().position(|name| *name == Name::Pattern) {
+                self.users.splice(index..=index, member(&group).map(Name::Is));
+            }
+        }
+    }
+
+    /// Whether only the server can tell whom it matches.
+    fn is_opaque(&self) -> bool {
+        matches!(self.address, Address::Unknown | Address::Host(_, None))
+            || self.users.iter().chain(&self.databases).any(|name| matches!(name, Name::Pattern | Name::File))
     }
 
     #[must_use]

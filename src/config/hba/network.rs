@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Network {
     base: IpAddr,
     mask: IpAddr,
@@ -52,9 +52,33 @@ impl Network {
         [self.base, in_family_of(self.base, bits(self.base) | !bits(self.mask))]
     }
 
+    /// Its ends, and the addresses just before and after it.
+    pub(super) fn borders(&self) -> [IpAddr; 4] {
+        let ([first, last], step) = (self.ends(), if self.base.is_ipv4() { 1 << 96 } else { 1 });
+        let before = in_family_of(first, bits(first).saturating_sub(step));
+        [first, last, before, in_family_of(last, bits(last).saturating_add(step))]
+    }
+
+    /// The length of its prefix.
+    pub(super) fn length(&self) -> u32 {
+        bits(self.mask).count_ones()
+    }
+
     /// Whether it has every address of its family.
     #[must_use]
     pub fn is_everything(&self) -> bool {
         self.mask.is_unspecified()
+    }
+}
+
+impl From<IpAddr> for Network {
+    fn from(base: IpAddr) -> Self {
+        Self { base, mask: in_family_of(base, u128::MAX) }
+    }
+}
+
+impl std::fmt::Display for Network {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.base, self.length())
     }
 }

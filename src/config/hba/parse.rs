@@ -28,18 +28,68 @@ type Field = Vec<Token>;
 /// # Errors
 /// A line is not understood. The message does not quote it, because it can contain a password.
 pub fn entries(text: &str) -> Result<Vec<Entry>, String> {
-    let (mut entries, mut joined) = (Vec::new(), String::new());
-    for (index, line) in text.lines().chain([""]).enumerate() {
-        if let Some(start) = line.strip_suffix('\\') {
-            joined += start;
-            continue;
-        }
-        let fields = fields(&(std::mem::take(&mut joined) + line));
-        if fields.first().is_some_and(|kind| word(kind) != Some("local")) {
-            entries.push(entry(&fields).ok_or_else(|| format!("line {} is not a valid rule", index + 1))?);
+    let remote = lines(text).into_iter().filter(|(_, fields)| fields.first().and_then(word) != Some("local"));
+    remote.map(|(number, fields)| entry(&fields).ok_or_else(|| format!("line {number} is not a valid rule"))).collect()
+}
+
+/// The number and the fields of each line that has some.
+fn lines(text: &str) -> Vec<(usize, Vec<Field>)> {
+    let (mut lines, mut joined) = (Vec::new(), String::new());
+    for (line, number) in text.lines().chain([""]).zip(1..) {
+        match line.strip_suffix('\\') {
+            Some(start) => joined += start,
+            None => lines.push((number, fields(&(std::mem::take(&mut joined) + line)))),
         }
     }
-    Ok(entries)
+    lines.retain(|(_, fields)| !fields.is_empty());
+    lines
+}
+
+/// Finds a line for which PostgreSQL would reject the file.
+pub(super) fn validate(text: &str) -> Result<(), String> {
+    for (number, fields) in lines(text) {
+        // A file can stand for any field.
+        if !fields.iter().flatten().any(|token| name(token) == Name::File) {
+            validate_line(&fields).map_err(|reason| format!("line {number} is invalid: {reason}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn validate_line(fields: &[Field]) -> Result<(), &'static str> {
+    let word_at = |index| fields.get(index).and_then(word).unwrap_or_default();
+    if word_at(0) == "local" {
+        let mut methods = METHODS.split(' ').filter(|it| !["cert", "gss"].contains(it)).chain(["peer"]);
+        let has_valid_options = fields.iter().skip(4).flatten().all(|option| option.text.contains('='));
+        let is_valid = methods.any(|method| method == word_at(3)) && has_valid_options;
+        return is_valid.then_some(()).ok_or("expected local DATABASE USER METHOD [NAME=VALUE ...]");
+    }
+    let entry = entry(fields).ok_or("expected TYPE DATABASE USER ADDRESS/LENGTH METHOD [NAME=VALUE ...]")?;
+    let Entry::Rule(rule) = entry else { return Ok(()) };
+    if let (Address::Unknown, Some((base, length))) = (&rule.address, word_at(3).split_once('/')) {
+        let is_short_form = base.split('.').count() <= 4 && base.split('.').all(|part| part.parse::<u8>().is_ok());
+        if !is_short_form || !length.parse::<u8>().is_ok_and(|length| length <= 32) {
+            return Err("the address is not a network such as 10.0.0.0/24");
+        }
+    }
+    let is_for_certificate = |option: &String| option.starts_with("clientcert=") || option.starts_with("clientname=");
+    if word_at(0) != "hostssl" && (rule.method == "cert" || rule.options.iter().any(is_for_certificate)) {
+        return Err("client certificates need the type hostssl");
+    }
+    let takes_no_options = ["trust", "reject", "scram-sha-256", "md5", "password"].contains(&rule.method.as_str());
+    if takes_no_options && !rule.options.iter().all(is_for_certificate) {
+        return Err("this method takes no options but clientcert and clientname");
+    }
+    Ok(())
+}
+
+/// Whether the line rejects this user on the Unix socket.
+#[must_use]
+pub fn rejects_locally(line: &str, role: &str) -> bool {
+    let fields = fields(line);
+    let [kind, _, users, method] = fields.as_slice() else { return false };
+    let names_role = users.iter().any(|token| token.text == role || user(token) == Name::All);
+    word(kind) == Some("local") && word(method) == Some("reject") && names_role
 }
 
 /// Parses the content of a pg_hba.conf. Included files are not read.
@@ -112,9 +162,11 @@ fn rule(fields: &[Field]) -> Option<Rule> {
     let text = fields.iter().take(fields.len() - rest.len()).map(list).collect::<Vec<_>>().join(" ");
     let mut options: Vec<String> = rest.flatten().map(|token| token.text.clone()).collect();
     options.sort();
+    let unquoted = users.iter().filter(|token| !token.is_quoted);
+    let groups = unquoted.filter_map(|token| token.text.strip_prefix('+')).map(str::to_owned).collect();
     let (databases, users) = (databases.iter().map(database).collect(), users.iter().map(user).collect());
     let has_valid_options = options.iter().all(|option| option.contains('='));
-    has_valid_options.then_some(Rule { text, transports, databases, users, address, method, options })
+    has_valid_options.then_some(Rule { text, transports, databases, users, groups, address, method, options })
 }
 
 /// Takes one field, or two for an address with a mask.

@@ -7,17 +7,34 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 /// Stand for all names and addresses that no rule mentions.
-const OTHER_USER: &str = "\0user";
-const OTHER_DATABASE: &str = "\0database";
-const OTHER_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
+pub(super) const OTHER_USER: &str = "\0user";
+pub(super) const OTHER_DATABASE: &str = "\0database";
+pub(super) const OTHER_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
 
 /// `proxy.unlisted_clients`: whether a client without a rule of its own may use the members' rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Unlisted {
-    /// Only if the rules admit nobody but the members.
+    /// Admit them only if the rules admit nobody but the members
     Auto,
+    /// Admit them under the members' rules
     Admit,
+    /// Refuse them
     Refuse,
+    /// Refuse them, and every client that could evade the rules for its address
+    Strict,
+}
+
+impl Unlisted {
+    /// The value in the configuration.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Admit => "admit",
+            Self::Refuse => "refuse",
+            Self::Strict => "strict",
+        }
+    }
 }
 
 /// A connection through the proxy.
@@ -37,8 +54,10 @@ pub enum Refusal {
     Passwordless(String),
     #[error("its own address gets \"{0}\"")]
     Rule(String),
-    #[error("no rule names its own address; add one, or set proxy.unlisted_clients")]
+    #[error("no rule names its own address; add one, or set proxy.unlisted_clients: admit")]
     Unlisted,
+    #[error("{0}; use the string of patronictl dsn --direct, or the session port")]
+    InDoubt(String),
 }
 
 /// A rule that does not have its usual effect on clients of the proxy.
@@ -55,8 +74,10 @@ pub struct Gap {
 /// The rules of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    rules: Vec<Rule>,
-    admits_unlisted: bool,
+    pub(super) rules: Vec<Rule>,
+    pub(super) admits_unlisted: bool,
+    #[serde(default)]
+    is_strict: bool,
 }
 
 /// A rule, and whether it covers the addresses of the client and of the proxy.
@@ -78,7 +99,7 @@ impl Policy {
     /// `members` are the known addresses of the cluster's servers.
     #[must_use]
     pub fn new(rules: Vec<Rule>, unlisted: Unlisted, members: &BTreeSet<IpAddr>) -> Self {
-        Self { admits_unlisted: admits_only(&rules, members), rules }.with(unlisted)
+        Self { admits_unlisted: admits_only(&rules, members), rules, is_strict: false }.with(unlisted)
     }
 
     /// Applies a proxy's setting to a policy that was made with [`Unlisted::Auto`].
@@ -87,9 +108,35 @@ impl Policy {
         let admits_unlisted = match unlisted {
             Unlisted::Auto => self.admits_unlisted,
             Unlisted::Admit => true,
-            Unlisted::Refuse => false,
+            Unlisted::Refuse | Unlisted::Strict => false,
         };
-        Self { admits_unlisted, ..self }
+        Self { admits_unlisted, is_strict: unlisted == Unlisted::Strict, ..self }
+    }
+
+    #[must_use]
+    pub fn is_strict(&self) -> bool {
+        self.is_strict
+    }
+
+    /// Whether a rule has a `+role`.
+    #[must_use]
+    pub fn has_groups(&self) -> bool {
+        self.rules.iter().any(|rule| !rule.groups.is_empty())
+    }
+
+    /// Makes each `+role` certain for a user who is a member of these roles.
+    pub fn resolve_groups(&mut self, user: &str, roles: &BTreeSet<String>) {
+        for rule in &mut self.rules {
+            rule.resolve_groups(|group| roles.contains(group).then(|| user.to_owned()));
+        }
+    }
+
+    /// The server can have further addresses, and it also requires a reverse lookup to give the host name.
+    fn covers(&self, rule: &Rule, address: IpAddr, server: IpAddr) -> Match {
+        match (&rule.address, rule.address.matches(address, server)) {
+            (Address::SameHost, Match::No) | (Address::Host(..), Match::Yes) if self.is_strict => Match::Maybe,
+            (_, covers) => covers,
+        }
     }
 
     /// Decides on a client. `login` is `None` if encryption hides it. A client that the server rejects by itself passes.
@@ -106,7 +153,7 @@ impl Policy {
     /// A rule that may apply asks for more, or no rule applies for certain.
     pub fn check_password(&self, hop: Hop, login: Login<'_>) -> Result<(), Refusal> {
         for rule in self.rules.iter().filter(|rule| rule.transports.contains(&hop.transport)) {
-            let covers = match (&rule.address, rule.address.matches(hop.client, hop.server)) {
+            let covers = match (&rule.address, self.covers(rule, hop.client, hop.server)) {
                 // The server can have further addresses.
                 (Address::SameHost, Match::No) => Match::Maybe,
                 (_, covers) => covers,
@@ -145,13 +192,20 @@ impl Policy {
         let is_incidental =
             |it: &Outcome<'_>| login.is_none() && it.applied.is_for_servers() && it.own == Some(it.applied);
         if wrong.is_empty() || !right.iter().all(is_incidental) {
-            return Ok(wrong);
+            return match wrong.first() {
+                Some(evasion) if self.is_strict => Err(Refusal::InDoubt(gap(evasion).text)),
+                _ => Ok(wrong),
+            };
         }
         Err(wrong.iter().find_map(|it| it.own).map_or(Refusal::Unlisted, |own| Refusal::Rule(own.text.clone())))
     }
 
     fn allows(&self, outcome: &Outcome<'_>) -> bool {
         match outcome.own {
+            // The other password methods also accept a password that is stored as MD5.
+            Some(own) if self.is_strict && own.method == "scram-sha-256" && outcome.applied.method != own.method => {
+                false
+            }
             Some(own) if !rejects_the_rest(own) => outcome.applied.satisfies(own),
             _ => self.admits_unlisted && !outcome.applied.is_passwordless(),
         }
@@ -159,7 +213,7 @@ impl Policy {
 
     fn outcomes<'a>(&'a self, hop: Hop, login: Option<Login<'_>>) -> Vec<Outcome<'a>> {
         let candidate = |rule: &'a Rule| {
-            let [client, source] = [hop.client, hop.source].map(|address| rule.address.matches(address, hop.server));
+            let [client, source] = [hop.client, hop.source].map(|address| self.covers(rule, address, hop.server));
             let applies = rule.transports.contains(&hop.transport) && client.max(source) != Match::No;
             applies.then_some(Candidate { rule, client, source })
         };
@@ -167,19 +221,8 @@ impl Policy {
         if let Some(login) = login {
             return outcomes_of(&candidates, login);
         }
-        let mut users = names(candidates.iter().flat_map(|it| &it.rule.users));
-        if candidates.iter().any(|it| it.rule.databases.contains(&Name::SameUser)) {
-            users.extend(names(candidates.iter().flat_map(|it| &it.rule.databases)));
-        }
-        let mut outcomes = Vec::new();
-        for user in users.into_iter().chain([OTHER_USER]) {
-            let own: Vec<_> = candidates.iter().filter(|it| it.rule.matches_user(user) != Match::No).copied().collect();
-            let databases = names(own.iter().flat_map(|it| &it.rule.databases));
-            for database in databases.into_iter().chain([user, OTHER_DATABASE]).map(Some).chain([None]) {
-                outcomes.extend(outcomes_of(&own, Login { user, database }));
-            }
-        }
-        outcomes
+        let rules: Vec<_> = candidates.iter().map(|it| it.rule).collect();
+        logins(&rules).into_iter().flat_map(|login| outcomes_of(&candidates, login)).collect()
     }
 
     /// The rules that the proxy at `source` cannot apply. It tries the ends of every network that the rules or the
@@ -208,7 +251,7 @@ impl Policy {
                     );
                     gaps.insert(Gap { text, needs_tls: false, advice: None });
                 }
-                Err(Refusal::Rule(_) | Refusal::Unlisted) => {}
+                Err(Refusal::Rule(_) | Refusal::Unlisted | Refusal::InDoubt(_)) => {}
             }
         }
         gaps
@@ -220,17 +263,28 @@ fn rejects_the_rest(rule: &Rule) -> bool {
 }
 
 fn gap(outcome: &Outcome<'_>) -> Gap {
-    let is_unknown = |rule: &Rule| {
-        matches!(rule.address, Address::Unknown | Address::Host(_, None))
-            || rule.users.iter().chain(&rule.databases).any(|name| matches!(name, Name::Pattern | Name::File))
-    };
-    let needs_tls = !is_unknown(outcome.applied) && !outcome.own.is_some_and(is_unknown);
+    let needs_tls = !outcome.applied.is_opaque() && !outcome.own.is_some_and(Rule::is_opaque);
     let reason = if needs_tls { "TLS hides the user and the database" } else { "only the server can tell who matches" };
     let text = match outcome.own {
         Some(own) => format!("\"{}\" does not hold through the proxy, because {reason}", own.text),
         None => format!("\"{}\" also admits other addresses through the proxy, because {reason}", outcome.applied.text),
     };
     Gap { text, needs_tls, advice: None }
+}
+
+/// One login for each case that the rules distinguish.
+pub(super) fn logins<'a>(rules: &[&'a Rule]) -> Vec<Login<'a>> {
+    let mut users = names(rules.iter().flat_map(|rule| &rule.users));
+    if rules.iter().any(|rule| rule.databases.contains(&Name::SameUser)) {
+        users.extend(names(rules.iter().flat_map(|rule| &rule.databases)));
+    }
+    let mut logins = Vec::new();
+    for user in users.into_iter().chain([OTHER_USER]) {
+        let own = rules.iter().filter(|rule| rule.matches_user(user) != Match::No);
+        let databases = names(own.flat_map(|rule| &rule.databases)).into_iter().chain([user, OTHER_DATABASE]);
+        logins.extend(databases.map(Some).chain([None]).map(|database| Login { user, database }));
+    }
+    logins
 }
 
 fn names<'a>(list: impl Iterator<Item = &'a Name>) -> BTreeSet<&'a str> {

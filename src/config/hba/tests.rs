@@ -113,3 +113,88 @@ fn a_password_is_enough_only_where_every_possible_rule_agrees() {
         assert_eq!(result.is_ok(), is_admitted, "{first}");
     }
 }
+
+#[test]
+fn strict_refuses_whoever_could_evade_a_rule() {
+    for (lines, passes) in [
+        ("INIT; hostssl all all all scram-sha-256", true),
+        ("INIT; hostssl all +staff all scram-sha-256", true),
+        ("host all all PROXY scram-sha-256; host all all CLIENT md5", true),
+        ("host all all PROXY md5; host all all CLIENT scram-sha-256", false),
+        ("host shop app CLIENT reject; host all all all md5", false),
+        ("host all postgres PROXY md5; host all app all md5", false),
+        ("host all all samehost trust; host all all all md5", false),
+        ("host all all PROXY md5", false),
+    ] {
+        let check = |unlisted| policy(lines, unlisted).check(hop(Transport::Tls), None).is_ok();
+        assert_eq!([check(Unlisted::Strict), check(Unlisted::Auto)], [passes, true], "{lines}");
+    }
+}
+
+#[test]
+fn the_report_of_version_0_2_is_read() {
+    let written = r#"{"rules":[{"text":"hostssl all +staff all md5","transports":["Tls"],"databases":["All"],
+        "users":["Pattern"],"address":"All","method":"md5","options":[]}],"admits_unlisted":false}"#;
+    let policies = [serde_json::from_str(written).unwrap(), policy("hostssl all +staff all md5", Unlisted::Auto)];
+    let admitted = policies.map(|mut policy| {
+        policy.resolve_groups("app", &["staff".to_owned()].into());
+        policy.check_password(hop(Transport::Tls), APP).is_ok()
+    });
+    assert_eq!(admitted, [false, true]);
+}
+
+async fn review(before: &str, after: &str, unlisted: Unlisted) -> Result<String, String> {
+    let [before, after] =
+        [before, after].map(|it| serde_json::json!({"postgresql": {"pg_hba": Vec::from_iter(it.split(';'))}}));
+    let mut change = Change::between(before.as_object().unwrap(), after.as_object().unwrap())?.unwrap();
+    change.resolve(["10.0.0.1".to_owned()].into(), async |host| Some(vec![host.parse().ok()?])).await;
+    let Review { effects, gaps } = change.review(unlisted)?;
+    Ok(effects.into_iter().chain(gaps.into_iter().map(|gap| gap.text)).collect::<Vec<_>>().join("\n"))
+}
+
+#[tokio::test]
+async fn an_edit_names_who_gains_and_loses_access() {
+    const MEMBER: &str = "hostssl all all 10.0.0.1/32 md5";
+    const EVERYBODY: &str = "hostssl all all all md5";
+    let with_host = format!("{MEMBER}; hostssl all all 10.0.0.5/32 md5; host all all all reject");
+    assert!(review(&with_host, MEMBER, Unlisted::Auto).await.unwrap_err().contains("begin to admit all other"));
+    let removed = review(&with_host, MEMBER, Unlisted::Strict).await.unwrap();
+    assert_eq!(removed, "pg_hba: all users from 10.0.0.5/32 will lose access");
+    for (before, after, expected) in [
+        (
+            MEMBER,
+            with_host.as_str(),
+            "all other addresses will lose access through the proxy\na rule names other hosts",
+        ),
+        (EVERYBODY, MEMBER, "the proxy admits addresses that the server refuses"),
+        (
+            EVERYBODY,
+            "hostssl all all 10.1.0.0/16 md5",
+            "all users from 10.1.0.0/16 can log in directly, but not through",
+        ),
+        ("host a +b all md5", "host a +b,c all md5", "c (database a) from all other addresses will gain access"),
+    ] {
+        let text = review(before, after, Unlisted::Auto).await.unwrap();
+        assert!(text.contains(expected), "{text}");
+    }
+    let is_named = |lines| policy(lines, Unlisted::Auto).unrecognized(hop(Transport::Tls).source).is_some();
+    assert_eq!(
+        ["host all all 10.0.0.0/24 md5", &with_host, MEMBER, EVERYBODY].map(is_named),
+        [true, true, false, false]
+    );
+}
+
+#[tokio::test]
+async fn an_invalid_line_is_refused() {
+    let invalid = "host all all 10.1.0.0/33 md5; host all all 10.0.0.256/32 md5; host all all db/24 md5; local all all all md5; \
+        local all all scram; host all all all cert; host all all all md5 map=a; host all all all peer; host all";
+    for line in invalid.split(';') {
+        assert!(
+            review("", &format!("# a;{line}"), Unlisted::Strict).await.unwrap_err().contains("line 2 is"),
+            "{line}"
+        );
+    }
+    let valid = "host all all 10.1/16 md5; local all all peer map=a; hostssl all all ::/0 md5 clientcert=1; include a; \
+        host all @users samenet ldap ldapserver=a; host all all 10.0.0.0 255.0.0.0 md5";
+    review("", valid, Unlisted::Strict).await.unwrap();
+}

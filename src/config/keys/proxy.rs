@@ -19,6 +19,10 @@ pub const KEYS: &[Key] = &[
     key("session_settings", DICTIONARY, "for each database, a list of the custom settings whose names it computes")
         .env()
         .checked(),
+    key("move_listeners", FLAG, "sessions with LISTEN continue on the next primary, and can miss notifications")
+        .env()
+        .checked()
+        .default("false"),
     key("max_connections", between(1, 1_000_000), "client limit for all ports together, including waiting clients")
         .env()
         .checked()
@@ -68,8 +72,9 @@ pub const KEYS: &[Key] = &[
         .values("addresses, networks"),
     key(
         "unlisted_clients",
-        one_of(&["auto", "admit", "refuse"]),
-        "whether a client that no `pg_hba` rule names may use the members' rules; `auto`: if only members have rules",
+        one_of(&["auto", "admit", "refuse", "strict"]),
+        "whether a client that no `pg_hba` rule names may use the members' rules; `auto`: if only members have rules; \
+         `strict` also refuses a client that could evade a rule",
     )
     .env()
     .checked()

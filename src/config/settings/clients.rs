@@ -24,6 +24,8 @@ pub struct Proxy {
     /// Names in lower case, by database.
     #[serde(default)]
     pub session_settings: BTreeMap<String, Vec<String>>,
+    #[serde(default)]
+    pub move_listeners: bool,
     pub max_connections: usize,
     pub wait_timeout: Duration,
     pub connect_timeout: Duration,
@@ -36,10 +38,16 @@ pub struct Proxy {
     pub fallback_to_primary: bool,
     /// Empty: every address.
     pub allowlist: Vec<Network>,
+    #[serde(serialize_with = "for_any_proxy")]
     pub unlisted_clients: Unlisted,
     pub allow_loopback: bool,
     pub use_proxy_address: bool,
     pub proxy_protocol: Option<ProxyProtocol>,
+}
+
+/// A proxy of version 0.2.0 would discard all settings for an unknown value. The policies tell later ones of `strict`.
+fn for_any_proxy<S: serde::Serializer>(unlisted: &Unlisted, serializer: S) -> Result<S::Ok, S::Error> {
+    if *unlisted == Unlisted::Strict { Unlisted::Refuse } else { *unlisted }.serialize(serializer)
 }
 
 impl Proxy {
@@ -50,6 +58,13 @@ impl Proxy {
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.passes_through() || self.session_listen.is_some()
+    }
+
+    /// `unlisted_clients`, if a port applies pg_hba.
+    #[must_use]
+    pub fn client_check(&self) -> Option<Unlisted> {
+        let applies = self.session_listen.is_some() || self.passes_through() && !self.use_proxy_address;
+        applies.then_some(self.unlisted_clients)
     }
 
     /// Whether a port is configured that leaves the login to the server.

@@ -47,7 +47,15 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     if !args.quiet {
         show_diff(context, &before, &after)?;
     }
-    let problems = check(context, &cluster, &stored.data, &data).await;
+    let access = hba_check::review(context, &cluster, &stored.data, &data).await?;
+    if !args.quiet {
+        access.effects.iter().for_each(|effect| context.console.complain(effect));
+    }
+    let mut problems = check(context, &cluster, &stored.data, &data).await;
+    problems.extend(access.gaps.into_iter().map(|gap| match gap.advice {
+        Some(advice) => format!("pg_hba: {}. {advice}", gap.text),
+        None => format!("pg_hba: {}", gap.text),
+    }));
     if !problems.is_empty() && (args.dry_run || context.console.is_strict) {
         // The reason for a refusal must not depend on the log level.
         problems.iter().for_each(|problem| context.console.complain(problem));
@@ -93,8 +101,7 @@ async fn check(
             "A restart is needed for {restarts}: run patronictl restart CLUSTER --rolling --pending afterwards"
         );
     }
-    [config_check::problems(before, after, version), hba_check::problems(context, cluster, before, after).await]
-        .concat()
+    config_check::problems(before, after, version)
 }
 
 /// The configuration with the command-line changes applied; `None` if no option changes it.

@@ -2,8 +2,8 @@
 
 use super::{ClusterReport, Findings, Grade};
 
-const ADVICE: &str =
-    "Give the members' addresses no more than every client of the proxy may have, or set proxy.allowlist.";
+const ADVICE: &str = "Give the members' addresses no more than every client of the proxy may have, or set \
+                      `proxy.unlisted_clients: strict` and use `patronictl dsn --direct`.";
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in &report.members {

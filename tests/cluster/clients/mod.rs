@@ -1,5 +1,6 @@
 //! Clients through the agent's proxy and through PgBouncer.
 
+mod frameworks;
 mod pg_hba;
 pub mod pgbouncer;
 mod proxy;

@@ -51,6 +51,19 @@ fn both_ports_follow_the_cluster() {
     wait_metric(&cluster, 0, "proxy_servers", "replica", 1);
     assert_eq!([(); 2].map(|()| reached(&cluster, replica[0], DB)), [Ok(2), Ok(2)]);
 
+    // A stopped backend delays the shutdown. Inside TLS, the proxy would not see the server's refusal.
+    let (_delaying, backend) = Background::sleeper(&cluster, primary[2], DB);
+    process::kill("STOP", backend);
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.nodes[0].send("POST", "/restart", &json!({})));
+        cluster.wait("the shutdown", 30, || query(cluster.nodes[0].pg_port, DB, "").contains("shutting down"));
+        let waiter = Background::start(&cluster, psql(primary[2], DB, "SELECT 'waited'"));
+        wait_metric(&cluster, 2, "proxy_waiting_connections", "primary", 1);
+        process::kill("CONT", backend);
+        waiter.ends_with(&cluster, "waited");
+    });
+    cluster.wait_streaming(2, 60);
+
     // No member may take over at first, so a new connection has to wait.
     for node in &cluster.nodes[1..] {
         reload(node, &json!({"tags": {"nofailover": true}}));
@@ -187,8 +200,10 @@ fn the_proxy_outlives_its_agent() {
     cluster.wait("a new process", 20, || reached(&cluster, port, DB) == Ok(1));
     let sleeper = Background::start(&cluster, psql(port, DB, "SELECT pg_sleep(600)"));
     let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    cluster.wait("the session", 20, || query(port, DB, sleeps) == "1");
+    let short = Background::start(&cluster, psql(port, DB, "SELECT 'finished' FROM pg_sleep(6)"));
+    cluster.wait("the sessions", 20, || query(port, DB, sleeps) == "2");
     cluster.nodes[2].agent.signal("INT");
+    short.ends_with(&cluster, "finished");
     sleeper.ends_with(&cluster, "connection to server was lost");
     cluster.wait("no process", 20, || proxies(&cluster).is_empty());
 }

@@ -1,5 +1,6 @@
 //! The frontend/backend protocol as the session port sees it. Pure: no I/O, clock or randomness.
 
+mod code;
 pub mod frames;
 pub mod held;
 pub mod scram;

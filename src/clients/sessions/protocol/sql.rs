@@ -1,7 +1,7 @@
 //! Finds the names of custom settings in SQL, because the server shows such a setting only to one who knows its name.
 //!
-//! Strings and comments are searched like code: they can be function bodies or dynamic SQL. A name too many costs
-//! nothing, and a false doubt only closes a session.
+//! Strings and comments are searched like code: they can be function bodies or dynamic SQL. The caller removes
+//! those that are data.
 
 use super::frames::take;
 use std::collections::BTreeSet;
@@ -41,11 +41,11 @@ impl Findings {
     }
 }
 
-fn is_in_word(byte: u8) -> bool {
+pub(super) fn is_in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-fn is_in_name(byte: u8) -> bool {
+pub(super) fn is_in_name(byte: u8) -> bool {
     is_in_word(byte) || byte == b'.'
 }
 
@@ -76,7 +76,8 @@ pub fn scan(text: &[u8]) -> Findings {
                 builds_set |= is_fragment;
                 // A function may execute the result.
                 found.computes_names |= is_fragment && ahead.is_spliced();
-                found.computes_names |= ahead.0.starts_with(b"&\"") || ahead.0.starts_with(b"$") && !name.is_empty();
+                found.computes_names |=
+                    ahead.0.starts_with(b"&\"") || ahead.0.starts_with(b"$") && !name.is_empty() && !is_complete;
                 // A column can have this name too.
                 if name.contains(&b'.') || gap.len() + word.len() + rest.0.len() == text.len() || may_begin_string() {
                     found.add(&name);

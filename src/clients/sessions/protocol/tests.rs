@@ -137,6 +137,31 @@ fn computed_names_are_noticed() {
 }
 
 #[test]
+fn data_is_not_read_as_sql() {
+    let is_in_doubt = |text: &str| {
+        let mut tracker = Tracker::default();
+        tracker.announce(b"standard_conforming_strings".into(), b"on".into());
+        tracker.announce(b"client_encoding".into(), b"UTF8".into());
+        tracker.sent(&message(b'Q', &[text.as_bytes(), b"\0"])).unwrap();
+        tracker.traces().computes_names || tracker.traces().pin.is_some()
+    };
+    let prose: String = (0..2000).map(|number| format!("set sail. Day{number} ")).collect();
+    for data in [
+        "'Tea set for $20', 'Set 50% off', 'setseed', 'Reset ' || name",
+        "'it''s set_config(k, v, false)' /* setseed(1) */",
+        r"E'a''\' set_config(k', '\', $a$ $$ ' set é.b $a$",
+        &format!("'{prose}'"),
+    ] {
+        let statement = format!("INSERT INTO \"it's\" VALUES ({data}) ON CONFLICT DO NOTHING -- '\n");
+        assert!(!is_in_doubt(&statement), "{data}");
+        for code in ["SELECT set_config('a.' || k, '', false)", "DO $$BEGIN EXECUTE 'SET ' || k; END$$", "SET seed = 1"]
+        {
+            assert!(is_in_doubt(&format!("{statement}; {code}")), "{data}; {code}");
+        }
+    }
+}
+
+#[test]
 fn only_whole_requests_are_cancelled_in_the_proxy() {
     let dropped = |tags| held::cancel(&requests(tags)).map(|(count, _)| count);
     assert_eq!(dropped("QPBES"), Some(requests("QPBES").len()));

@@ -3,6 +3,7 @@
 //! Every request waits in a queue until its last response. Counting ReadyForQuery is not enough: the server skips
 //! requests after an error, and ignores Sync during COPY.
 
+use super::code::{self, Code};
 use super::frames::{Fields, Frame, Framer, Malformed, error_field, message, take};
 use super::sql::{self, Findings};
 use super::startup::LONGEST_NAME;
@@ -60,6 +61,8 @@ pub struct Traces {
     /// The custom settings that may be set.
     pub names: BTreeSet<String>,
     pub computes_names: bool,
+    /// The functions that were called with a string that would compute a name if it were run as SQL.
+    pub receivers: BTreeSet<Vec<u8>>,
     /// Why the session can never move.
     pub pin: Option<Reason>,
     parameters: Parameters,
@@ -79,8 +82,9 @@ impl Traces {
         if found.sets_seed {
             self.pin = Some(Reason::HiddenState);
         }
-        if self.names.len().max(self.name_parameters.len()) > MOST_NAMES {
+        if self.names.len().max(self.name_parameters.len()).max(self.receivers.len()) > MOST_NAMES {
             self.names.clear();
+            self.receivers.clear();
             self.name_parameters.clear();
             self.pin = Some(Reason::TooLarge);
         }
@@ -89,10 +93,32 @@ impl Traces {
     /// Returns the parameters that name settings.
     fn statement(&mut self, text: &[u8]) -> BTreeSet<usize> {
         let mut found = sql::scan(text);
+        if found != Findings::default()
+            && let Some(code) = self.code(text)
+        {
+            let in_strings = std::mem::replace(&mut found, sql::scan(&code.text));
+            // Prose can look like names, and must not use up the limit.
+            let has_room = self.names.len() + in_strings.names.len() <= MOST_NAMES / 2;
+            if in_strings.computes_names
+                || in_strings.sets_seed
+                || in_strings.parameters != found.parameters
+                || !has_room
+            {
+                self.receivers.extend(code.calls);
+            }
+            found.names.extend(in_strings.names.into_iter().filter(|_| has_room));
+        }
         let parameters = std::mem::take(&mut found.parameters);
         self.follows_nextval = found.calls_nextval;
         self.absorb(found);
         parameters
+    }
+
+    /// Under some settings a backslash is an escape in every string, or part of another character.
+    fn code(&self, text: &[u8]) -> Option<Code> {
+        let has = |name: &[u8], value: &[u8]| self.parameters.get(name).is_some_and(|it| it == value);
+        let is_standard = has(b"standard_conforming_strings", b"on") && has(b"client_encoding", b"UTF8");
+        if is_standard || !text.contains(&b'\\') { code::of(text) } else { None }
     }
 
     fn parse(&mut self, body: &[u8]) -> Result<Request, Malformed> {

@@ -1,5 +1,6 @@
 //! A client that sends single messages, and renders the responses as text.
 
+use openssl::ssl::{Ssl, SslContext, SslMethod};
 use patroni::clients::sessions::protocol::frames::{Fields, error_field, length, message};
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use rustix::net::{AddressFamily, SocketType};
@@ -29,8 +30,12 @@ fn text(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
+trait Stream: Read + Write + Send {}
+impl<T: Read + Write + Send> Stream for T {}
+
 pub struct Client {
-    stream: BufReader<TcpStream>,
+    socket: TcpStream,
+    stream: BufReader<Box<dyn Stream>>,
     key: Vec<u8>,
     pub notifications: Vec<String>,
     pub parameters: std::collections::BTreeMap<String, String>,
@@ -49,7 +54,14 @@ impl Client {
         stream.set_read_timeout(Some(Duration::from_secs(90))).unwrap();
         stream.set_nodelay(true).unwrap();
         let (key, notifications, parameters, error) = Default::default();
-        Self { stream: BufReader::new(stream), key, notifications, parameters, error }
+        Self {
+            socket: stream.try_clone().unwrap(),
+            stream: BufReader::new(Box::new(stream)),
+            key,
+            notifications,
+            parameters,
+            error,
+        }
     }
 
     pub fn new(port: u16, user: &str, database: &str) -> Self {
@@ -81,14 +93,16 @@ impl Client {
         }
     }
 
-    /// Whether an SSLRequest is accepted.
-    pub fn gets_tls(mut self) -> bool {
+    pub fn with_tls(mut self) -> Self {
         self.send(b"\0\0\0\x08\x04\xd2\x16\x2f");
-        self.stream.bytes().next().unwrap().unwrap() == b'S'
+        assert_eq!(self.stream.by_ref().bytes().next().unwrap().unwrap(), b'S');
+        let tls = Ssl::new(&SslContext::builder(SslMethod::tls_client()).unwrap().build()).unwrap();
+        self.stream = BufReader::new(Box::new(tls.connect(self.socket.try_clone().unwrap()).unwrap()));
+        self
     }
 
     pub fn address(&self) -> SocketAddr {
-        self.stream.get_ref().local_addr().unwrap()
+        self.socket.local_addr().unwrap()
     }
 
     /// A closed connection shows in the responses.
@@ -151,7 +165,7 @@ impl Client {
     }
 
     pub fn cancel(&self) {
-        let mut other = Self::open(1, self.stream.get_ref().peer_addr().unwrap().port());
+        let mut other = Self::open(1, self.socket.peer_addr().unwrap().port());
         other.send(&message(0, &[&80_877_102_u32.to_be_bytes(), &self.key])[1..]);
         assert_eq!(other.responses(), "end");
     }

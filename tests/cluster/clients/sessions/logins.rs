@@ -19,6 +19,7 @@ host replication all 127.0.0.6/32 scram-sha-256
 host all all ::/0 scram-sha-256
 host all +reader 127.0.0.7/32 scram-sha-256
 host all all 127.0.0.7/32 scram-sha-256
+host all +reader 127.0.0.9/32 scram-sha-256
 host all +reader 127.0.0.20/32 reject
 host all all 127.0.0.21/32 ident
 hostssl all all 127.0.0.22/32 scram-sha-256 clientcert=verify-ca
@@ -26,7 +27,7 @@ host all all 127.0.0.16/28 scram-sha-256"#;
 
 fn rules_decide_as_on_the_server(stage: &Stage) {
     let (direct, mut admitted) = (stage.direct_port(), 0);
-    for host in 1..=8 {
+    for host in (1..=9).chain([20]) {
         for (user, database) in [("app", "postgres"), ("app", "app"), ("other", "postgres"), ("other", "app")] {
             let [expected, result] =
                 [direct, stage.port].map(|it| Client::open(host, it).log_in(user, database, PASSWORD));
@@ -34,9 +35,9 @@ fn rules_decide_as_on_the_server(stage: &Stage) {
             admitted += usize::from(result.is_empty());
         }
     }
-    assert_eq!(admitted, 12);
+    assert_eq!(admitted, 16);
     // The proxy cannot evaluate these rules, or the server would not check the key.
-    for (host, user) in [(20, "other"), (21, "app"), (7, "trusted")] {
+    for (host, user) in [(21, "app"), (7, "trusted")] {
         assert_eq!(Client::open(host, stage.port).log_in(user, "postgres", PASSWORD), "28000", "{host}");
     }
 }
@@ -79,6 +80,10 @@ fn logins_are_decided_as_by_the_server() {
     if stage.sql("SELECT current_setting('server_version_num')::int >= 180000") == "t" {
         assert_eq!(has_tls(&format!("{verified} sslnegotiation=direct max_protocol_version=latest")), "t");
     }
+    // TLS from the server's own files.
+    stage.sql("ALTER SYSTEM SET ssl = on");
+    stage.reload(&json!({"postgresql": {"parameters": {"ssl": null}}}));
+    assert_eq!(has_tls(""), "t");
     assert!(has_tls("replication=database").contains("use the primary port"));
 
     let (mut outsider, mut large) = (Client::open(40, stage.port), Client::open(1, stage.port));

@@ -20,12 +20,14 @@ fn sessions_continue_with_their_state_or_are_closed() {
     state::traffic_continues(&stage);
     random::results_are_equal(&stage, 16, 1);
 
-    let [mut open, mut idle] = [stage.session(), stage.session()];
-    stage.reload(&json!({"proxy": {"hold_timeout": 2}}));
+    let [mut open, mut idle, mut listener] = [(); 3].map(|()| stage.session());
+    stage.reload(&json!({"proxy": {"hold_timeout": 2, "move_listeners": null}}));
+    listener.must("LISTEN news");
     open.must("BEGIN; INSERT INTO log (note) VALUES ('open')");
-    stage.assert_forecast(&["1 of 2 sessions would be closed", "outlasts proxy.hold_timeout"]);
+    stage.assert_forecast(&["2 of 3 sessions would be closed", "proxy.move_listeners", "outlasts proxy.hold_timeout"]);
     stage.move_sessions();
     open.assert_closed();
+    listener.assert_closed();
     assert_eq!(idle.must("SELECT count(*) FROM log WHERE note = 'open'"), "0");
     stage.wait_metric("proxy_sessions_closed_total", "transaction", 1);
 

@@ -21,6 +21,7 @@ pub fn member(cluster: &Cluster, port: u16) -> Value {
     let (cert, key) = (cluster.dir.join("cert"), cluster.dir.join("key"));
     json!({
         "proxy": {"session_listen": format!("127.0.0.1:{port}"), "hold_timeout": 30, "wait_timeout": 90,
+            "move_listeners": true,
             "session_settings": {"listed": ["ctx.key"]}},
         "postgresql": {"basebackup": [{"checkpoint": "fast"}],
             "parameters": {"ssl": "on", "ssl_cert_file": cert, "ssl_key_file": key, "password_encryption": "scram-sha-256"}},

@@ -29,6 +29,14 @@ const MOVING: &[(&str, &[&str], &str, &str)] = &[
     ("app", &["LISTEN \"A b\""], "SELECT pg_listening_channels()", "A b"),
     ("app", &["CREATE TEMP TABLE t ()", "DROP TABLE t"], "SELECT 1", "1"),
     ("app", &["SELECT nextval('log_id_seq')"], "SELECT lastval()", "55000"),
+    ("app", &["SELECT 'Tea set for $20', upper('set_config(k')"], "SELECT 1", "1"),
+    ("app", &["SET pg_trgm.similarity_threshold = 0.50", "SELECT 'a' % 'b'"], "SELECT show_limit()", "0.5"),
+    (
+        "app",
+        &["BEGIN; SET LOCAL search_path = tenant", "PREPARE p AS TABLE own", "COMMIT"],
+        "SET search_path = tenant; EXECUTE p",
+        "5",
+    ),
 ];
 
 /// What a check foresees.
@@ -40,10 +48,11 @@ const STAYING: &[(&str, Reason)] = &[
     ("PREPARE p AS SELECT 1; INSERT INTO log (note) VALUES ('once')", Reason::PreparedStatement),
     ("parse|s|TABLE retyped", Reason::PreparedStatement),
     ("SELECT set_config('ctx.' || 'key', '1', false)", Reason::ComputedSettings),
+    ("SELECT run('SET ctx.' || 'key = 1')", Reason::ComputedSettings),
     ("SELECT setseed(0.5)", Reason::HiddenState),
 ];
 
-/// What only the next primary shows: the user, the command, and the error.
+/// What only a new session shows: the user, the command, and the error.
 const FAILING: &[(&str, &str, &str)] = &[
     ("app", "SELECT privileged()", "cannot be restored"),
     ("app", "parse|s|TABLE retyped_later", "cannot be prepared again"),
@@ -84,6 +93,16 @@ fn with_former_function(stage: &Stage, database: &str, exists_at_login: bool) ->
     client
 }
 
+fn after_grant(stage: &Stage) -> Client {
+    stage.sql("CREATE DATABASE granted");
+    let run = |sql| Client::new(stage.direct_port(), "boss", "granted").must(sql);
+    run("CREATE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.key = 1'");
+    let mut client = Client::new(stage.port, "app", "granted");
+    client.must("SELECT put()");
+    run("GRANT EXECUTE ON FUNCTION put TO app");
+    client
+}
+
 pub fn state_moves_or_closes(stage: &Stage) {
     let mut direct = Client::new(stage.direct_port(), "boss", "postgres");
     let mut moving: Vec<_> = MOVING.iter().map(|(user, commands, ..)| after(stage, user, commands)).collect();
@@ -93,6 +112,7 @@ pub fn state_moves_or_closes(stage: &Stage) {
     staying.push((with_former_function(stage, "earlier", true), Reason::ChangedFunctions));
     staying.push((with_former_function(stage, "later", false), Reason::ChangedFunctions));
     let mut listed = with_computed_name(stage, "listed");
+    let mut granted = after_grant(stage);
     stage.sql("ALTER TABLE retyped ALTER n TYPE real");
 
     let forecast = stage.check();
@@ -101,16 +121,22 @@ pub fn state_moves_or_closes(stage: &Stage) {
         assert_eq!(found.obstacle.as_ref().map(|it| it.reason), Some(*reason), "{found:?}");
         assert_eq!(client.must("SHOW statement_timeout"), "0");
     }
-    assert_eq!(forecast.iter().filter(|it| it.obstacle.is_some()).count(), staying.len(), "{forecast:#?}");
-    stage.assert_forecast(&["11 of 37 sessions would be closed", "2: temporary objects", "in function public.put"]);
+    // One of the failures has its cause only after the forecast.
+    assert_eq!(
+        forecast.iter().filter(|it| it.obstacle.is_some()).count(),
+        staying.len() + failing.len() - 1,
+        "{forecast:#?}"
+    );
+    stage.assert_forecast(&["15 of 42 sessions would be closed", "2: temporary objects", "in function public.put"]);
 
-    stage.move_after(moving.len() + failing.len() + 1, || {
+    stage.move_after(moving.len() + failing.len() + 2, || {
         drop(direct.must("ALTER TABLE retyped_later ALTER n TYPE real"))
     });
     for (client, (_, before, command, expected)) in moving.iter_mut().zip(MOVING) {
         assert_eq!(client.run(command), *expected, "{before:?}: {}", client.error);
     }
     assert_eq!(listed.must("SHOW ctx.key"), "1");
+    assert_eq!(granted.must("SHOW ctx.key"), "1");
     staying.iter_mut().for_each(|(client, _)| client.assert_closed());
     for (mut client, error) in failing {
         client.assert_closed();
@@ -118,7 +144,7 @@ pub fn state_moves_or_closes(stage: &Stage) {
     }
     assert_eq!(stage.sql("SELECT count(*) FROM log WHERE note = 'once'"), "1");
     stage.wait_metric("proxy_sessions_closed_total", "temporary_objects", 2);
-    stage.wait_metric("proxy_sessions_moved_total", "", 23);
+    stage.wait_metric("proxy_sessions_moved_total", "", 27);
 }
 
 /// As libpq does it, with a Sync before the data.
