@@ -45,6 +45,7 @@ const BLOCKING_THREADS: usize = 4;
     `patroni recover`, `patroni set-address` and `patroni leave` repair such a cluster; each has a --help.\n\
     `patroni set-vip` gives such a cluster one address for all clients, which `patroni vip` maintains.\n\
     `patroni set-session-port` gives it a port whose sessions survive a switchover.\n\
+    `patroni set-unlisted-clients` sets how strictly its proxy applies pg_hba.\n\
     `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
     `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
     `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
@@ -125,6 +126,7 @@ fn main() -> ExitCode {
         || first == "set-address"
         || first == "set-vip"
         || first == "set-session-port"
+        || first == "set-unlisted-clients"
         || first == "leave"
     {
         return ExitCode::from(setup::host::repair::Repair::parse().run());

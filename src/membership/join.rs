@@ -65,6 +65,9 @@ pub struct Description {
     pub wal_limit: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_port: Option<u16>,
+    /// Version 0.2.0 omits it.
+    #[serde(default)]
+    pub unlisted_clients: Option<crate::config::hba::Unlisted>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vip: Option<std::net::IpAddr>,
     /// The other memory and WAL sizes of the dynamic configuration, in MB.

@@ -118,6 +118,7 @@ fn describe(call: &Call<'_>, cluster: &Cluster, membership: &Membership, major: 
         wal_limit: sizes.remove(WAL_LIMIT),
         sizes,
         session_port: settings.proxy.session_listen.as_ref().map(|(_, port)| *port),
+        unlisted_clients: Some(settings.proxy.unlisted_clients),
         vip: membership.vip,
         scope: settings.scope.clone(),
         namespace: settings.namespace.clone(),

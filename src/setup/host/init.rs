@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::cluster::defaults::{self, SHORT_TTL, USUAL_TTL, sizes_in};
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
 use crate::config::backup::DISCARD;
+use crate::config::hba::Unlisted;
 use crate::config::{CtlConfig, environment, yaml};
 use crate::dcs;
 use crate::ha::{WatchdogReport, short_leases};
@@ -115,8 +116,11 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     capacity.limit_wal(&mut dynamic);
     merge(&mut bootstrap, &json!({"dcs": dynamic}));
     let template = Template::new(machine, &args.name, &address, &ports, dcs.as_ref());
-    let mut template =
-        template.with_server(machine, &address, &ports, &postgresql).with_vip(args.vip).with_bootstrap(&bootstrap);
+    let mut template = template
+        .with_server(machine, &address, &ports, &postgresql)
+        .with_unlisted_clients(Unlisted::Strict)
+        .with_vip(args.vip)
+        .with_bootstrap(&bootstrap);
     if args.host.dry_run {
         let new = data_dir.iter().map(|dir| format!("create a database in {}", dir.display()));
         let steps = new.chain(adopted.iter().flat_map(Adopted::steps)).chain(default_server::step(machine, &ports));
@@ -270,7 +274,7 @@ async fn finish(machine: &Machine<'_>, state: &State, service: &Service, alt_nam
     say(format!("Within an hour, run this on each further host:\n  sudo patroni join {peer} {}{own}", token.reveal()));
     say(format!("Clients need a copy of {}, and connect to:", ca_file.display()));
     say(format!("  {}", crate::cluster::client_uri(&cluster, crate::cluster::Target::Primary).unwrap_or_default()));
-    say("`patronictl dsn --uri` prints this with all members.");
+    say("When all hosts have joined, give applications the string of `patronictl dsn --uri --direct`.");
     explain_access(machine, state)
 }
 

@@ -2,6 +2,7 @@
 
 use super::machine::Machine;
 use crate::cluster::membership::Ports;
+use crate::config::hba::Unlisted;
 use crate::config::{patch, yaml};
 use crate::postgres::connection::SOCKET_DIRS;
 use crate::types::address::join;
@@ -73,6 +74,13 @@ impl Template {
             ),
             ("Set parameters and pg_hba for all members with `patronictl edit-config`.", json!({"postgresql": section})),
         ]);
+        self
+    }
+
+    pub fn with_unlisted_clients(mut self, unlisted: Unlisted) -> Self {
+        if let Some(proxy) = self.0.iter_mut().find_map(|(_, tree)| tree.get_mut("proxy")) {
+            proxy["unlisted_clients"] = json!(unlisted.name());
+        }
         self
     }
 

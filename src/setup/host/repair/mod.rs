@@ -5,7 +5,7 @@ mod address;
 mod host;
 mod leave;
 mod recover;
-mod set_session_port;
+mod set_proxy;
 mod set_vip;
 
 pub use host::admit_agent;
@@ -58,6 +58,15 @@ pub enum Repair {
         #[command(flatten)]
         options: Options,
     },
+    /// Set what the proxy does with clients whose own address has no pg_hba rule, without a restart.
+    ///
+    /// Run it as root on each member. Version 0.2.0 does not know strict, so restart upgraded agents first.
+    SetUnlistedClients {
+        /// The value of proxy.unlisted_clients
+        mode: crate::config::hba::Unlisted,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Reset a host that was removed from its cluster, so that it can join again.
     ///
     /// Run it as root. The data directory, the secrets and the configuration are renamed, not deleted.
@@ -82,7 +91,10 @@ impl Repair {
                 ("set-vip", Host::open(options, |host| set_vip::run(host, *address)))
             }
             Self::SetSessionPort { port, options, .. } => {
-                ("set-session-port", Host::open(options, |host| set_session_port::run(host, *port)))
+                ("set-session-port", Host::open(options, |host| set_proxy::session_port(host, *port)))
+            }
+            Self::SetUnlistedClients { mode, options } => {
+                ("set-unlisted-clients", Host::open(options, |host| set_proxy::unlisted_clients(host, *mode)))
             }
             Self::Leave(options) => ("leave", leave::run(options)),
         };
