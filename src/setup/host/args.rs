@@ -82,7 +82,7 @@ pub struct JoinArguments {
     /// The token from `patroni init` or `patronictl token create`; - reads it from standard input
     pub token: String,
     /// Join as a voter of the embedded store without PostgreSQL
-    #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "session_port", "data_dir", "bin_dir"])]
+    #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "session_port", "unlisted_clients", "data_dir", "bin_dir"])]
     pub witness: bool,
     #[command(flatten)]
     pub host: HostArguments,
@@ -114,6 +114,9 @@ pub struct HostArguments {
     /// A further port, such as 5002, whose sessions survive a switchover. Default: none; for join, the cluster's
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1024..))]
     pub session_port: Option<u16>,
+    /// What the proxy does with clients whose own address has no pg_hba rule. Default: strict; for join, as the peer
+    #[arg(long, value_name = "MODE")]
+    pub unlisted_clients: Option<crate::config::hba::Unlisted>,
     /// Directory of the PostgreSQL binaries. Default: those in PATH or the newest installed; for join, the cluster's version
     #[arg(long, value_name = "DIR", value_parser = path)]
     pub bin_dir: Option<PathBuf>,

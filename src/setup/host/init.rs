@@ -118,7 +118,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     let template = Template::new(machine, &args.name, &address, &ports, dcs.as_ref());
     let mut template = template
         .with_server(machine, &address, &ports, &postgresql)
-        .with_unlisted_clients(Unlisted::Strict)
+        .with_unlisted_clients(args.host.unlisted_clients.unwrap_or(Unlisted::Strict))
         .with_vip(args.vip)
         .with_bootstrap(&bootstrap);
     if args.host.dry_run {

@@ -10,6 +10,7 @@ use super::wait::{Observer, host_checkup};
 use super::{block_on, default_server, files, init, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
+use crate::config::hba::Unlisted;
 use crate::diagnosis::doctor::takeover_warnings;
 use crate::membership::join::{self, Applicant, Description, Request, Step, Welcome};
 use crate::membership::token::JoinToken;
@@ -57,6 +58,9 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
     let cluster = block_on(async { Observer::new(&args.host.config)?.until_ready(&state.name, service.log()).await })?;
     let role = if cluster.member(&state.name).is_some() { "member" } else { "witness" };
     say(format!("{} is now a {role} of {}.", state.name, state.scope));
+    if cluster.member(&state.name).is_some() {
+        say("Give applications the new string of `patronictl dsn --uri --direct`.");
+    }
     cluster.enrolled().and_then(|membership| membership.witness_advice()).into_iter().for_each(say);
     block_on(warn_of_host(args, &state))
 }
@@ -216,7 +220,9 @@ fn enroll(
         sizes.extend(cluster.wal_limit.map(|limit| (WAL_LIMIT.to_owned(), limit)));
         Capacity::of_host(&postgresql).fit(&mut postgresql, &sizes, "its configuration file");
         let vip = cluster.vip.filter(|address| may_hold(*address, own.as_ref().map(|(files, ..)| files)));
-        template = template.with_server(machine, &address, &ports, &postgresql).with_vip(vip);
+        let unlisted = args.host.unlisted_clients.or(cluster.unlisted_clients).unwrap_or(Unlisted::Auto);
+        template =
+            template.with_server(machine, &address, &ports, &postgresql).with_vip(vip).with_unlisted_clients(unlisted);
     }
     if args.host.dry_run {
         let copy = server.iter().map(|(_, data_dir)| format!("copy the database to {}", data_dir.display()));

@@ -50,6 +50,14 @@ pub fn check_host(args: &HostArguments, is_witness: bool, state: &State) -> Resu
         ("--raft-port", REJOIN, ports.raft.is_some() && port(args.raft_port, RAFT_PORT, ports.raft)),
         ("--proxy-port", EDIT, port(args.proxy_port, PROXY_PORT, ports.proxy_primary)),
         ("--session-port", "use `patroni set-session-port`", differs(args.session_port, ports.proxy_session)),
+        (
+            "--unlisted-clients",
+            "use `patroni set-unlisted-clients`",
+            differs(
+                args.unlisted_clients.map(|it| it.name()),
+                config["proxy"]["unlisted_clients"].as_str().or(Some("auto")),
+            ),
+        ),
         ("--bin-dir", EDIT, differs(args.bin_dir.clone(), path("bin_dir"))),
         ("--data-dir", REJOIN, differs(args.data_dir.clone(), path("data_dir"))),
         ("--cert-file", REJOIN, differs(args.cert_file.as_ref(), own.map(|own| &own.cert))),
