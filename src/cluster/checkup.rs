@@ -91,6 +91,8 @@ pub struct ServiceCheckup {
     pub connections: Option<(u32, u32)>,
     /// A commit has waited for some time, and the synchronous standbys confirm nothing.
     pub commits_stall: bool,
+    /// `RestartSec` of a unit in /etc, which no upgrade of the package replaces.
+    pub restart_seconds: Option<u64>,
 }
 
 /// What the databases need from the host, which replication does not copy.

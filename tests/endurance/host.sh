@@ -167,6 +167,7 @@ is_old_agent() { grep -qx previous "/mnt/release-$HOST"; }
 
 upgrade_agent() {
     install_release current
+    sed -i s/^RestartSec=.*/RestartSec=1/ /etc/systemd/system/patroni.service
     # A witness has no PostgreSQL to keep running.
     if [ ! -e $DISK/prod ]; then systemctl restart patroni && return; fi
     ctl pause --wait

@@ -57,4 +57,8 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
     lab.ok("db1", "patronictl edit-config --force -s postgresql.basebackup.max-rate=null");
     lab.ok("db2", &format!("patroni join db1 {token}"));
     lab.until("db1", "(patronictl doctor || true) | grep '2 of 2 voters'");
+
+    let unit = "/etc/systemd/system/patroni.service";
+    lab.ok("db2", &format!("mkdir {unit}.d; printf '[Service]\\nRestartSec=15s\\n' >{unit}.d/slow.conf"));
+    assert_eq!(lab.until("db1", "(patronictl doctor || true) | grep -o 'unit of db.'"), "unit of db2\n");
 }

@@ -13,6 +13,17 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         let advice = "Short leases require this agent version, etcd3, kubernetes or raft, and no watchdog device. Otherwise turn them off.";
         out.add(Grade::Warning, "ttl", Some(member.name()), text, advice);
     }
+    let ttl = short.map_or(report.global.ttl, |timing| timing.ttl).as_secs();
+    for member in &report.members {
+        let delay = member.checkup.as_ref().and_then(|checkup| checkup.server.service.restart_seconds);
+        if let Some(delay) = delay.filter(|delay| *delay > ttl / 2) {
+            let text = format!(
+                "systemd restarts a failed agent after {delay} s, so with ttl {ttl} a primary is stopped first"
+            );
+            let advice = "Run `systemctl edit patroni` there, and set RestartSec=1 in [Service] and StartLimitIntervalSec=0 in [Unit].";
+            out.add(Grade::Warning, "unit", Some(member.name()), text, advice);
+        }
+    }
     let requests = report.members.iter().filter_map(|m| m.checkup.as_ref()?.store_slowest_seconds);
     let Some(slowest) = requests.reduce(f64::max) else { return };
     let least = (slowest * TTL_PER_REQUEST).ceil().max(SHORTEST_TTL);

@@ -8,6 +8,7 @@ use crate::types::PgVersion;
 use std::path::Path;
 use std::time::Duration;
 
+const UNIT: &str = "/etc/systemd/system/patroni.service";
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(2);
 const STALL_PAUSE: Duration = Duration::from_millis(500);
 
@@ -35,7 +36,19 @@ pub(super) async fn look(session: &Session) -> Result<ServiceCheckup, SqlError> 
         tokio::time::sleep(STALL_PAUSE).await;
         commits_stall = waiting().await? == Some(before);
     }
-    Ok(ServiceCheckup { login_error: None, connections, commits_stall })
+    let restart_seconds = tokio::task::spawn_blocking(|| restart_seconds(Path::new(UNIT))).await.unwrap_or_default();
+    Ok(ServiceCheckup { login_error: None, connections, commits_stall, restart_seconds })
+}
+
+/// The last setting in a unit and its drop-ins. `None` unless it is in whole seconds.
+fn restart_seconds(unit: &Path) -> Option<u64> {
+    let entries = std::fs::read_dir(unit.with_extension("service.d")).into_iter().flatten().flatten();
+    let mut files: Vec<_> = entries.map(|it| it.path()).filter(|it| it.extension() == Some("conf".as_ref())).collect();
+    files.sort();
+    files.insert(0, unit.to_owned());
+    let text = files.iter().flat_map(std::fs::read_to_string).collect::<Vec<_>>().join("\n");
+    let value = text.lines().rev().find_map(|line| line.trim().strip_prefix("RestartSec="))?;
+    value.trim_end_matches('s').parse().ok()
 }
 
 pub(super) async fn versions(instance: &Instance) -> Versions {
