@@ -660,6 +660,7 @@ paths:
                 to_name: {type: string, description: 'restore, instead of `to`: a restore point'}
                 before_drop: {type: string, description: 'restore, instead of `to`: stop before DATABASE.SCHEMA.TABLE was last dropped or truncated'}
                 timeline: {type: integer, description: 'restore: the timeline to follow'}
+                backup: {type: string, description: 'restore: the label of the only backup to use. Agents of version 0.2 ignore it'}
                 confirmed: {type: boolean, description: 'restore: replace the data without waiting for the action `confirm`'}
                 no_rollback: {type: boolean, description: 'restore: proceed although the present state is not in the repository'}
                 check: {type: boolean, description: 'upgrade, switch: only look for obstacles'}
@@ -740,6 +741,10 @@ paths:
                   windows: {type: array, items: {$ref: '#/components/schemas/Window'}, description: 'The last four, oldest first'}
                   last_verification: {type: object, nullable: true, description: '`id`, `member`, `at`, `seconds` and `error`'}
                   verification_overdue: {type: boolean}
+                  stopped: {type: boolean, description: The section was removed without `patronictl backup disable`}
+                  archive_lag_seconds: {type: integer, nullable: true, description: The age of the oldest completed segment that the repository lacks; null if unknown}
+                  archive_lacks: {type: string, nullable: true, description: That segment at the last measurement}
+                  archive_failing: {type: boolean}
                   running: {type: object, nullable: true, description: '`id`, `job` (`full`, `diff` or `verify`), `member`, `marker` and `activity`'}
                   problems: {type: object, additionalProperties: {type: string}, description: 'Why a member cannot use the repository, by name'}
         '503': {$ref: '#/components/responses/NoStore'}
@@ -773,6 +778,7 @@ paths:
                   timeline: {type: integer}
                   backups: {type: array, items: {$ref: '#/components/schemas/Backup'}, description: 'Those on the history of that timeline, oldest first'}
                   windows: {type: array, items: {$ref: '#/components/schemas/Window'}}
+                  earlier: {type: array, items: {$ref: '#/components/schemas/Backup'}, description: Those from before the last major upgrade or its rollback}
                   lacks_tablespace: {type: boolean, description: A tablespace was created after the last backup}
         '412': {description: 'Backups are not enabled, or `archive` was not sent to the leader'}
         '503': {description: 'The DCS or the repository is unreachable, or the primary cannot commit'}
