@@ -1,7 +1,7 @@
 openapi: 3.0.3
 info:
   title: Patroni REST API
-  version: 4.1.5
+  version: 4.1.6
   description: |
     The API of one agent. Methods other than GET, HEAD and OPTIONS require the password, client certificate and client
     address configured in `restapi`. HTTP/1.1 connections stay open; `Connection: close` and HTTP/1.0 close them.

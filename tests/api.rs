@@ -370,5 +370,5 @@ fn headers_are_added_and_the_server_names_itself() {
     let reply = ask(&server, "GET", "/patroni", None);
     assert_eq!(reply.header("x-one"), Some("1"));
     assert_eq!(reply.header("x-two"), None);
-    assert_eq!(reply.header("server"), Some("Patroni/4.1.5"));
+    assert_eq!(reply.header("server"), Some("Patroni/4.1.6"));
 }

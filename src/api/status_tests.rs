@@ -58,7 +58,7 @@ fn a_leader_shows_all_its_fields_in_order() {
             r#""sync_priority": 0}], "pause": true, "dcs_last_seen": 1780027200, "tags": {"zone": "eu", "#,
             r#""nofailover": false, "failover_priority": "1"}, "database_system_identifier": "7123456789012345678", "#,
             r#""pending_restart": true, "pending_restart_reason": {"max_connections": {"old_value": "100", "#,
-            r#""new_value": "200"}}, "patroni": {"version": "4.1.5", "scope": "batman", "name": "a"}, "#,
+            r#""new_value": "200"}}, "patroni": {"version": "4.1.6", "scope": "batman", "name": "a"}, "#,
             r#""scheduled_restart": {"schedule": "2026-05-29T05:00:00+00:00", "restart_pending": true}, "#,
             r#""watchdog_failed": true, "logger_queue_size": 3, "logger_records_lost": 1}"#
         )
@@ -95,7 +95,7 @@ fn a_standby_shows_its_positions() {
             r#""replayed_timestamp": "2026-05-29 06:32:31+02:00", "paused": false}, "timeline": 2, "#,
             r#""replication_state": "streaming", "dcs_last_seen": 1780027200, "#,
             r#""database_system_identifier": "7123456789012345678", "#,
-            r#""patroni": {"version": "4.1.5", "scope": "batman", "name": "b"}}"#
+            r#""patroni": {"version": "4.1.6", "scope": "batman", "name": "b"}}"#
         )
     );
 }
@@ -122,7 +122,7 @@ fn a_server_that_does_not_answer_is_unknown() {
         concat!(
             r#"{"state": "stopped", "role": "demoted", "cluster_unlocked": true, "dcs_last_seen": 1780027200, "#,
             r#""database_system_identifier": "7123456789012345678", "#,
-            r#""patroni": {"version": "4.1.5", "scope": "batman", "name": "b"}}"#
+            r#""patroni": {"version": "4.1.6", "scope": "batman", "name": "b"}}"#
         )
     );
 }

@@ -58,7 +58,7 @@ impl World {
         let url = format!("http://{}/patroni", world._server.addresses()[0]);
         for (name, port, role) in [("a", 5432, "primary"), ("b", 5433, "replica")] {
             let data = json!({"conn_url": format!("postgres://127.0.0.1:{port}/postgres"), "api_url": url,
-                "state": "running", "role": role, "timeline": 1, "version": "4.1.5"});
+                "state": "running", "role": role, "timeline": 1, "version": "4.1.6"});
             world.put(&format!("members/{name}"), &data.to_string());
         }
         world
@@ -138,9 +138,9 @@ fn reading_commands_print() {
     assert_eq!(world.last_line("dsn -r replica", ""), "host=127.0.0.1 port=5433");
     assert_eq!(world.last_line("dsn -d a'b -U c", ""), r"host=127.0.0.1 port=5432 dbname='a\'b' user='c'");
     assert_eq!(world.error("dsn -m x", ""), "Error: Can not find a suitable member");
-    assert_eq!(world.run("version", "").0, "patronictl version 4.1.5\n");
+    assert_eq!(world.run("version", "").0, "patronictl version 4.1.6\n");
     let versions = world.run("version batman", "").0;
-    assert_eq!(versions.lines().last(), Some("b: Patroni 4.1.5 PostgreSQL 15.18"));
+    assert_eq!(versions.lines().last(), Some("b: Patroni 4.1.6 PostgreSQL 15.18"));
 }
 
 #[test]

@@ -22,7 +22,7 @@ use tokio_openssl::SslStream;
 const BODY_LIMIT: usize = 8 * 1024 * 1024;
 
 /// The `User-Agent`.
-const AGENT: &str = "Patroni/4.1.5";
+const AGENT: &str = "Patroni/4.1.6";
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]

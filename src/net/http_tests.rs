@@ -47,7 +47,7 @@ async fn a_request_is_sent_whole_and_its_answer_read() {
         "post /switchover?x=1 http/1.1\r\n",
         "authorization: basic dxnlcjpwyxnz",
         "content-type: application/json",
-        "user-agent: patroni/4.1.5",
+        "user-agent: patroni/4.1.6",
         "host: 127.0.0.1:",
     ] {
         assert!(seen.contains(part), "{part} in {seen}");

@@ -18,7 +18,7 @@ fn full(play: Play) -> Play {
     play.with("members/b", &member("b", b))
         .with(
             "members/c",
-            r#"{"state":"stopped","role":"replica","api_url":"http://127.0.0.3:1/patroni","version":"4.1.5"}"#,
+            r#"{"state":"stopped","role":"replica","api_url":"http://127.0.0.3:1/patroni","version":"4.1.6"}"#,
         )
         .with("failover", scheduled())
         .with("config", r#"{"ttl":30,"loop_wait":1,"pause":true}"#)

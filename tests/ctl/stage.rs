@@ -65,7 +65,7 @@ pub fn member(name: &str, more: Value) -> String {
     let (host, port) = if name == "a" { ("127.0.0.1", 5432) } else { ("127.0.0.2", 5433) };
     let mut member = json!({"conn_url": format!("postgres://127.0.0.1:{port}/postgres"),
         "api_url": format!("http://{host}:APIPORT/patroni"), "state": "running", "role": "replica",
-        "version": "4.1.5", "timeline": 2, "xlog_location": 83_886_080});
+        "version": "4.1.6", "timeline": 2, "xlog_location": 83_886_080});
     for (key, value) in more.as_object().unwrap() {
         member[key] = value.clone();
     }
@@ -98,7 +98,7 @@ pub fn base() -> BTreeMap<String, String> {
 
 /// The default responses.
 const ANSWERS: [(&str, u16, &str); 10] = [
-    ("GET /patroni", 200, r#"{"state":"running","server_version":150018,"patroni":{"version":"4.1.5","name":"x"}}"#),
+    ("GET /patroni", 200, r#"{"state":"running","server_version":150018,"patroni":{"version":"4.1.6","name":"x"}}"#),
     ("POST /reload", 202, "reload scheduled"),
     ("POST /restart", 200, "restarted successfully"),
     ("DELETE /restart", 200, "scheduled restart deleted"),

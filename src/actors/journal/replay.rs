@@ -1,6 +1,7 @@
 //! `patroni replay`: runs the rules on recorded cycles and reports whether the decisions match.
 
 use super::Record;
+use crate::PATRONI_VERSION;
 use crate::ha::{Command, Finish, Round, View};
 use std::io::{BufRead, Write};
 
@@ -30,7 +31,7 @@ pub fn replay(
         if line.trim().is_empty() {
             continue;
         }
-        match serde_json::from_str::<Record>(&line) {
+        match parse(&line) {
             Ok(record) if only.is_none_or(|cycle| cycle == record.view.cycle) => {
                 let difference = compare(&record, decide);
                 sum.cycles += 1;
@@ -45,6 +46,18 @@ pub fn replay(
         }
     }
     Ok(sum)
+}
+
+/// The version that the agent publishes is not a decision, so a record gets that of this agent.
+fn parse(line: &str) -> serde_json::Result<Record> {
+    let record: Record = serde_json::from_str(line)?;
+    let published = record.finish.commands.iter().find_map(|command| match command {
+        Command::TouchMember(data) => data.version.as_deref(),
+        _ => None,
+    });
+    let Some(old) = published.filter(|version| *version != PATRONI_VERSION) else { return Ok(record) };
+    let field = |version: &str| format!(r#""version":"{version}""#);
+    serde_json::from_str(&line.replace(&field(old), &field(PATRONI_VERSION)))
 }
 
 /// The first difference, or `None` if the replay matches.

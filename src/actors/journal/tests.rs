@@ -126,6 +126,8 @@ fn a_journal_of_format_1_is_read() {
     let mut out = Vec::new();
     let sum = replay(include_str!("format-1.jsonl").as_bytes(), None, crate::ha::decide, &mut out).unwrap();
     assert_eq!((sum.cycles, sum.unreadable), (3, 0), "{}", String::from_utf8_lossy(&out));
+    let finish = parse(include_str!("format-1.jsonl").lines().next().unwrap()).unwrap().finish;
+    assert!(!format!("{finish:?}").contains("4.1.5"), "the version would count as a difference");
 }
 
 #[test]

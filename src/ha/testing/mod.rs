@@ -140,7 +140,7 @@ pub(in crate::ha) fn member(name: &str, lsn: u64) -> Member {
             api_url: Some(format!("http://{name}:8008/patroni")),
             state: Some(PgState::Running),
             role: Some(Role::Replica),
-            version: Some("4.1.5".to_owned()),
+            version: Some("4.1.6".to_owned()),
             xlog_location: Some(Lsn(lsn)),
             timeline: Some(Timeline(1)),
             ..MemberData::default()
