@@ -22,7 +22,10 @@ fn is_page(path: &Path) -> bool {
 }
 
 fn pages() -> impl Iterator<Item = PathBuf> {
-    ["README.md", "CONTRIBUTING.md", "docs", "deploy"].into_iter().flat_map(files).filter(|path| is_page(path))
+    ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs", "deploy"]
+        .into_iter()
+        .flat_map(files)
+        .filter(|path| is_page(path))
 }
 
 /// The targets of a page's links, except those to other sites.
