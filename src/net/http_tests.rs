@@ -2,7 +2,7 @@ use super::*;
 use crate::net::tls::tests::{TestCert, self_signed};
 use crate::net::{ClientCertificates, KeyPair, ServerTls};
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 fn client(tls: ClientTls) -> HttpClient {
