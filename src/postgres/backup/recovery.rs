@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+const WAL_PAGE: u64 = 8192;
+
 /// Where the tablespaces of a backup go.
 pub(super) enum Placement {
     Original,
@@ -210,12 +212,20 @@ impl<'a> Recovery<'a> {
         let (last, wal_dir) = (archive.number(*end), self.dir.join("pg_wal"));
         let is_near = archive.number(point.lsn()) + 1 >= last;
         let is_archived = self.survey.catalog.windows.iter().any(|it| it.from_lsn <= point.lsn() && *end < it.to_lsn);
-        if is_near && is_archived {
+        let (size, own_bytes) = (archive.segment_size, (end.0 % archive.segment_size).next_multiple_of(WAL_PAGE));
+        if is_near && is_archived && own_bytes > 0 {
             // After a failover, the archive has the end of this timeline only in the first segment of the next.
             let name = segment_name(*timeline, last, archive.segment_size);
             let done = wal_dir.join(format!("archive_status/{name}.done"));
             on_disk("mark a segment as archived", move || crate::sys::durable::replace(&done, b"", 0o600)).await?;
-            self.repository.fetch_segment(&archive.name(last), &wal_dir.join(name), &self.dir).await?;
+            let path = wal_dir.join(name);
+            self.repository.fetch_segment(&archive.name(last), &path, &self.dir).await?;
+            // Recovery reads ahead, and ends before its target if it meets a page of the next timeline.
+            let clear = move || {
+                let file = std::fs::File::options().write(true).open(path)?;
+                file.set_len(own_bytes).and_then(|()| file.set_len(size))
+            };
+            on_disk("clear the end of a segment", clear).await?;
         }
         Ok(*timeline)
     }

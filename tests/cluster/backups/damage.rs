@@ -142,7 +142,7 @@ fn copy_back(cluster: &Cluster, table: &str, expected: &[&str]) {
 #[apply(system_test)]
 #[needs(PackagedPostgres)]
 fn a_rescue_finds_the_last_commit_and_copies_its_rows_unchanged() {
-    let cluster = &start("rescue", Path::new("pgbackrest"));
+    let cluster = &mut start("rescue", Path::new("pgbackrest"));
     for statement in [
         "CREATE TABLE t (n int); CREATE TABLE other (); CREATE TABLE new (n int PRIMARY KEY)",
         "CREATE TABLE child () INHERITS (new); CREATE TABLE items (n int REFERENCES new)",
@@ -157,6 +157,11 @@ fn a_rescue_finds_the_last_commit_and_copies_its_rows_unchanged() {
     ] {
         sql(cluster, statement);
     }
+    // The next timeline begins within the distance that recovery reads ahead.
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start();
+    cluster.wait("the promotion", 60, || cluster.nodes[0].sql("CREATE TABLE later AS TABLE pg_am").is_ok());
+    cluster.wait_cycles(0, 2);
     copy_back(cluster, "public.t", &["public.child: 2 rows\n", "public.items: 1 rows (NOT", "before that", "later, "]);
     assert_eq!(sql(cluster, "SELECT sum(n) FROM t"), "7");
 }
