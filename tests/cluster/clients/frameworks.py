@@ -1,4 +1,5 @@
 """Usage: frameworks.py DRIVER STRING. Connects with a string of `patronictl dsn`, and prints where it has arrived."""
+
 import importlib
 import json
 import sys
