@@ -5,6 +5,7 @@ use super::{CtlError, ask};
 use crate::cluster::{Checkup, Cluster, ServerCheckup};
 use crate::config::hba::{Change, Review, Unlisted};
 use crate::net::Names;
+use crate::types::PgVersion;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
@@ -14,10 +15,11 @@ pub async fn review(
     cluster: &Cluster,
     before: &Map<String, Value>,
     after: &Map<String, Value>,
+    version: Option<PgVersion>,
 ) -> Result<Review, CtlError> {
     let refusal = |reason| CtlError::message(format!("The configuration was not changed: {reason}"));
     let mut all = Review::default();
-    let Some(mut change) = Change::between(before, after).map_err(refusal)? else { return Ok(all) };
+    let Some(mut change) = Change::between(before, after, version).map_err(refusal)? else { return Ok(all) };
     let answers = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
     let servers: Vec<_> = answers.iter().filter_map(|answer| Some(answer.read::<Checkup>()?.server)).collect();
     // Version 0.2.0 does not report the setting.

@@ -60,7 +60,9 @@ pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
 /// Refuses pg_hba rules that are invalid, or that would open this member's proxy to clients that they do not admit.
 async fn check_rules(call: &Call<'_>, cluster: &Cluster, after: &Map<String, Value>) -> Result<(), Refusal> {
     let before = cluster.config.as_ref().map(|config| Arc::clone(&config.data)).unwrap_or_default();
-    let Some(mut change) = Change::between(&before, after).map_err(|reason| refusal(400, reason))? else {
+    let Some(mut change) =
+        Change::between(&before, after, call.snapshot.server.version).map_err(|reason| refusal(400, reason))?
+    else {
         return Ok(());
     };
     if call.snapshot.settings.proxy.client_check() != Some(Unlisted::Auto) {

@@ -180,9 +180,10 @@ impl Observer {
 
     fn problem(&self, now: Mono) -> Option<Gap> {
         let (cause, advice) = match self.state? {
-            FileState::Invalid => {
-                ("pg_hba.conf is invalid", "Correct the lines that have no type in pg_hba_file_rules.")
-            }
+            FileState::Invalid => (
+                Gap::INVALID_FILE,
+                "PostgreSQL cannot start with this file. Correct the lines that have no type in pg_hba_file_rules.",
+            ),
             FileState::NotReloaded if now.since(self.changed_at) < REREAD => return None,
             FileState::NotReloaded => ("the server has not loaded pg_hba.conf", "Run SELECT pg_reload_conf() there."),
             FileState::Loaded { .. } => {

@@ -3,6 +3,7 @@
 use super::effect::{Effect, Logins, describe, origins};
 use super::{Address, Gap, Policy, Rule, Unlisted, parse};
 use crate::config::loose::Lines;
+use crate::types::PgVersion;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
@@ -27,11 +28,21 @@ pub struct Review {
 }
 
 impl Change {
+    /// Whether an edit concerns the rules.
+    #[must_use]
+    pub fn is_in(before: &Map<String, Value>, after: &Map<String, Value>) -> bool {
+        !matches!(Self::between(before, after, None), Ok(None))
+    }
+
     /// `None` if the rules stay the same.
     ///
     /// # Errors
     /// PostgreSQL would reject the new rules.
-    pub fn between(before: &Map<String, Value>, after: &Map<String, Value>) -> Result<Option<Self>, String> {
+    pub fn between(
+        before: &Map<String, Value>,
+        after: &Map<String, Value>,
+        version: Option<PgVersion>,
+    ) -> Result<Option<Self>, String> {
         let given = |data: &Map<String, Value>, key| {
             Some(Lines::deserialize(data.get("postgresql")?.get(key)?).ok()?.0.join("\n"))
         };
@@ -39,7 +50,7 @@ impl Change {
         for key in KEYS.into_iter().filter(|key| given(before, *key) != given(after, *key)) {
             let [old, new] = [before, after].map(|data| given(data, key).or_else(|| given(data, "pg_hba")));
             let Some(new) = new else { continue };
-            parse::validate(&new).map_err(|error| format!("postgresql.{key}: {error}"))?;
+            parse::validate(&new, version).map_err(|error| format!("postgresql.{key}: {error}"))?;
             edits.push((key, old.and_then(|old| parse::rules(&old).ok()), parse::rules(&new).unwrap_or_default()));
         }
         Ok((!edits.is_empty()).then(|| Self { edits, members: BTreeSet::new() }))

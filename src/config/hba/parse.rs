@@ -1,6 +1,7 @@
 //! The syntax of pg_hba.conf.
 
 use super::{Address, Name, Network, Rule, Transport};
+use crate::types::PgVersion;
 
 const METHODS: &str = "trust reject scram-sha-256 md5 password gss sspi ident ldap radius cert pam bsd oauth";
 
@@ -46,41 +47,95 @@ fn lines(text: &str) -> Vec<(usize, Vec<Field>)> {
 }
 
 /// Finds a line for which PostgreSQL would reject the file.
-pub(super) fn validate(text: &str) -> Result<(), String> {
+pub(super) fn validate(text: &str, version: Option<PgVersion>) -> Result<(), String> {
     for (number, fields) in lines(text) {
         // A file can stand for any field.
         if !fields.iter().flatten().any(|token| name(token) == Name::File) {
-            validate_line(&fields).map_err(|reason| format!("line {number} is invalid: {reason}"))?;
+            validate_line(&fields, version).map_err(|reason| format!("line {number} is invalid: {reason}"))?;
         }
     }
     Ok(())
 }
 
-fn validate_line(fields: &[Field]) -> Result<(), &'static str> {
+fn validate_line(fields: &[Field], version: Option<PgVersion>) -> Result<(), &'static str> {
     let word_at = |index| fields.get(index).and_then(word).unwrap_or_default();
     if word_at(0) == "local" {
         let mut methods = METHODS.split(' ').filter(|it| !["cert", "gss"].contains(it)).chain(["peer"]);
-        let has_valid_options = fields.iter().skip(4).flatten().all(|option| option.text.contains('='));
-        let is_valid = methods.any(|method| method == word_at(3)) && has_valid_options;
-        return is_valid.then_some(()).ok_or("expected local DATABASE USER METHOD [NAME=VALUE ...]");
+        let method = methods.find(|method| *method == word_at(3)).ok_or("expected local DATABASE USER METHOD")?;
+        let options: Vec<_> = fields.iter().skip(4).flatten().map(|option| option.text.clone()).collect();
+        return validate_options("local", method, &options, version);
     }
     let entry = entry(fields).ok_or("expected TYPE DATABASE USER ADDRESS/LENGTH METHOD [NAME=VALUE ...]")?;
-    let Entry::Rule(rule) = entry else { return Ok(()) };
+    let Entry::Rule(rule) = entry else {
+        let is_too_old = version.is_some_and(|version| !version.at_least(160_000));
+        return if is_too_old { Err("includes need PostgreSQL 16") } else { Ok(()) };
+    };
     if let (Address::Unknown, Some((base, length))) = (&rule.address, word_at(3).split_once('/')) {
         let is_short_form = base.split('.').count() <= 4 && base.split('.').all(|part| part.parse::<u8>().is_ok());
         if !is_short_form || !length.parse::<u8>().is_ok_and(|length| length <= 32) {
             return Err("the address is not a network such as 10.0.0.0/24");
         }
     }
-    let is_for_certificate = |option: &String| option.starts_with("clientcert=") || option.starts_with("clientname=");
-    if word_at(0) != "hostssl" && (rule.method == "cert" || rule.options.iter().any(is_for_certificate)) {
+    validate_options(word_at(0), &rule.method, &rule.options, version)
+}
+
+fn validate_options(
+    kind: &str,
+    method: &str,
+    options: &[String],
+    version: Option<PgVersion>,
+) -> Result<(), &'static str> {
+    let pairs: Option<Vec<_>> = options.iter().map(|option| option.split_once('=')).collect();
+    let pairs = pairs.ok_or("expected NAME=VALUE after the method")?;
+    let has = |names: &str| pairs.iter().any(|(name, _)| names.split(' ').any(|it| it == *name));
+    if kind != "hostssl" && (method == "cert" || has("clientcert clientname")) {
         return Err("client certificates need the type hostssl");
     }
-    let takes_no_options = ["trust", "reject", "scram-sha-256", "md5", "password"].contains(&rule.method.as_str());
-    if takes_no_options && !rule.options.iter().all(is_for_certificate) {
-        return Err("this method takes no options but clientcert and clientname");
+    let known = match method {
+        "ident" | "peer" | "cert" => "map",
+        "gss" | "sspi" => "map include_realm krb_realm compat_realm upn_username",
+        "pam" => "pamservice pam_use_hostname",
+        "ldap" => {
+            "ldapurl ldaptls ldapscheme ldapserver ldapport ldapbinddn ldapbindpasswd ldapsearchattribute \
+             ldapsearchfilter ldapbasedn ldapprefix ldapsuffix"
+        }
+        // The singular is that of PostgreSQL 9.
+        "radius" => {
+            "radiusservers radiussecrets radiusports radiusidentifiers radiusserver radiussecret radiusport \
+             radiusidentifier"
+        }
+        "oauth" => "map issuer scope validator delegate_ident_mapping",
+        _ => "",
+    };
+    let may_be_old = version.is_none_or(|version| !version.at_least(140_000));
+    for pair in &pairs {
+        match *pair {
+            ("clientcert", "verify-full") | ("clientname", "CN" | "DN") => {}
+            ("clientcert", "verify-ca") if method != "cert" || may_be_old => {}
+            ("clientcert", "0" | "1" | "no-verify") if may_be_old => {}
+            ("clientcert", _) => return Err("clientcert must be verify-full or, except with cert, verify-ca"),
+            ("clientname", _) => return Err("clientname must be CN or DN"),
+            (name, _) if known.split_whitespace().any(|it| it == name) => {}
+            (name, _) if method == "oauth" && name.starts_with("validator.") => {}
+            _ => return Err("an option is misspelt, or belongs to another method"),
+        }
     }
-    Ok(())
+    match method {
+        "ldap" if !has("ldapurl ldapbasedn ldapprefix ldapsuffix") => {
+            Err("ldap needs ldapurl, ldapbasedn, ldapprefix or ldapsuffix")
+        }
+        "ldap"
+            if has("ldapprefix ldapsuffix")
+                && has("ldapbasedn ldapbinddn ldapbindpasswd ldapsearchattribute ldapsearchfilter") =>
+        {
+            Err("ldapprefix and ldapsuffix exclude the options for a search")
+        }
+        "radius" if !has("radiusservers radiusserver") || !has("radiussecrets radiussecret") => {
+            Err("radius needs radiusservers and radiussecrets")
+        }
+        "oauth" if !has("issuer") || !has("scope") => Err("oauth needs issuer and scope"),
+        _ => Ok(()),
+    }
 }
 
 /// Whether the line rejects this user on the Unix socket.

@@ -71,6 +71,11 @@ pub struct Gap {
     pub advice: Option<String>,
 }
 
+impl Gap {
+    /// How agents of all versions begin the text for a file that the server has rejected.
+    pub const INVALID_FILE: &str = "pg_hba.conf is invalid";
+}
+
 /// The rules of one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {

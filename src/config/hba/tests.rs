@@ -146,7 +146,12 @@ fn the_report_of_version_0_2_is_read() {
 async fn review(before: &str, after: &str, unlisted: Unlisted) -> Result<String, String> {
     let [before, after] =
         [before, after].map(|it| serde_json::json!({"postgresql": {"pg_hba": Vec::from_iter(it.split(';'))}}));
-    let mut change = Change::between(before.as_object().unwrap(), after.as_object().unwrap())?.unwrap();
+    let mut change = Change::between(
+        before.as_object().unwrap(),
+        after.as_object().unwrap(),
+        Some(crate::types::PgVersion(160_000)),
+    )?
+    .unwrap();
     change.resolve(["10.0.0.1".to_owned()].into(), async |host| Some(vec![host.parse().ok()?])).await;
     let Review { effects, gaps } = change.review(unlisted)?;
     Ok(effects.into_iter().chain(gaps.into_iter().map(|gap| gap.text)).collect::<Vec<_>>().join("\n"))
@@ -187,14 +192,17 @@ async fn an_edit_names_who_gains_and_loses_access() {
 #[tokio::test]
 async fn an_invalid_line_is_refused() {
     let invalid = "host all all 10.1.0.0/33 md5; host all all 10.0.0.256/32 md5; host all all db/24 md5; local all all all md5; \
-        local all all scram; host all all all cert; host all all all md5 map=a; host all all all peer; host all";
+        local all all scram; host all all all cert; host all all all md5 map=a; host all all all peer; host all; \
+        hostssl all all all md5 clientcert=1; host all all all ldap; local all all ldap ldapsever=a ldapprefix=b";
     for line in invalid.split(';') {
         assert!(
             review("", &format!("# a;{line}"), Unlisted::Strict).await.unwrap_err().contains("line 2 is"),
             "{line}"
         );
     }
-    let valid = "host all all 10.1/16 md5; local all all peer map=a; hostssl all all ::/0 md5 clientcert=1; include a; \
-        host all @users samenet ldap ldapserver=a; host all all 10.0.0.0 255.0.0.0 md5";
+    let valid = "host all all 10.1/16 md5; local all all peer map=a; hostssl all all ::/0 md5 clientcert=verify-ca; include a; \
+        host all @users samenet ldap ldapserver=a ldapprefix=b; host all all 10.0.0.0 255.0.0.0 md5";
     review("", valid, Unlisted::Strict).await.unwrap();
+    let suits_13 = |line| parse::validate(line, Some(crate::types::PgVersion(130_000))).is_ok();
+    assert!(suits_13("hostssl all all all md5 clientcert=1") && !suits_13("include a"));
 }

@@ -1,6 +1,7 @@
 //! `patronictl show-config` and `patronictl edit-config`.
 
 use crate::cluster::{Cluster, json_text};
+use crate::config::hba::Change;
 use crate::ctl::args::EditConfig;
 use crate::ctl::context::{Context, store_error};
 use crate::ctl::output::ReportFormat;
@@ -47,11 +48,14 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     if !args.quiet {
         show_diff(context, &before, &after)?;
     }
-    let access = hba_check::review(context, &cluster, &stored.data, &data).await?;
+    let concerns_server =
+        !config_check::changed_parameters(&stored.data, &data).is_empty() || Change::is_in(&stored.data, &data);
+    let version = if concerns_server { server_version(context, &cluster).await } else { None };
+    let access = hba_check::review(context, &cluster, &stored.data, &data, version).await?;
     if !args.quiet {
         access.effects.iter().for_each(|effect| context.console.complain(effect));
     }
-    let mut problems = check(context, &cluster, &stored.data, &data).await;
+    let mut problems = check(&stored.data, &data, version);
     problems.extend(access.gaps.into_iter().map(|gap| match gap.advice {
         Some(advice) => format!("pg_hba: {}. {advice}", gap.text),
         None => format!("pg_hba: {}", gap.text),
@@ -84,17 +88,15 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     Ok(())
 }
 
+async fn server_version(context: &Context<'_>, cluster: &Cluster) -> Option<PgVersion> {
+    let status =
+        ask::all(context, &[cluster.leader_member()?], "patroni", ask::TIMEOUT).await.first()?.read::<Value>()?;
+    u32::try_from(status.get("server_version")?.as_u64()?).ok().map(PgVersion)
+}
+
 /// Warns of the restart that a change needs, and returns its problems.
-async fn check(
-    context: &Context<'_>,
-    cluster: &Cluster,
-    before: &Map<String, Value>,
-    after: &Map<String, Value>,
-) -> Vec<String> {
+fn check(before: &Map<String, Value>, after: &Map<String, Value>, version: Option<PgVersion>) -> Vec<String> {
     let changed = config_check::changed_parameters(before, after);
-    let leader: Vec<_> = cluster.leader_member().filter(|_| !changed.is_empty()).into_iter().collect();
-    let status = ask::all(context, &leader, "patroni", ask::TIMEOUT).await.first().and_then(|it| it.read::<Value>());
-    let version = status.and_then(|status| u32::try_from(status.get("server_version")?.as_u64()?).ok()).map(PgVersion);
     let restarts = config_check::restarts(&changed, version).join(", ");
     if !restarts.is_empty() {
         tracing::warn!(

@@ -48,6 +48,7 @@ fn a_client_with_tls_never_gets_the_trust_rule_of_a_member() {
     configure(&cluster, INVALID);
     let doctor_says = |cluster: &Cluster, text| cluster.wait(text, 30, || cluster.ctl(&["doctor"]).1.contains(text));
     doctor_says(&cluster, "pg_hba.conf is invalid, so the previous rules still apply");
+    doctor_says(&cluster, "CRITICAL  pg_hba of");
     assert!(server_trusts() && !is_admitted());
 
     // The primary's next agent has never seen the loaded rules.
