@@ -18,6 +18,7 @@ use crate::config::backup::DISCARD;
 use crate::config::hba::Unlisted;
 use crate::config::{CtlConfig, environment, yaml};
 use crate::dcs;
+use crate::diagnosis::backups::BackupStatus;
 use crate::ha::{WatchdogReport, short_leases};
 use crate::membership::token::{self, DEFAULT_TTL, JoinToken};
 use crate::membership::{self, MembershipError, OwnFiles, Secrets, Stage, State, authority_file, pki};
@@ -63,15 +64,13 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
     }
     block_on(async {
         tokio::select! {
-            result = finish(&machine, &state, &service, &args.alt_name) => result,
+            result = finish(&machine, &state, &service, args) => result,
             // A restore has replaced the default action of the signal.
             Ok(()) = tokio::signal::ctrl_c(), if args.backup.from_backup.is_some() => {
                 Err("interrupted; the agent keeps running, and this command can be run again".to_owned())
             }
         }
-    })?;
-    say(from_backup::hint(&args.backup, &state.scope));
-    Ok(())
+    })
 }
 
 /// Checks the host and writes its files. `None` after a dry run.
@@ -246,10 +245,10 @@ pub(super) fn read_cluster(machine: &Machine<'_>, dcs: &ExternalDcs, scope: &str
     machine.as_user(|| block_on(read)).map_err(failed)
 }
 
-async fn finish(machine: &Machine<'_>, state: &State, service: &Service, alt_names: &[String]) -> Result<(), String> {
+async fn finish(machine: &Machine<'_>, state: &State, service: &Service, args: &InitArguments) -> Result<(), String> {
     let observer = Observer::new(&machine.args.config)?;
     let cluster = observer.until_ready(&state.name, service.log()).await?;
-    for name in alt_names.iter().filter(|name| !state.membership.alt_names.contains(name)) {
+    for name in args.alt_name.iter().filter(|name| !state.membership.alt_names.contains(name)) {
         let add = |membership: &mut Membership| {
             if !membership.alt_names.contains(name) {
                 *membership = membership.next_version();
@@ -275,7 +274,11 @@ async fn finish(machine: &Machine<'_>, state: &State, service: &Service, alt_nam
     say(format!("Clients need a copy of {}, and connect to:", ca_file.display()));
     say(format!("  {}", crate::cluster::client_uri(&cluster, crate::cluster::Target::Primary).unwrap_or_default()));
     say("When all hosts have joined, give applications the string of `patronictl dsn --uri --direct`.");
-    explain_access(machine, state)
+    explain_access(machine, state)?;
+    if !BackupStatus::of(&cluster, now).enabled {
+        say(from_backup::hint(&args.backup, scope));
+    }
+    Ok(())
 }
 
 fn explain_access(machine: &Machine<'_>, state: &State) -> Result<(), String> {
