@@ -233,11 +233,12 @@ impl Membership {
         self.revoked.insert(certificate.key.clone(), certificate.expires_at);
     }
 
-    /// Advice if the embedded store has two voters.
+    /// Advice if the embedded store has two voters. Without their number from the store, every host counts, although
+    /// one votes only after its first copy.
     #[must_use]
-    pub fn witness_advice(&self) -> Option<&'static str> {
-        let voters = self.members.values().filter(|member| member.ports.raft.is_some()).count();
-        (voters == 2).then_some(
+    pub fn witness_advice(&self, voters: Option<usize>) -> Option<&'static str> {
+        let hosts = self.members.values().filter(|member| member.ports.raft.is_some()).count();
+        (voters.unwrap_or(hosts) == 2).then_some(
             "With two members there is no automatic failover: while either host is down, even for a reboot, the other \
              has no majority and accepts no writes. Add a third member, or a witness: run `patronictl token create`, \
              and on another host the `patroni join` command that it prints, with --witness.",

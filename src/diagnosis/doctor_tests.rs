@@ -427,3 +427,14 @@ fn a_skipped_timeline_is_reported_for_a_week_if_an_archive_is_streamed() {
         assert_eq!(found.iter().any(|text| text.starts_with(expected)), is_reported, "{found:?}");
     }
 }
+
+#[test]
+fn the_first_copy_is_not_critical() {
+    for (state, wanted) in [("creating replica", "WARNING failover"), ("stopped", "CRITICAL failover")] {
+        let found = sick(|report| {
+            report.succession.standstill = Some(Standstill::NobodyFit);
+            report.members[1].status = Ok(object(json!({"state": state})));
+        });
+        assert!(found.iter().any(|line| line.starts_with(wanted)), "{found:?}");
+    }
+}

@@ -76,7 +76,7 @@ async fn remove(
             "Its disk has the cluster's secrets. Unless you erase it, run `patronictl rotate passwords`{authority}."
         ));
     }
-    if let Some(advice) = rest.witness_advice() {
+    if let Some(advice) = rest.witness_advice(None) {
         context.console.line(advice);
     }
     Ok(())

@@ -216,12 +216,23 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
             );
             out.add(Grade::Warning, "failover", None, text, "Start the voters that are down, or add a witness.");
         }
+        Some(Standstill::NobodyFit) if are_all_being_cloned(report) => {
+            let text = "no member can take over until a clone has finished";
+            out.add(Grade::Warning, "failover", None, text, "Wait; `patronictl list` shows the progress.");
+        }
         Some(Standstill::NobodyFit) => {
             let why = found.candidates.iter().filter_map(|c| Some(format!("{}: {}", c.name, reason(c.obstacle?))));
             let text = format!("no member can take over ({})", why.collect::<Vec<_>>().join("; "));
             out.add(Grade::Critical, "failover", None, text, "Fix the listed cause on at least one member.");
         }
     }
+}
+
+/// Whether the cluster has a leader, and is no worse off than with that member alone.
+fn are_all_being_cloned(report: &ClusterReport<'_>) -> bool {
+    let Some(leader) = report.cluster.leader_name() else { return false };
+    let mut others = report.members.iter().filter(|it| it.member.name != *leader).peekable();
+    others.peek().is_some() && others.all(|it| it.told("state").and_then(Value::as_str) == Some("creating replica"))
 }
 
 /// `pg_receivewal` never gets the history file of a number that a promotion has skipped.

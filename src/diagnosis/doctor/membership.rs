@@ -7,7 +7,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let Some(membership) = report.cluster.enrolled() else { return };
     super::defaults::examine(report, membership, out);
     voters(report, membership, out);
-    if let Some(advice) = membership.witness_advice() {
+    if let Some(advice) = membership.witness_advice(report.dcs.quorum.as_ref().map(|quorum| quorum.voters)) {
         out.add(Grade::Warning, "membership", None, "the embedded store has two voters", advice);
     }
     if let Some(rotation) = membership.rotation.as_ref().filter(|_| report.cluster.running_operation().is_none()) {

@@ -61,7 +61,8 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
     if cluster.member(&state.name).is_some() {
         say("Give applications the new string of `patronictl dsn --uri --direct`.");
     }
-    cluster.enrolled().and_then(|membership| membership.witness_advice()).into_iter().for_each(say);
+    let voters = block_on(async { Ok(Observer::new(&args.host.config)?.voters().await) })?;
+    cluster.enrolled().and_then(|membership| membership.witness_advice(voters)).into_iter().for_each(say);
     block_on(warn_of_host(args, &state))
 }
 

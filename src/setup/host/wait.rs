@@ -107,6 +107,15 @@ impl Observer {
         }
     }
 
+    /// The number of voters of the embedded store; `None` with another DCS, or if no node responds.
+    pub async fn voters(&self) -> Option<usize> {
+        if self.store.name() != "raft" {
+            return None;
+        }
+        let nodes = Nodes::new(&RaftSettings::of(&self.store), &self.clock).ok()?;
+        Some(nodes.quorum(Duration::from_secs(1)).await?.voters)
+    }
+
     /// The response to GET /patroni.
     pub async fn member_status(&self, url: &str) -> Option<serde_json::Value> {
         self.http.send(HttpRequest { method: hyper::Method::GET, url, body: None, timeout: BUDGET }).await.ok()?.json()

@@ -38,7 +38,7 @@ pub(super) fn run(host: &Host<'_>, given: &[(Option<String>, String)]) -> Result
     let content = edited(&membership::read(file).map_err(text)?, &old.address, &new.address, new.raft_address())
         .map_err(|reason| format!("{reason} in {}, and run this command again", file.display()))?;
     if planned != host.state || membership::read(file).map_err(text)? != content {
-        if host.state.membership.witness_advice().is_some() {
+        if host.state.membership.witness_advice(None).is_some() {
             say("WARNING: the cluster has two voters, so it accepts no writes while this agent is stopped.");
         }
         let steps = [
@@ -64,7 +64,7 @@ pub(super) fn run(host: &Host<'_>, given: &[(Option<String>, String)]) -> Result
     } else {
         host.until_ready()?;
     }
-    say(format!("{name} has the address {}. Give clients the new `patronictl dsn --uri`.", new.address));
+    say(format!("{name} has the address {}. Give clients the new `patronictl dsn --uri --direct`.", new.address));
     Ok(())
 }
 

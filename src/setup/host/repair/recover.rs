@@ -220,7 +220,7 @@ fn finish(host: &Host<'_>, before: &Cluster) -> Result<(), String> {
     if global.synchronous_mode_strict {
         say("Commits wait until a standby has joined, or you turn synchronous_mode_strict off.");
     }
-    say("Give clients the new `patronictl dsn --uri`, so that they cannot reach a lost host that returns.");
+    say("Give clients the new `patronictl dsn --uri --direct`, so that they cannot reach a lost host that returns.");
     say(
         "The lost disks have the cluster's secrets: see `patronictl rotate`. Add hosts with `patronictl token create`.",
     );
