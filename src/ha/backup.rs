@@ -71,6 +71,8 @@ fn claim(situation: &Situation<'_>) -> Option<Next> {
         Some(request) => (request.id.clone(), request.job),
         None => (format!("{me} {}", now.as_millisecond()), due(situation, catalog)?),
     };
+    // A differential backup would share the damaged files of its full one.
+    let job = if job == Job::Diff && is_in_doubt(state, catalog) { Job::Full } else { job };
     let can_verify = |member: &&Member| {
         member.name != me && is_in_service(cluster, member) && state.ready.contains(member.name.as_str())
     };

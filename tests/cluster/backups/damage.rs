@@ -98,6 +98,7 @@ fn damage(cluster: &Cluster) {
     });
     assert!(ctl(cluster, &["restore", "--copy=copy", "--to=latest", "--backup", &label], 1).contains(&refusal));
     assert!(ctl(cluster, &["backup", "verify"], 1).contains(&refusal));
+    assert!(ctl(cluster, &["backup", "now"], 0).contains("F took"), "a full backup follows a failed verification");
 
     let (lsn, segment) = (sql(cluster, "SELECT pg_current_wal_lsn()"), [(); 2].map(|()| switch_segment(cluster)));
     let find = format!("find repo -name '{}-*.zst'", segment[1]);
@@ -123,10 +124,12 @@ fn damage(cluster: &Cluster) {
 fn expiry(cluster: &Cluster) {
     ctl(cluster, &["backup", "now", "--full"], 0);
     let (count, file) = ("ls -d repo/backup/*/*F | wc -l", run(cluster, "ls repo/backup/*/*F/bundle/1 | tail -1"));
+    let before = run(cluster, count);
+    assert_ne!(before, "1");
     // An unreadable file makes every backup fail.
     run(cluster, &format!("install -m 0 secrets {}/unreadable; mv {file} moved", cluster.nodes[0].data_dir.display()));
     ctl(cluster, &["backup", "enable", "-o", "repo1-retention-full=1"], 1);
-    assert_eq!(run(cluster, count), "2");
+    assert_eq!(run(cluster, count), before);
     run(cluster, &format!("mv moved {file}"));
     ctl(cluster, &["backup", "now"], 1);
     assert_eq!(run(cluster, count), "1");
