@@ -145,7 +145,7 @@ fn copy_back(cluster: &Cluster, table: &str, expected: &[&str]) {
 #[apply(system_test)]
 #[needs(PackagedPostgres)]
 fn a_rescue_finds_the_last_commit_and_copies_its_rows_unchanged() {
-    let cluster = &mut start("rescue", Path::new("pgbackrest"));
+    let cluster = &start("rescue", Path::new("pgbackrest"));
     for statement in [
         "CREATE TABLE t (n int); CREATE TABLE other (); CREATE TABLE new (n int PRIMARY KEY)",
         "CREATE TABLE child () INHERITS (new); CREATE TABLE items (n int REFERENCES new)",
@@ -160,11 +160,6 @@ fn a_rescue_finds_the_last_commit_and_copies_its_rows_unchanged() {
     ] {
         sql(cluster, statement);
     }
-    // The next timeline begins within the distance that recovery reads ahead.
-    cluster.nodes[0].stop();
-    cluster.nodes[0].start();
-    cluster.wait("the promotion", 60, || cluster.nodes[0].sql("CREATE TABLE later AS TABLE pg_am").is_ok());
-    cluster.wait_cycles(0, 2);
     copy_back(cluster, "public.t", &["public.child: 2 rows\n", "public.items: 1 rows (NOT", "before that", "later, "]);
     assert_eq!(sql(cluster, "SELECT sum(n) FROM t"), "7");
 }
@@ -235,4 +230,24 @@ fn an_upgrade_asks_pgbackrest_and_keeps_the_earlier_backups_usable() {
     ctl(cluster, &["backup", "now"], 0);
     assert!(ctl(cluster, &["backup", "list"], 0).contains("From before a major upgrade"));
     with_copy(cluster, &["--to", &time], |output| expect_in_copy(cluster, output, "TABLE t", "1"));
+}
+
+#[apply(system_test)]
+#[needs(Full, PackagedPostgres)]
+fn a_target_just_before_a_fork_at_a_segment_boundary_is_reached() {
+    let cluster = &mut start("fork", Path::new("pgbackrest"));
+    sql(cluster, "CREATE TABLE t AS SELECT 1");
+    switch_segment(cluster);
+    for statement in
+        ["CREATE TABLE filler AS TABLE pg_description", "CHECKPOINT", "TRUNCATE t", "SELECT pg_switch_wal()"]
+    {
+        sql(cluster, statement);
+    }
+    cluster.nodes[0].kill_agent();
+    cluster.nodes[0].kill_postmaster();
+    run(cluster, &format!("touch {}/standby.signal", cluster.nodes[0].data_dir.display()));
+    cluster.nodes[0].start();
+    cluster.wait("the promotion", 60, || cluster.nodes[0].sql("CREATE TABLE later ()").is_ok());
+    cluster.wait_cycles(0, 2);
+    with_copy(cluster, &["--before-drop=postgres.public.t"], |output| expect_in_copy(cluster, output, "TABLE t", "1"));
 }
