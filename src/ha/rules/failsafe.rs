@@ -7,6 +7,7 @@ use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
 use crate::ha::{Cause, Command, JobKind, Level, Outcome, Rule};
+use crate::types::lease::USUAL_MIN_TTL;
 use indexmap::IndexMap;
 use std::time::Duration;
 
@@ -155,7 +156,7 @@ pub(super) fn round(cycle: &mut Cycle<'_>) -> Maybe {
 /// The read of a short lease can time out during an election in the DCS, whose leader may have been on the host of a
 /// member that does not respond. So the renewal is retried beside the round.
 fn may_renew(cycle: &Cycle<'_>) -> bool {
-    cycle.view.global.has_short_lease() && cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now)
+    cycle.view.global.ttl < USUAL_MIN_TTL && cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now)
 }
 
 fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Outcome>) -> Maybe {
