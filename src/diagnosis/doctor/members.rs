@@ -177,7 +177,13 @@ fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
     let reasons = member_report.told("pending_restart_reason").and_then(Value::as_object);
     let names: Vec<&str> = reasons.into_iter().flatten().map(|(name, _)| name.as_str()).collect();
     let text = format!("changed parameters require a restart: {}", names.join(", "));
-    out.add(Grade::Warning, "pending restart", Some(member_report.name()), text, "Run `patronictl restart` for it.");
+    out.add(
+        Grade::Warning,
+        "pending restart",
+        Some(member_report.name()),
+        text,
+        "Run `patronictl restart CLUSTER --pending`; with --rolling, the leader switches over first.",
+    );
 }
 
 fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
