@@ -254,7 +254,7 @@ mod tests {
     fn without_pgbackrest_every_file_is_missing() {
         let dir = standby(ArchiveAccess::Open);
         let mut settings = crate::postgres::test_settings::settings(dir.path());
-        for (program, code) in [("true", 0), ("not installed", 1), ("/etc/passwd", 1)] {
+        for (program, code) in [("/bin/true", 0), ("not installed", 1), ("/etc/passwd", 1)] {
             settings.backup.program = program.into();
             let command = crate::config::backup::command(Path::new(program), &settings.backup.config_file(), "s");
             settings.postgresql.recovery_conf.insert("restore_command".to_owned(), command.clone());
