@@ -77,10 +77,9 @@ impl Cluster {
 
     fn is_quiet(&self, operator: &str) -> Result<(), String> {
         let mut reports = [self.findings(operator)?, self.alerts()?].concat();
-        // The only warning that a topology explains. Its alert has just the name of the check.
+        // The only warning that a topology explains.
         if self.setup.has("strict") && self.servers.len() == 2 {
-            let is_alert = |it: &Value| it["check"] == "settings" && it["severity"] == "warning";
-            reports.retain(|it| !it.to_string().contains("no spare standby") && !is_alert(it));
+            reports.retain(|it| !it.to_string().contains("no spare standby"));
         }
         reports.is_empty().then_some(()).ok_or(format!("a healed cluster reports {}", Value::from(reports)))
     }

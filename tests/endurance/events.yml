@@ -19,7 +19,7 @@ commands:
   - {name: restore, at: [primary], alone: true, effect: replacement, discards: later, run: restore --finish}
   - {name: restore-rollback, at: [primary], alone: true, effect: replacement, discards: interim, run: restore --rollback}
   - {name: upgrade, at: [primary], when: is_old_major, alone: true, effect: replacement, run: upgrade --finish}
-  - {name: upgrade-rollback, at: [primary], when: is_old_major, alone: true, effect: replacement, discards: interim, run: upgrade --rollback}
+  - {name: upgrade-rollback, at: [primary], when: can_roll_back, alone: true, effect: replacement, discards: interim, run: upgrade --rollback}
   - {name: upgrade-agent, weight: 150, at: [primary, standby, standby2, witness], when: is_old_agent, local: true, alone: true, run: upgrade_agent}
 
 faults:
@@ -33,10 +33,10 @@ faults:
   - {name: partition-with-clients, at: [primary, standby2], effect: loss, seconds: 20, run: cut_off 10.0.0.1-10.0.0.4, end: reconnect}
   - {name: disk-slow, at: [primary, standby], effect: delay, seconds: 15, run: slow_disk, end: pkill -KILL -x strace}
   - {name: disk-full, at: [primary, standby], effect: hang, seconds: 15, reported: disk, run: fill_disk, end: free_disk}
-  - {name: repository-down, weight: 2, at: [repository], seconds: 20, reported: archiv|backup, run: pkill -KILL -x minio, end: start_s3}
-  - {name: repository-hangs, at: [repository], seconds: 20, reported: archiv|backup, run: pkill -STOP -x minio, end: pkill -CONT -x minio}
-  - {name: repository-full, at: [repository], seconds: 20, reported: archiv|backup, run: fill_disk, end: free_disk}
-  - {name: connections-used-up, at: [application], alone: true, effect: refusal, seconds: 25, run: use_up_connections, end: free_connections}
+  - {name: repository-down, weight: 2, at: [repository], seconds: 20, reported: archiv, run: pkill -KILL -x minio, end: start_s3}
+  - {name: repository-hangs, at: [repository], seconds: 20, reported: archiv, run: pkill -STOP -x minio, end: pkill -CONT -x minio}
+  - {name: repository-full, at: [repository], seconds: 20, reported: archiv, run: fill_disk, end: free_disk}
+  - {name: connections-used-up, at: [application], alone: true, effect: refusal, seconds: 15, reported: logins, run: use_up_connections, end: free_connections}
 
   # These are never drawn. Each must make a check fail.
   - {name: control-lost-row, weight: 0, at: [primary], run: sql 'DELETE FROM inserts WHERE number < 5'}
@@ -45,4 +45,5 @@ faults:
   - {name: control-stall, weight: 0, at: [primary], run: sql 'LOCK inserts; SELECT pg_sleep(15)'}
   - {name: control-stopped, weight: 0, at: [standby2], effect: loss, run: systemctl stop patroni}
   - {name: control-unreported, weight: 0, at: [primary], reported: disk}
+  - {name: control-growth, weight: 0, at: [primary], run: head -c 100M /dev/zero >$STATE/ballast}
   - {name: control-secret, weight: 0, at: [primary], run: cat /mnt/keys >>/var/log/patroni.log}

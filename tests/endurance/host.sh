@@ -108,8 +108,7 @@ set_pg_hba() {
     members) rules="$peer, $(servers 32 | sed -E 's|([0-9.]+):32|hostssl all all \1/32 scram-sha-256|g'), host all all all reject" ;;
     *) rules=${variants[$1 % ${#variants[@]}]} ;;
     esac
-    patronictl edit-config --force --set "postgresql.pg_hba=[$rules]"
-    sleep 4
+    patronictl edit-config --force --set "postgresql.pg_hba=[$rules]" && sleep 4
 }
 
 # A cluster from version 0.2.0 refuses the change, because its proxy would admit every client.
@@ -155,6 +154,8 @@ restore() {
 }
 
 is_old_major() { [ -e /mnt/old-major ]; }
+# An only standby is not kept on the old version.
+can_roll_back() { is_old_major && [[ $(servers 0) = *,*,* ]]; }
 
 upgrade() {
     ctl upgrade --to "$MAJOR" --force
@@ -183,9 +184,10 @@ shut_down() {
     if [ -e /run/patroni-vip.pid ]; then systemctl stop patroni-vip; fi
 }
 
-# An overlapping command may have stopped the process.
-signal_agent() { pkill "-$1" -F /run/patroni.pid || true; }
-signal_postmaster() { pkill "-$1" -F $DISK/prod/data/postmaster.pid || true; }
+# The process may be gone only if a command overlaps the fault, or if it was killed while it was frozen.
+signal() { pkill "-$1" -F "$2" || [ "$1" = CONT ] || [ -n "$OVERLAPS" ]; }
+signal_agent() { signal "$1" /run/patroni.pid; }
+signal_postmaster() { signal "$1" $DISK/prod/data/postmaster.pid; }
 
 cut_off() {
     nft "table ip cut { chain in { type filter hook input priority 0; iif eth0 ip saddr $1 drop; };
@@ -195,6 +197,7 @@ reconnect() { nft delete table ip cut; }
 
 slow_disk() {
     daemon strace strace -f -qq -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_exit=1s -p "$(pgrep -d, -u postgres)"
+    within 10 grep -q '^TracerPid:.[1-9]' "/proc/$(cat /run/patroni.pid)/status" || [ -n "$OVERLAPS" ]
 }
 
 # Shrinking the file system takes no memory. The file uses up the rest.
@@ -239,5 +242,6 @@ usage() {
         memory=$((memory + $(awk '/^RssAnon/ { print $2 }' "/proc/$pid/status") + 0))
         descriptors=$((descriptors + $(find "/proc/$pid/fd" | wc -l)))
     done
+    [ $memory -gt 0 ] || return
     echo $memory $descriptors "$(du -sk $STATE | cut -f1)" "$(find $STATE $DISK/prod /tmp -path $DISK/prod/data -prune -o -print | wc -l)"
 } 2>/dev/null

@@ -145,6 +145,7 @@ fn each_check_can_fail() {
         ("stall", Check::Outage, "and saw"),
         ("stopped", Check::Healing, "in service"),
         ("unreported", Check::Reports, "no alert"),
+        ("growth", Check::Remains, "kB of files"),
         ("secret", Check::Remains, "secret-of-the-bucket"),
     ] {
         let failures = Run::list("", &format!("control-{control}")).failures;

@@ -12,6 +12,9 @@ use std::time::Duration;
 /// Between the two events of a step.
 const GAP: Duration = Duration::from_secs(1);
 
+/// The findings and alerts that explain why no client can write.
+const BLOCKED: &str = r#""(commits|logins|leader|examination|patroninoleader)""#;
+
 type Allowances = [(u32, Client, Allowance)];
 
 /// What the clients with direct connections, or the others, have seen.
@@ -90,7 +93,8 @@ impl Cluster {
         let mut running = if step.is_fault_first && fault.is_some() { None } else { start(self) };
         if let Some((Aimed { event, .. }, host)) = fault {
             sleep(GAP);
-            Check::Healing.of(self.run(host, &event.run))?;
+            let overlaps = if command.is_some() { "OVERLAPS=1" } else { "" };
+            Check::Healing.of(self.run(host, &format!("{overlaps}\n{}", event.run)))?;
             if event.power {
                 self.lab.power_off(host);
             }
@@ -143,8 +147,7 @@ impl Cluster {
                 }
             } else if client.path == "direct" && !client.keeps_connection {
                 sleep(GAP);
-                let is_known =
-                    || if writes(self, *number) { Ok(()) } else { self.reports(operator, "critical|\"examination") };
+                let is_known = || if writes(self, *number) { Ok(()) } else { self.reports(operator, BLOCKED) };
                 Check::Reports.of(within(HEALING, is_known))?;
             }
         }

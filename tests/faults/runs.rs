@@ -35,7 +35,8 @@ fn chosen() -> Vec<Fault> {
 #[needs(Network)]
 #[also_on(Raft)]
 fn a_few_faults_do_no_harm() {
-    let faults = [Fault::AgentAndPostmasterKilled, Fault::Switchover, Fault::AgentFrozen, Fault::CutOff];
+    // The endurance test has a switchover and a partition.
+    let faults = [Fault::AgentAndPostmasterKilled, Fault::AgentFrozen];
     // Faults that apply only to the embedded store.
     let embedded = [Fault::StoreLeaderKilled, Fault::AllAgentsKilled];
     let faults = if is_embedded() { &embedded[..] } else { &faults[..] };
