@@ -52,9 +52,15 @@ const SOURCES: &str = "SELECT 'function ' || oid::regproc, replace(prosrc, 'set_
     UNION ALL SELECT 'domain ' || typname, typdefault FROM pg_type WHERE typdefaultbin::text ~ $1";
 const SOURCES_14: &str = "SELECT 'function ' || oid::regproc, pg_get_functiondef(oid)
     FROM pg_proc WHERE oid >= 16384 AND prosqlbody::text ~ $1";
-/// The functions that can run a string as SQL.
-const EXECUTORS: &str =
-    "SELECT lower(proname), '', '' FROM pg_proc WHERE oid >= 16384 AND prosrc ~* 'execute|spi_exec'";
+/// The functions that can run a string as SQL, also by passing it on to another.
+const EXECUTORS: &str = "WITH RECURSIVE
+    own AS (SELECT oid, lower(proname) AS name, lower(prosrc) AS source FROM pg_proc WHERE oid >= 16384),
+    calls AS (SELECT name, regexp_split_to_table(source, '[^[:alnum:]_]+') AS callee FROM own
+        UNION SELECT a.name, b.name FROM pg_depend JOIN own a ON a.oid = objid JOIN own b ON b.oid = refobjid
+        WHERE classid = 'pg_proc'::regclass AND refclassid = classid),
+    found AS (SELECT name FROM own WHERE source ~ 'execute|spi_exec'
+        UNION SELECT calls.name FROM calls JOIN found ON callee = found.name)
+    SELECT name, '', '' FROM found";
 /// The OIDs of `set_config` and `current_setting`.
 const CALL: &[u8] = b":funcid (2077|2078|3294) ";
 

@@ -16,4 +16,5 @@ ALTER TABLE orders ENABLE ROW LEVEL SECURITY;
 CREATE POLICY tolerant ON orders USING (tenant = coalesce(current_setting('app.tenant', true), tenant));
 CREATE FUNCTION sign_in(text) RETURNS text LANGUAGE sql AS $$SELECT set_config('app.who', $1, false)$$;
 CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS $$BEGIN EXECUTE $1; END$$;
+CREATE FUNCTION pass_on(text) RETURNS void LANGUAGE sql AS $$SELECT run($1)$$;
 CREATE FUNCTION privileged() RETURNS void LANGUAGE sql SECURITY DEFINER AS 'SET log_temp_files = 7';

@@ -48,7 +48,7 @@ const STAYING: &[(&str, Reason)] = &[
     ("PREPARE p AS SELECT 1; INSERT INTO log (note) VALUES ('once')", Reason::PreparedStatement),
     ("parse|s|TABLE retyped", Reason::PreparedStatement),
     ("SELECT set_config('ctx.' || 'key', '1', false)", Reason::ComputedSettings),
-    ("SELECT run('SET ctx.' || 'key = 1')", Reason::ComputedSettings),
+    ("SELECT pass_on('SET ctx.' || 'key = 1')", Reason::ComputedSettings),
     ("SELECT setseed(0.5)", Reason::HiddenState),
 ];
 
