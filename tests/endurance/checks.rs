@@ -77,9 +77,17 @@ impl Cluster {
 
     fn is_quiet(&self, operator: &str) -> Result<(), String> {
         let mut reports = [self.findings(operator)?, self.alerts()?].concat();
-        // The only warning that a topology explains.
+        // The warnings that a topology explains.
         if self.setup.has("strict") && self.servers.len() == 2 {
             reports.retain(|it| !it.to_string().contains("no spare standby"));
+        }
+        // Version 0.2.0 does not measure the archive lag.
+        if self.servers.iter().any(|host| self.run(host, "is_old_agent").is_ok()) {
+            let is_unknown_lag = |it: &Value| it["check"] == "archive lag" && it["grade"] == "unknown";
+            let is_about_versions = |it: &Value| it["check"] == "agent versions" || it["check"] == "agent builds";
+            reports.retain(|it| {
+                !is_about_versions(it) && !is_unknown_lag(it) && it["alertname"] != "PatroniArchiveLagUnknown"
+            });
         }
         reports.is_empty().then_some(()).ok_or(format!("a healed cluster reports {}", Value::from(reports)))
     }
@@ -96,7 +104,7 @@ impl Cluster {
             return Err(reason);
         }
         for command in commands {
-            let result = self.run(operator, &format!("{} < <(yes)", command.replace("CLUSTER", "prod")));
+            let result = self.run(operator, &format!("without_prompts {}", command.replace("CLUSTER", "prod")));
             println!("       doctor advises `{command}`: {}", result.err().unwrap_or("done".to_owned()));
         }
         within(HEALING / 2, || test(self))

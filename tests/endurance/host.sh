@@ -9,6 +9,7 @@ cd / || exit
 ctl() { patronictl --strict "$@"; }
 sql() { runuser -u postgres -- psql -XAtq -c "$@"; }
 daemon() { setsid "${@:2}" </dev/null >>"/var/log/$1.log" 2>&1 & }
+without_prompts() { if [[ $("$@" --help) = *--force* ]]; then "$@" --force; else "$@"; fi; }
 
 # Usage: within SECONDS COMMAND...
 within() {
