@@ -62,3 +62,16 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
     lab.ok("db2", &format!("mkdir {unit}.d; printf '[Service]\\nRestartSec=15s\\n' >{unit}.d/slow.conf"));
     assert_eq!(lab.until("db1", "(patronictl doctor || true) | grep -o 'unit of db.'"), "unit of db2\n");
 }
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+#[real_time]
+fn the_primary_outlasts_the_loss_of_a_standby_that_leads_the_embedded_store() {
+    let lab = &mut Lab::new();
+    super::membership::follow_readme(lab);
+    lab.until("db1", "patronictl switchover --candidate db2 --force | grep Successfully");
+    assert_eq!(lab.leader("db2", "db1", 2), "db2");
+    lab.ok("db2", "patronictl raft | grep -w leader | grep 10.0.0.1");
+    lab.ok("db1", "ip link set eth0 down");
+    assert_eq!(lab.sql("db2", "SELECT pg_is_in_recovery() FROM pg_sleep(12)"), "f");
+}
