@@ -72,7 +72,7 @@ dynamicConfiguration:
 
 passwords:
   # A secret with the keys superuser-password, replication-password, rewind-password and restapi-password.
-  # Empty: the chart generates one. Tools that only render the chart, such as Argo CD, need an existing secret.
+  # Empty: the chart generates one.
   existingSecret: ""
 
 tls:

@@ -30,7 +30,10 @@ fn helm_without_secret(arguments: &[&str]) -> Result<String, String> {
 }
 
 fn render(options: &[&str]) -> Vec<Value> {
-    let text = helm(&[&["template", "demo"], options].concat()).unwrap_or_else(|error| panic!("{error}"));
+    objects(&helm(&[&["template", "demo"], options].concat()).unwrap_or_else(|error| panic!("{error}")))
+}
+
+fn objects(text: &str) -> Vec<Value> {
     text.split("\n---\n").map(|document| yaml::load(document, "chart").unwrap()).filter(Value::is_object).collect()
 }
 
@@ -164,10 +167,16 @@ fn mistakes_are_refused_by_key() {
 
 #[apply(system_test)]
 #[needs(Helm)]
-fn a_render_without_a_cluster_generates_no_passwords() {
-    let error = helm_without_secret(&["template", "demo"]).unwrap_err();
-    assert!(error.contains("set passwords.existingSecret"), "{error}");
-    assert_eq!(render(&[]), render(&[]));
+fn a_render_without_a_cluster_leaves_the_passwords_to_a_job() {
+    let text = helm_without_secret(&["template", "demo"]).unwrap();
+    assert_eq!(text, helm_without_secret(&["template", "demo"]).unwrap());
+    let mut all = objects(&text);
+    assert!(all.iter().all(|object| object["kind"] != "Secret"));
+    all.retain(|object| object["metadata"]["name"] == "demo-passwords");
+    all.iter().for_each(|object| fits_its_kind("the hook", object));
+    let command = of_kind(&all, "Job").pointer("/spec/template/spec/containers/0/command").unwrap();
+    assert_eq!(*command, json!(["patroni", "rollout", "--passwords", "default", "demo"]));
+    assert!(!helm(&["template", "demo"]).unwrap().contains("demo-passwords"));
 }
 
 #[apply(system_test)]

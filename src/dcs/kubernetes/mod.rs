@@ -17,6 +17,7 @@ mod lock;
 mod member;
 mod objects;
 mod options;
+mod passwords;
 mod record;
 mod rollout;
 mod site;

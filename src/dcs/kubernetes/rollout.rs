@@ -32,6 +32,9 @@ pub struct Rollout {
     /// Only remove the settings of RollingUpdate, which prevent a change to OnDelete, and exit
     #[arg(long)]
     prepare: bool,
+    /// Only generate the Secret of the same name for a new cluster, or protect an existing one from pruning, and exit
+    #[arg(long, conflicts_with = "prepare")]
+    passwords: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,11 +119,15 @@ impl Rollout {
     /// Passes each change of its state to `log`.
     ///
     /// # Errors
-    /// If it cannot start, or if `--prepare` fails. Other failures are logged and retried.
+    /// If it cannot start, or if `--prepare` or `--passwords` fails. Other failures are logged and retried.
     pub fn run(&self, log: impl Fn(&str)) -> std::io::Result<()> {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let section = Map::from_iter([("labels".to_owned(), json!({}))]);
             let caller = Caller::new(Options::of(&Store::new("kubernetes", section)), Clock::system());
+            if self.passwords {
+                log(&super::passwords::ensure(&caller, &self.namespace, &self.statefulset, REQUEST_TIMEOUT).await?);
+                return Ok(());
+            }
             if self.prepare {
                 let patch = Request::patch(self.path(), json!({"spec": {"updateStrategy": {"rollingUpdate": null}}}));
                 let answer = caller.ask_once(&patch, REQUEST_TIMEOUT).await.map_err(std::io::Error::other)?;
