@@ -1,10 +1,10 @@
 //! The `consul` section.
 
-use super::row::rule::{FLAG, PORT, STORE, TEXT, TEXTS, one_of};
+use super::row::rule::{Check, FLAG, PORT, Rule, TEXT, TEXTS, one_of};
 use super::row::{Change, Key, key};
 
 pub const KEYS: &[Key] = &[
-    key("host", STORE, "local Consul agent; 127.0.0.1 if unset")
+    key("host", Rule::Check(Check::ConsulHost), "local Consul agent; 127.0.0.1 if unset")
         .any_of()
         .env()
         .values("HOST:PORT")

@@ -29,6 +29,7 @@ pub(super) fn apply(check: Check, value: &Value, around: &Surroundings<'_>) -> R
         Check::Listen => listen(text.unwrap_or(""), false, around).map(no_notes),
         Check::ListenHosts => listen(text.unwrap_or(""), true, around).map(no_notes),
         Check::Store => store(text.ok_or("is not a string")?, around),
+        Check::ConsulHost => consul_host(text.unwrap_or(""), around),
         Check::StoreList => {
             let items = value.as_array().map(Vec::as_slice).unwrap_or_default();
             collect(items.iter().map(|item| item.as_str().ok_or("is not a list of strings")), around)
@@ -140,6 +141,19 @@ fn store(address: &str, around: &Surroundings<'_>) -> Result<Vec<String>, String
         }
     }
     Ok(notes)
+}
+
+/// Probes the address that the client would use.
+fn consul_host(address: &str, around: &Surroundings<'_>) -> Result<Vec<String>, String> {
+    if around.consul.get("url").is_some() {
+        return Ok(Vec::new());
+    }
+    split(address)?;
+    let (host, written) = split_port(address);
+    match around.consul["port"].as_u64().filter(|port| (1..=65535).contains(port)) {
+        Some(port) => store(&format!("{host}:{port}"), around),
+        None => store(&format!("{host}:{}", written.unwrap_or("8500")), around),
+    }
 }
 
 fn collect<'a>(

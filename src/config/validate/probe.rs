@@ -55,6 +55,7 @@ pub(super) struct Surroundings<'a> {
     pub probe: &'a dyn Probe,
     /// Accept listen ports that are in use.
     pub ignore_listen_port: bool,
+    pub consul: &'a Value,
     bin_dir: Option<&'a str>,
     bin_names: HashMap<&'a str, &'a str>,
 }
@@ -66,7 +67,7 @@ impl<'a> Surroundings<'a> {
         let bin_names = postgresql.and_then(|pg| pg.get("bin_name")).and_then(Value::as_object);
         let bin_names =
             bin_names.into_iter().flatten().filter_map(|(name, own)| Some((name.as_str(), own.as_str()?))).collect();
-        Self { probe, ignore_listen_port, bin_dir, bin_names }
+        Self { probe, ignore_listen_port, consul: tree.get("consul").unwrap_or(&Value::Null), bin_dir, bin_names }
     }
 
     /// The directory of the PostgreSQL binaries; `None`: search `PATH`.

@@ -25,6 +25,8 @@ pub enum Check {
     ListenHosts,
     /// A DCS `host:port`.
     Store,
+    /// `consul.host`, whose port can be another key.
+    ConsulHost,
     /// A list of DCS addresses.
     StoreList,
     /// A comma-separated string of DCS addresses.
@@ -159,6 +161,7 @@ impl Check {
             Self::ConnectAddress
             | Self::Listen
             | Self::ListenHosts
+            | Self::ConsulHost
             | Self::StoreWords
             | Self::DataDir
             | Self::Program => Some(Kind::Text),

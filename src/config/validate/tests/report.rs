@@ -99,6 +99,19 @@ fn unknown_keys_and_silent_stores_are_warned_of() {
 }
 
 #[test]
+fn consul_is_probed_on_the_port_that_the_client_uses() {
+    for (consul, wanted) in [
+        (json!({"host": "here"}), Some("consul.host here:8500 is not reachable")),
+        (json!({"host": "here:1", "port": 2}), Some("consul.host here:2 is not reachable")),
+        (json!({"host": "here:2", "port": 1}), None),
+        (json!({"host": "here:2", "url": "http://here:1"}), None),
+    ] {
+        let report = changed(&json!({"etcd3": null, "consul": consul}), &Machine::default());
+        assert_eq!(report.warnings.iter().map(|line| message(line)).find(|line| line.contains("reachable")), wanted);
+    }
+}
+
+#[test]
 fn what_the_agent_would_refuse_is_an_error_too() {
     let report = changed(&json!({"postgresql": {"pgpass": ["a"]}}), &Machine::default());
     assert_eq!(report.errors.len(), 1);
