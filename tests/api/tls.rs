@@ -119,6 +119,19 @@ impl Authority {
 }
 
 #[apply(system_test)]
+fn an_unfinished_handshake_gets_the_configured_time() {
+    use std::io::{Read as _, Write as _};
+    let (authority, timeout) = (Authority::new(), std::time::Duration::from_secs(3));
+    let (server, _) =
+        authority.server(|api| (api.handshake_timeout, api.request_timeout) = (timeout, timeout * 100)).unwrap();
+    let (started, mut stream) = (std::time::Instant::now(), TcpStream::connect(server.addresses()[0]).unwrap());
+    stream.set_read_timeout(Some(timeout * 10)).unwrap();
+    stream.write_all(&[0x16, 3, 1]).unwrap();
+    assert_eq!(stream.read(&mut [0]).unwrap(), 0);
+    assert!(started.elapsed() >= timeout);
+}
+
+#[apply(system_test)]
 fn client_certificates_are_asked_for_as_configured() {
     let authority = Authority::new();
     let (client, _) = authority.issue("client", 3, None);
