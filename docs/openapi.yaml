@@ -353,6 +353,7 @@ paths:
                     properties:
                       login_error: {type: string, nullable: true, description: Why the server has refused a new connection}
                       connections: {type: array, nullable: true, items: {type: integer}, description: 'Those in use, and the limit for ordinary roles'}
+                      changed_passwords: {type: array, items: {type: string}, description: The keys of postgresql.authentication whose roles have another password on this primary}
                       restart_seconds: {type: integer, nullable: true, description: RestartSec of the agent's systemd unit}
                       commits_stall: {type: boolean, description: Commits wait for standbys that confirm nothing}
                   host:

@@ -93,6 +93,8 @@ pub struct ServiceCheckup {
     pub commits_stall: bool,
     /// `RestartSec` of a unit in /etc, which no upgrade of the package replaces.
     pub restart_seconds: Option<u64>,
+    /// On a primary, the keys of `postgresql.authentication` whose roles have a password other than the configured one.
+    pub changed_passwords: Vec<String>,
 }
 
 /// What the databases need from the host, which replication does not copy.

@@ -65,6 +65,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         logins(member, if leads { Grade::Critical } else { Grade::Warning }, out);
         if leads {
             commits(report, member, out);
+            passwords(report, member, out);
         }
     }
 }
@@ -84,6 +85,26 @@ fn logins(member: &MemberReport<'_>, grade: Grade, out: &mut Findings) {
     }
     let advice = "End idle sessions (see pg_stat_activity), make the pools smaller, or raise max_connections.";
     out.add(grade, "logins", name, format!("{text}, so applications cannot log in"), advice);
+}
+
+fn passwords(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Findings) {
+    let membership = report.cluster.enrolled();
+    // A rotation changes the configuration before the role.
+    if membership.is_some_and(|it| it.rotation.is_some()) {
+        return;
+    }
+    for key in leader.checkup.iter().flat_map(|checkup| &checkup.server.service.changed_passwords) {
+        let text = format!(
+            "the {key} role's password differs from the configured one; ALTER ROLE or a pg_dumpall import may have changed it"
+        );
+        let advice = match membership {
+            Some(it) if key == "superuser" && !it.adopted => "Run `patronictl rotate passwords`.".to_owned(),
+            _ => format!(
+                "Run `\\password ROLE` in psql on the primary, and enter postgresql.authentication.{key}.password."
+            ),
+        };
+        out.add(Grade::Warning, "passwords", Some(leader.name()), text, &advice);
+    }
 }
 
 fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Findings) {
@@ -132,6 +153,12 @@ mod tests {
             .concat();
             assert!(found.contains(wanted) && found.starts_with("CRITICAL commits") != wanted.is_empty(), "{found}");
         }
+    }
+
+    #[test]
+    fn a_changed_password_is_a_warning() {
+        let found = sick(|report| server(report, 0).service.changed_passwords = vec!["replication".into()]).concat();
+        assert!(found.starts_with("WARNING passwords a: the replication role's password differs"), "{found}");
     }
 
     #[test]

@@ -183,7 +183,7 @@ async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<Session, 
     (found.wal_bytes, found.max_wal_size) = (look.wal_bytes, look.max_wal_size);
     (found.archiver_fails_at, found.archive_backlog) = (look.archiver_fails_at, look.archive_backlog);
     found.archiver_stall_seconds = look.archiver_stall_seconds;
-    found.service = service::look(&session).await?;
+    found.service = service::look(&session, &instance.settings().postgresql).await?;
     Ok(session)
 }
 

@@ -1,9 +1,11 @@
 //! The part of a checkup about logins, commits and installed versions.
 
 use crate::cluster::{ServiceCheckup, Versions};
-use crate::postgres::connection::session::Session;
+use crate::config::settings::Postgresql;
+use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
+use crate::postgres::provision::password;
 use crate::types::PgVersion;
 use std::path::Path;
 use std::time::Duration;
@@ -26,7 +28,7 @@ const WAITING: &str = "SELECT pg_catalog.min(query_start)::text || \
     FROM pg_catalog.pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < pg_catalog.now() - interval '10 s'";
 
 /// PostgreSQL 10 and later.
-pub(super) async fn look(session: &Session) -> Result<ServiceCheckup, SqlError> {
+pub(super) async fn look(session: &Session, postgresql: &Postgresql) -> Result<ServiceCheckup, SqlError> {
     let connections = session.query(CONNECTIONS).await?.first().and_then(|row| row.parse(0).zip(row.parse(1)));
     let waiting =
         async || Ok::<_, SqlError>(session.query(WAITING).await?.first().and_then(|row| row.parse::<String>(0)));
@@ -37,7 +39,28 @@ pub(super) async fn look(session: &Session) -> Result<ServiceCheckup, SqlError> 
         commits_stall = waiting().await? == Some(before);
     }
     let restart_seconds = tokio::task::spawn_blocking(|| restart_seconds(Path::new(UNIT))).await.unwrap_or_default();
-    Ok(ServiceCheckup { login_error: None, connections, commits_stall, restart_seconds })
+    let changed_passwords = changed_passwords(session, postgresql).await?;
+    Ok(ServiceCheckup { login_error: None, connections, commits_stall, restart_seconds, changed_passwords })
+}
+
+/// Open connections and `peer` logins outlast a changed password, so only its hash shows the change.
+async fn changed_passwords(session: &Session, postgresql: &Postgresql) -> Result<Vec<String>, SqlError> {
+    let Postgresql { superuser, replication, rewind, .. } = postgresql;
+    let rewind = rewind.as_ref().map(|user| ("rewind", user));
+    let mut changed = Vec::new();
+    for (key, user) in [("superuser", superuser), ("replication", replication)].into_iter().chain(rewind) {
+        let Some((role, secret)) = user.username.clone().zip(user.password.clone()) else { continue };
+        let sql = format!(
+            "SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = {} AND NOT pg_catalog.pg_is_in_recovery()",
+            literal(&role)
+        );
+        let Some(stored) = session.query(&sql).await?.first().and_then(|row| row.parse::<String>(0)) else { continue };
+        let comparison = tokio::task::spawn_blocking(move || password::matches(&role, secret.reveal(), &stored));
+        if matches!(comparison.await, Ok(Some(false))) {
+            changed.push(key.to_owned());
+        }
+    }
+    Ok(changed)
 }
 
 /// The last setting in a unit and its drop-ins. `None` unless it is in whole seconds.

@@ -21,6 +21,8 @@ const SILENCE: &str = "SELECT pg_catalog.set_config(name, value, false) FROM (VA
 const METHOD: &str = "SELECT pg_catalog.current_setting('password_encryption'), \
     (SELECT setting FROM pg_catalog.pg_settings WHERE name = 'scram_iterations')";
 const DEFAULT_ITERATIONS: usize = 4096;
+/// Limits the CPU time of a comparison.
+const MAX_COMPARED_ITERATIONS: usize = 100_000;
 
 /// The `synchronous_commit` of a change.
 #[derive(Clone, Copy, Debug)]
@@ -78,12 +80,31 @@ fn hashed(role: &str, password: &str, method: &str, iterations: usize) -> String
 
 /// The driver's function has a fixed number of iterations. `None` for a password that the server must normalize.
 fn scram(password: &str, iterations: usize) -> Option<String> {
+    let mut salt = [0; 16];
+    openssl::rand::rand_bytes(&mut salt).ok()?;
+    salted_scram(password, &salt, iterations)
+}
+
+/// Whether `stored`, a value of `rolpassword`, is a hash of this password. `None` if they cannot be compared.
+#[must_use]
+pub fn matches(role: &str, password: &str, stored: &str) -> Option<bool> {
+    if password.is_empty() || is_hash(password) || !is_hash(stored) {
+        return None;
+    }
+    let Some(rest) = stored.strip_prefix("SCRAM-SHA-256$") else {
+        return Some(md5(password.as_bytes(), role) == stored);
+    };
+    let (iterations, salt) = rest.split_once('$')?.0.split_once(':')?;
+    let iterations = iterations.parse::<usize>().ok().filter(|count| *count <= MAX_COMPARED_ITERATIONS)?;
+    Some(salted_scram(password, &BASE64_STANDARD.decode(salt).ok()?, iterations)? == stored)
+}
+
+fn salted_scram(password: &str, salt: &[u8], iterations: usize) -> Option<String> {
     if !password.is_ascii() {
         return None;
     }
-    let (mut salt, mut salted, digest) = ([0; 16], [0; 32], MessageDigest::sha256());
-    openssl::rand::rand_bytes(&mut salt).ok()?;
-    openssl::pkcs5::pbkdf2_hmac(password.as_bytes(), &salt, iterations, digest, &mut salted).ok()?;
+    let (mut salted, digest) = ([0; 32], MessageDigest::sha256());
+    openssl::pkcs5::pbkdf2_hmac(password.as_bytes(), salt, iterations, digest, &mut salted).ok()?;
     let key = PKey::hmac(&salted).ok()?;
     let sign = |text: &[u8]| Signer::new(digest, &key).ok()?.sign_oneshot_to_vec(text).ok();
     let parts = [salt.to_vec(), sha256(&sign(b"Client Key")?).to_vec(), sign(b"Server Key")?];
@@ -106,6 +127,16 @@ fn is_hash(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_password_is_compared_with_either_kind_of_hash() {
+        for stored in [md5(b"secret", "app"), scram_sha_256(b"secret"), scram("secret", 10).unwrap()] {
+            assert_eq!(matches("app", "secret", &stored), Some(true));
+            assert_eq!(matches("app", "other", &stored), Some(false));
+            assert_eq!(matches("app", &stored, &stored), None);
+        }
+        assert_eq!(matches("app", "secret", &scram_sha_256(b"secret").replace("$4096:", "$2000000000:")), None);
+    }
 
     #[test]
     fn a_hash_is_kept_and_a_password_that_resembles_one_is_hashed() {
