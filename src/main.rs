@@ -37,22 +37,34 @@ const DIFFERENT: u8 = 3;
 /// Threads for files and name lookups, which may block.
 const BLOCKING_THREADS: usize = 4;
 
+/// Each command has a parser of its own, so clap cannot list them.
+const COMMANDS: &str = "\
+Commands:
+  init                  Create a cluster with this host as its first member
+  join                  Add this host to a cluster that init created
+  leave                 Reset a removed host, so that it can join again
+  recover               Continue on this host after the loss of the majority
+  set-address           Give this host a new address
+  set-session-port      Open a port whose sessions survive a switchover
+  set-unlisted-clients  Set how strictly the proxy applies pg_hba
+  set-vip               Give the cluster a virtual IP address
+  vip                   Run the service for the virtual IP address
+  demo                  Run a whole cluster on this machine
+  health                Check that the local agent is alive
+  replay                Run recorded cycles through the HA rules again
+  rollout               Replace the outdated pods of a cluster on Kubernetes
+  test-webhook          Send a test message to the webhook
+  aws                   Tag the EC2 instance with its role, as a callback
+  barman                Restore from Barman, or switch its configuration
+  wale_restore          Create a standby from a WAL-E backup
+
+Each command has a --help. Without a command, patroni runs the agent.";
+
 #[derive(Parser)]
 #[command(name = "patroni", about = "High-availability agent for PostgreSQL", disable_version_flag = true)]
 #[command(infer_long_args = true, max_term_width = 80)]
-#[command(
-    after_help = "`patroni init` creates a cluster on this host, and `patroni join` adds a host; see `patroni init --help`.\n\
-    `patroni recover`, `patroni set-address` and `patroni leave` repair such a cluster; each has a --help.\n\
-    `patroni set-vip` gives such a cluster one address for all clients, which `patroni vip` maintains.\n\
-    `patroni set-session-port` gives it a port whose sessions survive a switchover.\n\
-    `patroni set-unlisted-clients` sets how strictly its proxy applies pg_hba.\n\
-    `patroni demo` starts a whole cluster on this machine; see `patroni demo --help`.\n\
-    `patroni replay FILE` runs recorded cycles through the HA rules again; see `patroni replay --help`.\n\
-    `patroni health [CONFIGFILE]` checks that the agent is alive, for container health checks.\n\
-    `patroni rollout` replaces the outdated pods of a cluster on Kubernetes; see `patroni rollout --help`.\n\
-    `patroni test-webhook [CONFIGFILE]` sends a test message to the webhook.\n\
-    `patroni aws`, `patroni barman` and `patroni wale_restore` are programs for callbacks and replica creation; each has a --help."
-)]
+#[command(override_usage = "patroni [OPTIONS] [CONFIGFILE]\n       patroni <COMMAND>", after_help = COMMANDS)]
+#[command(help_template = "{about}\n\n{usage-heading} {usage}{after-help}\n\n{all-args}")]
 struct Arguments {
     /// YAML file or directory of YAML files. Default: the YAML in PATRONI_CONFIGURATION, then the PATRONI_* variables
     configfile: Option<PathBuf>,

@@ -194,9 +194,10 @@ fn options_of_the_agent() {
     let listed: BTreeSet<String> =
         rows.iter().filter(|row| !row[0].starts_with("`replay")).flat_map(|row| options(&row[0])).collect();
     assert_eq!(listed, known);
-    for (command, row) in [("patroni replay FILE", "`replay FILE`"), ("patroni demo", "`demo`")] {
-        assert!(help.contains(command) && rows.iter().any(|r| r[0] == row), "{command}");
-    }
+    let first_word = |text: &str| text.split_whitespace().next().unwrap().to_owned();
+    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let names = rows.iter().flat_map(|row| row[0].split('`').skip(1).step_by(2)).filter(|name| !name.starts_with('-'));
+    assert_eq!(commands.map(first_word).collect::<BTreeSet<_>>(), names.map(first_word).collect::<BTreeSet<_>>());
 }
 
 #[apply(system_test)]
