@@ -64,7 +64,7 @@ release: ## Build optimised binaries in target/release
 	$(CARGO) build --release --bins
 
 package: ## Build a Debian package in target/debian
-	@scripts/install-deps build
+	@scripts/install-deps build package
 	@scripts/package
 
 clean: ## Remove build output
