@@ -1,5 +1,6 @@
 //! The options of `init` and `join`.
 
+use super::output::Format;
 use crate::cluster::membership::API_PORT;
 use crate::config::membership::CONFIG_FILE;
 use crate::membership::join::{is_host, is_name};
@@ -84,6 +85,9 @@ pub struct JoinArguments {
     /// Join as a voter of the embedded store without PostgreSQL
     #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "session_port", "unlisted_clients", "data_dir", "bin_dir"])]
     pub witness: bool,
+    /// Wait up to this long until PEER is running and its cluster has a leader
+    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..))]
+    pub wait: Option<u32>,
     #[command(flatten)]
     pub host: HostArguments,
 }
@@ -144,6 +148,9 @@ pub struct HostArguments {
     /// Run the checks and print what would be written, without changing anything
     #[arg(long)]
     pub dry_run: bool,
+    /// Output format. With json, the result says whether anything changed, and progress goes to standard error
+    #[arg(short, long, default_value = "pretty")]
+    pub format: Format,
 }
 
 fn name(text: &str) -> Result<String, &'static str> {

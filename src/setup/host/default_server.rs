@@ -77,14 +77,16 @@ pub fn step(machine: &Machine<'_>, ports: &Ports) -> Option<String> {
     new_map(machine, hidden_port(ports)?).map(|_| format!("make this server the default of psql in {MAP}"))
 }
 
-/// Makes the member's server the default, or says how to reach it.
-pub fn select(machine: &Machine<'_>, state: &State) {
-    let Some(port) = state.entry().ok().and_then(|entry| hidden_port(&entry.ports)) else { return };
+/// Makes the member's server the default, or says how to reach it. Returns whether the default changed.
+pub fn select(machine: &Machine<'_>, state: &State) -> bool {
+    let Some(port) = state.entry().ok().and_then(|entry| hidden_port(&entry.ports)) else { return false };
+    let before = fs::read(MAP).ok();
     say(match new_map(machine, port).map(|map| durable::replace(Path::new(MAP), map.as_bytes(), 0o644)) {
         Some(Ok(())) => format!("`psql` now connects to this server by default, on port {port} ({MAP})"),
         Some(Err(error)) => format!("WARNING: cannot write {MAP}: {error}. Connect with `psql -p {port}`"),
         None => format!("WARNING: `psql` without options does not connect to {}; use `psql -p {port}`", state.scope),
     });
+    fs::read(MAP).ok() != before
 }
 
 /// Undoes [`select`].

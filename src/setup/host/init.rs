@@ -5,11 +5,12 @@ use super::args::InitArguments;
 use super::from_backup::{self, Source};
 use super::machine::Machine;
 use super::network::{self, Reserved};
+use super::output::{Format, Invitation, Outcome};
 use super::service::Service;
 use super::sizing::{Capacity, merge};
 use super::template::{ExternalDcs, Template};
 use super::wait::{BUDGET, Observer};
-use super::{block_on, default_server, files, programs, repeat, say, text, vip};
+use super::{activate, block_on, default_server, files, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::defaults::{self, SHORT_TTL, USUAL_TTL, sizes_in};
@@ -29,10 +30,11 @@ use std::sync::Arc;
 /// Applications log in with a password over TLS, from any address.
 const PG_HBA: [&str; 2] = ["local all all peer", "hostssl all all all scram-sha-256"];
 
-pub fn run(args: &InitArguments) -> Result<(), String> {
+pub fn run(args: &InitArguments) -> Result<Outcome, String> {
     let machine = Machine::new(&args.host)?;
     machine.require_user()?;
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
+    let is_new = completed.is_none();
     let state = match completed {
         Some(state) if state.scope == args.name => {
             let dcs = args.dcs_url.as_deref().map(|url| external_dcs(url, &args.dcs_option)).transpose()?;
@@ -54,15 +56,15 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
         }
         None => create(args, &machine, &service)?,
     };
-    let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
-    default_server::select(&machine, &state);
-    service.start()?;
-    vip::start(&machine, &service)?;
+    let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(Outcome::default()) };
+    let changed = activate::run(&machine, &state, &service)? || is_new;
+    let mut outcome = Outcome::new(&state, &machine.dir, changed);
     if args.host.no_start {
         say("Then get a token for the other hosts with `patronictl token create`.");
-        return Ok(());
+        return Ok(outcome);
     }
-    block_on(async {
+    outcome.changed |= args.alt_name.iter().any(|name| !state.membership.alt_names.contains(name));
+    let invitation = block_on(async {
         tokio::select! {
             result = finish(&machine, &state, &service, args) => result,
             // A restore has replaced the default action of the signal.
@@ -70,7 +72,9 @@ pub fn run(args: &InitArguments) -> Result<(), String> {
                 Err("interrupted; the agent keeps running, and this command can be run again".to_owned())
             }
         }
-    })
+    })?;
+    outcome.invitation = Some(invitation);
+    Ok(outcome)
 }
 
 /// Checks the host and writes its files. `None` after a dry run.
@@ -245,7 +249,12 @@ pub(super) fn read_cluster(machine: &Machine<'_>, dcs: &ExternalDcs, scope: &str
     machine.as_user(|| block_on(read)).map_err(failed)
 }
 
-async fn finish(machine: &Machine<'_>, state: &State, service: &Service, args: &InitArguments) -> Result<(), String> {
+async fn finish(
+    machine: &Machine<'_>,
+    state: &State,
+    service: &Service,
+    args: &InitArguments,
+) -> Result<Invitation, String> {
     let observer = Observer::new(&machine.args.config)?;
     let cluster = observer.until_ready(&state.name, service.log()).await?;
     for name in args.alt_name.iter().filter(|name| !state.membership.alt_names.contains(name)) {
@@ -270,7 +279,11 @@ async fn finish(machine: &Machine<'_>, state: &State, service: &Service, args: &
         say(format!("These settings need a restart: {names}. When it suits you, run `patronictl restart {scope}`."));
     }
     let own = if state.own_files.is_some() { " --cert-file FILE --key-file FILE --ca-file FILE" } else { "" };
-    say(format!("Within an hour, run this on each further host:\n  sudo patroni join {peer} {}{own}", token.reveal()));
+    let token = token.reveal();
+    // Scripts log the progress messages.
+    if args.host.format == Format::Pretty {
+        say(format!("Within an hour, run this on each further host:\n  sudo patroni join {peer} {token}{own}"));
+    }
     say(format!("Clients need a copy of {}, and connect to:", ca_file.display()));
     say(format!("  {}", crate::cluster::client_uri(&cluster, crate::cluster::Target::Primary).unwrap_or_default()));
     say("When all hosts have joined, give applications the string of `patronictl dsn --uri --direct`.");
@@ -278,7 +291,7 @@ async fn finish(machine: &Machine<'_>, state: &State, service: &Service, args: &
     if !BackupStatus::of(&cluster, now).enabled {
         say(from_backup::hint(&args.backup, scope));
     }
-    Ok(())
+    Ok(Invitation { peer, token })
 }
 
 fn explain_access(machine: &Machine<'_>, state: &State) -> Result<(), String> {

@@ -3,11 +3,12 @@
 use super::args::JoinArguments;
 use super::machine::{Machine, PENDING_KEY};
 use super::network::{self, Reserved};
+use super::output::Outcome;
 use super::service::{self, Service};
 use super::sizing::Capacity;
 use super::template::{ExternalDcs, Template};
-use super::wait::{Observer, host_checkup};
-use super::{block_on, default_server, files, init, programs, repeat, say, text, vip};
+use super::wait::{Observer, host_checkup, until_joinable};
+use super::{activate, block_on, default_server, files, init, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
 use crate::config::hba::Unlisted;
@@ -26,10 +27,11 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub fn run(args: &JoinArguments) -> Result<(), String> {
+pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     let token = read_token(&args.token)?;
     let mut machine = Machine::new(&args.host)?;
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
+    let is_new = completed.is_none();
     let state = match completed {
         Some(state) => {
             let own = membership::read(&authority_file(&state, &machine.dir)).and_then(|file| pki::fingerprint(&file));
@@ -46,14 +48,13 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
             say(format!("This host is the member {} of {} already", state.name, state.scope));
             Some(state)
         }
-        None => enroll(args, &mut machine, &Peer::verify(&args.peer, token)?, &service)?,
+        None => enroll(args, &mut machine, &Peer::verify(&args.peer, token, args.wait)?, &service)?,
     };
-    let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(()) };
-    default_server::select(&machine, &state);
-    service.start()?;
-    vip::start(&machine, &service)?;
+    let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(Outcome::default()) };
+    let changed = activate::run(&machine, &state, &service)? || is_new;
+    let outcome = Outcome::new(&state, &machine.dir, changed);
     if args.host.no_start {
-        return Ok(());
+        return Ok(outcome);
     }
     let cluster = block_on(async { Observer::new(&args.host.config)?.until_ready(&state.name, service.log()).await })?;
     let role = if cluster.member(&state.name).is_some() { "member" } else { "witness" };
@@ -63,7 +64,8 @@ pub fn run(args: &JoinArguments) -> Result<(), String> {
     }
     let voters = block_on(async { Ok(Observer::new(&args.host.config)?.voters().await) })?;
     cluster.enrolled().and_then(|membership| membership.witness_advice(voters)).into_iter().for_each(say);
-    block_on(warn_of_host(args, &state))
+    block_on(warn_of_host(args, &state))?;
+    Ok(outcome)
 }
 
 /// Only a running copy shows which libraries and collations this host lacks.
@@ -100,12 +102,15 @@ struct Peer {
 
 impl Peer {
     /// Fetches the CA file without sending anything, and compares it with the token.
-    fn verify(given: &str, token: JoinToken) -> Result<Self, String> {
+    fn verify(given: &str, token: JoinToken, wait: Option<u32>) -> Result<Self, String> {
         let place = split_host_port(given, API_PORT).filter(|(host, _)| join::is_host(host));
         let (host, port) = place.ok_or_else(|| format!("'{given}' is not HOST or HOST:PORT"))?;
         let url = format!("https://{}/join", address::join(&host, port));
         let tls = ClientTls { verify: Verify::None, ..ClientTls::default() };
         let client = HttpClient::new(HttpOptions { tls, basic_auth: None });
+        if let Some(seconds) = wait {
+            block_on(until_joinable(&client, &address::join(&host, port), seconds))?;
+        }
         let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: CONNECT_TIMEOUT };
         let foreign = || format!("{given} is not a member of a cluster that `patroni init` created");
         let answer = block_on(async {

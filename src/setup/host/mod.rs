@@ -1,6 +1,7 @@
 //! `patroni init` and `patroni join`. Both check everything first and write the configuration file last. If that file
 //! exists, an earlier run got that far, and they only start the agent and wait. Errors are messages for the operator.
 
+mod activate;
 mod adopt;
 mod args;
 mod default_server;
@@ -10,6 +11,7 @@ mod init;
 mod join;
 mod machine;
 mod network;
+mod output;
 mod programs;
 mod release;
 pub mod repair;
@@ -21,22 +23,20 @@ mod vip;
 mod wait;
 
 pub use args::{InitArguments, JoinArguments};
+use output::say;
 
 /// Runs `patroni init` and returns the exit code.
 #[must_use]
 pub fn init(arguments: &InitArguments) -> u8 {
-    super::finish(init::run(arguments).map_err(|error| format!("patroni init: {error}")))
+    let result = output::report(arguments.host.format, || init::run(arguments));
+    super::finish(result.map_err(|error| format!("patroni init: {error}")))
 }
 
 /// Runs `patroni join` and returns the exit code.
 #[must_use]
 pub fn join(arguments: &JoinArguments) -> u8 {
-    super::finish(join::run(arguments).map_err(|error| format!("patroni join: {error}")))
-}
-
-/// Prints a line. The work goes on if nobody reads it.
-fn say(line: impl std::fmt::Display) {
-    super::show(&format!("{line}\n")).unwrap_or_default();
+    let result = output::report(arguments.host.format, || join::run(arguments));
+    super::finish(result.map_err(|error| format!("patroni join: {error}")))
 }
 
 pub(super) fn block_on<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {

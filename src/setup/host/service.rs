@@ -9,6 +9,8 @@ use std::time::Duration;
 
 const UNIT: &str = include_str!("../../../deploy/systemd/patroni.service");
 const UNIT_PROGRAM: &str = "ExecStart=/usr/local/bin/patroni";
+const NEEDRESTART: &str = include_str!("../../../deploy/systemd/needrestart.conf");
+const NEEDRESTART_FILE: &str = "/etc/needrestart/conf.d/patroni.conf";
 /// In systemd's order of precedence.
 pub const UNIT_FILES: [&str; 3] = [
     "/etc/systemd/system/patroni.service",
@@ -73,31 +75,41 @@ impl Service {
         let start = "enable and start patroni.service".to_owned();
         match self {
             Self::Manual(command) => vec![format!("leave it to you to run: {command}")],
-            Self::NewUnit(_) => vec![format!("write {}", UNIT_FILES[0]), start],
+            Self::NewUnit(_) => {
+                let files = missing_needrestart_file().into_iter().chain([Path::new(UNIT_FILES[0])]);
+                files.map(|file| format!("write {}", file.display())).chain([start]).collect()
+            }
             Self::Installed(config) if config == Path::new(CONFIG_FILE) => vec![start],
             Self::Installed(config) => vec![format!("link {} to {CONFIG_FILE}", config.display()), start],
         }
     }
 
-    pub fn start(&self) -> Result<(), String> {
+    /// Returns whether it changed anything.
+    pub fn start(&self) -> Result<bool, String> {
         match self {
             Self::Manual(command) => {
                 say(format!("Start the agent, unless it is running:\n  {command}"));
-                return Ok(());
+                return Ok(false);
             }
-            Self::NewUnit(text) => files::create(Path::new(UNIT_FILES[0]), text.as_bytes(), 0o644, None)?,
+            Self::NewUnit(text) => {
+                if let Some(file) = missing_needrestart_file() {
+                    files::create(file, NEEDRESTART.as_bytes(), 0o644, None)?;
+                }
+                files::create(Path::new(UNIT_FILES[0]), text.as_bytes(), 0o644, None)?;
+            }
             // The unit of the Debian package reads config.yml, as that of Python Patroni does.
             Self::Installed(config) if config.symlink_metadata().is_err() => {
                 let linked = std::os::unix::fs::symlink(CONFIG_FILE, config);
                 linked.map_err(|error| format!("cannot create {}: {error}", config.display()))?;
             }
+            Self::Installed(_) if is_enabled_and_active("patroni") => return Ok(false),
             Self::Installed(_) => {}
         }
         run("systemctl", &["daemon-reload"])?;
         run("systemctl", &["enable", "patroni"])?;
         run("systemctl", &["start", "--no-block", "patroni"])?;
         say("Started patroni.service");
-        Ok(())
+        Ok(true)
     }
 
     /// Runs `systemctl` on the unit, if there is one.
@@ -109,6 +121,15 @@ impl Service {
     pub fn log(&self) -> &'static str {
         if matches!(self, Self::Manual(_)) { "the agent's output" } else { "`journalctl -u patroni`" }
     }
+}
+
+/// `None` if needrestart is not installed, or has the file already.
+fn missing_needrestart_file() -> Option<&'static Path> {
+    Some(Path::new(NEEDRESTART_FILE)).filter(|file| file.parent().is_some_and(Path::is_dir) && !file.exists())
+}
+
+pub fn is_enabled_and_active(unit: &str) -> bool {
+    ["is-enabled", "is-active"].into_iter().all(|verb| run("systemctl", &[verb, unit]).is_ok())
 }
 
 /// A witness needs no PostgreSQL package, which would have created the user.

@@ -1,7 +1,7 @@
 //! The checks and the service for a virtual IP address.
 
 use super::machine::Machine;
-use super::service::{Service, UNIT_FILES, quoted, run, unit_text};
+use super::service::{Service, UNIT_FILES, is_enabled_and_active, quoted, run, unit_text};
 use super::{block_on, files, say, text};
 use crate::membership::{self, OwnFiles, pki};
 use crate::sys::vip::{self, Network};
@@ -38,8 +38,9 @@ fn unit_files() -> [PathBuf; 3] {
 }
 
 /// Starts `patroni vip` in the same way as the agent, if the configuration has an address.
-pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<(), String> {
-    let Some(address) = configured(machine) else { return Ok(()) };
+/// Returns whether it changed anything.
+pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<bool, String> {
+    let Some(address) = configured(machine) else { return Ok(false) };
     let program = std::env::current_exe().map_err(text)?;
     if matches!(agent, Service::Manual(_)) {
         let (user, rights) = (&machine.user, "+net_admin,+net_raw");
@@ -49,8 +50,9 @@ pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<(), String> {
             quoted(&program),
             quoted(&machine.args.config)
         ));
-        return Ok(());
+        return Ok(false);
     }
+    let changed = !is_enabled_and_active(NAME);
     if !unit_files().iter().any(|file| file.exists()) {
         files::create(&unit_files()[0], unit_text(UNIT, &program).as_bytes(), 0o644, None)?;
         run("systemctl", &["daemon-reload"])?;
@@ -59,7 +61,7 @@ pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<(), String> {
     for _ in 0..START_SECONDS * 10 {
         if vip::is_claimed(address) {
             say(format!("Started {NAME}.service"));
-            return Ok(());
+            return Ok(changed);
         }
         std::thread::sleep(std::time::Duration::from_millis(100));
     }

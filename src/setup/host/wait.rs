@@ -15,6 +15,7 @@ use std::time::Duration;
 
 pub const BUDGET: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(200);
+const PEER_POLL: Duration = Duration::from_secs(1);
 /// The wait ends when nothing has changed for this long.
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
 /// The interval between lines about the same copy.
@@ -25,6 +26,38 @@ pub async fn host_checkup(http: &HttpClient, address: &str, port: u16) -> Option
     let url = format!("https://{}/doctor", crate::types::address::join(address, port));
     let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: BUDGET * 2 };
     serde_json::from_slice::<Checkup>(&http.send(request).await.ok()?.body).ok()?.server.host
+}
+
+/// Waits until the member at `peer` runs PostgreSQL and knows a leader. The peer is not verified yet, so it gets no token.
+pub async fn until_joinable(http: &HttpClient, peer: &str, seconds: u32) -> Result<(), String> {
+    let mut last = "no response".to_owned();
+    let poll = async {
+        while let Err(reason) = check_peer(http, peer).await {
+            if reason != last {
+                say(format!("Waiting for {peer}: {reason}"));
+                last = reason;
+            }
+            tokio::time::sleep(PEER_POLL).await;
+        }
+    };
+    let result = tokio::time::timeout(Duration::from_secs(seconds.into()), poll).await;
+    result.map_err(|_| format!("{peer} is not ready after {seconds} s: {last}; check its agent and the firewall"))
+}
+
+async fn check_peer(http: &HttpClient, peer: &str) -> Result<(), String> {
+    let get = async |path: &str| {
+        let url = format!("https://{peer}/{path}");
+        http.send(HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: BUDGET })
+            .await
+            .map_err(text)
+    };
+    if get("health").await?.status != 200 {
+        return Err("PostgreSQL is not running".to_owned());
+    }
+    let cluster = get("cluster").await?.json().unwrap_or_default();
+    let mut members = cluster["members"].as_array().into_iter().flatten();
+    let has_leader = members.any(|member| member["role"] == "leader" || member["role"] == "standby_leader");
+    has_leader.then_some(()).ok_or_else(|| "the cluster has no leader".to_owned())
 }
 
 pub struct Observer {

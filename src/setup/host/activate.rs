@@ -1,0 +1,11 @@
+//! The steps that each run of `init` and `join` repeats.
+
+use super::machine::Machine;
+use super::service::Service;
+use super::{default_server, vip};
+use crate::membership::State;
+
+/// Selects the server for `psql` and starts the services. Returns whether that changed the host.
+pub fn run(machine: &Machine<'_>, state: &State, service: &Service) -> Result<bool, String> {
+    Ok([default_server::select(machine, state), service.start()?, vip::start(machine, service)?].contains(&true))
+}
