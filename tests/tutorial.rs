@@ -1,4 +1,4 @@
-//! Runs the commands of install.md, tutorial.md and disasters.md as written, and compares their output.
+//! Runs the commands of the manual's step-by-step pages as written, and compares their output.
 //! `membership` tests `patroni init` and `patroni join` on the same hosts.
 //!
 //! The hosts are namespaces of this machine, so the tests need root.
@@ -7,6 +7,7 @@
 mod backups;
 mod defaults;
 mod drivers;
+mod first_week;
 pub mod lab;
 mod lease;
 mod membership;
@@ -19,9 +20,16 @@ use page::Step;
 use std::time::{Duration, Instant};
 
 /// The only commands that are not run. A host boots with their results: the packages and the built binaries.
-const SKIPPED: [&str; 3] = ["apt-get install -y postgresql", "apt-get install -y pgbackrest", "make release"];
-/// The test performs this command itself. The host boots again at its next prompt.
+const SKIPPED: [&str; 5] = [
+    "apt-get install -y postgresql",
+    "apt-get install -y pgbackrest",
+    "apt-get update && apt-get upgrade -y --with-new-pkgs",
+    "make release",
+    "make package",
+];
+/// The test performs these commands itself. The host boots again at its next prompt.
 const POWER_OFF: &str = "systemctl poweroff --force --force";
+const REBOOT: &str = "systemctl reboot";
 /// Commands that are repeated until their output matches, as a reader would repeat them while the cluster changes.
 /// A switchover is refused if a busy machine delays the candidate's response.
 const REPEATED: [&str; 5] = [" list", "patronictl switchover", "systemctl is-active", "-c 'SELECT ", "-c 'SHOW "];
@@ -32,13 +40,15 @@ fn the_install_page_works() {
     let mut lab = Lab::new();
     lab.start_etcd();
     follow(&mut lab, "docs/getting-started/install.md", &["db1", "db2"]);
+    assert_eq!(lab.ok("db2", "pg_lsclusters --no-header"), "", "Debian's tools could stop or delete the server");
+    assert_eq!(lab.ok("db2", "curl -so /dev/null -w '%{http_code}' -X POST http://10.0.0.2:8008/reload"), "401");
 }
 
 #[apply(system_test)]
 #[needs(Hosts)]
 #[real_time]
 fn the_tutorial_works() {
-    let mut lab = Lab::new();
+    let mut lab = Lab::with_package();
     follow(&mut lab, "docs/getting-started/tutorial.md", &["db1", "db2", "db3"]);
     let data =
         |lab: &Lab| lab.run("db1", "postgres", "pg_dump --data-only --inserts | grep INSERT; patronictl show-config");
@@ -54,7 +64,8 @@ fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
     // The pages are written for PostgreSQL 15.
     let page = page.replace("/15/", &format!("/{}/", lab.major)).replace(" 15 main", &format!(" {} main", lab.major));
     let steps = page::steps(&page);
-    assert!(steps.len() > 10, "{steps:?}");
+    let prompts = page.lines().filter(|line| line.starts_with("root@") || line.starts_with("postgres@")).count();
+    assert!(prompts > 0 && steps.len() == prompts, "{steps:?}");
     let (mut has_failed_over, mut token) = (false, String::new());
     for step in steps.into_iter().filter(|step| !SKIPPED.contains(&step.command.as_str())) {
         let step = &Step { command: step.command.replace("TOKEN", &token), ..step };
@@ -64,6 +75,11 @@ fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
             if step.command == POWER_OFF {
                 lab.power_off(host);
                 has_failed_over = true;
+                continue;
+            }
+            if step.command == REBOOT {
+                lab.ok(host, "systemctl stop patroni");
+                lab.power_off(host);
                 continue;
             }
             let output = run(lab, host, step, has_failed_over).unwrap_or_else(|output| {
@@ -79,8 +95,10 @@ fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
 fn run(lab: &Lab, host: &str, step: &Step, has_failed_over: bool) -> Result<String, String> {
     let end = Instant::now() + TIMEOUT;
     let may_repeat = REPEATED.iter().any(|part| step.command.contains(part));
+    // A playbook runs many commands.
+    let timeout = if step.command.starts_with("ansible-playbook") { TIMEOUT * 3 } else { TIMEOUT };
     loop {
-        let (succeeded, output) = lab.run(host, &step.user, &step.command);
+        let (succeeded, output) = lab.run_within(host, &step.user, &step.command, timeout);
         let is_shown =
             page::matches(&step.output, &output) || has_failed_over && page::matches(&swapped(&step.output), &output);
         if succeeded && is_shown {

@@ -102,8 +102,10 @@ fn create(lab: &mut Lab) -> String {
     run(lab, "db1", "sudo -u postgres psql -c \"CREATE USER app SUPERUSER PASSWORD 'app'\"");
     write(lab, "CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders VALUES (1)");
     wait(lab, "db1", "patronictl doctor | grep -c '^WARNING .*has no backups'", "1");
+    assert!(run(lab, "db1", "patroni init --name prod").contains("The cluster has no backups yet"));
     assert!(run(lab, "db1", "! patronictl backup enable --repo /var/lib/postgresql/own").contains("is not shared"));
     let output = run(lab, "db1", "install -d -o postgres /mnt/backups; patronictl backup enable --repo /mnt/backups");
+    assert!(!run(lab, "db1", "patroni init --name prod").contains("no backups"));
     run(lab, "db3", &join);
     run(lab, "db3", "grep 'created using the backup repository' /var/log/patroni.log");
     wait(lab, "db1", "patronictl list | grep -c 'Quorum Standby.*streaming'", "2");

@@ -89,6 +89,19 @@ impl Lab {
         Self { hosts: BTreeMap::new(), etcd: None, switch, dir, major: newest_debian_major().unwrap() }
     }
 
+    /// Hosts that have the result of `make package`, can install it, and admit each other's root by SSH.
+    pub fn with_package() -> Self {
+        let lab = Self::new();
+        let (dir, built) = (lab.dir.path().display(), Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap());
+        lab.on_switch(&format!(
+            "PATRONI_BUILT='{}' '{ROOT}/scripts/package' {dir}/package/; mkdir {dir}/ssh; cd {dir}/ssh
+            dropbearkey -t ed25519 -f host_key | grep ^ssh- >authorized_keys
+            dropbearconvert dropbear openssh host_key id_ed25519; sed 's/^/* /' authorized_keys >known_hosts",
+            built.display()
+        ));
+        lab
+    }
+
     /// Starts one etcd that serves the addresses 10.0.0.11 to 10.0.0.13.
     pub fn start_etcd(&mut self) {
         self.on_switch("for n in 11 12 13; do ip address add 10.0.0.$n/24 dev switch; done");
@@ -167,10 +180,14 @@ impl Lab {
     /// Runs a command in the user's home directory. Exported variables persist until the host is powered off.
     /// Returns whether it succeeded, and its combined output.
     pub fn run(&self, name: &str, user: &str, script: &str) -> (bool, String) {
+        self.run_within(name, user, script, TIMEOUT)
+    }
+
+    pub fn run_within(&self, name: &str, user: &str, script: &str, timeout: Duration) -> (bool, String) {
         let session = format!("/tmp/session-{user}");
         // `-e` ignores the status of a negation or a list.
         let script = format!("touch {session}; . {session}; cd\n{script}\ntest $? = 0\nexport -p >{session}");
-        self.start(name, user, &script, TIMEOUT).wait()
+        self.start(name, user, &script, timeout).wait()
     }
 
     /// Starts a command in a shell of its own.

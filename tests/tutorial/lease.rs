@@ -55,6 +55,7 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
     lab.until("db1", "patronictl list | grep 'creating replica'");
     lab.power_off("db2");
     lab.ok("db1", "patronictl edit-config --force -s postgresql.basebackup.max-rate=null");
+    lab.until("db1", "(patronictl doctor || true) | grep '1 of 1 voters'");
     lab.ok("db2", &format!("patroni join db1 {token}"));
     lab.until("db1", "(patronictl doctor || true) | grep '2 of 2 voters'");
 

@@ -71,7 +71,10 @@ fn stable_lines(text: &str) -> Vec<String> {
 
 /// The join token in an output.
 pub fn token_in(output: &str) -> Option<String> {
-    output.split_whitespace().find(|word| JoinToken::parse(word).is_some()).map(str::to_owned)
+    output
+        .split(|c: char| c.is_whitespace() || c == '"')
+        .find(|word| JoinToken::parse(word).is_some())
+        .map(str::to_owned)
 }
 
 /// WAL positions, dates, times, tokens and system identifiers.
