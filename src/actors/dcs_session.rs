@@ -10,6 +10,8 @@ use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, Operation, Revision, Status};
 use crate::config::Settings;
 use crate::dcs::{Dcs, DcsError, FailoverRequest};
+use crate::diagnosis::doctor::DcsReport;
+use crate::diagnosis::probes;
 use crate::ha::{Command, Outcome};
 use crate::types::{Lsn, Mono};
 use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, ResponseFuture};
@@ -29,6 +31,13 @@ const START_PAUSE: Duration = Duration::from_secs(5);
 const CHANGE_PAUSE: Duration = Duration::from_millis(20);
 /// Lets the client's own timeout fire first, because only that makes it switch to another server.
 const OWN_TIMEOUT_FIRST: Duration = Duration::from_millis(20);
+/// How long a check is reused after its write has succeeded, because etcd keeps every revision by default.
+const CHECK_VALID_FOR: Duration = Duration::from_mins(1);
+
+/// Checks the DCS as `patronictl doctor` does, with this timeout.
+#[derive(Debug, Message)]
+#[rtype(result = "Option<DcsReport>")]
+pub struct CheckStore(pub Duration);
 
 /// Reads the DCS immediately, for the REST API.
 #[derive(Debug, Message)]
@@ -98,6 +107,8 @@ pub struct DcsSession {
     clock: Clock,
     /// Expiry of the last lease that the DCS has granted.
     lease_until: Rc<Cell<Option<Mono>>>,
+    /// The last check whose write has succeeded.
+    checked: Rc<RefCell<Option<(Mono, DcsReport)>>>,
 }
 
 impl DcsSession {
@@ -110,6 +121,7 @@ impl DcsSession {
             watch: None,
             listener: None,
             told: Rc::default(),
+            checked: Rc::default(),
             clock,
             lease_until: Rc::default(),
         }
@@ -168,6 +180,25 @@ impl Handler<ReadStore> for DcsSession {
             }
             answer(msg.answer, result);
         });
+    }
+}
+
+impl Handler<CheckStore> for DcsSession {
+    type Result = ResponseFuture<Option<DcsReport>>;
+
+    fn handle(&mut self, CheckStore(timeout): CheckStore, _ctx: &mut Self::Context) -> Self::Result {
+        let (dcs, checked, now) = (self.dcs.clone(), Rc::clone(&self.checked), self.clock.mono());
+        let recent = checked.borrow().clone().filter(|(at, _)| now.since(*at) < CHECK_VALID_FOR);
+        Box::pin(async move {
+            if let Some((_, report)) = recent {
+                return Some(report);
+            }
+            let report = probes::dcs(dcs.as_ref(), timeout, timeout).await;
+            if !matches!(report.write, Some(Err(_))) {
+                checked.replace(Some((now, report.clone())));
+            }
+            Some(report)
+        })
     }
 }
 

@@ -37,6 +37,7 @@ use crate::cluster::{
 };
 use crate::config::hba::LoadedRules;
 use crate::dcs::{DcsError, FailoverRequest};
+use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, Request};
@@ -165,6 +166,11 @@ pub trait Gateway: Send + Sync {
 
     /// Reads all groups of a Citus cluster. `None` without Citus or if the DCS does not respond.
     async fn load_groups(&self) -> Option<Groups> {
+        None
+    }
+
+    /// Checks the DCS as `patronictl doctor` does. `None` if it was not checked.
+    async fn check_dcs(&self) -> Option<DcsReport> {
         None
     }
 

@@ -33,6 +33,9 @@ pub struct Checkup {
 pub struct ServerCheckup {
     /// The file systems that hold data and WAL.
     pub disks: Vec<Disk>,
+    /// The certificate that the REST API presents, which may be older than its file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shown_certificate: Option<CertificateFile>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vip: Option<VipCheckup>,
     /// The memory of the host or container, in bytes.

@@ -1,4 +1,4 @@
-//! Diagnoses a cluster from the DCS and the members' reports, for `patronictl` and `/ui`. No I/O.
+//! Diagnoses a cluster from the DCS and the members' reports, for `patronictl` and `/ui`. Only [`probes`] does I/O.
 
 pub mod answer;
 pub mod backups;
@@ -6,6 +6,7 @@ pub mod doctor;
 pub mod explain;
 pub mod handover;
 pub mod incident;
+pub mod probes;
 pub mod sites;
 pub mod succession;
 pub mod units;

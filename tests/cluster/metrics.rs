@@ -104,6 +104,22 @@ const NAMES_KEPT: [&str; 3] =
 const WITH_SITES: [&str; 2] = ["patroni_commits_cross_sites", "patroni_raft_depends_on_one_site"];
 
 #[apply(system_test)]
+#[needs(Etcd3)]
+fn a_dcs_that_refuses_writes_is_a_critical_finding() {
+    let cluster = Cluster::with_members("metrics-no-space", 1);
+    let alarm = |action: &str| {
+        let url = format!("http://127.0.0.1:{}/v3/maintenance/alarm", cluster.store.etcd_port());
+        let body = json!({"action": action, "alarm": "NOSPACE", "memberID": 1}).to_string();
+        assert!(Command::new("curl").args(["-sf", "-d", &body, &url]).status().unwrap().success());
+    };
+    for (action, grade) in [("ACTIVATE", "critical"), ("DEACTIVATE", "ok")] {
+        alarm(action);
+        let series = format!(r#"check="store writes",member="",grade="{grade}"}} 1"#);
+        cluster.wait(&series, 60, || cluster.nodes[0].get("/metrics").body.contains(&series));
+    }
+}
+
+#[apply(system_test)]
 fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
     let cluster = Cluster::with_members("metrics", 2);
     let leader = cluster.leader().unwrap();

@@ -186,6 +186,7 @@ impl Addresses {
             status: helpers.monitor.clone().recipient(),
             read: session.clone().recipient(),
             write: session.clone().recipient(),
+            check: session.clone().recipient(),
             ask: coordinator.clone().recipient(),
             hear: coordinator.clone().recipient(),
             journal: coordinator.clone().recipient(),

@@ -7,7 +7,7 @@ use crate::actors::citus::{HearWorker, ReadGroups};
 use crate::actors::client_manager::{AskHbaGaps, AskLoadedRules, PausePools};
 use crate::actors::config_store::ReloadLocal;
 use crate::actors::coordinator::ReadJournal;
-use crate::actors::dcs_session::{ReadStore, StoreWrite, WriteStore};
+use crate::actors::dcs_session::{CheckStore, ReadStore, StoreWrite, WriteStore};
 use crate::actors::journal::explain;
 use crate::actors::journal::recorder::Recorder;
 use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, Told};
@@ -28,7 +28,9 @@ use crate::config::Global;
 use crate::config::hba::LoadedRules;
 use crate::config::settings::WatchdogMode;
 use crate::dcs::{DcsError, FailoverRequest};
+use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::Note;
+use crate::diagnosis::probes::shown_certificate;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Answer, AnswerKind, Request};
 use crate::net::HttpResponse;
@@ -71,6 +73,7 @@ pub struct Lines {
     pub read: Recipient<ReadStore>,
     /// DCS session: writes.
     pub write: Recipient<WriteStore>,
+    pub check: Recipient<CheckStore>,
     /// Coordinator: requests.
     pub ask: Recipient<Ask>,
     /// Coordinator: failsafe calls.
@@ -295,7 +298,9 @@ impl Gateway for RestGateway {
         let (answer, found) = oneshot::channel();
         self.lines().checkup.do_send(AskCheckup { answer });
         let gaps = tokio::time::timeout(CHECKUP_TIMEOUT, self.lines().hba_gaps.send(AskHbaGaps));
-        let (store_seconds, server, gaps) = tokio::join!(store, within(CHECKUP_TIMEOUT, found), gaps);
+        let url = self.snapshot().settings.restapi.api_url();
+        let shown = shown_certificate(Some(&url), POLL_TIMEOUT);
+        let (store_seconds, server, gaps, shown) = tokio::join!(store, within(CHECKUP_TIMEOUT, found), gaps, shown);
         let late = || vec!["machine and server: the checks timed out".to_owned()];
         let server = server.unwrap_or_else(|| ServerCheckup { missing: late(), ..ServerCheckup::default() });
         let snapshot = self.snapshot();
@@ -310,10 +315,20 @@ impl Gateway for RestGateway {
             server: ServerCheckup {
                 proxy_hba_gaps: gaps.ok().and_then(Result::ok).flatten(),
                 proxy_unlisted_clients: snapshot.settings.proxy.client_check(),
+                // Behind NAT, a host may be unable to connect to its own address.
+                shown_certificate: shown.filter(|shown| shown.expires.is_some()),
                 ..server
             },
             time: self.clock.wall(),
         }
+    }
+
+    async fn check_dcs(&self) -> Option<DcsReport> {
+        // There each renewal is a write, and the test would leave another object in the namespace.
+        if self.snapshot().settings.store.name() == "kubernetes" {
+            return None;
+        }
+        self.lines().check.send(CheckStore(CHECKUP_STORE_TIMEOUT)).timeout(CHECKUP_TIMEOUT).await.ok().flatten()
     }
 
     async fn hear_primary(&self, call: FailsafeCall) -> Verdict {

@@ -6,6 +6,7 @@ use crate::api::{Facts, Freshness, Gateway, MemberRequest, facts, status};
 use crate::cluster::{Cluster, Groups, Member};
 use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::answer::Answer;
+use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::{FindingReports, incidents};
 use crate::net::HttpResponse;
 use crate::types::Mono;
@@ -65,6 +66,7 @@ pub struct Collector {
     requests: Semaphore,
     overview: Cache<String>,
     groups: Cache<Option<Arc<Groups>>>,
+    dcs: Cache<Option<DcsReport>>,
     answers: Cache<Answer>,
     /// When a scrape last started the checks, and the newest findings.
     scraped: Mutex<Option<(Mono, Vec<Value>)>>,
@@ -78,6 +80,7 @@ impl Collector {
             requests: Semaphore::new(MAX_REQUESTS),
             overview: Cache::new(clock.clone()),
             groups: Cache::new(clock.clone()),
+            dcs: Cache::new(clock.clone()),
             answers: Cache::new(clock),
             scraped: Mutex::default(),
         })
@@ -179,11 +182,14 @@ impl Collector {
         let all = |question, timing| {
             join_all(cluster.members.iter().map(move |m| self.ask(self.destination(group, m), question, timing)))
         };
-        let (statuses, checkups) = tokio::join!(all(Question::Status, status), all(Question::Doctor, doctor));
+        let gateway = Arc::clone(&self.gateway);
+        let dcs = self.dcs.get("", doctor, async move { gateway.check_dcs().await });
+        let (statuses, checkups, dcs) = tokio::join!(all(Question::Status, status), all(Question::Doctor, doctor), dcs);
+        let dcs = DcsReport { quorum: Quorum::latest(), ..dcs.flatten().unwrap_or_default() };
         let now = self.gateway.clock().wall();
         let late = || Answer { result: Err("timed out".to_owned()), asked: now, answered: now };
         let statuses: Vec<Answer> = statuses.into_iter().map(|answer| answer.unwrap_or_else(late)).collect();
-        overview::group(group, cluster, &statuses, &checkups, Quorum::latest(), now)
+        overview::group(group, cluster, &statuses, &checkups, dcs, now)
     }
 
     /// The clusters by Citus group, and whether the list is complete. This member's group comes from the last cycle,

@@ -7,10 +7,9 @@ use crate::cluster::{
     Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, Target, client_uri, connection_string,
 };
 use crate::config::Global;
-use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::backups::BackupStatus;
-use crate::diagnosis::doctor::{self, ClusterReport, Grade, MemberReport};
+use crate::diagnosis::doctor::{self, ClusterReport, DcsReport, Grade, MemberReport};
 use crate::diagnosis::sites;
 use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Succession, succession};
@@ -31,10 +30,10 @@ pub fn group(
     cluster: &Cluster,
     answers: &[Answer],
     checkups: &[Option<Answer>],
-    quorum: Option<Quorum>,
+    dcs: DcsReport,
     now: Wall,
 ) -> Value {
-    let voters = &quorum.clone().unwrap_or_default().states();
+    let voters = &dcs.quorum.clone().unwrap_or_default().states();
     let members: Vec<_> = cluster.members.iter().collect();
     let named = || members.iter().map(|member| member.name.as_str()).zip(answers);
     let statuses: Statuses = named().filter_map(|(name, answer)| Some((name, Value::Object(answer.read()?)))).collect();
@@ -55,7 +54,7 @@ pub fn group(
         complaints,
         expected: None,
         store: Duration::ZERO,
-        dcs: doctor::DcsReport { quorum, ..doctor::DcsReport::default() },
+        dcs,
         own_certificates: Vec::new(),
         now,
     };

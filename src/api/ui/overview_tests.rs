@@ -36,7 +36,7 @@ fn shown(statuses: [Value; 3]) -> Value {
         asked: now,
         answered: now,
     });
-    group(None, &cluster, &answers, &[None, None, None], None, now)
+    group(None, &cluster, &answers, &[None, None, None], DcsReport::default(), now)
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `patronictl doctor`.
 
-use crate::cluster::{CertificateFile, Cluster, Member};
+use crate::cluster::{CertificateFile, Cluster};
 use crate::config::Global;
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
@@ -11,9 +11,10 @@ use crate::ctl::report_args::Doctor;
 use crate::diagnosis::doctor::{
     ClusterReport, DcsReport, Grade, MemberReport, examine, no_report, report, text, worst,
 };
+use crate::diagnosis::probes::{self, shown_certificate};
 use crate::ha::forecast::succession;
 use crate::ha::site_loss::site_losses;
-use crate::net::tls::{Holds, expiry, shown_expiry};
+use crate::net::tls::{Holds, expiry};
 use futures_util::future::join_all;
 use serde_json::Map;
 use std::time::Duration;
@@ -72,9 +73,8 @@ async fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<DcsReport
     // Only the embedded store has nodes.
     let (dcs, nodes) = (context.store(cluster)?, context.nodes().ok());
     let quorum = async { nodes?.quorum(TIMEOUT).await };
-    let (server, clusters, write, quorum) =
-        tokio::join!(dcs.server(TIMEOUT), dcs.server_clusters(TIMEOUT), dcs.check_write(context.budget()), quorum);
-    Ok(DcsReport { server, clusters, write, quorum })
+    let (report, quorum) = tokio::join!(probes::dcs(dcs.as_ref(), TIMEOUT, context.budget()), quorum);
+    Ok(DcsReport { quorum, ..report })
 }
 
 async fn gather<'c>(
@@ -87,7 +87,7 @@ async fn gather<'c>(
     let (statuses, checkups, shown) = tokio::join!(
         ask::all(context, &members, "patroni", TIMEOUT),
         ask::all(context, &members, "doctor", LOOK_TIMEOUT),
-        join_all(members.iter().map(|member| shown_certificate(member)))
+        join_all(members.iter().map(|member| shown_certificate(member.data.api_url.as_deref(), TIMEOUT)))
     );
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, answer)| answer.peer(m.name.as_str())).collect();
     let nothing = Map::new();
@@ -110,19 +110,6 @@ async fn gather<'c>(
         own_certificates: own_certificates(context),
         now: context.clock.wall(),
     }
-}
-
-/// The certificate that the member's REST API presents, which may be older than its file.
-async fn shown_certificate(member: &Member) -> Option<CertificateFile> {
-    let url = member.data.api_url.as_deref()?;
-    let address = url.strip_prefix("https://")?.split('/').next()?;
-    let (expires, error) = match tokio::time::timeout(TIMEOUT, shown_expiry(address)).await {
-        Ok(Ok(moment)) => (Some(moment), None),
-        Ok(Err(reason)) => (None, Some(reason)),
-        Err(_) => (None, Some(format!("no response within {} s", TIMEOUT.as_secs()))),
-    };
-    let setting = "shown by its REST API".to_owned();
-    Some(CertificateFile { setting, path: address.to_owned(), expires, error })
 }
 
 /// The certificates that patronictl itself uses.

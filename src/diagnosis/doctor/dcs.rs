@@ -4,7 +4,7 @@ use super::{Findings, Grade};
 use crate::dcs::raft::quorum::Quorum;
 use crate::dcs::{DcsError, ServerClusters, StoreServer};
 
-/// What `patronictl` has found out about the DCS. `None`: not checked.
+/// What `patronictl` or an agent has found out about the DCS. `None`: not checked.
 #[derive(Clone, Debug, Default)]
 pub struct DcsReport {
     /// The DCS product and version.
@@ -40,7 +40,7 @@ fn writes(write: &Result<(), DcsError>, out: &mut Findings) {
         Ok(()) => out.ok(check, None, "the DCS accepts writes"),
         // Monitoring often has read-only credentials.
         Err(DcsError::Refused(reason)) => {
-            out.ok(check, None, format!("not checked, patronictl has no write permission: {reason}"))
+            out.ok(check, None, format!("not checked, this client has no write permission: {reason}"))
         }
         Err(error) => {
             let advice = "No failover is possible without writes. Check the disk space and quota of the DCS. On etcd see \

@@ -127,8 +127,8 @@ impl<'a> MemberReport<'a> {
                 Err(reason) => Err(reason.clone()),
             },
             clock: doctor.zip(checkup.as_ref()).map(|(answer, c)| exact(answer, c.time)).or_else(|| by_date(status)),
+            shown: checkup.as_ref().and_then(|checkup| checkup.server.shown_certificate.clone()),
             checkup,
-            shown: None,
         }
     }
 
