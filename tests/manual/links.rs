@@ -22,7 +22,7 @@ fn is_page(path: &Path) -> bool {
 }
 
 fn pages() -> impl Iterator<Item = PathBuf> {
-    ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs", "deploy"]
+    ["README.md", "CHANGELOG.md", "SECURITY.md", "CONTRIBUTING.md", "docs", "deploy"]
         .into_iter()
         .flat_map(files)
         .filter(|path| is_page(path))
