@@ -26,6 +26,12 @@ pub(super) fn for_renewal(usual: Duration, left: Option<Duration>) -> Duration {
     left.map_or(usual, |left| usual.min(left.max(LEAST)))
 }
 
+/// The longest renewal beside a failsafe round. The cycle waits for it after the members have consented, and their
+/// consent must last for the next cycle's read and round.
+pub(super) fn beside_round(ttl: Duration) -> Duration {
+    ttl.saturating_sub(margin(ttl) + stop_reserve(ttl) + LEAST * 2)
+}
+
 /// Any other request may use half of the remaining time, which leaves some for the renewal.
 pub(super) fn for_others(usual: Duration, left: Option<Duration>) -> Duration {
     for_renewal(usual, left.map(|left| left / 2))
@@ -89,5 +95,16 @@ mod tests {
         let left = left(Mono::default(), Mono(Duration::from_secs(20)), Duration::ZERO, &global);
         assert_eq!(left, Some(Duration::from_secs(16)));
         assert_eq!(for_renewal(Duration::from_secs(10), None), Duration::from_secs(10));
+    }
+
+    #[test]
+    fn the_next_round_ends_before_the_fence_after_a_hung_renewal() {
+        for ttl in (3..20).map(Duration::from_secs) {
+            let global = Global { ttl, ..Global::default() };
+            let left_at = |now| left(Mono(now), Mono(ttl), Duration::ZERO, &global);
+            let read = beside_round(ttl) + for_others(ttl, left_at(beside_round(ttl)));
+            let round = read + for_renewal(ttl, left_at(read));
+            assert!(beside_round(ttl) >= LEAST && round < ttl - margin(ttl), "{ttl:?}: {round:?}");
+        }
     }
 }

@@ -110,8 +110,12 @@ impl Coordinator {
         let usual = budget(command, &self.settings.global);
         match (route(command), command) {
             // The round, and a renewal beside it, have until the demotion.
-            _ if self.is_calling_failsafe() => {
-                lease_budget::for_renewal(FAILSAFE_BUDGET, self.left_but(Duration::ZERO, self.clock.mono()))
+            (route, _) if self.is_calling_failsafe() => {
+                let usual = match route {
+                    Route::Store => FAILSAFE_BUDGET.min(lease_budget::beside_round(self.settings.global.ttl)),
+                    _ => FAILSAFE_BUDGET,
+                };
+                lease_budget::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
             }
             (Route::Store, Command::RenewLeader) => {
                 let now = self.clock.mono();
