@@ -323,6 +323,7 @@ paths:
                         path: {type: string}
                         total: {type: integer, description: Bytes}
                         free: {type: integer, description: Bytes available to the server's user}
+                  rewind_unfinished: {type: boolean, description: 'pg_rewind is running, or was interrupted'}
                   shown_certificate: {type: object, description: The certificate that the REST API presents; has the fields of an item of certificates}
                   certificates:
                     type: array

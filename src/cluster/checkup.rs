@@ -33,6 +33,9 @@ pub struct Checkup {
 pub struct ServerCheckup {
     /// The file systems that hold data and WAL.
     pub disks: Vec<Disk>,
+    /// pg_rewind is running, or was interrupted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rewind_unfinished: bool,
     /// The certificate that the REST API presents, which may be older than its file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shown_certificate: Option<CertificateFile>,

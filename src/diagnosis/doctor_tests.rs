@@ -123,6 +123,17 @@ fn one(wanted: &str, change: impl FnOnce(&mut ClusterReport<'_>)) {
 }
 
 #[test]
+fn an_interrupted_rewind_is_named() {
+    for is_unfinished in [true, false] {
+        let found = sick(|report| {
+            report.members[1].status.as_mut().unwrap().insert("state".into(), json!("start failed"));
+            server(report, 1).rewind_unfinished = is_unfinished;
+        });
+        assert_eq!(found.concat().contains("member b: pg_rewind was interrupted"), is_unfinished, "{found:?}");
+    }
+}
+
+#[test]
 fn a_healthy_cluster_has_nothing() {
     assert_eq!(sick(|_| ()), Vec::<String>::new());
 }

@@ -190,6 +190,9 @@ signal() { pkill "-$1" -F "$2" || [ "$1" = CONT ] || [ -n "$OVERLAPS" ]; }
 signal_agent() { signal "$1" /run/patroni.pid; }
 signal_postmaster() { signal "$1" $DISK/prod/data/postmaster.pid; }
 
+# Leaves the marker of an unfinished pg_rewind. Only doctor's advice repairs this, which takes too long to draw it.
+interrupt_rewind() { runuser -u postgres -- mkfifo $DISK/prod/data/patroni.rewinding && signal_postmaster INT; }
+
 cut_off() {
     nft "table ip cut { chain in { type filter hook input priority 0; iif eth0 ip saddr $1 drop; };
         chain out { type filter hook output priority 0; oif eth0 ip daddr $1 drop; }; }"

@@ -72,7 +72,17 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
         let advice = "Run `patronictl upgrade --finish` when the new version has been tested.";
         return out.add(Grade::Warning, "member", name, text, advice);
     }
+    let can_copy = !leads && report.cluster.leader_name().is_some();
+    let is_rewinding = member_report.checkup.as_ref().is_some_and(|checkup| checkup.server.rewind_unfinished);
     match member_report.told("state").and_then(Value::as_str) {
+        Some("start failed") if is_rewinding && can_copy => {
+            let advice = format!(
+                "Unless its log shows that pg_rewind is running again, run `patronictl reinit CLUSTER {}`, which \
+                 replaces its data.",
+                member_report.name()
+            );
+            out.add(grade, "member", name, "pg_rewind was interrupted, so PostgreSQL cannot start", &advice);
+        }
         Some("running") => out.ok("member", name, "the agent responds and PostgreSQL is running"),
         Some("creating replica") => {
             out.add(

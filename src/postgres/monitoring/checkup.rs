@@ -12,6 +12,7 @@ use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::debian;
 use crate::postgres::instance::Instance;
+use crate::postgres::provision::rewind_marker;
 use crate::postgres::slots::reconcile::Slots;
 use crate::sys::vip;
 use crate::types::PgVersion;
@@ -125,13 +126,15 @@ pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, mem
         let session = session.as_ref().ok().filter(|session| session.version().at_least(110_000))?;
         Some(in_time(host::look(instance, session, &memory.visits)).await)
     };
-    let (of_host, versions, ()) =
-        tokio::join!(of_host, service::versions(instance), read_files(instance, control, memory, &mut found));
+    let marker = tokio::fs::try_exists(instance.data_dir().join(rewind_marker::FILE));
+    let marker = tokio::time::timeout(FILES_TIMEOUT, marker);
+    let (of_host, marker, versions, ()) =
+        tokio::join!(of_host, marker, service::versions(instance), read_files(instance, control, memory, &mut found));
     match of_host.transpose() {
         Ok(host) => found.host = host,
         Err(error) => found.missing.push(format!("locales and libraries: {error}")),
     }
-    ServerCheckup { versions, ..found }
+    ServerCheckup { versions, rewind_unfinished: matches!(marker, Ok(Ok(true))), ..found }
 }
 
 async fn in_time<T>(statements: impl Future<Output = Result<T, SqlError>>) -> Result<T, SqlError> {

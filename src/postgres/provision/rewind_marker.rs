@@ -7,7 +7,7 @@ use crate::postgres::{PgError, files};
 use crate::sys::durable;
 use rustix::fs::{CWD, FileType, Mode};
 
-const FILE: &str = "patroni.rewinding";
+pub const FILE: &str = "patroni.rewinding";
 
 /// Whether an earlier run of pg_rewind may have been interrupted.
 pub fn exists(instance: &Instance) -> bool {
