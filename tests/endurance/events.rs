@@ -126,6 +126,10 @@ impl Step {
     }
 
     pub fn draw(rng: &mut fastrand::Rng, possible: &[Vec<Vec<Aimed>>; 2]) -> Self {
+        // Other events before the end of the upgrade would find the bugs of the previous release.
+        if let Some(targets) = possible[0].iter().find(|targets| targets[0].event.name == "upgrade-agent") {
+            return Self { command: rng.choice(targets).copied(), fault: None, is_fault_first: false };
+        }
         let [command, fault] =
             possible.each_ref().map(|events| rng.choice(events).and_then(|it| rng.choice(it)).copied());
         let both = Self { command, fault, is_fault_first: rng.bool() };

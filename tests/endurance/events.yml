@@ -20,7 +20,7 @@ commands:
   - {name: restore-rollback, at: [primary], alone: true, effect: replacement, discards: interim, run: restore --rollback}
   - {name: upgrade, at: [primary], when: is_old_major, alone: true, effect: replacement, run: upgrade --finish}
   - {name: upgrade-rollback, at: [primary], when: can_roll_back, alone: true, effect: replacement, discards: interim, run: upgrade --rollback}
-  - {name: upgrade-agent, weight: 150, at: [primary, standby, standby2, witness], when: is_old_agent, local: true, alone: true, run: upgrade_agent}
+  - {name: upgrade-agent, at: [primary, standby, standby2, witness], when: is_old_agent, local: true, alone: true, run: upgrade_agent}
 
 faults:
   - {name: reboot, weight: 3, at: [primary, standby, standby2, witness], effect: loss, power: true, seconds: 10, run: shut_down}
@@ -37,6 +37,7 @@ faults:
   - {name: repository-hangs, at: [repository], seconds: 20, reported: archiv, run: pkill -STOP -x minio, end: pkill -CONT -x minio}
   - {name: repository-full, at: [repository], seconds: 20, reported: archiv, run: fill_disk, end: free_disk}
   - {name: connections-used-up, at: [application], alone: true, effect: refusal, seconds: 15, reported: logins, run: use_up_connections, end: free_connections}
+  - {name: rewind-interrupted, weight: 0, at: [standby2], effect: loss, run: interrupt_rewind}
 
   # These are never drawn. Each must make a check fail.
   - {name: control-lost-row, weight: 0, at: [primary], run: sql 'DELETE FROM inserts WHERE number < 5'}
