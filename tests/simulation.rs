@@ -179,6 +179,14 @@ fn clusters_survive_random_faults() {
     survive(3, drawn);
 }
 
+/// This seed has a DCS outage in failsafe mode with `ttl` 3.
+#[test]
+fn a_hung_renewal_does_not_use_up_the_failsafe_lease() {
+    let seed = 270_101_002;
+    let outcome = life(drawn(seed, LIFE));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
 /// The settings that `patroni init` writes, with or without backups.
 fn initialized(seed: u64, length: Duration) -> Options {
     Options {
