@@ -131,6 +131,11 @@ fn a_switchover_does_not_empty_the_slice() {
         let (a, b) = (bench.member("a", true).await, bench.member("b", true).await);
         lead(&*a).await;
         until("10.0.0.1".to_owned(), async || bench.routed().await).await;
+        // A first load parses the system's CA bundle, which can take longer than a release waits, and may return before
+        // the watches are open.
+        for dcs in [&b, &b, &a] {
+            dcs.load(BUDGET).await.unwrap();
+        }
         let take_over = async {
             until(true, async || b.load(BUDGET).await.unwrap().is_unlocked()).await;
             tokio::time::sleep(SETTLE / 4).await;
