@@ -20,6 +20,7 @@ mod race;
 mod requests;
 mod restored;
 mod returning;
+mod rolling_restart;
 mod sites;
 mod slots;
 mod stalls;

@@ -1,5 +1,6 @@
 //! A rolling restart. The member whose turn it is restarts, and passes the turn on when it is back in service. A leader
-//! switches over instead, which restarts it as a standby. So a failover in between needs no special handling.
+//! switches over instead, which restarts it as a standby. So a failover in between changes the plan only if a limit is
+//! lowered, because the new primary must then restart in place before its standbys.
 
 use super::{POLL, hand_over, time_in, write};
 use crate::cluster::operation::{OperationKind, OperationState, RollingRestart, Turn};
@@ -39,7 +40,7 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
             }
             None => return Ok(None),
         },
-        before if before == cycle.view.server.facts.postmaster => return restart(cycle, state, turn),
+        before if before == cycle.view.server.facts.postmaster => return restart(cycle, operation, state, turn),
         Some(_) if is_back(cycle) => next_turn(cycle, state, turn),
         Some(_) => return Ok(None),
     };
@@ -57,7 +58,7 @@ fn pending(cycle: &mut Cycle<'_>) -> Result<Option<PendingRestart>, Stop> {
     })
 }
 
-/// The leader orders the turns by its own pending settings.
+/// The leader orders the turns by its own pending settings, and begins with the first.
 fn plan(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Result<(), Stop> {
     let cluster = Arc::clone(&cycle.cluster);
     let Some(leader) = cluster.leader_member().filter(|_| cycle.facts.has_lock && is_back(cycle)) else {
@@ -68,7 +69,16 @@ fn plan(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) ->
     let mut names: Vec<&str> = state.turns.iter().map(|turn| turn.member.as_str()).collect();
     names.sort_unstable();
     names.dedup();
-    let next = RollingRestart { turns: turns(&cluster, &names, leader, &pending), awaits_plan: false, ..state.clone() };
+    let turns = turns(&cluster, &names, leader, &pending);
+    let next = RollingRestart {
+        turns,
+        awaits_plan: false,
+        done: 0,
+        skipped: None,
+        postmaster: None,
+        position: None,
+        ..*state
+    };
     write(cycle, Operation { kind: OperationKind::Restart(next), ..operation.clone() }).map(drop)
 }
 
@@ -130,11 +140,14 @@ fn next_turn(cycle: &Cycle<'_>, state: &RollingRestart, turn: &Turn) -> RollingR
     RollingRestart { done: state.done + 1, postmaster: None, position, ..state.clone() }
 }
 
-fn restart(cycle: &mut Cycle<'_>, state: &RollingRestart, turn: &Turn) -> Maybe {
+fn restart(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart, turn: &Turn) -> Maybe {
     if cycle.facts.unlocked || cycle.facts.is_primary && !cycle.facts.has_lock {
         return Ok(None);
     }
     let has_successor = cycle.cluster.members.iter().any(|m| m.name != cycle.me() && !m.data.tags.nofailover());
+    if cycle.facts.has_lock && !turn.in_place && state.turns.iter().any(|turn| turn.in_place) {
+        return plan(cycle, operation, state).map(|()| None);
+    }
     if cycle.facts.has_lock && has_successor && !turn.in_place {
         hand_over(cycle)?;
         return Ok(None);
