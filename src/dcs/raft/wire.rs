@@ -26,6 +26,8 @@ use tokio::time::timeout;
 const IDLE: Duration = Duration::from_secs(30);
 /// The least time for TCP, TLS and authentication. They take three round trips, more than a heartbeat may wait.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection stays open for the response to a request that has timed out.
+const LATE_RESPONSE: Duration = Duration::from_secs(5);
 /// The maximum number of idle connections per node.
 const KEPT: usize = 4;
 
@@ -149,13 +151,23 @@ impl Transport for Wire {
         let Question { forwarded, request, .. } = question;
         let sent = serde_json::to_vec(&Sent { budget_ms, forwarded: *forwarded, request });
         let sent = sent.map_err(|error| not_sent(error.to_string()))?;
-        let talk = async {
+        let (wire, peer) = (self.clone(), address.to_owned());
+        let mut talk = Box::pin(async move {
             say(&mut frames, sent).await.map_err(|error| error.to_string())?;
             let answer = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
-            serde_json::from_slice(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
-        };
-        let answer = timeout(left(), talk).await.map_err(|_| lost("request timed out".to_owned()))?.map_err(lost)?;
-        self.keep(address, frames, generation);
-        Ok(answer)
+            let answer = answer.map_err(|error| error.to_string())?;
+            let answer: Answer = serde_json::from_slice(&answer).map_err(|error| error.to_string())?;
+            wire.keep(&peer, frames, generation);
+            Ok(answer)
+        });
+        if let Ok(answer) = timeout(left(), &mut talk).await {
+            return answer.map_err(lost);
+        }
+        // A new TLS handshake for each heartbeat would add to the load of a slow node. Other requests are cancelled by
+        // closing their connection.
+        if matches!(request, Request::Raft { .. } | Request::Read { .. }) {
+            tokio::spawn(timeout(LATE_RESPONSE, talk));
+        }
+        Err(lost("request timed out".to_owned()))
     }
 }

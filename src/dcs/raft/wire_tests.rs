@@ -175,6 +175,32 @@ async fn a_handshake_that_outlasts_its_request_serves_a_later_one() {
 }
 
 #[tokio::test]
+async fn a_late_response_is_discarded_and_its_connection_serves_a_later_request() {
+    let (settings, listener) = (raft(None, None), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (wire, address) = (wire(&settings), listener.local_addr().unwrap().to_string());
+    let read = Question::new(Duration::from_secs(1), Request::Read { prefix: String::new() });
+    assert!(matches!(wire.ask(&address, &read).await, Err(TransportError::Lost(_))));
+    let mut frames = security(&settings).accept(listener.accept().await.unwrap().0).await.unwrap();
+    // No other connection is possible.
+    drop(listener);
+    tokio::spawn(async move {
+        for node in [1, 2] {
+            frames.next().await.unwrap().unwrap();
+            say(&mut frames, serde_json::to_vec(&Answer::Status(status(node))).unwrap()).await.unwrap();
+        }
+    });
+    let next = async {
+        loop {
+            if let Ok(Answer::Status(status)) = ask(&wire, &address).await {
+                break status.node;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert_eq!(tokio::time::timeout(BUDGET, next).await, Ok(2));
+}
+
+#[tokio::test]
 async fn invalid_input_does_not_affect_other_clients() {
     let (address, _, _door) = open(&raft(None, None)).await;
     for noise in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 100], &[0, 0, 0, 2, b'{', b'}'], &[0x16, 3, 1, 0, 0], &[0]] {
