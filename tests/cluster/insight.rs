@@ -111,7 +111,9 @@ fn the_doctor_finds_what_is_wrong() {
     });
     let (code, text) = cluster.ctl(&["doctor", "batman"]);
     assert!(
-        code >= 1 && text.contains("Violated the rule") && text.contains("Run `patronictl restart CLUSTER --pending`"),
+        code >= 1
+            && text.contains("Violated the rule")
+            && text.contains("Run `patronictl restart CLUSTER --pending --rolling`"),
         "{code}: {text}"
     );
 

@@ -38,7 +38,11 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
                 (Grade::Critical, "Install the locale or library on that host, and restart its PostgreSQL.")
             }
             Kind::Collation => (if_needed, "Install the locale on that host, and restart its PostgreSQL."),
-            Kind::Library => (if_needed, "Install the package of the extension on that host, or drop what uses it."),
+            Kind::Library => (
+                if_needed,
+                "Install the package of the extension on that host, or drop what uses it. PostgreSQL does not start \
+                 while shared_preload_libraries names a missing library.",
+            ),
             Kind::CollationVersion => (
                 Grade::Warning,
                 "Indexes on text can give wrong results there. Give all hosts the same C and ICU libraries. If the \

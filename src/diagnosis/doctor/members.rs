@@ -192,7 +192,7 @@ fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
         "pending restart",
         Some(member_report.name()),
         text,
-        "Run `patronictl restart CLUSTER --pending`; with --rolling, the leader switches over first.",
+        "Run `patronictl restart CLUSTER --pending --rolling`. With Python members, omit --rolling.",
     );
 }
 

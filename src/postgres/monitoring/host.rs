@@ -26,6 +26,10 @@ pub(in crate::postgres) const DATABASES: &str =
 /// Functions with lower OIDs were created by initdb.
 pub(in crate::postgres) const LIBRARIES: &str =
     "SELECT DISTINCT probin FROM pg_catalog.pg_proc WHERE prolang = 13 AND oid >= 16384";
+/// From the files, because a missing library must be known before the restart that would fail.
+const PRELOADED: &str = r#"SELECT btrim(item[1], '"') FROM (SELECT setting FROM pg_file_settings
+        WHERE lower(name) = 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) latest,
+    regexp_matches(setting, '"[^"]+"|[^", ](?:[^,]*[^, ])?', 'g') item"#;
 const LOCALES: &str = "SELECT DISTINCT unnest(ARRAY[datcollate, datctype]) FROM pg_database \
     WHERE datallowconn AND datconnlimit <> -2";
 const ALTERED: &str =
@@ -79,7 +83,9 @@ pub(super) async fn look(instance: &Instance, session: &Session, visits: &Visits
         }
     }
     let wanted = Vec::from_iter(wanted).join(",");
-    let libraries = format!("WITH wanted (library) AS (SELECT unnest(ARRAY[{wanted}]::text[])) {MISSING_LIBRARIES}");
+    let libraries = format!(
+        "WITH wanted (library) AS (SELECT unnest(ARRAY[{wanted}]::text[]) UNION {PRELOADED}) {MISSING_LIBRARIES}"
+    );
     for (kind, sql) in [(Kind::Library, libraries.as_str()), (Kind::Localhost, CRON)] {
         found.problems.extend(column(session, sql).await?.into_iter().map(|text| HostProblem { kind, text }));
     }

@@ -53,6 +53,9 @@ fn what_a_standby_lacks_is_reported_before_it_leads() {
     finding(lab, "^CRITICAL +host of db2: the library");
     let output = lab.until("db1", "patronictl switchover --candidate db2 --dry-run");
     assert!(output.contains("on db2, database shop") && output.contains("the leader's: work_mem"), "{output}");
+    lab.sql("db1", "ALTER SYSTEM SET shared_preload_libraries = '$libdir/auto_explain', pg_stat_statement");
+    finding(lab, "host of db1: the library pg_stat_statement is not installed");
+    lab.ok("db1", "! { patronictl doctor || true; } | grep auto_explain");
 }
 
 #[apply(system_test)]
