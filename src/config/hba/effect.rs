@@ -160,7 +160,8 @@ impl Policy {
         (is_refused && !source.is_loopback()).then(|| {
             advised(
                 "the proxy refuses addresses without a rule, and would admit them if only the members had rules".to_owned(),
-                "If such clients are meant to use the proxy, set `proxy.unlisted_clients: admit`; otherwise set it to strict.",
+                "If such clients are meant to use the proxy, set `proxy.unlisted_clients: admit`; otherwise set it to strict. \
+                 In a cluster from init, use `sudo patroni set-unlisted-clients`.",
             )
         })
     }
