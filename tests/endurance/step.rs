@@ -147,7 +147,14 @@ impl Cluster {
                 }
             } else if client.path == "direct" && !client.keeps_connection {
                 sleep(GAP);
-                let is_known = || if writes(self, *number) { Ok(()) } else { self.reports(operator, BLOCKED) };
+                let is_known = || {
+                    if writes(self, *number) {
+                        return Ok(());
+                    }
+                    // Logins and commits still work when only the tables cannot grow.
+                    let is_full = self.history.errors(*number).last().is_some_and(|it| it.contains("No space left"));
+                    self.reports(operator, if is_full { r#""disk""# } else { BLOCKED })
+                };
                 Check::Reports.of(within(HEALING, is_known))?;
             }
         }
