@@ -55,7 +55,9 @@ def write(client: int, target: Callable[[], str], keeps_connection: bool) -> Non
         except psycopg2.Error as error:
             if client < PROBES:
                 report('error', client, time.time(), error)
-        time.sleep(0.2 if keeps_connection else 0.5)
+            time.sleep(0.2 if keeps_connection else 0.5)
+        else:
+            time.sleep(1)
 
 
 def probed(host: int) -> str:
@@ -85,6 +87,9 @@ def hoard() -> None:
 
 
 def main(mode: str, *paths: str) -> None:
+    # libpq prints a notice that arrives during a login to descriptor 2. A traceback must still fail the run.
+    sys.stderr = os.fdopen(os.dup(2), 'w', buffering=1)
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
     work: list[Callable[[], None]] = [hoard]
     if mode == 'rejected':
         work = [partial(try_ports, host) for host in [*HOSTS, 100]]

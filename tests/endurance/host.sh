@@ -54,8 +54,10 @@ enable_backups() {
 }
 
 create_database() {
+    # The password is secret-of-the-app. With the usual 4096 iterations, hashing it takes much of the clients' CPU time.
+    local verifier="SCRAM-SHA-256\$1:ZW5kdXJhbmNl\$lGEdy6TCFKg2rjCB5EUwQMmKtRsM4pdBoxWhPQCZ070=:xt/m1+pScp4f+MkgNlvYlq8Pif6c/eUenYYwESyWCEc="
     # An upgrade begins again at timeline 1, so the number of a timeline includes the major version.
-    sql "CREATE ROLE app LOGIN PASSWORD 'secret-of-the-app';
+    sql "CREATE ROLE app LOGIN PASSWORD '$verifier';
         CREATE TABLE inserts (client int, number bigint, PRIMARY KEY (client, number));
         CREATE TABLE probes (LIKE inserts);
         GRANT ALL ON inserts, probes TO app;
@@ -167,7 +169,15 @@ upgrade() {
 
 is_old_agent() { grep -qx previous "/mnt/release-$HOST"; }
 
+# The changelog's last step for a server, when no member has the previous release.
+needs_strict() { [ -e "/mnt/upgraded-$HOST" ] && ! grep -qx previous /mnt/release-*; }
+
 upgrade_agent() {
+    if needs_strict; then
+        patroni set-unlisted-clients strict --force
+        rm "/mnt/upgraded-$HOST"
+        return
+    fi
     install_release current
     sed -i s/^RestartSec=.*/RestartSec=1/ /etc/systemd/system/patroni.service
     # A witness has no PostgreSQL to keep running.
@@ -176,6 +186,7 @@ upgrade_agent() {
     systemctl restart patroni
     within 30 patroni health /etc/patroni/patroni.yml
     resume
+    touch "/mnt/upgraded-$HOST"
 }
 
 # ---- Faults
