@@ -2,6 +2,8 @@
 import asyncio
 import sys
 import time
+from contextlib import suppress
+from urllib.parse import urlsplit
 
 import asyncpg
 import psycopg
@@ -10,8 +12,18 @@ driver, string = sys.argv[1:]
 insert = f"INSERT INTO t VALUES ('{driver}')"
 
 
+async def connect():
+    """Tries each host separately, because asyncpg spends its whole timeout on the first one."""
+    url = urlsplit(string)
+    *others, last = (url._replace(netloc=host).geturl() for host in url.netloc.split(','))
+    for target in others:
+        with suppress(OSError, asyncio.TimeoutError):
+            return await asyncpg.connect(target, timeout=15, command_timeout=15)
+    return await asyncpg.connect(last, command_timeout=15)
+
+
 async def with_asyncpg():
-    connection = await asyncpg.connect(string, command_timeout=15)
+    connection = await connect()
     try:
         while True:
             await connection.execute(insert)
