@@ -77,7 +77,12 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     browser.open(&page(primary));
     browser.see(".group", "waiting for patronictl upgrade --finish");
     drop(browser);
-    let (_, findings) = cluster.ctl(&["doctor"]);
+    // On a busy machine, one run does not visit all databases.
+    let mut findings = String::new();
+    cluster.wait("doctor to check all databases", 60, || {
+        findings = cluster.ctl(&["doctor"]).1;
+        !findings.contains("databases are not checked yet")
+    });
     assert!(findings.contains("for a rollback, and cannot take over") && findings.contains(" 0 unknown"), "{findings}");
     fails_with(&cluster, &["operation", "--abort"], &["--finish or --rollback"]);
     assert!(cluster.ctl(&["reinit", "batman", "postgres-2", "--force"]).1.contains("operation already in progress"));
