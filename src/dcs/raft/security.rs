@@ -58,6 +58,11 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
     fn peer_key(&self) -> Option<String> {
         None
     }
+
+    /// The same for the certificate that this side has presented.
+    fn own_key(&self) -> Option<String> {
+        None
+    }
 }
 
 impl Stream for TcpStream {}
@@ -65,6 +70,10 @@ impl Stream for TcpStream {}
 impl Stream for SslStream<TcpStream> {
     fn peer_key(&self) -> Option<String> {
         key_of(&*self.ssl().peer_certificate()?)
+    }
+
+    fn own_key(&self) -> Option<String> {
+        key_of(self.ssl().certificate()?)
     }
 }
 
@@ -190,6 +199,12 @@ impl Security {
     /// Takes the result of [`Stream::peer_key`].
     pub(super) fn is_revoked(&self, key: Option<&str>) -> bool {
         is_listed(&self.in_force().revoked_keys, key)
+    }
+
+    /// Whether either side of this connection has authenticated with a key that is revoked now.
+    pub(super) fn uses_revoked_key(&self, frames: &Frames) -> bool {
+        let stream = frames.get_ref();
+        [stream.own_key(), stream.peer_key()].iter().any(|key| self.is_revoked(key.as_deref()))
     }
 
     fn in_force(&self) -> Arc<Means> {

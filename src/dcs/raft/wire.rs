@@ -39,11 +39,17 @@ struct Sent<'a> {
     request: &'a Request,
 }
 
-struct Kept {
+struct Connection {
     frames: Frames,
-    since: Mono,
     /// [`Security::generation`] before it was opened. The key that it was opened with may be revoked soon.
     generation: u64,
+    /// Set when its replacement is being opened. It is not used after this time.
+    expires: Option<Mono>,
+}
+
+struct Kept {
+    connection: Connection,
+    since: Mono,
 }
 
 /// Connections to other nodes. They are tied to a runtime, so each runtime needs its own [`Wire`].
@@ -66,40 +72,57 @@ impl Wire {
     }
 
     /// Takes an idle connection that is still open.
-    fn take(&self, address: &str, generation: u64) -> Option<Frames> {
+    ///
+    /// One from before a reload serves until its replacement is open. All members reload at the same time, and under
+    /// load their handshakes can take long enough for the primary to lose its lease.
+    fn take(&self, address: &str) -> Option<Connection> {
         let now = self.clock.mono();
         loop {
-            let mut kept = self.kept().get_mut(address)?.pop()?;
+            let Kept { mut connection, since } = self.kept().get_mut(address)?.pop()?;
+            let is_expired = now.since(since) >= IDLE || connection.expires.is_some_and(|expires| now >= expires);
             // No request is pending, so any event means that the connection has closed.
-            let is_current = kept.generation == generation && now.since(kept.since) < IDLE;
-            if is_current && kept.frames.next().now_or_never().is_none() {
-                return Some(kept.frames);
+            if is_expired || connection.frames.next().now_or_never().is_some() {
+                continue;
             }
+            if connection.generation == self.security.generation() {
+                return Some(connection);
+            }
+            if self.security.uses_revoked_key(&connection.frames) {
+                continue;
+            }
+            if connection.expires.is_none() {
+                connection.expires = Some(now + CONNECT_TIMEOUT);
+                drop(self.open(address, CONNECT_TIMEOUT));
+            }
+            return Some(connection);
         }
     }
 
-    fn keep(&self, address: &str, frames: Frames, generation: u64) {
+    fn keep(&self, address: &str, connection: Connection) {
         let since = self.clock.mono();
         let mut kept = self.kept();
         for connections in kept.values_mut() {
             connections.retain(|one| since.since(one.since) < IDLE);
         }
         let connections = kept.entry(address.to_owned()).or_default();
-        if connections.len() < KEPT {
-            connections.push(Kept { frames, since, generation });
-        }
+        connections.push(Kept { connection, since });
+        // The last one is taken first.
+        connections.sort_by_key(|one| one.connection.generation);
+        connections.drain(..connections.len().saturating_sub(KEPT));
     }
 
-    /// Connects in a task of its own. If the caller stops waiting, the next request gets the connection.
-    async fn open(&self, address: &str, generation: u64, budget: Duration) -> Result<Frames, String> {
+    /// Connects in a task of its own. If the receiver is dropped, the next request gets the connection.
+    fn open(&self, address: &str, budget: Duration) -> oneshot::Receiver<Result<Connection, String>> {
         let (wire, address, (done, result)) = (self.clone(), address.to_owned(), oneshot::channel());
+        let generation = self.security.generation();
         tokio::spawn(async move {
             let Ok(connected) = timeout(budget.max(CONNECT_TIMEOUT), wire.connect(&address)).await else { return };
-            if let Err(Ok(frames)) = done.send(connected) {
-                wire.keep(&address, frames, generation);
+            let connected = connected.map(|frames| Connection { frames, generation, expires: None });
+            if let Err(Ok(connection)) = done.send(connected) {
+                wire.keep(&address, connection);
             }
         });
-        result.await.unwrap_or_else(|_| Err("connection timed out".to_owned()))
+        result
     }
 
     async fn connect(&self, address: &str) -> Result<Frames, String> {
@@ -134,14 +157,13 @@ impl Transport for Wire {
         if self.security.is_removed() {
             return Err(not_sent(REMOVED.to_owned()));
         }
-        let generation = self.security.generation();
-        let mut frames = match self.take(address, generation) {
-            Some(frames) => frames,
+        let mut connection = match self.take(address) {
+            Some(connection) => connection,
             // The connect timeout is shorter than the budget, so that a node that is down is known not to have received
             // the request.
-            None => match timeout(left().mul_f32(0.9), self.open(address, generation, left())).await {
-                Ok(connected) => connected.map_err(not_sent)?,
-                Err(_) => {
+            None => match timeout(left().mul_f32(0.9), self.open(address, left())).await {
+                Ok(Ok(connected)) => connected.map_err(not_sent)?,
+                Ok(Err(_)) | Err(_) => {
                     self.names.doubt();
                     return Err(not_sent("connection timed out".to_owned()));
                 }
@@ -153,11 +175,12 @@ impl Transport for Wire {
         let sent = sent.map_err(|error| not_sent(error.to_string()))?;
         let (wire, peer) = (self.clone(), address.to_owned());
         let mut talk = Box::pin(async move {
-            say(&mut frames, sent).await.map_err(|error| error.to_string())?;
+            let frames = &mut connection.frames;
+            say(frames, sent).await.map_err(|error| error.to_string())?;
             let answer = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
             let answer = answer.map_err(|error| error.to_string())?;
             let answer: Answer = serde_json::from_slice(&answer).map_err(|error| error.to_string())?;
-            wire.keep(&peer, frames, generation);
+            wire.keep(&peer, connection);
             Ok(answer)
         });
         if let Ok(answer) = timeout(left(), &mut talk).await {

@@ -279,6 +279,49 @@ async fn renewed_certificates_are_taken_up() {
     meet(&settings, &raft(None, Some((&new, &new)))).await.unwrap();
 }
 
+/// Accepts one connection, and responds to its requests with the status of this node.
+async fn accept_as(node: u64, listener: &TcpListener, raft: &RaftSettings) {
+    let mut frames = security(raft).accept(listener.accept().await.unwrap().0).await.unwrap();
+    tokio::spawn(async move {
+        while let Some(Ok(_)) = frames.next().await {
+            say(&mut frames, serde_json::to_vec(&Answer::Status(status(node))).unwrap()).await.unwrap();
+        }
+    });
+}
+
+#[tokio::test]
+async fn a_connection_from_before_a_reload_serves_until_its_replacement_is_open() {
+    let (certificate, listener) = (self_signed(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (settings, address) = (raft(None, Some((&certificate, &certificate))), listener.local_addr().unwrap());
+    let (security, address) = (security(&settings), address.to_string());
+    let wire = Wire::new(Arc::clone(&security), Clock::system());
+    assert!(tokio::join!(is_answered(&wire, &address), accept_as(7, &listener, &settings)).0);
+    security.adopt(&settings).unwrap();
+    assert!(is_answered(&wire, &address).await);
+    let replaced = async {
+        accept_as(8, &listener, &settings).await;
+        while !matches!(ask(&wire, &address).await, Ok(Answer::Status(status)) if status.node == 8) {}
+    };
+    tokio::time::timeout(BUDGET, replaced).await.expect("the new connection is not used");
+}
+
+#[tokio::test]
+async fn a_connection_is_not_used_after_one_of_its_keys_is_revoked() {
+    let (client, server, other) = (self_signed(), self_signed(), self_signed());
+    let (settings, of_server) = (raft(None, Some((&server, &client))), raft(None, Some((&client, &server))));
+    for (revoked, is_used) in [(&client, false), (&server, false), (&other, true)] {
+        let (security, listener) = (security(&settings), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let wire = Wire::new(Arc::clone(&security), Clock::system());
+        let address = listener.local_addr().unwrap().to_string();
+        assert!(tokio::join!(is_answered(&wire, &address), accept_as(7, &listener, &of_server)).0);
+        // No other connection is possible.
+        drop(listener);
+        let key = crate::membership::pki::digest_of(&std::fs::read_to_string(&revoked.cert).unwrap()).unwrap();
+        security.adopt(&RaftSettings { revoked_keys: vec![key], ..settings.clone() }).unwrap();
+        assert_eq!(is_answered(&wire, &address).await, is_used);
+    }
+}
+
 #[tokio::test]
 async fn only_a_revoked_key_from_a_replaced_authority_is_told_of_its_removal() {
     let (new, old, unknown) = (self_signed(), self_signed(), self_signed());
