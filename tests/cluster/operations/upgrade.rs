@@ -77,13 +77,13 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     browser.open(&page(primary));
     browser.see(".group", "waiting for patronictl upgrade --finish");
     drop(browser);
-    // On a busy machine, one run does not visit all databases.
+    // On a busy machine, one run does not visit all databases, or a member responds too late.
     let mut findings = String::new();
-    cluster.wait("doctor to check all databases", 60, || {
+    cluster.wait("doctor to complete all checks", 60, || {
         findings = cluster.ctl(&["doctor"]).1;
-        !findings.contains("databases are not checked yet")
+        findings.contains(" 0 unknown")
     });
-    assert!(findings.contains("for a rollback, and cannot take over") && findings.contains(" 0 unknown"), "{findings}");
+    assert!(findings.contains("for a rollback, and cannot take over"), "{findings}");
     fails_with(&cluster, &["operation", "--abort"], &["--finish or --rollback"]);
     assert!(cluster.ctl(&["reinit", "batman", "postgres-2", "--force"]).1.contains("operation already in progress"));
 
