@@ -247,8 +247,6 @@ fn the_first_part_of_the_page_is_pythons() {
     for leader in 0..2 {
         if leader == 1 {
             cluster.switch_over(0, 1);
-            // The old leader may stream from the new one before the promotion.
-            cluster.wait_other_leader(0, 30);
             cluster.wait_streaming(1, 60);
             cluster.nodes[1].sql("INSERT INTO t VALUES (2)").unwrap();
         }

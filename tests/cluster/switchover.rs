@@ -66,7 +66,6 @@ fn the_key_is_handed_over_while_archiving_holds_the_old_primary() {
     std::fs::write(&slow, "").unwrap();
     let started = std::time::Instant::now();
     cluster.switch_over(old, 1 - old);
-    cluster.wait_leader(10);
     eprintln!("handed over after {:?}", started.elapsed());
     assert_eq!(cluster.nodes[old].postmaster(), postmaster, "it archives still\n{}", cluster.logs());
     cluster.wait_streaming(1, 90);

@@ -149,10 +149,10 @@ impl Cluster {
         found.unwrap()
     }
 
-    /// Waits until the leader has this many streaming standbys.
+    /// Waits until the leader is a primary with this many streaming standbys. They can attach before its promotion.
     pub fn wait_streaming(&self, count: usize, seconds: u64) {
         self.wait(&format!("{count} streaming standbys"), seconds, || {
-            self.leader().is_some_and(|leader| {
+            self.leader().filter(|leader| self.nodes[*leader].is_writable()).is_some_and(|leader| {
                 // Not the WAL streams of base backups.
                 let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND application_name ~ '^postgres-'";
                 self.nodes[leader].sql(sql).is_ok_and(|n| n == count.to_string())
@@ -207,6 +207,8 @@ impl Cluster {
             let reply = self.nodes[from].send("POST", "/switchover", &body);
             (reply.code, reply.body)
         });
+        // As in Patroni, the response comes as soon as the candidate holds the lock.
+        self.wait("the promotion", 60, || self.nodes[to].is_writable());
     }
 
     /// Switches over with a custom request that returns status and body. A refused request is retried, because the
