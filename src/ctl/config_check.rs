@@ -23,7 +23,9 @@ pub fn changed_parameters(before: &Map<String, Value>, after: &Map<String, Value
         for key in old.keys() {
             new.entry(key).or_insert(Value::Null);
         }
-        new.into_iter().filter(move |(key, value)| old.get(key).unwrap_or(&Value::Null) != value)
+        // `-p archive_mode=on` gives a boolean, and the stored value can be a string.
+        new.into_iter()
+            .filter(move |(key, value)| old.get(key).and_then(parameters::spelled) != parameters::spelled(value))
     };
     PARAMETERS.into_iter().flat_map(of_section).collect()
 }
@@ -252,5 +254,8 @@ mod tests {
         assert_eq!(restart("pg:shared_buffers=1GB", "pg:work_mem=8MB"), "shared_buffers");
         assert_eq!(restart("ttl=30", "pg:max_connections=200"), "max_connections");
         assert_eq!(restart("pg:max_connections=200", "pg:max_connections=200"), "");
+        assert_eq!(restart("pg:max_connections='200'", "pg:max_connections=200"), "");
+        assert_eq!(restart("pg:archive_mode='on'", "pg:archive_mode=on"), "");
+        assert_eq!(restart("pg:archive_mode='on'", "pg:archive_mode=off"), "archive_mode");
     }
 }
