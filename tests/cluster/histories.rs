@@ -2,7 +2,7 @@
 
 mod snapshots;
 
-use super::harness::{Cluster, Node, NodeOptions, kill, shell};
+use super::harness::{Cluster, Node, NodeOptions, kill, pg_bin, shell};
 use patroni::types::Lsn;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -336,4 +336,23 @@ fn no_standby_is_promoted_while_a_primary_without_agent_and_guard_is_writable() 
     });
     cluster.nodes[A].signal_server("KILL");
     expect_takeover(&cluster, A, "first:1");
+}
+
+/// If crash recovery fails, as on a full disk, the next start as a standby fetches that file from the archive.
+#[apply(system_test)]
+fn a_crashed_primary_with_the_history_file_of_its_successor_is_rewound() {
+    let mut cluster = start("fetched", 3, synchronous());
+    lose(&mut cluster, A);
+    let leader = expect_takeover(&cluster, A, "first:1");
+    insert(&cluster.nodes[leader], "b", 1000);
+    [B, C].into_iter().for_each(|node| wait_rows(&cluster, node, "b:1000 first:1"));
+    cluster.wait("the history", 40, || key(&cluster, "history").is_array());
+    // The checkpoint after its crash recovery is beyond the switch point, so A cannot start as a standby.
+    let [old, new] = [A, leader].map(|node| cluster.nodes[node].data_dir.clone());
+    let start = format!("{}/pg_ctl -D {} -w -l /dev/null start", pg_bin().display(), old.display());
+    cluster.wait("the start by hand", 30, || shell(&cluster.dir, &start).0 == 0);
+    super::maintenance::pg_ctl(&cluster, A, "-m immediate stop");
+    assert_eq!(shell(&new, &format!("cp pg_wal/00000002.history {}/pg_wal", old.display())).0, 0);
+    cluster.nodes[A].start();
+    wait_rows(&cluster, A, "b:1000 first:1");
 }

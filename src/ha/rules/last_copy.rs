@@ -37,8 +37,7 @@ pub(super) fn reason_to_keep(
     let restored = cycle.view.restored(&cycle.cluster).map(|it| it.timeline).filter(|it| local.timeline >= *it);
     let has_led = cycle.memory.repair.primary_timeline == Some(local.timeline);
     // The identity of a twin is lost with the first segment of its timeline.
-    let is_begun_by_other = first_leader(cycle, local.timeline).is_some_and(|name| name != cycle.me());
-    let divergence = if has_led && is_begun_by_other { Divergence::Twin } else { divergence };
+    let divergence = if has_led && is_begun_by_other(cycle, local.timeline) { Divergence::Twin } else { divergence };
     // Promotions that reserve their numbers create no twins.
     let has_led_twin = has_led && divergence != Divergence::Fork;
     let is_by_hand = has_led_twin || by_hand_timeline(cycle) == Some(local.timeline);
@@ -63,6 +62,10 @@ pub(super) fn reason_to_keep(
     // A primary that is still on the timeline which this member left has served the clients all along.
     let was_beside_primary = leader.timeline == fork.timeline;
     Ok((is_by_hand && has_own_timeline && !was_beside_primary).then_some(Reason::PromotedByHand))
+}
+
+pub(super) fn is_begun_by_other(cycle: &Cycle<'_>, timeline: Timeline) -> bool {
+    first_leader(cycle, timeline).is_some_and(|name| name != cycle.me())
 }
 
 /// The member that began this timeline of the cluster's history. The line of its parent names it.
@@ -111,8 +114,9 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     match (&cycle.view.status, stopped) {
         (Some(status), _) if !status.in_recovery => *known = Some(status.timeline),
         (Some(status), _) if status.is_streaming() && status.wal_end().timeline() != *known => *known = None,
+        (None, Some(control)) if control.state == ShutDown => *known = Some(control.timeline),
         // The control file shows a new timeline only after a checkpoint.
-        (None, Some(control)) if matches!(control.state, InProduction | InCrashRecovery | ShuttingDown | ShutDown) => {
+        (None, Some(control)) if matches!(control.state, InProduction | InCrashRecovery | ShuttingDown) => {
             *known = Some(facts.newest_timeline.map_or(control.timeline, |newest| newest.max(control.timeline)));
         }
         _ => {}

@@ -99,3 +99,31 @@ fn wal_before_the_checkpoint_or_of_another_timeline_is_not_required() {
         assert_eq!(course.job().map(|job| job.kind()), Some(JobKind::CrashRecovery));
     }
 }
+
+#[test]
+fn a_history_file_is_no_proof_of_a_promotion_that_another_member_made() {
+    let standby = PeerStatus { timeline: Some(Timeline(2)), ..peer("b", 900) };
+    let world = world().peer(standby).change(|w| w.wal_end = Some(792));
+    for (promoted, switch_point, job) in [
+        ("b", 500, JobKind::CrashRecovery),
+        ("b", 700, JobKind::CrashRecovery),
+        ("b", 800, JobKind::Follow),
+        ("a", 700, JobKind::Follow),
+    ] {
+        let view = crashed(last_leader(On, 500)).history(&[(1, switch_point)]).cluster_with(|c| {
+            std::sync::Arc::make_mut(c.history.as_mut().unwrap()).lines[0].new_leader = Some(promoted.to_owned());
+        });
+        let course = run(&view.change(|v| v.server.facts.newest_timeline = Some(Timeline(2))), &world);
+        assert_eq!(course.job().map(|job| job.kind()), Some(job), "{promoted}, {switch_point}");
+    }
+}
+
+#[test]
+fn a_shutdown_checkpoint_shows_the_timeline_of_a_primary_whatever_history_files_it_has() {
+    for (state, timeline) in [(ControlState::ShutDown, 1), (ControlState::InProduction, 2)] {
+        let view = view().down(state).change(|v| {
+            (v.server.facts.newest_timeline, v.server.facts.recovery_files) = (Some(Timeline(2)), false);
+        });
+        assert_eq!(run(&view, &world()).finish.memory.repair.primary_timeline, Some(Timeline(timeline)));
+    }
+}
