@@ -5,6 +5,7 @@ use crate::cluster::{ControlState, DataDir, Milestone, PeerStatus, PgState, Revi
 use crate::config::Global;
 use crate::config::settings::SynchronousMode;
 use crate::ha::election::{Election, Occasion, elect};
+use crate::ha::memory::{Archiving, DemoteMode, Demotion};
 use crate::ha::testing::*;
 use crate::ha::{Command, JobKind, Outcome, View};
 use crate::types::{Lsn, PgVersion};
@@ -278,6 +279,22 @@ fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
     assert_eq!(result(&archiving(UpgradeStep::Stop, 59), &world()), (None, None));
     assert_eq!(result(&archiving(UpgradeStep::Stop, 60), &world()), (Some(Revert), None));
     assert_eq!(result(&archiving(Revert, 1), &world()), (None, Some(JobKind::Stop)));
+
+    // The stop of a demotion is replaced once, by that demotion.
+    let demoting = archiving(Revert, 1).change(|v| {
+        v.memory.demotion = Some(Demotion {
+            mode: DemoteMode::Offline,
+            stop: v.server.job.as_ref().map(|job| job.id),
+            stopped: None,
+            role: crate::cluster::Role::Primary,
+            archiving: Archiving::Off,
+            released: false,
+            wait_until: None,
+        });
+    });
+    let course = run(&demoting, &world());
+    assert!(matches!(course.job(), Some(crate::ha::Job::Stop { mode: crate::cluster::StopMode::Immediate, .. })));
+    assert_eq!(course.finish.memory.demotion.map(|it| it.mode), Some(DemoteMode::ImmediateNolock));
 }
 
 /// The first agents wrote no other fields, and saved no copy in the data directory.

@@ -128,7 +128,7 @@ fn during_stop(cycle: &Cycle<'_>) -> Rule {
 }
 
 /// Switches to an immediate stop.
-fn escalate(cycle: &mut Cycle<'_>, mode: DemoteMode) {
+pub(super) fn escalate(cycle: &mut Cycle<'_>, mode: DemoteMode) {
     if let Some(demotion) = cycle.memory.demotion.as_mut() {
         let failed = demotion.stopped.take().is_some();
         if !demotion.mode.is_immediate() || failed {

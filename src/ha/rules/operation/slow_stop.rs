@@ -7,6 +7,7 @@ use super::{RETRY, time_in, write};
 use crate::cluster::operation::{Direction, OperationKind, RestoreStep, SwitchStep, UpgradeStep};
 use crate::cluster::{Operation, StopMode};
 use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::rules::demote;
 use crate::ha::{Job, JobPhase, JobReport};
 use std::time::Duration;
 
@@ -25,7 +26,11 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         None if waited >= RETRY => {
             cycle.warn("Not waiting for the archiver and the standbys any longer: stopping PostgreSQL immediately");
             let job = Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout: None, role: None };
-            cycle.start("stop", job)?.ok();
+            match cycle.memory.demotion.as_ref().map(|demotion| demotion.mode) {
+                // A demotion would replace a stop that it has not started.
+                Some(mode) => demote::escalate(cycle, mode),
+                None => drop(cycle.start("stop", job)?),
+            }
         }
         _ => {}
     }
