@@ -38,6 +38,13 @@ impl RewindState {
         }
     }
 
+    /// No check is pending, and none has found a divergence. A primary that is demoted while no repair is configured
+    /// keeps [`Self::Checkpoint`].
+    #[must_use]
+    pub fn is_idle(self) -> bool {
+        matches!(self, Self::Initial | Self::Checkpoint | Self::NotNeed)
+    }
+
     /// Whether the check is pending or has found a divergence.
     #[must_use]
     pub fn is_needed(self) -> bool {

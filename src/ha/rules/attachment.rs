@@ -141,7 +141,7 @@ pub(super) fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, 
         Verdict::Diverged => {
             cycle.info(format!("Not connecting to {}: this standby has diverged from it", whom.name));
             // A failed pg_rewind is repeated, as on a standby that is connected.
-            if matches!(cycle.memory.rewind, RewindState::Initial | RewindState::NotNeed | RewindState::Failed) {
+            if cycle.memory.rewind.is_idle() || cycle.memory.rewind == RewindState::Failed {
                 cycle.memory.rewind.arm(cycle.facts.wants_repair);
             }
         }

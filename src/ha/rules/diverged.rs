@@ -85,8 +85,7 @@ fn is_off_lineage(cycle: &Cycle<'_>) -> bool {
 
 /// A standby on a different timeline with the leader's number can stream, so nothing else would start the check.
 pub(super) fn arm_by_lineage(cycle: &mut Cycle<'_>) {
-    let is_idle = matches!(cycle.memory.rewind, RewindState::Initial | RewindState::NotNeed);
-    if is_idle && !cycle.facts.paused && is_off_lineage(cycle) {
+    if cycle.memory.rewind.is_idle() && !cycle.facts.paused && is_off_lineage(cycle) {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
     }
 }

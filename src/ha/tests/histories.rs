@@ -173,6 +173,13 @@ fn a_diverged_standby_does_not_lead_and_says_so() {
 }
 
 #[test]
+fn a_former_primary_is_checked_for_divergence_if_pg_rewind_is_enabled_after_its_demotion() {
+    let view = on(published(cluster(), 900), 2, 8).leader("b");
+    let view = view.change(|v| (v.global.use_pg_rewind, v.memory.rewind) = (true, RewindState::Checkpoint));
+    assert!(run(&view, &world()).all().any(|command| matches!(command, Command::QueryLeader(_))));
+}
+
+#[test]
 fn a_standby_that_may_replay_past_the_switch_point_does_not_lead_yet() {
     for (received, replayed, replays_own_wal, leads) in
         [(900, 900, true, false), (1100, 900, false, false), (1100, 1000, false, true), (950, 900, false, true)]
