@@ -238,21 +238,33 @@ fn explained(page: &str) -> String {
     format!("{before}Error code explanation: 400 - Bad request syntax or unsupported method.</p>{after}")
 }
 
+/// The responses to `CHECKS` during a time without lag. Even an idle primary writes WAL, which `lag=0` detects.
+fn health_checks(plain: &Plain<'_>, leader: &Node, replica: &Node) -> Vec<(String, Answer)> {
+    let flushed = || leader.sql("SELECT pg_current_wal_flush_lsn() - '0/0'").unwrap().parse::<u64>().unwrap();
+    let check = |method, path| {
+        let answer = send(plain.own, method, path, None, "");
+        (format!("{method} {path}"), plain.answer(path, &answer))
+    };
+    let mut answers = Vec::new();
+    wait_for("health checks without new WAL", 60, || {
+        let status = replica.get("/patroni").json();
+        answers = CHECKS.into_iter().flat_map(|path| ["GET", "HEAD", "OPTIONS"].map(|it| check(it, path))).collect();
+        status["xlog"]["replayed_location"] == flushed()
+    });
+    answers
+}
+
 fn sweep(own: &Node, other: &Node, leads: bool) -> Vec<(String, Answer)> {
     let plain = Plain { own, other };
-    let mut answers = Vec::new();
+    let (leader, replica) = if leads { (own, other) } else { (other, own) };
+    let mut answers = health_checks(&plain, leader, replica);
     let mut ask = |method: &str, path: &str, body: Option<&str>, header: &str| {
-        let leader = if leads { &own.name } else { &other.name };
+        let leader = &leader.name;
         let body = body.map(|b| b.replace("LEADER", leader).replace("SELF", &own.name).replace("OTHER", &other.name));
         let answer = send(own, method, path, body.as_deref(), header);
         let what = plain.text(&format!("{method} {path} {} {header}", body.unwrap_or_default()));
         answers.push((what, plain.answer(path, &answer)));
     };
-    for path in CHECKS {
-        for method in ["GET", "HEAD", "OPTIONS"] {
-            ask(method, path, None, "");
-        }
-    }
     for path in READS {
         ask("GET", path, None, "");
     }
@@ -266,7 +278,6 @@ fn sweep(own: &Node, other: &Node, leads: bool) -> Vec<(String, Answer)> {
         ask("POST", "/reinitialize", None, PASSWORD);
         ask("POST", "/reinitialize", Some(r#"{"force": true}"#), PASSWORD);
     }
-    let (leader, replica) = if leads { (own, other) } else { (other, own) };
     // PostgreSQL's list lags slightly behind the DCS keys.
     let listed = |state: &str| {
         wait_for(&format!("a standby that is {state}"), 15, || {
