@@ -40,7 +40,7 @@ pub(super) type Maybe = Result<Option<Rule>, Stop>;
 /// Proof that the leader lock was acquired or renewed in this cycle. A promotion requires it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// The response time of the DCS.
+    /// The response time of the DCS. After an election, at least the time since the members' responses were due.
     pub took: Duration,
 }
 
@@ -71,6 +71,8 @@ pub(super) struct Cycle<'a> {
     pub slots_to_copy: Vec<WantedSlot>,
     /// The answers in that election, for the check under the lock in the same cycle.
     pub election_answers: Option<Vec<PeerStatus>>,
+    /// A recent probe has found no primary at the address of the former leader.
+    pub is_former_leader_probed: bool,
     /// A rule has renewed, acquired or released the lock in this cycle, or has tried to.
     pub is_lock_attended: bool,
     pub refused: Option<Violation>,
@@ -102,6 +104,7 @@ impl<'a> Cycle<'a> {
             slots_done: false,
             slots_to_copy: Vec::new(),
             election_answers: None,
+            is_former_leader_probed: false,
             is_lock_attended: false,
             refused: None,
             log: Vec::new(),

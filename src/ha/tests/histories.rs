@@ -354,6 +354,23 @@ fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
 }
 
 #[test]
+fn the_timeout_of_a_probe_repeats_the_poll_but_not_the_probe() {
+    let led = cluster().leader("b").member_with("b", |m| m.data.guard = Some(GuardState::Armed)).cluster.ok();
+    let view = view().member("c", 1000).change(|v| v.memory.last_led = led);
+    let until = view.now + secs(30);
+    let slow = |took| world().change(|w| w.acquire = Some(Outcome::Leased { until, took: secs(took) }));
+    for (took, polls, probes) in [(3, 1, 1), (4, 2, 1), (6, 2, 1), (7, 2, 2)] {
+        let asked = does(view.clone(), slow(took), WON, Some(JobKind::Promote)).asked;
+        let is_poll = |it: &&Command| matches!(it, Command::PollPeers(_) | Command::PollPeersAndLost { .. });
+        let is_probe = |it: &&Command| matches!(it, Command::ProbeServer(_));
+        assert_eq!((asked.iter().filter(is_poll).count(), asked.iter().filter(is_probe).count()), (polls, probes));
+    }
+    // The agent of b has responded to the first poll only, so its server has not been probed yet.
+    let lost_later = slow(4).peer(peer("b", 900)).change(|w| (w.peers_later, w.writable) = (Some(Vec::new()), true));
+    assert!(says(view, lost_later, NOT_FIRST).asked.contains(&Command::ReleaseLeader { optime: None }));
+}
+
+#[test]
 fn the_failsafe_map_keeps_a_member_that_streams_and_an_operator_overrides_it() {
     let map = |view: View, names: &[&str]| {
         let map = names.iter().map(|name| ((*name).to_owned(), format!("http://{name}:8008/patroni"))).collect();
