@@ -208,10 +208,11 @@ fn clusters_with_the_settings_of_init_survive_random_faults() {
 }
 
 /// Seed 26 has an incident with a promotion by hand, and seed 88 an unguarded primary beside a voter without a DCS.
-/// In the third, a former primary diverges while pg_rewind is disabled.
+/// In the third, a former primary diverges while pg_rewind is disabled. The fourth has a failover to a member that was
+/// promoted by hand earlier.
 #[test]
 fn seeds_that_have_failed_pass() {
-    for seed in [26, 88, 1_798_838_025] {
+    for seed in [26, 88, 1_798_838_025, 1_798_838_061] {
         let outcome = life(drawn(seed, LIFE));
         assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
     }

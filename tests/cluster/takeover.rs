@@ -112,4 +112,6 @@ fn a_standby_that_is_promoted_beside_the_primary_is_rewound() {
     cluster.wait("the rewind", 90, || cluster.nodes[1].log().contains("running pg_rewind from"));
     cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS i").unwrap();
     cluster.wait("the row", 60, || cluster.nodes[1].sql("TABLE t").as_deref() == Ok("1"));
+    // The primary has led throughout, as the notes show once the members have exchanged them.
+    cluster.wait("no incident", 30, || cluster.nodes[1].get("/incidents").json()["incidents"] == json!([]));
 }

@@ -77,6 +77,16 @@ impl<'n> Term<'n> {
         }
     }
 
+    /// Whether this server was promoted by hand and then stopped, while `previous` remained the leader.
+    fn ran_beside(&self, previous: &Self) -> bool {
+        let is_stop = |note: &Note| matches!(note.fact, Fact::Stopped { .. });
+        let is_unseen = !self.is_announced() && self.notes.iter().all(|note| note.member == self.leader);
+        let until = previous.own_notes().find(|note| is_stop(note)).map_or(Wall::MAX, |note| note.at);
+        let mut meanwhile = previous.notes.iter().filter(|note| (self.start.at..until).contains(&note.at));
+        let has_led_on = meanwhile.any(|note| note.member == self.leader && matches!(note.fact, Fact::Observed { .. }));
+        is_stop(self.start) && is_unseen && self.leader != previous.leader && has_led_on
+    }
+
     /// Removes the notes that a later one revokes.
     fn drop_revoked(&mut self, until: Wall) {
         self.notes.sort();
@@ -154,6 +164,7 @@ pub(super) fn terms(notes: &[Note]) -> Vec<Term<'_>> {
     for (note, (leader, timeline)) in about {
         sequence.add(Term::new(leader, timeline, note));
     }
+    sequence.terms.dedup_by(|term, previous| term.ran_beside(previous));
     // A new leader is visible in the DCS before it can commit, so its own note is awaited.
     sequence.terms.pop_if(|it| it.end().is_none() && it.own_notes().next().is_none() && takes_notes(it.leader, notes));
     for note in notes.iter().filter(|note| matches!(note.fact, Fact::Requested { .. } | Fact::Gap(_))) {

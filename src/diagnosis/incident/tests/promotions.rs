@@ -65,3 +65,23 @@ fn a_python_member_that_has_led_between_two_cycles_is_noted() {
         assert_eq!(note.map(|note| note.at), expected);
     }
 }
+
+#[test]
+fn a_standby_that_was_promoted_beside_the_primary_has_not_led() {
+    let timeline = Timeline(2);
+    let promoted = vec![
+        note(10, "a", Fact::Observed { leader: "a".to_owned(), timeline: Timeline(1) }),
+        note(50, "c", Fact::Stopped { cause: Cause::LockLost, timeline, requested_by: None }),
+        note(51, "c", Fact::Unmanaged { timeline }),
+        observed(51, "a", 1),
+        note(53, "c", Fact::Ended { timeline, lsn: Lsn(900), after_crash: true, last_write: None }),
+    ];
+    assert_eq!(of(promoted.clone()), []);
+    let failover = one([promoted.clone(), vec![stopped(100, Cause::Crash), resumed(105, "c", 3)]].concat());
+    assert_eq!((failover.old_leader.as_deref(), failover.new_leader.as_deref()), (Some("a"), Some("c")));
+    // It can have led if the primary was down, or if another member has seen it with the lock.
+    for evidence in [stopped(40, Cause::Crash), vacancy(50, "b", "c", 2)] {
+        let all = of([promoted.clone(), vec![evidence]].concat());
+        assert_eq!(all[0].new_leader.as_deref(), Some("c"), "{all:#?}");
+    }
+}
