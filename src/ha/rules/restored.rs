@@ -26,10 +26,10 @@ fn ask_members(cycle: &mut Cycle<'_>) -> Result<Vec<PeerStatus>, Stop> {
 pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, Stop> {
     let facts = &cycle.view.server.facts;
     let Some(control) = facts.control.as_ref().filter(|_| !cycle.in_standby_cluster()) else { return Ok(None) };
-    // The control file shows a new timeline only after a checkpoint. But a failed start as a standby can leave the
-    // history file of another member's promotion.
+    // Until the next checkpoint, only the minimum recovery point and the history file show a promotion. But a failed
+    // start as a standby can leave the history file of another member's promotion.
     let promoted_to = facts.newest_timeline.filter(|newest| !last_copy::is_begun_by_other(cycle, *newest));
-    let timeline = control.timeline.max(promoted_to.unwrap_or_default());
+    let timeline = control.timeline.max(control.min_recovery_timeline).max(promoted_to.unwrap_or_default());
     // WAL before the checkpoint may have been recycled.
     let Some(lsn) = replicated_until(cycle, timeline)?.filter(|lsn| *lsn > control.checkpoint_lsn) else {
         return Ok(None);

@@ -119,6 +119,19 @@ fn a_history_file_is_no_proof_of_a_promotion_that_another_member_made() {
 }
 
 #[test]
+fn a_promotion_without_a_checkpoint_counts_beside_the_history_file_of_a_successor() {
+    let view = crashed(last_leader(On, 500)).history(&[(1, 600), (2, 700)]).cluster_with(|c| {
+        std::sync::Arc::make_mut(c.history.as_mut().unwrap()).lines[1].new_leader = Some("b".to_owned());
+    });
+    let view = view.change(|v| {
+        v.server.facts.newest_timeline = Some(Timeline(3));
+        v.server.facts.control.as_mut().unwrap().min_recovery_timeline = Timeline(2);
+    });
+    let asked = run(&view, &world()).asked;
+    assert!(asked.contains(&Command::CheckOwnWal { timeline: Timeline(2), lsn: Lsn(700) }), "{asked:?}");
+}
+
+#[test]
 fn a_shutdown_checkpoint_shows_the_timeline_of_a_primary_whatever_history_files_it_has() {
     for (state, timeline) in [(ControlState::ShutDown, 1), (ControlState::InProduction, 2)] {
         let view = view().down(state).change(|v| {
