@@ -161,7 +161,8 @@ pub enum Command {
     QueryLeader(Box<Upstream>),
     /// Ask another member's server by replication connection which WAL it has. [`Outcome::SenderWal`].
     QuerySender(Box<Upstream>),
-    /// Check whether another member's server accepts writes. [`Outcome::Writable`].
+    /// Check whether another member's server accepts writes. [`Outcome::Writable`], or [`Outcome::Unknown`] if it has
+    /// not responded within [`Command::PROBE_TIMEOUT`].
     ProbeServer(Box<Upstream>),
     /// Request the WAL that the local standby needs from a server with the same history. [`Outcome::WalRemoved`].
     ProbeWal {
@@ -213,6 +214,11 @@ pub enum Command {
     /// every renewal of the right to lead.
     WatchdogActivate,
     WatchdogDisable,
+}
+
+impl Command {
+    /// The timeout of a login, which the probe of a frozen server uses up.
+    pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 }
 
 /// The result of a [`Command`].

@@ -71,8 +71,8 @@ pub(super) struct Cycle<'a> {
     pub slots_to_copy: Vec<WantedSlot>,
     /// The answers in that election, for the check under the lock in the same cycle.
     pub election_answers: Option<Vec<PeerStatus>>,
-    /// A recent probe has found no primary at the address of the former leader.
-    pub is_former_leader_probed: bool,
+    /// A probe of the former leader's server has just ended with a timeout.
+    pub has_probe_timed_out: bool,
     /// A rule has renewed, acquired or released the lock in this cycle, or has tried to.
     pub is_lock_attended: bool,
     pub refused: Option<Violation>,
@@ -104,7 +104,7 @@ impl<'a> Cycle<'a> {
             slots_done: false,
             slots_to_copy: Vec::new(),
             election_answers: None,
-            is_former_leader_probed: false,
+            has_probe_timed_out: false,
             is_lock_attended: false,
             refused: None,
             log: Vec::new(),

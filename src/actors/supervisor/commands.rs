@@ -73,7 +73,7 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             lsn: p.lsn,
             history: p.history,
         }),
-        Command::ProbeServer(server) => Outcome::Writable(control.accepts_writes(&server).await),
+        Command::ProbeServer(other) => probe(server, &other).await,
         Command::ProbeWal { upstream, from } => {
             answer(control.wal_is_removed(&upstream, from).await, Outcome::WalRemoved)
         }
@@ -89,6 +89,14 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             Outcome::Ok
         }
         other => Outcome::Failed(format!("not a command for the postgres supervisor: {other:?}")),
+    }
+}
+
+async fn probe(server: &Server, other: &Upstream) -> Outcome {
+    let deadline = server.clock.mono() + Command::PROBE_TIMEOUT;
+    match server.control.accepts_writes(other).await {
+        false if server.clock.mono() >= deadline => Outcome::Unknown(format!("{} timed out", other.name)),
+        is_writable => Outcome::Writable(is_writable),
     }
 }
 

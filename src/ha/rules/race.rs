@@ -13,8 +13,6 @@ use std::time::Duration;
 
 /// Members are polled again before a promotion if their responses are older than this.
 const ANSWERS_HOLD: Duration = Duration::from_secs(3);
-/// How long the probe of a frozen server takes: the timeout of a login.
-const PROBE_TIME: Duration = Duration::from_secs(3);
 /// How soon an election without a new leader is repeated. Positions change while standbys replay.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -51,7 +49,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     let max_age = scaled(ANSWERS_HOLD, cycle.view.global.ttl);
     if lease.took > max_age && !cycle.facts.is_primary {
         // The age includes the probe, whose own timeout is no reason to repeat it.
-        cycle.is_former_leader_probed &= lease.took <= max_age + PROBE_TIME;
+        cycle.has_probe_timed_out &= lease.took <= max_age + Command::PROBE_TIMEOUT;
         action = take_part(cycle)?;
     }
     let Action::TakeLock(victory) = action else {
@@ -175,9 +173,13 @@ fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Resu
     let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_silent);
     let was_paused = former.is_some_and(|former| former.data.pause == Some(true));
     let Some(server) = former.and_then(|former| upstream::to_member(former, cycle.view)) else { return Ok(false) };
+    if cycle.has_probe_timed_out {
+        return Ok(false);
+    }
     let name = server.name.clone();
-    if cycle.is_former_leader_probed || cycle.ask(Command::ProbeServer(Box::new(server)))? != Outcome::Writable(true) {
-        cycle.is_former_leader_probed = true;
+    let outcome = cycle.ask(Command::ProbeServer(Box::new(server)))?;
+    cycle.has_probe_timed_out = matches!(outcome, Outcome::Unknown(_));
+    if outcome != Outcome::Writable(true) {
         return Ok(false);
     }
     election_log::unfenced(cycle, &name);

@@ -45,6 +45,7 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) write_config: Option<Outcome>,
     /// The server of the former leader accepts writes.
     pub(in crate::ha) writable: bool,
+    pub(in crate::ha) probe_times_out: bool,
     pub(in crate::ha) set_names: Option<Outcome>,
     /// The standbys after a change of the list (name, `sync_state`, position). `None`: unchanged.
     pub(in crate::ha) standbys: Option<Vec<(String, String, u64)>>,
@@ -205,6 +206,7 @@ impl World {
                 None => Outcome::Unreachable("no".to_owned()),
             },
             Command::RunTask(_) => Outcome::Task(self.task.clone().unwrap_or(operation::TaskState::Running)),
+            Command::ProbeServer(_) if self.probe_times_out => Outcome::Unknown("timed out".to_owned()),
             Command::ProbeServer(_) => Outcome::Writable(self.writable),
             Command::DeleteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Ok),
             Command::SetSyncNames(names) => self.set_names.clone().unwrap_or_else(|| self.listed(view, names)),

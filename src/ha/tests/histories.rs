@@ -359,8 +359,9 @@ fn the_timeout_of_a_probe_repeats_the_poll_but_not_the_probe() {
     let view = view().member("c", 1000).change(|v| v.memory.last_led = led);
     let until = view.now + secs(30);
     let slow = |took| world().change(|w| w.acquire = Some(Outcome::Leased { until, took: secs(took) }));
-    for (took, polls, probes) in [(3, 1, 1), (4, 2, 1), (6, 2, 1), (7, 2, 2)] {
-        let asked = does(view.clone(), slow(took), WON, Some(JobKind::Promote)).asked;
+    for (is_frozen, took, polls, probes) in [(true, 3, 1, 1), (true, 6, 2, 1), (true, 7, 2, 2), (false, 4, 2, 2)] {
+        let world = slow(took).change(|w| w.probe_times_out = is_frozen);
+        let asked = does(view.clone(), world, WON, Some(JobKind::Promote)).asked;
         let is_poll = |it: &&Command| matches!(it, Command::PollPeers(_) | Command::PollPeersAndLost { .. });
         let is_probe = |it: &&Command| matches!(it, Command::ProbeServer(_));
         assert_eq!((asked.iter().filter(is_poll).count(), asked.iter().filter(is_probe).count()), (polls, probes));
