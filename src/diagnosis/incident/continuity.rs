@@ -1,7 +1,6 @@
 //! Notes the members, and when one of them can have led without this agent seeing it. No I/O.
 
-use super::note::{Fact, Gap, Note};
-use super::terms::{ANY_TIMELINE, subject};
+use super::note::{ANY_TIMELINE, Fact, Gap, Note, subject};
 use crate::cluster::{Cluster, Member, Role};
 use crate::ha::View;
 use crate::types::{Lsn, Mono, Timeline, Wall};

@@ -1,7 +1,7 @@
 //! The notes of one incident, and the conclusions from them.
 
-use super::note::{Fact, Note, Resumed, Vacancy};
-use super::terms::{ANY_TIMELINE, Term};
+use super::note::{ANY_TIMELINE, Fact, Note, Resumed, Vacancy};
+use super::terms::Term;
 use super::{Cause, Incident, Other, Report, seconds_between};
 use crate::types::Wall;
 use jiff::SignedDuration;

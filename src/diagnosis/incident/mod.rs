@@ -10,6 +10,7 @@ mod outage;
 pub mod post;
 mod report;
 mod restore;
+mod strays;
 mod terms;
 #[cfg(test)]
 mod tests;

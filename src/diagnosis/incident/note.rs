@@ -182,6 +182,36 @@ pub(super) fn open_stop<'n>(member: &str, sorted: impl DoubleEndedIterator<Item 
     recent.find(|note| note.member == member && matches!(note.fact, Fact::Stopped { .. } | Fact::Unmanaged { .. }))
 }
 
+/// Matches every timeline. That of a standby leader says nothing about the order of the leaders.
+pub(super) const ANY_TIMELINE: Timeline = Timeline(0);
+
+/// The leader that a note is about.
+pub(super) fn subject(note: &Note) -> Option<(&str, Timeline)> {
+    match &note.fact {
+        Fact::Resumed(resumed) => Some((&note.member, resumed.timeline)),
+        Fact::Stopped { timeline, .. }
+        | Fact::Unmanaged { timeline }
+        | Fact::Ended { timeline, .. }
+        | Fact::Published { timeline, .. }
+        | Fact::Unblocked { timeline, .. } => Some((&note.member, *timeline)),
+        Fact::Blocked { .. } | Fact::Redundant => Some((&note.member, ANY_TIMELINE)),
+        Fact::Vacancy(Vacancy { leader, timeline, .. })
+        | Fact::Observed { leader, timeline }
+        | Fact::Reserved { leader, timeline, .. }
+        | Fact::Promoted { leader, timeline, .. } => Some((leader, *timeline)),
+        Fact::Requested { .. }
+        | Fact::Reported { .. }
+        | Fact::Gap(_)
+        | Fact::Member { .. }
+        | Fact::Inquiry { .. }
+        | Fact::Asked { .. }
+        | Fact::Confirmed { .. }
+        | Fact::Posting { .. }
+        | Fact::Posted { .. }
+        | Fact::Findings { .. } => None,
+    }
+}
+
 /// The sorted notes up to this time, inclusive.
 pub(super) fn until(at: Wall, notes: &[Note]) -> &[Note] {
     notes.split_at(notes.partition_point(|note| note.at <= at)).0

@@ -1,8 +1,7 @@
 //! Derives this member's notes from its cycles. No I/O.
 
 use super::continuity::{Continuity, is_first_agent, running_leader};
-use super::note::open_stop;
-use super::terms::ANY_TIMELINE;
+use super::note::{ANY_TIMELINE, open_stop};
 use super::{Cause, Fact, Note, Resumed, Vacancy, outage, restore};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ControlState, Operation, PgState, Postmaster, Role};

@@ -1,11 +1,10 @@
 //! The sequence of leaders, and the notes about each. An incident is the change from one term to the next.
 
-use super::note::{Fact, Note, Resumed, Vacancy};
+use super::note::{ANY_TIMELINE, Fact, Note, Resumed, subject};
+use super::strays::notes_of_strays;
 use crate::types::{Timeline, Wall};
 use jiff::SignedDuration;
 
-/// Matches every timeline. That of a standby leader says nothing about the order of the leaders.
-pub(super) const ANY_TIMELINE: Timeline = Timeline(0);
 /// How late a member can still see the previous leader in the DCS, with the offset of its clock.
 const MAX_DELAY: SignedDuration = SignedDuration::from_secs(5);
 
@@ -77,16 +76,6 @@ impl<'n> Term<'n> {
         }
     }
 
-    /// Whether this server was promoted by hand and then stopped, while `previous` remained the leader.
-    fn ran_beside(&self, previous: &Self) -> bool {
-        let is_stop = |note: &Note| matches!(note.fact, Fact::Stopped { .. });
-        let is_unseen = !self.is_announced() && self.notes.iter().all(|note| note.member == self.leader);
-        let until = previous.own_notes().find(|note| is_stop(note)).map_or(Wall::MAX, |note| note.at);
-        let mut meanwhile = previous.notes.iter().filter(|note| (self.start.at..until).contains(&note.at));
-        let has_led_on = meanwhile.any(|note| note.member == self.leader && matches!(note.fact, Fact::Observed { .. }));
-        is_stop(self.start) && is_unseen && self.leader != previous.leader && has_led_on
-    }
-
     /// Removes the notes that a later one revokes.
     fn drop_revoked(&mut self, until: Wall) {
         self.notes.sort();
@@ -117,33 +106,6 @@ fn is_timed_start(note: &Note) -> bool {
     }
 }
 
-/// The leader that a note is about.
-pub(super) fn subject(note: &Note) -> Option<(&str, Timeline)> {
-    match &note.fact {
-        Fact::Resumed(resumed) => Some((&note.member, resumed.timeline)),
-        Fact::Stopped { timeline, .. }
-        | Fact::Unmanaged { timeline }
-        | Fact::Ended { timeline, .. }
-        | Fact::Published { timeline, .. }
-        | Fact::Unblocked { timeline, .. } => Some((&note.member, *timeline)),
-        Fact::Blocked { .. } | Fact::Redundant => Some((&note.member, ANY_TIMELINE)),
-        Fact::Vacancy(Vacancy { leader, timeline, .. })
-        | Fact::Observed { leader, timeline }
-        | Fact::Reserved { leader, timeline, .. }
-        | Fact::Promoted { leader, timeline, .. } => Some((leader, *timeline)),
-        Fact::Requested { .. }
-        | Fact::Reported { .. }
-        | Fact::Gap(_)
-        | Fact::Member { .. }
-        | Fact::Inquiry { .. }
-        | Fact::Asked { .. }
-        | Fact::Confirmed { .. }
-        | Fact::Posting { .. }
-        | Fact::Posted { .. }
-        | Fact::Findings { .. } => None,
-    }
-}
-
 /// Whether this member has written a note since it last joined with another agent.
 pub(super) fn takes_notes(member: &str, notes: &[Note]) -> bool {
     let joins = |note: &Note| matches!(&note.fact, Fact::Member { name, reserves_timelines: false } if name == member);
@@ -153,8 +115,10 @@ pub(super) fn takes_notes(member: &str, notes: &[Note]) -> bool {
 /// The terms of these sorted notes, oldest first.
 pub(super) fn terms(notes: &[Note]) -> Vec<Term<'_>> {
     let mut sequence = Sequence { terms: Vec::new() };
+    let strays = notes_of_strays(notes);
+    let of_leaders = notes.iter().filter(|note| !strays.contains(note));
     // What a leader has noted about itself is more reliable than what others have seen.
-    let mut about: Vec<_> = notes.iter().filter_map(|note| Some((note, subject(note)?))).collect();
+    let mut about: Vec<_> = of_leaders.filter_map(|note| Some((note, subject(note)?))).collect();
     about.sort_by_key(|(note, (leader, _))| match note.fact {
         Fact::Resumed(_) => 0,
         _ if is_own(note, leader) => 1,
@@ -164,7 +128,6 @@ pub(super) fn terms(notes: &[Note]) -> Vec<Term<'_>> {
     for (note, (leader, timeline)) in about {
         sequence.add(Term::new(leader, timeline, note));
     }
-    sequence.terms.dedup_by(|term, previous| term.ran_beside(previous));
     // A new leader is visible in the DCS before it can commit, so its own note is awaited.
     sequence.terms.pop_if(|it| it.end().is_none() && it.own_notes().next().is_none() && takes_notes(it.leader, notes));
     for note in notes.iter().filter(|note| matches!(note.fact, Fact::Requested { .. } | Fact::Gap(_))) {

@@ -79,8 +79,12 @@ fn a_standby_that_was_promoted_beside_the_primary_has_not_led() {
     assert_eq!(of(promoted.clone()), []);
     let failover = one([promoted.clone(), vec![stopped(100, Cause::Crash), resumed(105, "c", 3)]].concat());
     assert_eq!((failover.old_leader.as_deref(), failover.new_leader.as_deref()), (Some("a"), Some("c")));
+    let restart = one([promoted.clone(), vec![stopped(100, Cause::Restart), resumed(105, "a", 1)]].concat());
+    assert!(restart.planned && !restart.changes_leader(), "{restart:?}");
+    let new_agent = Note { at: time(100), ..promoted[0].clone() };
+    assert_eq!(of([promoted.clone(), vec![new_agent]].concat()), []);
     // It can have led if the primary was down, or if another member has seen it with the lock.
-    for evidence in [stopped(40, Cause::Crash), vacancy(50, "b", "c", 2)] {
+    for evidence in [stopped(40, Cause::Crash), vacancy(70, "b", "a", 1), vacancy(50, "b", "c", 2)] {
         let all = of([promoted.clone(), vec![evidence]].concat());
         assert_eq!(all[0].new_leader.as_deref(), Some("c"), "{all:#?}");
     }
