@@ -33,6 +33,8 @@ pub struct Observer {
     continuity: Continuity,
     /// When the term's checkpointer started.
     checkpointer: Option<Wall>,
+    /// The start time of the postmaster in the last status.
+    postmaster_start: Option<String>,
     /// Why the term is ending, and the operation's requester.
     intent: Option<(Cause, Option<String>)>,
     /// The last flush position of the latest term, which is 0 on a standby leader. `None` before this agent's first term.
@@ -78,6 +80,9 @@ impl Observer {
         // A server that was promoted manually did not lead, so its next term does not continue the last leader's WAL.
         let is_stray = self.pending.is_some() && view.cluster.is_ok() && !has_lock(view);
         let stop = self.stop(view, finish, stop_cause);
+        // The status and the postmaster are read at different moments, and the server can be replaced in between.
+        let is_foreign_status = self.has_new_start_time(view) && self.term.is_some();
+        self.checkpointer.take_if(|_| is_foreign_status);
         let stray_has_stopped = is_stray && stop.is_some();
         let restoring = restore::awaiting_primary(view, notes);
         // A restored directory looks like that of a primary that was shut down.
@@ -104,7 +109,7 @@ impl Observer {
             self.continuity.cycle(view, notes, has_won).into_iter().map(|(at, fact)| Some((at.min(latest), fact))),
         );
         facts.extend([start, self.redundancy(view)]);
-        if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some()) {
+        if let Some(status) = view.status.as_ref().filter(|_| self.term.is_some() && !is_foreign_status) {
             self.flushed = Some(status.write_lsn);
         }
         if let Some(status) = view.status.as_ref().filter(|status| status.in_recovery) {
@@ -122,6 +127,11 @@ impl Observer {
             new.extend(restore::note(view, notes, &new));
         }
         new
+    }
+
+    fn has_new_start_time(&mut self, view: &View) -> bool {
+        let start = view.status.as_ref().and_then(|status| status.postmaster_start_time.as_ref());
+        start.is_some_and(|start| self.postmaster_start.replace(start.clone()).as_ref() != Some(start))
     }
 
     fn stop(&mut self, view: &View, finish: &Finish, stop_cause: Option<Cause>) -> Option<(Wall, Fact)> {

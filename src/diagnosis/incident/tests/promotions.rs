@@ -89,3 +89,22 @@ fn a_standby_that_was_promoted_beside_the_primary_has_not_led() {
         assert_eq!(all[0].new_leader.as_deref(), Some("c"), "{all:#?}");
     }
 }
+
+#[test]
+fn a_server_that_is_replaced_during_a_cycle_has_had_no_backend_crash() {
+    // The postmaster and the status are read at different moments. The second server has less WAL.
+    let view = |second, postmaster: i32, started: i64| {
+        let mut view = View { wall: time(second), ..testing::view().leader("a").primary() };
+        view.memory.lease_until = Some(view.now + Duration::from_secs(20));
+        view.server.facts.postmaster.as_mut().unwrap().pid += postmaster;
+        let status = view.status.as_mut().unwrap();
+        status.postmaster_start_time = Some(time(started).to_string());
+        status.process_starts = Some(ProcessStarts { checkpointer: time(started), wal_writer: Some(time(started)) });
+        status.write_lsn = Lsn(1000 - started.unsigned_abs());
+        view
+    };
+    let around = |mixed| one(notes_of(&[view(100, 0, 10), mixed, view(120, 1, 105)]));
+    let new_status_first = around(view(110, 0, 105));
+    assert_eq!((new_status_first.cause, new_status_first.wal_lost.text.as_str()), (Cause::Crash, "unknown"));
+    assert_eq!(around(view(110, 1, 10)).cause, Cause::Crash);
+}
