@@ -53,11 +53,12 @@ mod test_settings;
 
 use patroni::clock::Clock;
 use patroni::cluster::Keys;
+use patroni::config::settings::SynchronousMode;
 use patroni::dcs::Dcs;
 use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Round, View, decide};
 use simulation::broken_rules::{
-    credulous, deaf, disorderly, forgetful, frugal, hasty, newborn, obstinate, possessive, timid, unheeding,
+    credulous, deaf, disorderly, forgetful, frugal, hasty, impatient, newborn, obstinate, possessive, timid, unheeding,
     unprepared, usurping,
 };
 use simulation::checked_rules::{check, checked};
@@ -378,6 +379,19 @@ fn story_a_switchover_beside_a_lost_standby_is_prompt() {
 #[test]
 fn story_a_switchover_whose_candidate_is_lost_ends_with_another_primary() {
     play_after_init(Story::SwitchoverWithLoss(Lost::Candidate));
+}
+
+#[test]
+fn story_a_switchover_loses_no_commit_while_replication_stalls() {
+    for mode in [SynchronousMode::Off, SynchronousMode::On, SynchronousMode::Quorum] {
+        play(Story::StalledSwitchovers(mode));
+    }
+}
+
+#[test]
+fn the_checker_sees_a_switchover_that_loses_commits() {
+    let story = Story::StalledSwitchovers(SynchronousMode::Off);
+    caught("switchover went backwards", |seed| Options { decide: impatient, ..in_story(story, seed) });
 }
 
 #[test]

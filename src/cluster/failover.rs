@@ -7,6 +7,18 @@ use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// `last_switchover` in GET /patroni. A primary that has handed all of its WAL to a successor reports nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SwitchoverState {
+    /// The primary stops, and keeps the lock until a successor has all WAL.
+    Stopping,
+    /// No successor had all WAL, so this member leads again.
+    Cancelled,
+    /// The primary did not stop cleanly or lost the lock, so the guarantees of a failover apply.
+    Interrupted,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Failover {
     pub revision: Revision,

@@ -52,7 +52,7 @@ pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
 pub use client_uri::{Application, Driver, Target, Via, client_uri, connection_string};
 pub use conn_url::conn_kwargs;
 pub use dynamic::Modes;
-pub use failover::Failover;
+pub use failover::{Failover, SwitchoverState};
 pub use failsafe::{FailsafeAnswer, FailsafeCall, FailsafeCallError};
 pub use guard::GuardState;
 pub use history::{History, HistoryLine};

@@ -154,6 +154,9 @@ pub enum Command {
     ResumeReplay,
     /// Terminates the sessions that block WAL replay.
     EndRecoveryConflicts,
+    /// Terminates the WAL senders of a stopping primary that have made no progress for so long. The keys are the slot
+    /// names of members.
+    EndStalledSenders(std::collections::BTreeMap<String, Duration>),
     /// Run IDENTIFY_SYSTEM on a replication connection to the local server. [`Outcome::Timeline`].
     QueryOwnTimeline,
     /// Query a leader's timeline history. Connects as the rewind user (recovery and read-write state) and by

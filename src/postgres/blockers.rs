@@ -2,7 +2,7 @@
 
 use super::connection::local::LocalConnection;
 use super::process::activity;
-use super::{LogicalSender, PgError, SenderProcess, SenderProgress};
+use super::{PgError, SenderProcess, SenderProgress, WalSender};
 use crate::cluster::{Postmaster, WAL_PAGE};
 use crate::sys::{self, Process};
 use rustix::process::Signal;
@@ -25,12 +25,11 @@ const END_CONFLICTS: &str = "WITH startup AS (SELECT pid, wait_event_type, wait_
     SELECT pid, usename, datname, pg_catalog.pg_terminate_backend(pid) FROM blockers \
     WHERE pg_catalog.pg_is_in_recovery()";
 
-const LOGICAL_SENDERS: &str = "SELECT r.pid, s.slot_name, \
+const WAL_SENDERS: &str = "SELECT r.pid, r.application_name, s.slot_name, CASE WHEN s.slot_type = 'logical' THEN \
         greatest(pg_catalog.pg_wal_lsn_diff(CASE WHEN pg_catalog.pg_is_in_recovery() \
             THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_lsn() END, \
-            coalesce(nullif(r.sent_lsn, '0/0'), s.restart_lsn)), 0) \
-    FROM pg_catalog.pg_stat_replication r JOIN pg_catalog.pg_replication_slots s ON s.active_pid = r.pid \
-    WHERE s.slot_type = 'logical'";
+            coalesce(nullif(r.sent_lsn, '0/0'), s.restart_lsn)), 0) END \
+    FROM pg_catalog.pg_stat_replication r LEFT JOIN pg_catalog.pg_replication_slots s ON s.active_pid = r.pid";
 
 /// Both queries need PostgreSQL 10.
 fn is_supported(connection: &LocalConnection) -> bool {
@@ -51,19 +50,19 @@ pub(super) async fn end_recovery_conflicts(connection: &LocalConnection) -> Resu
     Ok(())
 }
 
-/// The WAL senders of logical replication.
-pub(super) async fn logical_senders(connection: &LocalConnection) -> Result<Vec<LogicalSender>, PgError> {
+pub(super) async fn wal_senders(connection: &LocalConnection) -> Result<Vec<WalSender>, PgError> {
     if !is_supported(connection) {
         return Ok(Vec::new());
     }
-    let rows = connection.query(LOGICAL_SENDERS).await?;
+    let rows = connection.query(WAL_SENDERS).await?;
     let senders = rows.iter().filter_map(|row| {
         let process = sys::stat(row.parse(0)?)?;
-        let (slot, backlog) = (row.text(1)?.to_owned(), row.parse(2)?);
-        Some(LogicalSender {
+        let [application_name, slot] = [1, 2].map(|column| row.text(column).unwrap_or_default().to_owned());
+        Some(WalSender {
             process: SenderProcess { pid: process.pid, start_ticks: process.start_ticks },
+            application_name,
             slot,
-            backlog,
+            logical_backlog: row.parse(3),
         })
     });
     Ok(senders.collect())

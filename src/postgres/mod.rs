@@ -130,13 +130,15 @@ pub struct SenderProgress {
     pub unsent: u64,
 }
 
-/// The WAL sender of a logical replication client.
+/// A WAL sender and its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogicalSender {
+pub struct WalSender {
     pub process: SenderProcess,
+    pub application_name: String,
+    /// Empty if it uses none.
     pub slot: String,
-    /// Bytes of WAL that it has not decoded yet.
-    pub backlog: u64,
+    /// For logical replication, the bytes of WAL that it has not decoded yet.
+    pub logical_backlog: Option<u64>,
 }
 
 /// Operations on a server and its files. Implemented for real servers and for the simulation.
@@ -244,8 +246,8 @@ pub trait PostgresControl {
     /// Returns when the postmaster has responded to a new connection in any way, or the attempt has failed locally.
     async fn await_new_connection(&self) {}
 
-    /// The WAL senders of logical replication clients. A fast shutdown waits until each client has confirmed everything.
-    async fn logical_senders(&self) -> Result<Vec<LogicalSender>, PgError> {
+    /// The WAL senders. A fast shutdown waits until each client has confirmed everything.
+    async fn wal_senders(&self) -> Result<Vec<WalSender>, PgError> {
         Ok(Vec::new())
     }
 

@@ -27,8 +27,8 @@ use super::slots::{copy, reconcile};
 use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
-    Cancel, LeaderPoint, LogicalSender, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress,
-    ShutdownPoint, StartAs, blockers, detach, programs, promotion, replica, uncancelled, upgrade,
+    Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress, ShutdownPoint, StartAs,
+    WalSender, blockers, detach, programs, promotion, replica, uncancelled, upgrade,
 };
 use crate::clock::Clock;
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
@@ -270,8 +270,8 @@ impl PostgresControl for Server {
         postmaster::no_clients(&self.instance, postmaster)
     }
 
-    async fn logical_senders(&self) -> Result<Vec<LogicalSender>, PgError> {
-        blockers::logical_senders(&self.connection).await
+    async fn wal_senders(&self) -> Result<Vec<WalSender>, PgError> {
+        blockers::wal_senders(&self.connection).await
     }
 
     fn end_sender(&self, sender: SenderProcess) -> bool {

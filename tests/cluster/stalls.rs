@@ -103,9 +103,10 @@ fn a_primary_whose_postmaster_hangs_ends_its_sessions_and_fails_over() {
 }
 
 /// Freezes the agent and the server of `lost` while the primary fills its socket, and switches over to member 1.
-fn switch_over_and_lose(test: &str, lost: usize) {
+/// `next` is the member that must lead afterwards.
+fn switch_over_and_lose(test: &str, lost: usize, next: usize) {
     let cluster = quorum_cluster(test, 3);
-    let (primary, other) = (&cluster.nodes[0], &cluster.nodes[3 - lost]);
+    let (primary, other) = (&cluster.nodes[0], &cluster.nodes[next]);
     let config = json!({"postgresql": {"parameters": {"wal_sender_timeout": 0}}});
     assert_eq!(primary.send("PATCH", "/config", &config).code, 200);
     cluster.wait("the setting", 30, || primary.sql("SHOW wal_sender_timeout").as_deref() == Ok("0"));
@@ -129,11 +130,11 @@ fn switch_over_and_lose(test: &str, lost: usize) {
 
 #[apply(system_test)]
 fn a_lost_standby_does_not_hold_up_a_switchover_under_heavy_writes() {
-    switch_over_and_lose("third-lost", 2);
+    switch_over_and_lose("third-lost", 2, 1);
 }
 
 #[apply(system_test)]
 #[needs(Full)]
-fn another_member_takes_over_if_the_candidate_is_lost_under_heavy_writes() {
-    switch_over_and_lose("candidate-lost", 1);
+fn the_primary_leads_again_if_the_candidate_is_lost_under_heavy_writes() {
+    switch_over_and_lose("candidate-lost", 1, 0);
 }

@@ -174,3 +174,18 @@ pub fn unheeding(view: &View) -> Round {
     }
     decide(&view)
 }
+
+/// The rules of version 0.3.0: a switchover releases the lock whatever the standbys have received, and a holder that
+/// cannot catch up is promoted.
+pub fn impatient(view: &View) -> Round {
+    let mut view = view.clone();
+    if view.server.facts.postmaster.is_none() {
+        view.memory.switchover = None;
+    }
+    if let Ok(cluster) = &mut view.cluster
+        && view.memory.takeover.as_ref().is_some_and(|takeover| takeover.catch_up.is_some())
+    {
+        Arc::make_mut(cluster).status.optime = None;
+    }
+    decide(&view)
+}

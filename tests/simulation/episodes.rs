@@ -161,11 +161,14 @@ impl Cluster {
         self.ask_for_switchover(None).await;
         self.wait(0, 5_000).await;
         let fault = self.draw();
+        self.world.lock().is_primary_healthy =
+            matches!(fault, Fault::StreamStalled(_) | Fault::Lagging(_) | Fault::LinkCut(..) | Fault::PeersSlow);
         fault.begin(self);
         self.wait(1_000, 60_000).await;
         fault.end(self);
         self.heal("faults in a switchover", HEAL_BOUND).await;
         let mut world = self.world.lock();
+        world.is_primary_healthy = false;
         world.faults = false;
         world.switchover_from = None;
         world.must_have = None;

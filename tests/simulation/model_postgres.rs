@@ -15,6 +15,7 @@ use patroni::net::HttpOptions;
 use patroni::postgres::backup::Activity;
 use patroni::postgres::{
     Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress, ShutdownPoint, StartAs,
+    WalSender,
 };
 use patroni::types::{Lsn, Timeline};
 use std::path::PathBuf;
@@ -229,6 +230,17 @@ impl PostgresControl for ModelPostgres {
         self.server(|s| s.process.as_ref().is_none_or(|p| p.stopping.is_some()))
     }
 
+    async fn wal_senders(&self) -> Result<Vec<WalSender>, PgError> {
+        let inner = self.world.lock();
+        let sender = |standby| WalSender {
+            process: SenderProcess { pid: i32::try_from(standby).unwrap(), start_ticks: 0 },
+            application_name: inner.name(standby),
+            slot: String::new(),
+            logical_backlog: None,
+        };
+        Ok((0..inner.nodes.len()).filter(|node| *node != self.node).map(sender).collect())
+    }
+
     fn sender_progress(&self, _: Postmaster) -> Vec<SenderProgress> {
         let inner = self.world.lock();
         let progress = |standby| SenderProgress {
@@ -240,7 +252,11 @@ impl PostgresControl for ModelPostgres {
     }
 
     fn end_sender(&self, sender: SenderProcess) -> bool {
-        self.world.lock().nodes[usize::try_from(sender.pid).unwrap()].sender = None;
+        let (mut inner, standby) = (self.world.lock(), usize::try_from(sender.pid).unwrap());
+        inner.nodes[standby].sender = None;
+        if let Some(process) = inner.process(standby) {
+            process.streaming = false;
+        }
         false
     }
 

@@ -134,7 +134,8 @@ impl Inner {
         let is_stalled = |other: &usize| {
             let is_own = |it: Sender| Some(it.postmaster) == postmaster && now.since(it.last_reply) < SENDER_TIMEOUT;
             let it = &self.nodes[*other];
-            it.sender.is_some_and(is_own) && (it.server.frozen || !self.linked(node, *other))
+            it.sender.is_some_and(is_own)
+                && (it.server.frozen || it.server.stream_stalled || !self.linked(node, *other))
         };
         (0..self.nodes.len()).filter(is_stalled).collect()
     }
@@ -142,7 +143,9 @@ impl Inner {
     pub(super) fn stream(&mut self, node: usize, now: Mono) {
         self.fetch_history(node, now);
         let source = self.streams_from(node, now);
-        if let Some(process) = source.and_then(|source| self.nodes[source].server.process.as_ref()) {
+        if let Some(process) = source.and_then(|source| self.nodes[source].server.process.as_ref())
+            && !self.nodes[node].server.stream_stalled
+        {
             self.nodes[node].sender = Some(Sender { postmaster: process.postmaster, last_reply: now });
         }
         let failed = source.is_none() && self.is_receiving(node, now);
@@ -174,6 +177,16 @@ impl Inner {
             // Recovery never ends inside a record, so a standby that lacks the last commit lacks all of it.
             let most = if most < end.lsn { most.min(Lsn(end.lsn.0 - super::world::COMMIT_RECORD)) } else { most };
             self.receive_up_to(node, end, most);
+        }
+    }
+
+    /// A primary that has shut down sends the rest of its WAL over every connection that works.
+    pub(super) fn send_last_wal(&mut self, node: usize, now: Mono) {
+        let Some(end) = self.nodes[node].server.end() else { return };
+        for other in 0..self.nodes.len() {
+            if self.streams_from(other, now) == Some(node) && !self.nodes[other].server.stream_stalled {
+                self.receive(other, end);
+            }
         }
     }
 

@@ -63,6 +63,32 @@ impl Cluster {
         Some(())
     }
 
+    /// No WAL reaches the standbys from just before a switchover, for less and for more than each of its timeouts.
+    pub async fn switchovers_with_stalled_replication(&self) -> Option<()> {
+        self.world.lock().is_primary_healthy = true;
+        for seconds in [8, 16, 50] {
+            let [primary, candidate, third] = self.roles().await?;
+            let name = {
+                let mut world = self.world.lock();
+                world.heavy_writes = world.rng.bool();
+                world.rng.bool().then(|| world.name(candidate))
+            };
+            let stalls = [candidate, third].map(Fault::StreamStalled);
+            stalls.iter().for_each(|stall| stall.begin(self));
+            self.request_switchover(primary, name, None).await;
+            self.wait_for(HEAL_BOUND, || (self.primary() != Some(primary)).then_some(())).await?;
+            sleep(Duration::from_secs(seconds)).await;
+            if seconds >= RETURN_BOUND.as_secs() && self.primary().is_none() {
+                self.violate("a switchover leaves no primary while replication stalls".to_owned());
+            }
+            stalls.iter().for_each(|stall| stall.end(self));
+            self.world.lock().heavy_writes = false;
+            self.heal("a switchover with stalled replication", HEAL_BOUND).await;
+            self.catch_up().await;
+        }
+        Some(())
+    }
+
     /// The candidate of a manual failover has the last commits and cannot reach the DCS, so the third member takes over.
     pub async fn failover_to_cut_off_member(&self) -> Option<()> {
         let [primary, candidate, third] = self.roles().await?;

@@ -43,6 +43,8 @@ pub enum Story {
     ControlFileLost,
     /// A standby is lost just before or during a switchover.
     SwitchoverWithLoss(Lost),
+    /// Replication stalls during switchovers in this mode.
+    StalledSwitchovers(SynchronousMode),
     /// The candidate of a manual failover cannot reach the DCS.
     FailoverToCutOffMember,
     /// A lagging standby is promoted while one fetch from the archive is slow.
@@ -78,6 +80,11 @@ impl Cluster {
             Story::RestoredDcs => self.restore_dcs().await,
             Story::ControlFileLost => self.lose_control_file().await,
             Story::SwitchoverWithLoss(lost) => self.switchover_with_loss(lost).await,
+            Story::StalledSwitchovers(mode) => {
+                self.set_sync(SyncWish { mode, ..SYNC }).await;
+                self.heal("another synchronous mode", HEAL_BOUND).await;
+                self.switchovers_with_stalled_replication().await
+            }
             Story::FailoverToCutOffMember => self.failover_to_cut_off_member().await,
             Story::SlowArchive => self.failover_with_slow_archive().await,
             Story::PromotionWithoutDcs { is_third_ahead } => self.promotion_without_dcs(is_third_ahead).await,

@@ -101,6 +101,8 @@ pub struct Inner {
     /// The node that a switchover asked to step down, as long as no fault interferes.
     pub switchover_from: Option<usize>,
     pub must_have: Option<Position>,
+    /// The faults affect only replication, so a switchover must still lose no commit.
+    pub is_primary_healthy: bool,
     pub failsafe: Failsafe,
     pub promise: Promise,
     pub commits: u64,
@@ -182,6 +184,7 @@ impl World {
             faults: false,
             switchover_from: None,
             must_have: None,
+            is_primary_healthy: false,
             failsafe: Failsafe::default(),
             promise: Promise::default(),
             commits: 0,
@@ -397,6 +400,9 @@ impl Inner {
             self.shut_down(node, now);
         }
         if now >= stopping.exit_at && !is_delayed {
+            if stopping.shut && !self.nodes[node].server.process.as_ref().is_some_and(|it| it.in_recovery) {
+                self.send_last_wal(node, now);
+            }
             let how = if stopping.mode == StopMode::Fast { "stopped" } else { "stopped at once" };
             return self.end_process(node, now, how);
         }
@@ -422,13 +428,11 @@ impl Inner {
         data.checkpoint_timeline = timeline;
         data.end.lsn = Lsn(data.end.lsn.0 + CHECKPOINT_RECORD);
         let end = data.end;
-        for other in 0..self.nodes.len() {
-            if self.streams_from(other, now) == Some(node) && !self.nodes[other].server.stream_stalled {
-                self.receive(other, end);
-            }
-        }
+        self.send_last_wal(node, now);
         if self.switchover_from == Some(node) && !self.faults {
             self.must_have = Some(end);
+        } else if self.switchover_from == Some(node) && self.is_primary_healthy {
+            self.must_have = Some(Position { lsn: Lsn(end.lsn.0 - CHECKPOINT_RECORD), ..end });
         }
         let name = self.name(node);
         self.log(now, format!("{name} shut down at {}", end.lsn));

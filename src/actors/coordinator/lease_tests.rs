@@ -117,7 +117,16 @@ fn a_shorter_ttl_shortens_the_lease_before_the_next_renewal() {
 /// A demotion is in progress from the first cycle.
 fn demoting(mode: DemoteMode) -> Round {
     let (role, archiving) = (Role::Primary, Archiving::Off);
-    let demotion = Demotion { mode, stop: None, stopped: None, role, archiving, released: false, wait_until: None };
+    let demotion = Demotion {
+        mode,
+        stop: None,
+        stopped: None,
+        role,
+        archiving,
+        released: false,
+        wait_until: None,
+        received: None,
+    };
     done(finish(Memory { demotion: Some(demotion), ..Memory::default() }))
 }
 

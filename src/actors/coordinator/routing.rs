@@ -70,6 +70,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::CheckpointAfterPromote
         | Command::ResumeReplay
         | Command::EndRecoveryConflicts
+        | Command::EndStalledSenders(_)
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
         | Command::QueryLeader(_)
@@ -130,6 +131,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::CheckpointAfterPromote
         | Command::ResumeReplay
         | Command::EndRecoveryConflicts
+        | Command::EndStalledSenders(_)
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
         | Command::ProbeServer(_)

@@ -66,6 +66,10 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         }
         Command::ResumeReplay => answer(control.resume_replay().await, |()| Outcome::Ok),
         Command::EndRecoveryConflicts => answer(control.end_recovery_conflicts().await, |()| Outcome::Ok),
+        Command::EndStalledSenders(timeouts) => {
+            server.sender_timeouts.set(timeouts);
+            Outcome::Ok
+        }
         Command::QueryOwnTimeline => answer(control.own_timeline().await, Outcome::Timeline),
         Command::QueryLeader(leader) => answer(control.leader_point(&leader).await, |p| Outcome::LeaderPoint {
             read_write: p.read_write,

@@ -20,7 +20,7 @@ use super::Outcome;
 use super::rewind::RewindState;
 use super::sync::SyncMemory;
 use super::takeover::{ArchiveMemory, Attachment, Takeover, is_default};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{Cluster, Member, SwitchoverState};
 use crate::types::{Lsn, Mono, Timeline};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -45,6 +45,8 @@ pub struct Memory {
     /// Divergence from the leader, and the checkpoint after a promotion.
     pub rewind: RewindState,
     pub demotion: Option<Demotion>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switchover: Option<SwitchoverState>,
     #[serde(default)]
     pub race: RaceMemory,
     #[serde(default, skip_serializing_if = "Option::is_none")]

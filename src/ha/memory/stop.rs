@@ -2,7 +2,7 @@
 
 use crate::cluster::Role;
 use crate::ha::{Exit, JobId, JobResult};
-use crate::types::Mono;
+use crate::types::{Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};
 
 /// How a primary is taken out of service.
@@ -80,6 +80,9 @@ pub struct Demotion {
     pub released: bool,
     /// Until when to wait for a new leader, once the server is down and the lock is released.
     pub wait_until: Option<Mono>,
+    /// The position of the furthest candidate, while the stopped primary of a switchover waits for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub received: Option<UnchangedLsn>,
 }
 
 /// The progress of the agent's shutdown.

@@ -1,7 +1,7 @@
 //! The lock holder's use of the election: whether another member can take over.
 
 use super::{election_log, poll};
-use crate::cluster::PeerStatus;
+use crate::cluster::{Member, PeerStatus};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::election::{Election, Occasion, Request, elect};
 use crate::types::Lsn;
@@ -14,20 +14,33 @@ pub(super) fn request<'c>(cycle: &'c Cycle<'_>) -> Option<Request<'c>> {
 
 /// Whether another member could take over. With `reached` it must have received this position.
 pub(super) fn exists(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<bool, Stop> {
-    Ok(survey(cycle, reached)?.is_some())
+    Ok(!survey(cycle, reached)?.successors.is_empty())
 }
 
-/// The members' responses, if one of them could take over.
-pub(super) fn survey(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<Option<Vec<PeerStatus>>, Stop> {
+/// The responses of the members, or of the requested candidate.
+pub(super) struct Survey {
+    pub answers: Vec<PeerStatus>,
+    /// Those that would win the election.
+    pub successors: Vec<PeerStatus>,
+}
+
+pub(super) fn survey(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<Survey, Stop> {
+    survey_among(cycle, poll::members(cycle), reached)
+}
+
+pub(super) fn survey_among(
+    cycle: &mut Cycle<'_>,
+    mut members: Vec<Member>,
+    reached: Option<Lsn>,
+) -> Result<Survey, Stop> {
     let (cluster, global) = (Arc::clone(&cycle.cluster), &cycle.view.global);
     let request = Request::due(&cluster, global, cycle.view.wall);
-    let mut members = poll::members(cycle);
     members.retain(|member| request.and_then(|request| request.candidate).is_none_or(|name| member.name == name));
     let answers = poll::ask(cycle, &members)?;
     let occasion = Occasion::Handover { reached };
     let election = Election { cluster: &cluster, global, answers: &answers, request, occasion };
     let result = elect(&election);
     election_log::handover(cycle, &election, &result);
-    let exists = !result.winners().is_empty();
-    Ok(exists.then_some(answers))
+    let successors = answers.iter().filter(|peer| result.winners().contains(&peer.name)).cloned().collect();
+    Ok(Survey { answers, successors })
 }

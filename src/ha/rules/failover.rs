@@ -50,7 +50,7 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
 }
 
 /// Whether the primary has just been started and the successor does not stream from it yet. A standby that is not
-/// connected during the shutdown misses the last WAL: those commits would be lost, and this server would need a rewind.
+/// connected during the shutdown misses the last WAL: the switchover would be cancelled.
 fn awaits_reconnection(cycle: &Cycle<'_>, key: &Failover) -> bool {
     let view = cycle.view;
     let Some(status) = view.status.as_ref().filter(|status| !status.in_recovery) else { return false };
@@ -69,13 +69,19 @@ fn begin(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Res
     let me = cycle.me();
     let title = election_log::title(action);
     let candidate = key.candidate.as_deref();
+    if key.leader.is_some() {
+        cycle.memory.switchover = None;
+    }
+    // A holder that is not promoted yet, as after a cancelled switchover, writes no shutdown checkpoint to wait for.
+    let has_final_position = key.leader.is_some() && !cycle.facts.is_primary && !cycle.in_standby_cluster();
+    let reached = cycle.view.status.as_ref().filter(|_| has_final_position).map(|status| status.wal_end().received);
     if let Some(leader) = key.leader.as_deref().filter(|leader| *leader != me) {
         cycle.warn(format!("{action}: leader name does not match: {leader} != {me}"));
     } else if candidate == Some(me) {
         cycle.warn(format!("{action}: I am already the leader, no need to {bare}"));
     } else if candidate.is_none() && cycle.facts.paused {
         cycle.warn(format!("{title} is possible only to a specific candidate in a paused state"));
-    } else if candidates::exists(cycle, None)? {
+    } else if candidates::exists(cycle, reached)? {
         let cause = if key.leader.is_some() { Cause::Switchover } else { Cause::ManualFailover };
         demote::begin(cycle, DemoteMode::Graceful, cause)?;
         return Ok(true);

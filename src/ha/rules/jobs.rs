@@ -32,6 +32,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     unresponsive::bookkeeping(cycle);
     super::missing_wal::bookkeeping(cycle);
     super::wal_stall::bookkeeping(cycle);
+    super::demote::switchover::bookkeeping(cycle);
     super::promotion::bookkeeping(cycle);
     super::takeover::bookkeeping(cycle);
     super::attachment::bookkeeping(cycle);

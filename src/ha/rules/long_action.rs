@@ -1,5 +1,6 @@
 //! The cycle while a job is running. It never waits for the job.
 
+use super::senders::{self, UnsentWal};
 use super::{candidates, demote, diverged, leader, promotion};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::DemoteMode;
@@ -68,6 +69,9 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
         if job.job.kind().is_part_of_promotion() && job.phase != JobPhase::Promoting {
             cycle.tail(Command::CancelJob);
         }
+    }
+    if job.job.kind() == JobKind::Restart {
+        senders::end_stalled(cycle, UnsentWal::SentLater)?;
     }
     if let Some(rule) = promotion::supervise(cycle)? {
         return Ok(rule);

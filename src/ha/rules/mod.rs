@@ -33,6 +33,7 @@ mod requests;
 mod restart;
 mod restored;
 mod retention;
+mod senders;
 mod silent;
 mod slots;
 mod starting;

@@ -1,5 +1,6 @@
 //! Shutdown of the agent.
 
+use super::senders::{self, UnsentWal};
 use super::{bootstrap, candidates, demote, sync};
 use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
@@ -150,6 +151,11 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     let adopted = end.stop.is_none();
     if adopted && let Some(now) = cycle.memory.process_end.as_mut() {
         now.stop = cycle.job;
+    }
+    if end.released {
+        senders::end_stalled(cycle, UnsentWal::SentLater)?;
+    } else if held {
+        senders::end_stalled(cycle, UnsentWal::Lost)?;
     }
     if !held {
         let fast = |job: &Job| matches!(job, Job::Stop { mode: StopMode::Fast, .. });

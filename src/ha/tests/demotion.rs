@@ -6,7 +6,7 @@ use crate::ha::testing::*;
 use crate::ha::{Command, Exit, Job, JobEnd, JobId, JobKind, JobPhase, JobReport, JobResult, Outcome, View};
 use crate::types::Lsn;
 
-fn leading() -> View {
+pub(super) fn leading() -> View {
     view().primary().member("b", 1000).leader("a")
 }
 
@@ -20,13 +20,13 @@ fn conflict() -> World {
 
 /// The memory after this cycle, in which job 41 was started.
 #[track_caller]
-fn after(view: &View, world: &World) -> (Memory, Job) {
+pub(super) fn after(view: &View, world: &World) -> (Memory, Job) {
     let course = run(view, world);
     (course.finish.memory.clone(), course.job().unwrap().clone())
 }
 
 /// A view in which the previous cycle's job is running.
-fn running(view: View, (memory, job): (Memory, Job), phase: JobPhase) -> View {
+pub(super) fn running(view: View, (memory, job): (Memory, Job), phase: JobPhase) -> View {
     let since = view.now - secs(1);
     view.change(|v| {
         v.memory = memory;
@@ -35,7 +35,7 @@ fn running(view: View, (memory, job): (Memory, Job), phase: JobPhase) -> View {
 }
 
 /// A view in which it has ended.
-fn over(view: View, (memory, job): (Memory, Job), result: JobResult) -> View {
+pub(super) fn over(view: View, (memory, job): (Memory, Job), result: JobResult) -> View {
     let at = view.now;
     view.change(|v| {
         v.memory = memory;
@@ -43,12 +43,12 @@ fn over(view: View, (memory, job): (Memory, Job), result: JobResult) -> View {
     })
 }
 
-fn stopped() -> JobResult {
+pub(super) fn stopped() -> JobResult {
     JobResult::Stopped { checkpoint: Lsn(1100), release: Lsn(1050) }
 }
 
 #[track_caller]
-fn switchover() -> (Memory, Job) {
+pub(super) fn switchover() -> (Memory, Job) {
     after(&leading().failover(Some("a"), Some("b")), &both())
 }
 
@@ -63,7 +63,7 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
     }
     // the stop has finished
     let down = over(view().down(ControlState::ShutDown), switchover(), stopped());
-    let course = says(down.clone(), both(), "waiting for a new leader after demotion");
+    let course = says(down.clone(), world().peer(peer("b", 1050)), "waiting for a new leader after demotion");
     assert_eq!(course.release(), Some(Some(Lsn(1050))));
     assert_eq!(course.callbacks(), [(CallbackEvent::OnStop, Role::Primary)]);
     assert_eq!(course.finish.wake_in, Some(secs(2)));
@@ -193,7 +193,7 @@ fn an_old_primary_is_rewound_before_it_comes_back() {
 
 #[test]
 fn a_release_without_answer_is_repeated_and_never_renewed() {
-    let mute = || both().change(|w| w.release = Some(Outcome::Unknown("late".to_owned())));
+    let mute = || world().peer(peer("b", 1050)).change(|w| w.release = Some(Outcome::Unknown("late".to_owned())));
     let down = over(leading().down(ControlState::ShutDown), switchover(), stopped());
     let course = run(&down, &mute());
     let next = leading().down(ControlState::ShutDown).change(|v| {

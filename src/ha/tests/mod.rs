@@ -10,6 +10,7 @@ mod events;
 mod failover;
 mod failsafe;
 mod foreign_standby;
+mod handover;
 mod histories;
 mod jobs;
 mod lock;

@@ -79,7 +79,8 @@ fn topics() -> Vec<Vec<Change>> {
                 let stop = Some(JobId(40));
                 let role = Role::Primary;
                 let archiving = Archiving::Due;
-                v.memory.demotion = Some(Demotion { mode, stop, stopped: None, role, archiving, released, wait_until });
+                v.memory.demotion =
+                    Some(Demotion { mode, stop, stopped: None, role, archiving, released, wait_until, received: None });
             })
         })
     };

@@ -214,6 +214,9 @@ fn a_candidate_that_has_missed_the_last_wal_waits_for_the_former_leader() {
     let next = |world: World, seconds| run(&later(view(), &first, seconds), &world);
     assert_eq!(next(world().peer(peer("b", 1200)), 3).finish.rule, Rule::CatchingUp("b".to_owned()));
     assert_eq!(promoted_to(&next(stopped(None), 30)), Some(2));
+    let former = world().peer(peer("b", 1200));
+    let stalled = run(&later(view(), &next(former.clone(), 3), 6), &former);
+    assert_eq!((stalled.release(), stalled.job()), (Some(None), None), "it gives way to the member that has the WAL");
 }
 
 #[test]

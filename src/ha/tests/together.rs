@@ -300,7 +300,12 @@ impl World3 {
             Job::CrashRecovery => node.control(ControlState::ShutDown),
             _ => {}
         }
-        node.ended.push(JobEnd { id, job, result, at: Mono(secs(self.now)) });
+        node.ended.push(JobEnd { id, job, result: result.clone(), at: Mono(secs(self.now)) });
+        // A clean shutdown sends all WAL.
+        if let JobResult::Stopped { checkpoint, .. } = result {
+            let standbys = self.nodes.values_mut().filter(|n| n.running() && n.upstream.as_deref() == Some(name));
+            standbys.for_each(|standby| standby.lsn = standby.lsn.max(checkpoint.0));
+        }
     }
 
     fn replicate(&mut self) {

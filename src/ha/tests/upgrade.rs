@@ -290,6 +290,7 @@ fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
             archiving: Archiving::Off,
             released: false,
             wait_until: None,
+            received: None,
         });
     });
     let course = run(&demoting, &world());

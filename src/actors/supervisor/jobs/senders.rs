@@ -2,36 +2,35 @@
 
 use super::JobContext;
 use crate::actors::supervisor::server::bounded;
-use crate::cluster::Postmaster;
-use crate::postgres::{LogicalSender, SenderProgress};
+use crate::cluster::{Postmaster, slot_name};
+use crate::postgres::{SenderProgress, WalSender};
 use crate::types::Mono;
 use std::time::Duration;
 use tracing::warn;
 
 const POLL: Duration = Duration::from_millis(250);
-/// Listing the logical replication clients must not delay the stop for longer.
+/// Listing the senders must not delay the stop for longer.
 const SENDERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for a logical replication client to confirm its position, plus one second per MiB of backlog.
 const SENDER_GRACE: Duration = Duration::from_secs(5);
 const MAX_SENDER_GRACE: Duration = Duration::from_secs(240);
-/// How long the connection of a standby may make no progress while the shutdown waits for it.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `None`: the server does not respond.
-pub(super) async fn logical(context: &JobContext) -> Option<Vec<LogicalSender>> {
-    match bounded(SENDERS_TIMEOUT, "the query", context.control().logical_senders()).await {
+pub(super) async fn list(context: &JobContext) -> Option<Vec<WalSender>> {
+    match bounded(SENDERS_TIMEOUT, "the query", context.control().wal_senders()).await {
         Ok(senders) => Some(senders),
         Err(error) => {
-            warn!("Could not list the logical replication clients, which can delay the shutdown: {error}");
+            warn!("Could not list the replication clients, which can delay the shutdown: {error}");
             None
         }
     }
 }
 
 /// Disconnects each logical replication client after its grace period. Never returns.
-pub(super) async fn end_logical(context: &JobContext, senders: &[LogicalSender]) {
-    let end = async |sender: &LogicalSender| {
-        let grace = (SENDER_GRACE + Duration::from_secs(sender.backlog >> 20)).min(MAX_SENDER_GRACE);
+pub(super) async fn end_logical(context: &JobContext, senders: &[WalSender]) {
+    let end = async |sender: &WalSender| {
+        let Some(backlog) = sender.logical_backlog else { return };
+        let grace = (SENDER_GRACE + Duration::from_secs(backlog >> 20)).min(MAX_SENDER_GRACE);
         tokio::time::sleep(grace).await;
         if context.control().end_sender(sender.process) {
             let (slot, seconds) = (&sender.slot, grace.as_secs());
@@ -49,26 +48,29 @@ pub(super) async fn end_logical(context: &JobContext, senders: &[LogicalSender])
     std::future::pending().await
 }
 
-/// Disconnects the standbys that have stopped receiving. Never returns.
+/// Disconnects the members that have stopped receiving, as far as the rules allow it. Never returns.
 ///
 /// The shutdown checkpoint waits for a sender whose socket is full, and the exit waits for every sender. Before that
 /// checkpoint, a sender with nothing left to send is only idle.
-pub(super) async fn end_stalled(context: &JobContext, postmaster: Postmaster, logical: &[LogicalSender]) {
+pub(super) async fn end_stalled(context: &JobContext, postmaster: Postmaster, senders: &[WalSender]) {
     let mut awaited: Vec<(SenderProgress, Mono)> = Vec::new();
     let mut ended = Vec::new();
     loop {
         tokio::time::sleep(POLL).await;
         let (now, is_shut_down) = (context.server.clock.mono(), context.server.has_shutdown_checkpoint());
-        let mut senders = context.control().sender_progress(postmaster);
-        senders.retain(|sender| is_shut_down || sender.unsent > 0);
-        senders.retain(|sender| logical.iter().all(|other| other.process != sender.process));
+        let mut progress = context.control().sender_progress(postmaster);
+        progress.retain(|sender| is_shut_down || sender.unsent > 0);
         let since = |sender| awaited.iter().find(|(before, _)| *before == sender).map_or(now, |(_, since)| *since);
-        awaited = senders.into_iter().map(|sender| (sender, since(sender))).collect();
-        for (SenderProgress { process, .. }, since) in &awaited {
-            if now.since(*since) >= STALL_TIMEOUT && !ended.contains(process) {
-                let (pid, seconds) = (process.pid, STALL_TIMEOUT.as_secs());
-                warn!("Terminating WAL sender {pid}: its standby has delayed the shutdown for {seconds} s");
-                ended.push(*process);
+        awaited = progress.into_iter().map(|sender| (sender, since(sender))).collect();
+        let timeouts = context.server.sender_timeouts.take();
+        for sender in senders.iter().filter(|sender| sender.logical_backlog.is_none()) {
+            let (process, name) = (sender.process, &sender.application_name);
+            let Some((_, since)) = awaited.iter().find(|(it, _)| it.process == process) else { continue };
+            let Some(timeout) = timeouts.get(&sender.slot).or(timeouts.get(&slot_name(name))) else { continue };
+            if now.since(*since) >= *timeout && !ended.contains(&process) {
+                let (pid, seconds) = (process.pid, now.since(*since).as_secs());
+                warn!("Terminating WAL sender {pid}: standby {name} has delayed the shutdown for {seconds} s");
+                ended.push(process);
             }
         }
         // A sender blocks on its error message until it is signalled again.

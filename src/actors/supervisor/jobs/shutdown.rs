@@ -143,20 +143,20 @@ async fn before_stop(context: &JobContext, mode: StopMode) {
 async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_running: bool) -> Result<(), PgError> {
     context.check_cancelled()?;
     let is_clean = plan.mode == StopMode::Fast && was_running;
-    let senders = if is_clean { senders::logical(context).await } else { None };
+    let senders = if is_clean { senders::list(context).await } else { None };
     let is_unready_standby = senders.is_none() && context.server.facts().recovery_files;
     let stall_timeout = if is_unready_standby { UNREADY_STALL_TIMEOUT } else { STALL_TIMEOUT };
     context.phase(JobPhase::Stopping);
     context.server.note_stop(postmaster);
     signal(context, postmaster, plan.mode).await?;
-    let logical = senders.as_deref().unwrap_or_default();
+    let senders = senders.unwrap_or_default();
     let watched = async {
         tokio::select! {
             biased;
             () = context.control().exited(postmaster) => {}
             () = watch(context, postmaster, is_clean) => {}
-            () = senders::end_logical(context, logical) => {}
-            () = senders::end_stalled(context, postmaster, logical), if plan.is_announced && senders.is_some() => {}
+            () = senders::end_logical(context, &senders) => {}
+            () = senders::end_stalled(context, postmaster, &senders), if plan.is_announced => {}
         }
     };
     let limit = match plan.mode {

@@ -55,6 +55,8 @@ pub(super) struct Server {
     pub restore_activity: crate::postgres::backup::Activity,
     /// When the last leader lease ends.
     pub lease_until: Cell<Option<Mono>>,
+    /// The last `EndStalledSenders`. It holds for one check, because a successor can be lost.
+    pub sender_timeouts: Cell<std::collections::BTreeMap<String, Duration>>,
     inner: RefCell<Inner>,
     looking: Cell<bool>,
     looked: Notify,
@@ -163,6 +165,7 @@ impl Server {
             announcer: RefCell::new(None),
             pools: RefCell::new(None),
             lease_until: Cell::default(),
+            sender_timeouts: Cell::default(),
             inner: RefCell::new(inner),
             looking: Cell::new(false),
             looked: Notify::new(),

@@ -6,7 +6,9 @@
 //! earlier.
 
 mod cluster;
+pub(super) mod switchover;
 
+use super::senders::{self, UnsentWal};
 use super::{candidates, diverged, sync};
 use crate::cluster::{CallbackEvent, Readiness, Role, StopMode};
 use crate::config::settings::SynchronousMode;
@@ -38,8 +40,18 @@ pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Re
     }
     let role = cycle.role;
     let archiving = if mode == DemoteMode::Cluster { cluster::archiving(cycle)? } else { Archiving::Off };
-    let demotion = Demotion { mode, stop: None, stopped: None, role, archiving, released: false, wait_until: None };
+    let demotion = Demotion {
+        mode,
+        stop: None,
+        stopped: None,
+        role,
+        archiving,
+        released: false,
+        wait_until: None,
+        received: None,
+    };
     cycle.memory.demotion = Some(demotion);
+    switchover::begin(cycle);
     if mode == DemoteMode::ImmediateNolock {
         cycle.forget_lease();
     }
@@ -96,6 +108,7 @@ pub(super) fn proceed(cycle: &mut Cycle<'_>) -> Step {
     if stop_runs {
         at_safe_point(cycle);
         release_early(cycle)?;
+        end_stalled_senders(cycle)?;
         return Ok(during_stop(cycle));
     }
     if demotion.stop.is_some() && demotion.stopped.is_some() && cycle.facts.running && cycle.job.is_none() {
@@ -220,11 +233,26 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     }
     if candidates::exists(cycle, Some(checkpoint))? {
         cycle.set_role(Role::Demoted);
+        cycle.memory.switchover = None;
         give_up_key(cycle, Some(optime))?;
     } else {
         cycle.wake_within(RETRY);
     }
     Ok(())
+}
+
+fn end_stalled_senders(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    let unsent = match &cycle.memory.demotion {
+        Some(Demotion { mode: DemoteMode::Graceful, released: true, .. }) => UnsentWal::SentLater,
+        // Only the holder of the lock can cancel a switchover.
+        _ if !cycle.facts.has_lock => return Ok(()),
+        Some(Demotion { mode: DemoteMode::Graceful, .. }) if switchover::is_pending(cycle) => {
+            UnsentWal::CancelsSwitchover
+        }
+        Some(Demotion { mode: DemoteMode::Graceful, .. }) => UnsentWal::Lost,
+        _ => return Ok(()),
+    };
+    senders::end_stalled(cycle, unsent)
 }
 
 /// The shutdown checkpoint and the position to publish, while the postmaster is still running after that checkpoint.
@@ -256,6 +284,9 @@ fn after_stop(cycle: &mut Cycle<'_>) -> Step {
             Some(JobResult::Stopped { release, .. }) if demotion.mode == DemoteMode::Graceful => Some(*release),
             _ => None,
         };
+        if let Some(rule) = switchover::await_successor(cycle, &demotion, optime)? {
+            return Ok(rule);
+        }
         if !demotion.released && cycle.facts.has_lock {
             give_up_key(cycle, optime)?;
         }

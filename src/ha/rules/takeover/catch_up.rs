@@ -12,24 +12,38 @@ use std::time::Duration;
 /// How long the position may stand still.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Whether the holder has what its source had when it began to stream.
-pub(super) fn is_complete(takeover: &Takeover, count: &Count<'_>) -> bool {
-    let position = count.status.wal_end().received;
-    count.own.source.is_none() || takeover.catch_up.is_some_and(|catch_up| position >= catch_up.goal)
+pub(super) enum Progress {
+    /// The holder has what its source had, or does not need it.
+    CaughtUp,
+    Streams(Box<Upstream>),
+    /// Another standby has WAL that the holder cannot get.
+    GaveUp,
 }
 
-/// The standby to stream from, as long as that is needed and makes progress.
-pub(super) fn source(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>) -> Option<Upstream> {
-    let (view, position) = (cycle.view, count.status.wal_end().received);
+pub(super) fn progress(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>) -> Progress {
     let is_lossless = count.election.mode() != SynchronousMode::Off || count.election.request.is_some();
-    if !is_lossless && takeover.origin != Origin::ElectedToCatchUp || view.me.tags.nostream() {
+    let is_wanted = is_lossless || takeover.origin == Origin::ElectedToCatchUp;
+    let Some(name) = count.own.source.as_deref().filter(|_| is_wanted) else { return Progress::CaughtUp };
+    let has_reached_goal = takeover.catch_up.is_some_and(|catch_up| count.status.wal_end().received >= catch_up.goal);
+    if has_reached_goal && count.own.obstacle().is_none() && !lacks_wal_of_switchover(cycle, count) {
+        return Progress::CaughtUp;
+    }
+    source(cycle, takeover, count, name).map_or(Progress::GaveUp, |source| Progress::Streams(Box::new(source)))
+}
+
+/// The leader of a switchover publishes the end of its WAL when it releases the lock.
+pub(super) fn lacks_wal_of_switchover(cycle: &Cycle<'_>, count: &Count<'_>) -> bool {
+    let is_switchover = count.election.request.is_some_and(|request| request.leader.is_some());
+    is_switchover && count.status.wal_end().received < cycle.cluster.last_lsn()
+}
+
+/// The connection to this standby, as long as streaming from it makes progress.
+fn source(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, name: &str) -> Option<Upstream> {
+    let (view, position) = (cycle.view, count.status.wal_end().received);
+    if view.me.tags.nostream() {
         return None;
     }
-    let name = count.own.source.as_deref()?;
     let goal = count.election.answers.iter().find(|peer| peer.name == name)?.position;
-    if count.own.obstacle().is_none() && is_complete(takeover, count) {
-        return None;
-    }
     let position = UnchangedLsn::observe(takeover.catch_up.map(|before| before.position), position, view.now);
     takeover.catch_up.get_or_insert(CatchUp { goal, position }).position = position;
     // PostgreSQL tries `restore_command` before it streams.
@@ -43,13 +57,12 @@ pub(super) fn source(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'
     Some(Upstream { slot: None, ..upstream::to_member(member, view)? })
 }
 
-/// Whether the leader of a switchover has WAL that this member has missed, and is about to start as a standby. Its
-/// shutdown does not wait for a stalled connection, so without this wait those commits would be lost.
+/// Whether the leader of a switchover has WAL that this member has missed, and is about to start as a standby.
+/// Version 0.3.0 releases the lock without a successor that has all WAL, and a later one can lose its successor.
 pub(super) fn awaits_former_leader(cycle: &Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> bool {
     let name = count.election.request.and_then(|request| request.leader);
     let former = count.election.answers.iter().find(|peer| Some(peer.name.as_str()) == name && peer.name != cycle.me());
     let is_starting = former.is_some_and(|peer| peer.answered && (!peer.reachable || peer.replays_own_wal));
-    let is_behind = count.status.wal_end().received < cycle.cluster.last_lsn();
     let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.usual_ttl();
-    is_starting && is_behind && has_time && !cycle.view.me.tags.nostream()
+    is_starting && lacks_wal_of_switchover(cycle, count) && has_time && !cycle.view.me.tags.nostream()
 }

@@ -14,6 +14,7 @@ use crate::ha::election::{Candidate, Election, ElectionResult, Occasion, Request
 use crate::ha::memory::DemoteMode;
 use crate::ha::takeover::{Origin, Stage, Takeover};
 use crate::ha::{Cause, Rule};
+use catch_up::Progress;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -151,9 +152,11 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
     if awaits_votes {
         takeover.ballot = ballot;
     }
-    if let Some(source) = catch_up::source(cycle, takeover, count) {
-        return Decision::CatchUp(source);
-    }
+    let has_given_up = match catch_up::progress(cycle, takeover, count) {
+        Progress::Streams(source) => return Decision::CatchUp(*source),
+        Progress::CaughtUp => false,
+        Progress::GaveUp => true,
+    };
     if awaits_votes {
         return Decision::AwaitVotes;
     }
@@ -165,7 +168,9 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
     if catch_up::awaits_former_leader(cycle, takeover, count) {
         return Decision::Wait;
     }
-    if takeover.origin == Origin::ElectedToCatchUp && !catch_up::is_complete(takeover, count) {
+    // A `nostream` member gets the rest from the archive during its promotion.
+    let loses_commits = catch_up::lacks_wal_of_switchover(cycle, count) && !cycle.view.me.tags.nostream();
+    if has_given_up && (loses_commits || takeover.origin == Origin::ElectedToCatchUp) {
         return Decision::Release("this member could not catch up".to_owned());
     }
     Decision::Promote

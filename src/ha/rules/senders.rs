@@ -1,0 +1,75 @@
+//! Which WAL senders a stopping primary may terminate. PostgreSQL waits for a stalled one until `wal_sender_timeout`,
+//! and a link that recovers in that time still delivers the last commits.
+
+use super::{candidates, demote};
+use crate::cluster::slot_name;
+use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::{Command, Outcome};
+use crate::types::Lsn;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a sender may stall if no commit depends on it.
+const SPARE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for any sender in a switchover, which is then cancelled unless a successor has all WAL.
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
+const RECHECK: Duration = Duration::from_millis(500);
+
+/// What happens to WAL that the standbys have not received when the server exits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UnsentWal {
+    /// The restarted server sends it, or a successor that has all WAL.
+    SentLater,
+    CancelsSwitchover,
+    Lost,
+}
+
+pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<(), Stop> {
+    let server = &cycle.view.server;
+    let Some((postmaster, signalled_at)) = server.last_stop else { return Ok(()) };
+    if server.facts.postmaster != Some(postmaster) || server.facts.recovery_files || !server.no_clients {
+        return Ok(());
+    }
+    if cycle.view.now.since(signalled_at) < SPARE_TIMEOUT {
+        cycle.wake_at(signalled_at + SPARE_TIMEOUT);
+        return Ok(());
+    }
+    cycle.wake_within(RECHECK);
+    let successor = if unsent == UnsentWal::SentLater { None } else { successor_with_all_wal(cycle)? };
+    let mut timeouts = BTreeMap::new();
+    for slot in slots_of_members(cycle) {
+        // The successor still needs the WAL buffers, which the shutdown checkpoint flushes.
+        let has_other_successor = successor.as_ref().is_some_and(|name| slot_name(name) != slot);
+        if unsent == UnsentWal::SentLater || has_other_successor {
+            timeouts.insert(slot, SPARE_TIMEOUT);
+        } else if unsent == UnsentWal::CancelsSwitchover {
+            timeouts.insert(slot, SWITCHOVER_TIMEOUT);
+        }
+    }
+    if !timeouts.is_empty() {
+        cycle.tail(Command::EndStalledSenders(timeouts));
+    }
+    Ok(())
+}
+
+/// A sender can outlast the key of its member. Other clients, such as pg_receivewal, may get their WAL nowhere else.
+fn slots_of_members(cycle: &Cycle<'_>) -> Vec<String> {
+    let expired = cycle.memory.expired_members.iter().map(|(member, _)| member);
+    let members = cycle.cluster.members.iter().chain(expired).map(|member| slot_name(member.name.as_str()));
+    members.chain(cycle.cluster.status.retain_slots.iter().flatten().cloned()).collect()
+}
+
+/// A sender with a full socket prevents the shutdown checkpoint, so the end of WAL is read from the disk. After that
+/// checkpoint, such a successor gets the lock.
+fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop> {
+    let Some(control) = &cycle.view.server.facts.control else { return Ok(None) };
+    // Until the first checkpoint after a promotion, the control file names the wrong segments.
+    let is_current = control.timeline >= cycle.facts.cluster_timeline;
+    if !is_current || demote::shut_down_point(cycle).is_some() {
+        return Ok(None);
+    }
+    let successors = candidates::survey(cycle, Some(control.checkpoint_lsn))?.successors;
+    let Some(successor) = successors.into_iter().next() else { return Ok(None) };
+    let beyond = Command::CheckOwnWal { timeline: control.timeline, lsn: Lsn(successor.position.0.saturating_add(1)) };
+    Ok((cycle.ask(beyond)? == Outcome::WalReaches(false)).then_some(successor.name))
+}

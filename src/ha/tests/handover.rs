@@ -1,0 +1,84 @@
+//! A planned stop of the primary while replication stalls.
+
+use super::demotion::{after, leading, over, running, stopped, switchover};
+use crate::cluster::*;
+use crate::ha::testing::*;
+use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, View};
+use crate::types::{Lsn, Timeline};
+
+fn requested() -> View {
+    leading().member("c", 1000).failover(Some("a"), Some("b"))
+}
+
+/// The timeouts for the senders of `b` and `c`, if the WAL ends at 1100 and `b` has received so much.
+fn timeouts(view: View, received: u64) -> [Option<u64>; 2] {
+    let view = view.change(|v| {
+        v.server.last_stop = Some((v.server.facts.postmaster.unwrap(), v.now - secs(3)));
+        v.server.no_clients = true;
+    });
+    let course = run(&view, &world().peer(peer("b", received)).change(|w| w.wal_end = Some(1100)));
+    let timeout = |name: &str| {
+        course.all().find_map(|command| match command {
+            Command::EndStalledSenders(timeouts) => Some(timeouts.get(name)?.as_secs()),
+            _ => None,
+        })
+    };
+    ["b", "c"].map(timeout)
+}
+
+#[test]
+fn a_stalled_sender_is_ended_only_if_no_commit_can_be_lost() {
+    let exits = || leading().member("c", 1000).change(|v| v.stopping = true);
+    let stop = |phase| running(exits(), after(&exits(), &world()), phase);
+    let switch = |phase| running(requested(), switchover(), phase);
+    let shut_down = || JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1100) };
+    let restart = leading().member("c", 1000).job(Job::Restart { timeout: None }, JobPhase::Stopping);
+    let promoted = stop(JobPhase::Stopping).change(|v| v.server.facts.control.as_mut().unwrap().timeline = Timeline(0));
+    for (case, view, received, expected) in [
+        ("a stop", stop(JobPhase::Stopping), 1099, [None, None]),
+        ("a stop after its checkpoint", stop(shut_down()), 1099, [None, None]),
+        ("a stop with a successor", stop(JobPhase::Stopping), 1100, [None, Some(3)]),
+        ("the control file has the former timeline", promoted, 1100, [None, None]),
+        ("a switchover", switch(JobPhase::Stopping), 1099, [Some(10), Some(10)]),
+        ("a switchover with a successor", switch(JobPhase::Stopping), 1100, [Some(10), Some(3)]),
+        ("a switchover without the DCS", switch(JobPhase::Stopping).silent(), 1099, [None, None]),
+        ("the lock is released", switch(shut_down()), 1100, [Some(3), Some(3)]),
+        ("a restart", restart, 0, [Some(3), Some(3)]),
+    ] {
+        assert_eq!(timeouts(view, received), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_switchover_is_cancelled_if_the_last_wal_does_not_arrive() {
+    let down = || requested().down(ControlState::ShutDown);
+    let first = run(&over(down(), switchover(), stopped()), &world().peer(peer("b", 1000)));
+    assert_eq!((first.release(), first.job()), (None, None));
+    let next = |view: View, seconds, received| {
+        let view = view.change(|v| (v.memory, v.now) = (first.finish.memory.clone(), v.now + secs(seconds)));
+        let course = run(&view, &world().peer(peer("b", received)));
+        (course.release().is_some(), course.job().map(Job::kind), course.finish.memory.switchover)
+    };
+    let (waits, cancels) = (Some(SwitchoverState::Stopping), Some(SwitchoverState::Cancelled));
+    assert_eq!(next(down(), 5, 1000), (false, None, waits));
+    assert_eq!(next(down(), 6, 1001), (false, None, waits), "WAL still arrives");
+    assert_eq!(next(down(), 6, 1050), (true, None, None));
+    assert_eq!(next(down(), 6, 1000), (false, Some(JobKind::Follow), cancels));
+    assert_eq!(next(down().cluster_with(|c| c.failover = None), 1, 1000), (false, None, waits), "the key is gone");
+    assert_eq!(next(down().failover(None, Some("b")), 1, 1000), (true, None, Some(SwitchoverState::Interrupted)));
+}
+
+#[test]
+fn a_switchover_whose_primary_crashes_becomes_a_failover() {
+    let course = run(&over(requested().down(ControlState::InProduction), switchover(), JobResult::Done), &world());
+    assert_eq!((course.release(), course.finish.memory.switchover), (Some(None), Some(SwitchoverState::Interrupted)));
+}
+
+#[test]
+fn a_holder_in_recovery_hands_over_only_to_a_member_with_its_wal() {
+    for (received, stops) in [(999, false), (1000, true)] {
+        let view = view().member("b", 1000).leader("a").failover(Some("a"), Some("b"));
+        let course = run(&view, &world().peer(peer("b", received)));
+        assert_eq!(course.job().map(Job::kind) == Some(JobKind::Stop), stops);
+    }
+}
