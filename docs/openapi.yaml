@@ -1188,6 +1188,10 @@ components:
         ballot:
           type: integer
           description: 'In quorum mode, the ballot of the lock holder for which this standby has detached, or 0'
+        last_switchover:
+          type: string
+          enum: [stopping, cancelled, interrupted]
+          description: The state of the last switchover from this member. Absent if a successor has received all WAL
         shutdown_checkpoint:
           type: integer
           description: The position of the shutdown checkpoint of a primary that the agent has stopped, until it is started again

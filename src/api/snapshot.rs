@@ -1,6 +1,6 @@
 //! The agent's state as the REST server sees it. A snapshot is immutable and replaced as a whole.
 
-use crate::cluster::{Cluster, NodeStatus, ReplicationFault, WalEnd};
+use crate::cluster::{Cluster, NodeStatus, ReplicationFault, SwitchoverState, WalEnd};
 use crate::config::Settings;
 use crate::ha::ServerReport;
 use crate::ha::memory::ScheduledRestart;
@@ -29,6 +29,7 @@ pub struct Snapshot {
     pub unfenced_primary: Option<String>,
     /// The ballot for which this standby has detached, or 0. `None`: it does not vote.
     pub ballot: Option<u64>,
+    pub last_switchover: Option<SwitchoverState>,
     /// Members whose names a foreign replication connection to this primary uses.
     pub foreign_standby_names: Vec<String>,
     pub scheduled_restart: Option<ScheduledRestart>,

@@ -155,6 +155,7 @@ fn election_fields(facts: &Facts) -> Vec<(&'static str, Value)> {
         ("switch_points", json!(status.map(|status| &status.switch_points).filter(|points| !points.is_empty()))),
         ("complete_location", json!(status.and_then(|status| status.complete_lsn))),
         ("ballot", json!(election.ballot)),
+        ("last_switchover", json!(facts.snapshot.last_switchover)),
         ("shutdown_checkpoint", json!(facts.snapshot.server.shutdown_checkpoint)),
     ];
     fields.into_iter().filter(|(_, value)| !value.is_null()).collect()

@@ -93,6 +93,7 @@ pub fn snapshot() -> Snapshot {
         replication_fault: None,
         unfenced_primary: None,
         ballot: None,
+        last_switchover: None,
         foreign_standby_names: Vec::new(),
         scheduled_restart: None,
         cycle_started: NOW,

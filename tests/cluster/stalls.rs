@@ -138,3 +138,26 @@ fn a_lost_standby_does_not_hold_up_a_switchover_under_heavy_writes() {
 fn the_primary_leads_again_if_the_candidate_is_lost_under_heavy_writes() {
     switch_over_and_lose("candidate-lost", 1, 0);
 }
+
+#[apply(system_test)]
+fn a_switchover_to_a_standby_that_receives_nothing_is_cancelled() {
+    let cluster = Cluster::with_members("cancelled", 2);
+    let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let switchover = || cluster.ctl(&["switchover", &cluster.scope, "--candidate", &standby.name, "--force"]).1;
+    let receiver = pid(standby, "SELECT pid FROM pg_stat_wal_receiver");
+    kill("STOP", receiver);
+    primary.sql("CREATE TABLE t AS SELECT 1 AS i").unwrap();
+    let output = switchover();
+    assert!(output.contains("No candidate had received all WAL"), "{output}\n{}", cluster.logs());
+    cluster.wait("the same primary", 60, || primary.is_writable());
+    kill("CONT", receiver);
+    primary.sql("INSERT INTO t VALUES (2)").unwrap();
+    cluster.wait("both rows", 60, || standby.sql("SELECT count(*) FROM t").as_deref() == Ok("2"));
+
+    // The primary crashes during its stop.
+    let crash = format!("sh -c 'kill -QUIT {}; sleep 1'", primary.postmaster().unwrap());
+    assert_eq!(primary.send("PATCH", "/config", &json!({"postgresql": {"before_stop": crash}})).code, 200);
+    cluster.wait_cycles(0, 2);
+    let output = switchover();
+    assert!(output.contains("Commits can be lost as in a failover"), "{output}\n{}", cluster.logs());
+}

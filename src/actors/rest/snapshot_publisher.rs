@@ -34,6 +34,7 @@ impl SnapshotPublisher {
             replication_fault: None,
             unfenced_primary: None,
             ballot: None,
+            last_switchover: None,
             foreign_standby_names: Vec::new(),
             scheduled_restart: None,
             cycle_started: now,
@@ -124,6 +125,7 @@ impl SnapshotPublisher {
         self.state.replica_timeline = memory.last_timeline;
         self.state.replication_fault = memory.repair.replication_fault;
         self.state.unfenced_primary.clone_from(&memory.candidacy.unfenced_primary);
+        self.state.last_switchover = memory.switchover;
         self.state.ballot = memory.attachment.ballot;
         self.state.foreign_standby_names = memory.sync.tracker.senders.foreign.to_vec();
     }

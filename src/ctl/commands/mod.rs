@@ -24,6 +24,7 @@ mod restore;
 mod sessions;
 mod switch_cluster;
 mod switchover;
+mod switchover_result;
 mod token;
 mod upgrade;
 mod version;

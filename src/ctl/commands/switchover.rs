@@ -1,5 +1,6 @@
 //! `patronictl switchover` and `patronictl failover`.
 
+use super::switchover_result::{self, Response};
 use crate::cluster::{Cluster, Member, Modes};
 use crate::ctl::args::{Failover, Switchover};
 use crate::ctl::context::{Context, LONG, store_error};
@@ -67,16 +68,23 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
     }
     // After a fallback to the DCS, the table shows the previous state.
     let clusters = match send(context, &clusters.main, wish, &request).await {
-        Ok(answer) if matches!(answer.status, 200 | 202) => {
+        Ok(answer) => {
+            let (mut response, mut note) = (Response { status: answer.status, text: answer.text() }, None);
+            if let Some(leader) = clusters.main.leader_member().filter(|_| wish.switchover) {
+                let members = (leader, request.candidate.as_deref());
+                note = switchover_result::complete(context, name, members, &mut response).await;
+            }
+            let Response { status, text } = response;
+            let text = note.map_or(text.clone(), |note| format!("{text}\n{note}"));
+            if !matches!(status, 200 | 202) {
+                let title = if wish.switchover { "Switchover" } else { "Failover" };
+                context.console.failure(&format!("{title} failed, details: {status}, {text}"));
+                return Ok(());
+            }
             // Print the result first, in case the DCS does not respond now.
             let now = context.timestamp(true);
-            context.console.line(&format!("{now} {}", answer.text()));
+            context.console.line(&format!("{now} {text}"));
             context.load_all(name).await?
-        }
-        Ok(answer) => {
-            let title = if wish.switchover { "Switchover" } else { "Failover" };
-            context.console.failure(&format!("{title} failed, details: {}, {}", answer.status, answer.text()));
-            return Ok(());
         }
         Err(reason) => {
             tracing::error!("{reason}");
