@@ -85,7 +85,8 @@ fn neither_a_logical_client_nor_a_long_query_holds_up_a_switchover() {
     }
 
     primary.send("POST", "/switchover", &json!({"leader": primary.name, "candidate": standby.name}));
-    cluster.wait("writes on the new primary", 30, || standby.sql("INSERT INTO locked VALUES (1)").is_ok());
+    // The slot does not survive, so its client gets 30 s.
+    cluster.wait("writes on the new primary", 60, || standby.sql("INSERT INTO locked VALUES (1)").is_ok());
     assert!(primary.log().contains("Disconnected the client of logical slot cdc"), "{}", cluster.logs());
     assert!(standby.log().matches("it blocked WAL replay").count() >= 2, "{}", cluster.logs());
 }
@@ -141,7 +142,14 @@ fn the_primary_leads_again_if_the_candidate_is_lost_under_heavy_writes() {
 
 #[apply(system_test)]
 fn a_switchover_to_a_standby_that_receives_nothing_is_cancelled() {
-    let cluster = Cluster::with_members("cancelled", 2);
+    let mut cluster = Cluster::new("cancelled");
+    let victim = cluster.dir.join("victim");
+    let crash = format!("sh -c 'kill -QUIT $(cat {}) && sleep 1'", victim.display());
+    cluster.add(NodeOptions::new(0).with(json!({"postgresql": {"before_stop": crash}})));
+    cluster.wait_leader(60);
+    cluster.add(NodeOptions::new(1));
+    cluster.wait_streaming(1, 60);
+    cluster.wait_running();
     let (primary, standby) = (&cluster.nodes[0], &cluster.nodes[1]);
     let switchover = || cluster.ctl(&["switchover", &cluster.scope, "--candidate", &standby.name, "--force"]).1;
     let receiver = pid(standby, "SELECT pid FROM pg_stat_wal_receiver");
@@ -155,8 +163,7 @@ fn a_switchover_to_a_standby_that_receives_nothing_is_cancelled() {
     cluster.wait("both rows", 60, || standby.sql("SELECT count(*) FROM t").as_deref() == Ok("2"));
 
     // The primary crashes during its stop.
-    let crash = format!("sh -c 'kill -QUIT {}; sleep 1'", primary.postmaster().unwrap());
-    assert_eq!(primary.send("PATCH", "/config", &json!({"postgresql": {"before_stop": crash}})).code, 200);
+    std::fs::write(victim, primary.postmaster().unwrap().to_string()).unwrap();
     cluster.wait_cycles(0, 2);
     let output = switchover();
     assert!(output.contains("Commits can be lost as in a failover"), "{output}\n{}", cluster.logs());

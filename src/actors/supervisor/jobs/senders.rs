@@ -2,7 +2,9 @@
 
 use super::JobContext;
 use crate::actors::supervisor::server::bounded;
-use crate::cluster::{Postmaster, slot_name};
+use crate::cluster::{Postmaster, WAL_PAGE, slot_name};
+use crate::ha::permanent_slots;
+use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::{SenderProgress, WalSender};
 use crate::types::Mono;
 use std::time::Duration;
@@ -11,9 +13,11 @@ use tracing::warn;
 const POLL: Duration = Duration::from_millis(250);
 /// Listing the senders must not delay the stop for longer.
 const SENDERS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time for a logical replication client to confirm its position, plus one second per MiB of backlog.
+/// Time for the client of a logical slot that survives the stop, plus one second per MiB of backlog.
 const SENDER_GRACE: Duration = Duration::from_secs(5);
 const MAX_SENDER_GRACE: Duration = Duration::from_secs(240);
+/// How long the client of any other logical slot may make no progress.
+const LOGICAL_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `None`: the server does not respond.
 pub(super) async fn list(context: &JobContext) -> Option<Vec<WalSender>> {
@@ -26,14 +30,35 @@ pub(super) async fn list(context: &JobContext) -> Option<Vec<WalSender>> {
     }
 }
 
-/// Disconnects each logical replication client after its grace period. Never returns.
-pub(super) async fn end_logical(context: &JobContext, senders: &[WalSender]) {
+/// Whether the next primary has this logical slot, so that its client can get the rest there.
+fn is_permanent(context: &JobContext, slot: &str) -> bool {
+    let global = &context.server.settings().global;
+    let is_copied = global.use_slots && context.server.version().is_some_and(|version| version.at_least(110_000));
+    // An upgrade, a restore and a switch between clusters leave the slot's WAL behind.
+    is_copied && !context.needs_archiver && global.slots.get(slot).and_then(permanent_slots::kind).is_some()
+}
+
+/// Changes while a sender decodes WAL or its client takes data, but not with keepalives.
+async fn logical_progress(context: &JobContext, postmaster: Postmaster, sender: &WalSender) -> Option<u64> {
+    if !context.control().no_clients(postmaster).await {
+        return None;
+    }
+    let progress = context.control().sender_progress(postmaster).into_iter().find(|it| it.process == sender.process)?;
+    Some((progress.pages << 16).wrapping_add(progress.unsent / WAL_PAGE))
+}
+
+/// Disconnects the logical replication clients that lose nothing by it, or have stalled. Never returns.
+pub(super) async fn end_logical(context: &JobContext, postmaster: Postmaster, senders: &[WalSender], restarts: bool) {
+    let began = context.server.clock.mono();
     let end = async |sender: &WalSender| {
         let Some(backlog) = sender.logical_backlog else { return };
-        let grace = (SENDER_GRACE + Duration::from_secs(backlog >> 20)).min(MAX_SENDER_GRACE);
-        tokio::time::sleep(grace).await;
+        if restarts || is_permanent(context, &sender.slot) {
+            tokio::time::sleep((SENDER_GRACE + Duration::from_secs(backlog >> 20)).min(MAX_SENDER_GRACE)).await;
+        } else {
+            unchanged_for(LOGICAL_STALL_TIMEOUT, async || logical_progress(context, postmaster, sender).await).await;
+        }
         if context.control().end_sender(sender.process) {
-            let (slot, seconds) = (&sender.slot, grace.as_secs());
+            let (slot, seconds) = (&sender.slot, context.server.clock.mono().since(began).as_secs());
             warn!("Disconnected the client of logical slot {slot}: it has delayed the shutdown for {seconds} s");
         }
         // If the client does not read, the sender blocks on its error message until it is signalled again.

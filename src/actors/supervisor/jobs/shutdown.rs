@@ -155,7 +155,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
             biased;
             () = context.control().exited(postmaster) => {}
             () = watch(context, postmaster, is_clean) => {}
-            () = senders::end_logical(context, &senders) => {}
+            () = senders::end_logical(context, postmaster, &senders, plan.within_restart) => {}
             () = senders::end_stalled(context, postmaster, &senders), if plan.is_announced => {}
         }
     };
@@ -241,11 +241,14 @@ async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
     }
 }
 
-/// Returns when the stop has made no progress for too long: first the checkpointer, and after the shutdown checkpoint the
-/// archiver and the WAL senders.
+/// Returns when the stop has made no progress for too long: first the WAL senders and the checkpointer, and after the
+/// shutdown checkpoint any process.
 async fn stalls(context: &JobContext, postmaster: Postmaster, limit: Duration) {
     let progress = async || match point(context).await {
-        None => context.control().checkpointer_writes(postmaster),
+        None => {
+            let sent: u64 = context.control().sender_progress(postmaster).iter().map(|sender| sender.pages).sum();
+            context.control().checkpointer_writes(postmaster).map(|written| written.wrapping_add(sent))
+        }
         Some(_) => context.control().server_io(postmaster),
     };
     unchanged_for(limit, progress).await;
