@@ -56,6 +56,9 @@ pub struct ServerCheckup {
     pub archives: Option<bool>,
     /// The segment on which the archiver's last attempt failed.
     pub archiver_fails_at: Option<String>,
+    /// The files during which the agent has terminated `archive_command`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub archive_interrupted_at: Vec<String>,
     /// The number of WAL files that wait for the archiver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_backlog: Option<u64>,

@@ -68,19 +68,28 @@ fn the_key_is_handed_over_while_archiving_holds_the_old_primary() {
     cluster.switch_over(old, 1 - old);
     eprintln!("handed over after {:?}", started.elapsed());
     assert_eq!(cluster.nodes[old].postmaster(), postmaster, "it archives still\n{}", cluster.logs());
+    // Only the built-in command is terminated after 10 s.
+    std::thread::sleep(std::time::Duration::from_secs(13));
+    assert_eq!(cluster.nodes[old].postmaster(), postmaster, "the command was terminated\n{}", cluster.logs());
+    std::fs::remove_file(&slow).unwrap();
     cluster.wait_streaming(1, 90);
     assert!(!cluster.nodes[old].log().contains("running pg_rewind from"), "{}", cluster.logs());
 
-    // A restart does not wait for the archiver either, and leaves its work for later.
+    // `primary_stop_timeout` ends any command, and `doctor` names its file.
     let new = &cluster.nodes[1 - old];
+    let config = json!({"synchronous_mode": true, "primary_stop_timeout": 10, "maximum_lag_on_failover": 1 << 30});
+    assert_eq!(new.send("PATCH", "/config", &config).code, 200);
+    cluster.wait("a synchronous standby", 60, || cluster.nodes[old].get("/sync").code == 200);
+    let waiting = "SELECT count(*) FROM pg_ls_dir('pg_wal/archive_status') f WHERE f LIKE '%.ready'";
+    cluster.wait("the archiver", 30, || new.sql(waiting).as_deref() == Ok("0"));
+    std::fs::write(&slow, "").unwrap();
     new.sql("CREATE TABLE t ()").unwrap();
     let segment = new.sql("SELECT pg_walfile_name(pg_switch_wal())").unwrap();
-    let is_marked = |status: &str| new.data_dir.join(format!("pg_wal/archive_status/{segment}.{status}")).exists();
-    assert_eq!(cluster.ctl(&["restart", &cluster.scope, &new.name, "--force"]).0, 0);
-    cluster.wait("writes", 30, || new.sql("DROP TABLE t").is_ok());
-    assert!(is_marked("ready") && !new.log().contains("not properly shut down"), "{}", cluster.logs());
+    cluster.switch_over(1 - old, old);
+    cluster.wait_streaming(1, 90);
+    let finding = format!("archive_command was terminated during {segment}");
+    cluster.wait("the finding", 30, || cluster.ctl(&["doctor", &cluster.scope]).1.contains(&finding));
     std::fs::remove_file(&slow).unwrap();
-    cluster.wait("the archiver", 30, || is_marked("done"));
 }
 
 #[apply(system_test)]

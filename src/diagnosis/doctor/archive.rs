@@ -15,6 +15,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in &report.members {
         if let Some(checkup) = &member.checkup {
             archiver(member.name(), &checkup.server, out);
+            interrupted(member.name(), &checkup.server.archive_interrupted_at, out);
         }
     }
     let Some(record) = archive_gaps::published(report.cluster) else { return };
@@ -38,8 +39,19 @@ fn archiver(member: &str, server: &ServerCheckup, out: &mut Findings) {
         "archiving",
         Some(member),
         text,
-        "Test archive_command manually. WAL accumulates until it succeeds.",
+        "Test archive_command manually, and remove a partial copy from the archive. WAL accumulates until it succeeds.",
     );
+}
+
+fn interrupted(member: &str, files: &[String], out: &mut Findings) {
+    if files.is_empty() {
+        return;
+    }
+    let text =
+        format!("archive_command was terminated during {}: the archive can have a partial copy", files.join(", "));
+    let advice = "Check the archived file. If it is truncated, replace it from a member's pg_wal or take a new base \
+                  backup. Then remove pg_wal/patroni.interrupted on this member.";
+    out.add(Grade::Warning, "archive", Some(member), text, advice);
 }
 
 fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings) {

@@ -4,20 +4,21 @@ use super::commands::{Archiving, Transfer};
 use super::directory::{self, Disk};
 use crate::cluster::archive::{ArchiveOffer, ArchiveRecord, ArchiveReport, WalFile, WalRange};
 use crate::cluster::archive_gaps::{self, LocalWal, Primary};
-use crate::cluster::{Cluster, ControlState, NodeStatus};
+use crate::cluster::{Cluster, ControlState, NodeStatus, Postmaster};
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
-use crate::postgres::provision::rewind_marker;
+use crate::postgres::provision::{archive, interrupted, rewind_marker};
+use crate::sys;
 use crate::types::{Mono, SystemId, Timeline};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 use tracing::info;
 
-/// A start does not wait longer for the marks of a former primary.
+/// A start or a stop does not wait longer for the archive marks.
 const MARKS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The retention is lowered only after this time, so that bursts of WAL cause few reloads.
 const RETENTION_HOLD: Duration = Duration::from_secs(600);
@@ -91,6 +92,29 @@ impl ArchiveKeeper {
             let mut state = self.state.borrow_mut();
             state.offer.archived.retain(|known| known.intersection(range) != Some(*known));
             state.offer.archived.push(range);
+        }
+    }
+
+    /// Whether the server's archiver is known to run the built-in command.
+    #[must_use]
+    pub fn is_built_in(&self) -> bool {
+        let state = self.state.borrow();
+        let command = state.archiving.as_ref().and_then(|archiving| archiving.command.as_deref());
+        command.is_some_and(|command| archive::is_built_in(self.instance(), command))
+    }
+
+    /// Records the file that a user's `archive_command` is copying, before the server is aborted.
+    pub async fn before_abort(&self, postmaster: Postmaster) {
+        let is_archiver = |pid| sys::command_line(pid).is_some_and(|title| title.contains(": archiver "));
+        let is_copying = |child: &sys::ProcessStat| is_archiver(child.pid) && !sys::children_of(child.pid).is_empty();
+        if self.is_built_in() || !sys::children_of(postmaster.pid).iter().any(is_copying) {
+            return;
+        }
+        let ready = self.disk.run(self.instance().wal_dir().join("archive_status"), archive::ready_segments);
+        if let Ok(Ok(ready)) = tokio::time::timeout(MARKS_TIMEOUT, ready).await
+            && let Some(oldest) = ready.iter().min()
+        {
+            interrupted::add(self.instance(), oldest).await;
         }
     }
 

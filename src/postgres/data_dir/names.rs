@@ -1,8 +1,15 @@
 //! The exact forms of the names that PostgreSQL gives its files. An entry with any other name is the operator's.
 
-/// The agent creates the last two.
-const IN_WAL_DIRECTORY: [&str; 6] =
-    ["archive_status", "summaries", "RECOVERYXLOG", "RECOVERYHISTORY", "patroni.restore", "xlogtemp.patroni"];
+/// The agent creates the last three.
+const IN_WAL_DIRECTORY: [&str; 7] = [
+    "archive_status",
+    "summaries",
+    "RECOVERYXLOG",
+    "RECOVERYHISTORY",
+    "patroni.interrupted",
+    "patroni.restore",
+    "xlogtemp.patroni",
+];
 
 fn is_hex(text: &str, length: usize) -> bool {
     text.len() == length && text.bytes().all(|byte| byte.is_ascii_hexdigit())

@@ -42,6 +42,7 @@ pub struct Program {
     heir: Heir,
     umask: u32,
     deadline: Option<Duration>,
+    idle_timeout: Duration,
     data_dir: Option<PathBuf>,
     working_directory: Option<PathBuf>,
     keep_output: bool,
@@ -87,6 +88,7 @@ impl Program {
             heir: Heir::Script,
             umask: 0o077,
             deadline: None,
+            idle_timeout: IDLE_TIMEOUT,
             data_dir: None,
             working_directory: None,
             keep_output: false,
@@ -167,6 +169,12 @@ impl Program {
         self
     }
 
+    /// Terminates the command when it has read and written nothing for this long.
+    #[must_use]
+    pub fn idle_for_at_most(self, idle_timeout: Duration) -> Self {
+        Self { idle_timeout, data_dir: None, ..self }
+    }
+
     /// Sets standard input. The default is /dev/null.
     #[must_use]
     pub fn input(mut self, file: Option<File>) -> Self {
@@ -226,7 +234,7 @@ impl Program {
                 Some(length) => tokio::time::sleep(length).await,
                 None => {
                     let measure = async move || activity::of_program(pid?, data_dir.clone()).await;
-                    activity::unchanged_for(IDLE_TIMEOUT, measure).await;
+                    activity::unchanged_for(self.idle_timeout, measure).await;
                 }
             }
         };

@@ -1,9 +1,10 @@
 //! Runs the user's archive and restore commands from the agent.
 
+use super::interrupted;
 use crate::postgres::configuration::guc;
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::instance::Instance;
-use crate::postgres::process::program::Program;
+use crate::postgres::process::program::{Finished, Program};
 use crate::postgres::{Cancel, PgError};
 use std::path::Path;
 use std::time::Duration;
@@ -11,12 +12,34 @@ use tracing::{error, info};
 
 /// The label in pg_controldata's output.
 const LAST_SEGMENT: &str = "Latest checkpoint's REDO WAL file";
-/// Timeout for archiving one segment outside the server's archiver.
+/// How long a user's command may make no progress with one segment.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a stop or a rejoin waits while `archive_command` completes no file.
+/// How long a stop or a rejoin waits while the built-in `archive_command` completes no file.
 pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The later steps of the same rejoin do not wait again.
 const STALL_MEMORY: Duration = Duration::from_secs(60);
+
+/// Only the built-in command is known to leave no partial file when it is terminated.
+#[must_use]
+pub fn is_built_in(instance: &Instance, command: &str) -> bool {
+    let backup = &instance.settings().backup;
+    let Some(policy) = &backup.policy else { return false };
+    let start = crate::config::backup::command(&backup.program, &backup.config_file(), &policy.stanza);
+    command.strip_suffix(" archive-push %p") == Some(start.as_str())
+}
+
+/// Runs an `archive_command` that may leave a partial file.
+async fn run_patiently(instance: &Instance, line: &str, segment: &str, cancel: &Cancel) -> Result<Finished, PgError> {
+    if *cancel.borrow() {
+        return Err(PgError::Cancelled);
+    }
+    let result =
+        Program::shell(instance, &in_data_dir(instance, line)).idle_for_at_most(SEGMENT_TIMEOUT).run(cancel).await;
+    if matches!(result, Err(PgError::TimedOut(_) | PgError::Cancelled)) {
+        interrupted::add(instance, segment).await;
+    }
+    result
+}
 
 /// `archive_command`, if archiving is enabled in the configuration files.
 pub async fn archive_command(instance: &Instance) -> Option<String> {
@@ -46,8 +69,7 @@ pub async fn archive_checkpoint(instance: &Instance, control: &ControlFile, canc
     };
     let line = expand(&command, &instance.wal_dir(), segment);
     info!("Archiving {segment} with the shutdown checkpoint: {line}");
-    let finished = Program::shell(instance, &in_data_dir(instance, &line)).within(SEGMENT_TIMEOUT).run(cancel).await?;
-    if finished.success() {
+    if run_patiently(instance, &line, segment, cancel).await?.success() {
         return Ok(());
     }
     Err(PgError::Program("Failed to archive WAL file with the shutdown checkpoint".to_owned()))
@@ -71,7 +93,9 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
         }
     };
     ready.sort();
-    let mut deadline = clock.mono() + ARCHIVER_TIMEOUT;
+    let is_built_in = is_built_in(instance, &command);
+    let timeout = if is_built_in { ARCHIVER_TIMEOUT } else { SEGMENT_TIMEOUT };
+    let mut deadline = clock.mono() + timeout;
     for segment in ready {
         let marker = status_dir.join(format!("{segment}.ready"));
         if !marker.is_file() || !wal_dir.join(&segment).is_file() {
@@ -79,11 +103,17 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
         }
         let line = expand(&command, &wal_dir, &segment);
         info!("Trying to archive {segment}: {line}");
-        // PostgreSQL runs archive_command through a shell in the data directory, so it may use relative paths.
-        let program = Program::shell(instance, &in_data_dir(instance, &line));
-        match program.within(deadline.since(clock.mono())).run(cancel).await {
+        let result = if is_built_in {
+            Program::shell(instance, &in_data_dir(instance, &line))
+                .within(deadline.since(clock.mono()))
+                .run(cancel)
+                .await
+        } else {
+            run_patiently(instance, &line, &segment, cancel).await
+        };
+        match result {
             Ok(finished) if finished.success() => {
-                deadline = clock.mono() + ARCHIVER_TIMEOUT;
+                deadline = clock.mono() + timeout;
                 let done = status_dir.join(format!("{segment}.done"));
                 if let Err(reason) = std::fs::rename(&marker, &done) {
                     error!("Unable to rename {} to {}: {reason}", marker.display(), done.display());
@@ -107,6 +137,7 @@ pub fn command_for(instance: &Instance, command: &str, path: &Path, name: &str) 
     Program::shell(instance, &in_data_dir(instance, &expand_path(command, path, name)))
 }
 
+/// PostgreSQL runs both commands through a shell in the data directory, so they may use relative paths.
 fn in_data_dir(instance: &Instance, line: &str) -> String {
     let dir = instance.data_dir();
     match shlex::try_quote(&dir.to_string_lossy()) {
@@ -219,31 +250,59 @@ mod tests {
         assert!(!restore_segment(&instance, " ", "SEG", &cancel).await.unwrap());
     }
 
-    #[tokio::test]
-    async fn a_rejoin_waits_once_for_a_command_that_hangs() {
+    /// A stopped server with two ready segments, whose `archive_command` runs this script.
+    fn with_backlog(dir: &Path, script: &str, is_built_in: bool) -> Instance {
         use std::os::unix::fs::PermissionsExt;
-        let dir = tempfile::tempdir().unwrap();
-        let (program, wal) = (dir.path().join("postgres"), dir.path().join("pg_wal"));
-        std::fs::write(
-            &program,
-            "#!/bin/sh\ncase $4 in archive_mode) echo on ;; *) echo 'echo >>runs; sleep 99' ;; esac",
-        )
-        .unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-        std::fs::create_dir_all(wal.join("archive_status")).unwrap();
+        let mut settings = crate::postgres::test_settings::settings(dir);
+        settings.postgresql.bin_dir = Some(dir.to_owned());
+        settings.backup.program = dir.join("archiver");
+        let dynamic = serde_json::json!({"backup": {"repo": "/repo", "stanza": "s"}});
+        let policy = crate::config::backup::Policy::of_dynamic(dynamic.as_object().unwrap(), "s").unwrap();
+        let start =
+            crate::config::backup::command(&settings.backup.program, &settings.backup.config_file(), &policy.stanza);
+        settings.backup.policy = is_built_in.then_some(policy);
+        let postgres = format!("case $4 in archive_mode) echo on ;; *) echo \"{start} archive-push %p\" ;; esac");
+        for (name, text) in [("postgres", postgres.as_str()), ("archiver", script)] {
+            std::fs::write(dir.join(name), format!("#!/bin/sh\n{text}")).unwrap();
+            std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        std::fs::create_dir_all(dir.join("pg_wal/archive_status")).unwrap();
         for name in ["000000010000000000000003", "000000010000000000000004"] {
-            std::fs::write(wal.join(name), "").unwrap();
-            std::fs::write(wal.join(format!("archive_status/{name}.ready")), "").unwrap();
+            std::fs::write(dir.join("pg_wal").join(name), "").unwrap();
+            std::fs::write(dir.join(format!("pg_wal/archive_status/{name}.ready")), "").unwrap();
         }
-        let mut settings = crate::postgres::test_settings::settings(dir.path());
-        settings.postgresql.bin_dir = Some(dir.path().to_owned());
-        let instance = Instance::new(settings.into(), crate::clock::Clock::system());
-        let (_owner, cancel) = tokio::sync::watch::channel(false);
-        for _ in 0..2 {
-            archive_ready(&instance, &cancel).await.unwrap();
-        }
-        assert_eq!(std::fs::read_to_string(dir.path().join("runs")).unwrap(), "\n");
-        assert_eq!(ready_segments(&wal.join("archive_status")).unwrap().len(), 2);
+        Instance::new(settings.into(), crate::clock::Clock::system())
+    }
+
+    #[tokio::test]
+    async fn a_rejoin_ends_the_built_in_command_once_and_waits_for_that_of_a_user() {
+        let rejoin = async |is_built_in| {
+            let dir = tempfile::tempdir().unwrap();
+            let instance = with_backlog(dir.path(), "echo >>runs; ! mkdir slept || sleep 14", is_built_in);
+            let (_owner, cancel) = tokio::sync::watch::channel(false);
+            for _ in 0..2 {
+                archive_ready(&instance, &cancel).await.unwrap();
+            }
+            assert!(interrupted::list(&instance).await.is_empty());
+            let runs = std::fs::read(dir.path().join("runs")).unwrap().len();
+            (runs, ready_segments(&dir.path().join("pg_wal/archive_status")).unwrap().len())
+        };
+        assert_eq!(tokio::join!(rejoin(true), rejoin(false)), ((1, 2), (2, 0)));
+    }
+
+    #[tokio::test]
+    async fn the_file_of_a_terminated_command_is_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let instance = with_backlog(dir.path(), "echo >>runs; sleep 99", false);
+        let (owner, cancel) = tokio::sync::watch::channel(false);
+        let cancels = async {
+            while !dir.path().join("runs").exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            owner.send_replace(true);
+        };
+        assert_eq!(tokio::join!(archive_ready(&instance, &cancel), cancels).0, Err(PgError::Cancelled));
+        assert_eq!(interrupted::list(&instance).await, ["000000010000000000000003"]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ pub mod archive;
 pub(super) mod backup_targets;
 pub mod bootstrap;
 pub mod create_replica;
+pub mod interrupted;
 pub mod members;
 pub mod password;
 pub mod rewind;

@@ -1,7 +1,7 @@
 //! pg_rewind: its preconditions, its invocation and its result.
 
 use super::archive::{archive_ready, missing_segment, restore_segment};
-use super::rewind_marker;
+use super::{interrupted, rewind_marker};
 use crate::cluster::{Upstream, Work};
 use crate::postgres::configuration::guc;
 use crate::postgres::configuration::places::postgresql_conf;
@@ -74,7 +74,11 @@ pub async fn run(
     if let Err(reason) = leader_is_fit(instance, leader, &conn).await {
         return RewindEnd::TryAgain(reason);
     }
-    let end = match pg_rewind(instance, progress, &conn, cancel).await {
+    // pg_rewind replaces this list with that of the leader.
+    let interrupted = interrupted::list(instance).await;
+    let result = pg_rewind(instance, progress, &conn, cancel).await;
+    interrupted::write(instance, interrupted).await;
+    let end = match result {
         Ok(true) => {
             clean_slot_directories(instance);
             return RewindEnd::Done;

@@ -175,7 +175,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
         () = context.cancelled() => return Err(PgError::Cancelled),
         () = over => warn!("{TIMED_OUT}"),
         () = stalls(context, postmaster, stall_timeout) => warn!("{TIMED_OUT}"),
-        () = archiver_stalls(context, postmaster), if plan.mode == StopMode::Fast && !context.needs_archiver => {
+        () = archiver_stalls(context, postmaster, plan), if plan.mode == StopMode::Fast && !context.needs_archiver => {
             warn!("Not waiting for archive_command, which delays the shutdown. The remaining WAL is archived later");
         }
         () = crash_recovery(context, postmaster), if plan.mode == StopMode::Fast => {
@@ -183,6 +183,9 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
         }
     }
     if plan.mode == StopMode::Fast {
+        if let Some(keeper) = context.control().archive_keeper() {
+            keeper.before_abort(postmaster).await;
+        }
         if let Err(error) = signal(context, postmaster, StopMode::Immediate).await {
             warn!("could not signal the postmaster: {error}");
         }
@@ -255,10 +258,12 @@ async fn stalls(context: &JobContext, postmaster: Postmaster, limit: Duration) {
     warn!("The shutdown of PostgreSQL has made no progress for {} s", limit.as_secs());
 }
 
-/// Returns when only the archiver delays the exit, and has completed no file for too long. An immediate stop then
-/// changes neither the control file nor the `.ready` marks.
-async fn archiver_stalls(context: &JobContext, postmaster: Postmaster) {
-    let Some(keeper) = context.control().archive_keeper() else { return std::future::pending().await };
+/// Returns when only the built-in `archive_command` has delayed the exit for too long. An immediate stop then changes
+/// neither the control file nor the `.ready` marks.
+async fn archiver_stalls(context: &JobContext, postmaster: Postmaster, plan: Shutdown) {
+    let Some(keeper) = context.control().archive_keeper().filter(|keeper| keeper.is_built_in()) else {
+        return std::future::pending().await;
+    };
     let (server, mut last) = (&context.server, (None, context.server.clock.mono()));
     loop {
         tokio::time::sleep(SLOWEST_LOOK).await;
@@ -267,7 +272,8 @@ async fn archiver_stalls(context: &JobContext, postmaster: Postmaster) {
             continue;
         }
         let (backlog, now) = (keeper.backlog().await, server.clock.mono());
-        if backlog != last.0 {
+        // Clients wait for a restart, so progress does not extend it.
+        if last.0.is_none() || backlog != last.0 && !plan.within_restart {
             last = (backlog, now);
         }
         let is_stalled = backlog > Some(0) && now.since(last.1) >= ARCHIVER_TIMEOUT;
