@@ -48,16 +48,23 @@ impl Archiving {
     }
 }
 
-/// A command that succeeds if a file is in the archive.
-#[derive(Debug, PartialEq, Eq)]
-enum Lookup {
-    Fetch(String),
-    Test(String),
+/// What the archive has of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    Complete,
+    Damaged,
+    /// Also if the archive cannot be asked.
+    Nothing,
 }
 
-/// Derives the lookup from the forms of `archive_command` in PostgreSQL's manual.
-fn implied_lookup(archive_command: &str) -> Option<Lookup> {
-    let mut lookup = None;
+/// Compression programs with their suffixes.
+const COMPRESSORS: [(&str, &str); 5] =
+    [("gzip", ".gz"), ("bzip2", ".bz2"), ("xz", ".xz"), ("zstd", ".zst"), ("lz4", ".lz4")];
+
+/// Derives a `restore_command` from the forms of `archive_command` in PostgreSQL's manual. That the file exists proves
+/// nothing, because the command can have been interrupted.
+fn implied_fetch(archive_command: &str) -> Option<String> {
+    let mut fetch = None;
     for part in archive_command.split("&&") {
         let is_plain = !part.contains([';', '|', '&', '<', '>', '`', '(', '\n']);
         match part.split_whitespace().collect::<Vec<_>>().as_slice() {
@@ -65,16 +72,24 @@ fn implied_lookup(archive_command: &str) -> Option<Lookup> {
             ["cp" | "/bin/cp" | "/usr/bin/cp", "%p" | "\"%p\"" | "'%p'", path] if path.contains("%f") => {
                 // The copy can be a temporary file that a later part renames.
                 let is_last = archive_command.ends_with(part);
-                return if is_last { Some(Lookup::Fetch(format!("cp {path} %p"))) } else { lookup };
+                return if is_last { Some(format!("cp {path} %p")) } else { fetch };
             }
             ["test", "!", "-f" | "-e", path] | ["[", "!", "-f" | "-e", path, "]"] if path.contains("%f") => {
-                lookup = Some(Lookup::Test(format!("test -s {path}")));
+                fetch = Some(format!("{} <{path} >%p", decompressor(archive_command, path)));
             }
             ["test" | "[", ..] => {}
             _ => break,
         }
     }
-    lookup
+    fetch
+}
+
+fn decompressor(archive_command: &str, path: &str) -> String {
+    let is_used = |(program, suffix): &&(&str, &str)| {
+        let is_called = archive_command.split_whitespace().any(|word| word.rsplit('/').next() == Some(*program));
+        is_called || path.trim_end_matches(['"', '\'']).ends_with(suffix)
+    };
+    COMPRESSORS.iter().find(is_used).map_or("cat".to_owned(), |(program, _)| format!("{program} -dc"))
 }
 
 /// The commands for one file.
@@ -90,20 +105,22 @@ impl Transfer<'_> {
         self.file.name(self.archiving.segment_size)
     }
 
-    /// `false` also if the archive cannot be asked.
-    pub(super) async fn is_archived(&self) -> Result<bool, PgError> {
-        let restore = restore_gate::configured(&self.instance.settings()).map(|it| Lookup::Fetch(it.to_owned()));
-        let command = match restore.or_else(|| implied_lookup(self.archiving.command.as_deref()?)) {
-            None => return Ok(false),
-            Some(Lookup::Test(command)) => return Ok(self.run(&command).await?.success()),
-            Some(Lookup::Fetch(command)) => command,
+    pub(super) async fn look_up(&self) -> Result<Found, PgError> {
+        let restore = restore_gate::configured(&self.instance.settings()).map(str::to_owned);
+        let Some(command) = restore.or_else(|| implied_fetch(self.archiving.command.as_deref()?)) else {
+            return Ok(Found::Nothing);
         };
         let (scratch, file, size) = (self.instance.data_dir().join(SCRATCH), self.file, self.archiving.segment_size);
         self.disk.run(scratch.clone(), directory::create_scratch).await?;
-        if !self.run(&command).await?.success() {
-            return Ok(false);
-        }
-        self.disk.run(scratch.join(self.name()), move |path| directory::is_complete(path, file, size)).await
+        let has_succeeded = self.run(&command).await?.success();
+        let judge = move |path: &Path| {
+            if has_succeeded && directory::is_complete(path, file, size)? {
+                return Ok(Found::Complete);
+            }
+            let has_part = path.metadata().is_ok_and(|fetched| has_succeeded || fetched.len() > 0);
+            Ok(if has_part { Found::Damaged } else { Found::Nothing })
+        };
+        self.disk.run(scratch.join(self.name()), judge).await
     }
 
     pub(super) async fn archive(&self) -> Result<(), PgError> {
@@ -139,17 +156,39 @@ mod tests {
 
     #[test]
     fn only_plain_commands_imply_a_lookup() {
-        let fetch = || Some(Lookup::Fetch("cp /a/%f %p".to_owned()));
         for (command, expected) in [
-            ("cp %p /a/%f", fetch()),
-            ("test ! -f /a/%f && cp %p /a/%f", fetch()),
-            ("[ ! -f /a/%f.gz ] && gzip <%p >/a/%f.gz", Some(Lookup::Test("test -s /a/%f.gz".to_owned()))),
+            ("cp %p /a/%f", Some("cp /a/%f %p")),
+            ("test ! -f /a/%f && cp %p /a/%f", Some("cp /a/%f %p")),
+            ("[ ! -f /a/%f.gz ] && pigz <%p >/a/%f.gz", Some("gzip -dc </a/%f.gz >%p")),
+            ("test ! -f /a/%f && /bin/zstd <%p >/a/%f", Some("zstd -dc </a/%f >%p")),
+            ("test ! -f /a/%f && rsync %p /a/%f", Some("cat </a/%f >%p")),
             ("cp %p /a/%f.tmp && mv /a/%f.tmp /a/%f", None),
             ("cd /a && test ! -f %f && cp /d/%p %f", None),
             ("cp %p /a/%f;sync", None),
             ("pgbackrest archive-push %p", None),
         ] {
-            assert_eq!(implied_lookup(command), expected, "{command}");
+            assert_eq!(implied_fetch(command).as_deref(), expected, "{command}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_truncated_file_does_not_count_as_archived() {
+        let dir = tempfile::tempdir().unwrap();
+        let instance =
+            Instance::new(crate::postgres::test_settings::settings(dir.path()).into(), crate::clock::Clock::system());
+        let command = Some("test ! -f %f.gz && gzip <%p >%f.gz".to_owned());
+        let archiving = Archiving { command, segment_size: 1 << 20, max_wal_size: 0 };
+        let file = WalFile { timeline: crate::types::Timeline(1), number: 3 };
+        let transfer = Transfer { instance: &instance, disk: &Disk::default(), archiving: &archiving, file };
+        for directory in ["base", "pg_wal"] {
+            std::fs::create_dir(dir.path().join(directory)).unwrap();
+        }
+        std::fs::write(instance.wal_dir().join(transfer.name()), (3_u64 << 20).to_ne_bytes().repeat(1 << 17)).unwrap();
+        assert_eq!(transfer.look_up().await, Ok(Found::Nothing));
+        transfer.archive().await.unwrap();
+        assert_eq!(transfer.look_up().await, Ok(Found::Complete));
+        let archived = std::fs::File::options().write(true).open(dir.path().join(transfer.name() + ".gz")).unwrap();
+        archived.set_len(500).unwrap();
+        assert_eq!(transfer.look_up().await, Ok(Found::Damaged));
     }
 }

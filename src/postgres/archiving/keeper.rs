@@ -1,6 +1,6 @@
 //! This member's part in keeping the WAL archive complete.
 
-use super::commands::{Archiving, Transfer};
+use super::commands::{Archiving, Found, Transfer};
 use super::directory::{self, Disk};
 use crate::cluster::archive::{ArchiveOffer, ArchiveRecord, ArchiveReport, WalFile, WalRange};
 use crate::cluster::archive_gaps::{self, LocalWal, Primary};
@@ -274,7 +274,8 @@ impl ArchiveKeeper {
         let (instance, name) = (self.instance(), transfer.name());
         let (postmaster, mark) = (instance.postmaster.get(), directory::mark(&instance.wal_dir(), &name, "ready"));
         let is_ready = self.disk.run(mark, |mark| mark.try_exists()).await?;
-        if transfer.is_archived().await? {
+        let found = transfer.look_up().await?;
+        if found == Found::Complete {
             return Ok(true);
         }
         // The lookup can be slow, and the data directory of a stopped server can be replaced.
@@ -284,7 +285,14 @@ impl ArchiveKeeper {
         if duty == Duty::LookUp || !still_runs || is_left_to_archiver {
             return Ok(false);
         }
-        transfer.archive().await?;
+        let result = transfer.archive().await;
+        // A command can refuse to overwrite a file, or report success because it exists.
+        if found == Found::Damaged && (result.is_err() || transfer.look_up().await? == Found::Damaged) {
+            return Err(PgError::File(
+                "its archived copy is truncated, or needs a restore_command to be read; check it".to_owned(),
+            ));
+        }
+        result?;
         info!("Archived {name}, which a former primary had left");
         Ok(true)
     }
