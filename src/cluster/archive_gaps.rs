@@ -228,23 +228,33 @@ pub fn stale_marks(record: &ArchiveRecord, wal: &LocalWal) -> Vec<WalFile> {
     wal.ready.iter().copied().filter(|file| is_covered(file) && !record.is_in_gap(*file)).collect()
 }
 
+/// Whether this is an unarchived segment that the server could remove. A primary keeps what its own archiver needs.
+fn needs_retention(record: &ArchiveRecord, status: &NodeStatus, file: WalFile) -> bool {
+    !file.is_history() && (record.is_in_gap(file) || status.in_recovery && file >= record.next)
+}
+
 /// The bytes of WAL to keep so that unarchived segments stay. The value has room for growth and changes in few steps.
 #[must_use]
 pub fn wanted_retention(record: &ArchiveRecord, wal: &LocalWal, status: &NodeStatus) -> u64 {
-    // The primary keeps what its own archiver needs.
-    let is_unarchived = |file: &&WalFile| record.is_in_gap(**file) || status.in_recovery && **file >= record.next;
-    let oldest = wal.files.iter().filter(is_unarchived).filter(|file| !file.is_history()).map(|file| file.number).min();
+    let oldest = wal.files.iter().filter(|file| needs_retention(record, status, **file)).map(|file| file.number).min();
     let Some(oldest) = oldest else { return 0 };
     let distance = status.position().0.saturating_sub(oldest.saturating_mul(record.segment_size));
-    (distance.min(MAX_KEPT_BYTES) * 2).next_power_of_two()
+    (distance.min(1 << 60) * 2).next_power_of_two()
 }
 
-/// At most a quarter of the space that WAL could take beyond `max_wal_size`.
+/// At most a quarter of the space that WAL could take beyond `max_wal_size`. A former primary only leaves a reserve,
+/// because it can have the only copy of what its archiver has left.
 #[must_use]
-pub fn retention_limit(wal: &LocalWal, segment_size: u64, max_wal_size: u64) -> u64 {
-    let used = wal.files.iter().filter(|file| !file.is_history()).count() as u64 * segment_size;
-    let share = wal.free_bytes.saturating_add(used).saturating_sub(max_wal_size) / 4;
-    share.min(MAX_KEPT_BYTES).checked_ilog2().map_or(0, |power| 1 << power)
+pub fn retention_limit(record: &ArchiveRecord, wal: &LocalWal, status: &NodeStatus, max_wal_size: u64) -> u64 {
+    let used = wal.files.iter().filter(|file| !file.is_history()).count() as u64 * record.segment_size;
+    let is_left = |file: &&WalFile| status.in_recovery && needs_retention(record, status, **file);
+    let left = wal.ready.iter().filter(is_left).count() as u64 * record.segment_size;
+    let space = wal.free_bytes.saturating_add(used);
+    let share = match left {
+        0 => (space.saturating_sub(max_wal_size) / 4).min(MAX_KEPT_BYTES),
+        _ => space.saturating_sub(max_wal_size.max(space / 4)).saturating_sub(left),
+    };
+    left + share.checked_ilog2().map_or(0, |power| 1 << power)
 }
 
 #[cfg(test)]

@@ -129,7 +129,10 @@ fn retention_follows_the_backlog_up_to_a_share_of_the_disk() {
     let wal = |free_bytes| LocalWal { files: range(1, 10, 74).files().collect(), free_bytes, ..LocalWal::default() };
     assert_eq!(wanted_retention(&record(file(1, 50), &[]), &wal(0), &standby(73)), 1 << 30);
     assert_eq!(wanted_retention(&record(file(2, 73), &[range(1, 4, 9)]), &wal(0), &standby(73)), 0);
-    assert_eq!([0, 5 << 30, 1 << 40].map(|free| retention_limit(&wal(free), SIZE, 1 << 30)), [0, 1 << 30, 16 << 30]);
+    let limit = |wal| retention_limit(&record(file(2, 73), &[range(1, 10, 42)]), &wal, &standby(73), 1 << 30);
+    assert_eq!([0, 5 << 30, 1 << 40].map(|free| limit(wal(free))), [0, 1 << 30, 16 << 30]);
+    let of_former_primary = |free| limit(LocalWal { ready: range(1, 10, 42).files().collect(), ..wal(free) }) >> 20;
+    assert_eq!([0, 5 << 30, 40 << 30].map(of_former_primary), [512, 512 + 4096, 512 + 16384]);
 }
 
 #[test]

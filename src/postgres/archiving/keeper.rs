@@ -162,7 +162,7 @@ impl ArchiveKeeper {
                 return Ok(());
             }
         };
-        let limit = archive_gaps::retention_limit(&wal, size, archiving.max_wal_size);
+        let limit = archive_gaps::retention_limit(&record, &wal, status, archiving.max_wal_size);
         self.set_retention(archive_gaps::wanted_retention(&record, &wal, status), limit, size);
         let reached = archive_gaps::reached(cluster, status, size);
         let has = reached.filter(|_| archiving.command.is_some()).map(|at| archive_gaps::available(&record, &wal, at));
