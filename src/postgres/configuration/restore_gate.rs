@@ -35,8 +35,15 @@ fn check_before(wal_dir: &str) -> String {
     format!("{TRAP}test ! -f {wal_dir}/{SCRIPT} || sh {wal_dir}/{SCRIPT} %f || exit 1; ")
 }
 
-/// A trap runs after any command, even one that ends in a comment or in `exit`.
+/// A trap runs after any command, even one that ends in a comment or in `exit`. The command can change the directory
+/// and `PATH`.
 fn check_after(wal_dir: &str) -> String {
+    let check = format!("(cd \"$patroni_dir\" && exec /bin/sh {wal_dir}/{SCRIPT} %f fetched)");
+    format!("test ! -f {wal_dir}/{SCRIPT} || trap 'test $? != 0 || {check} || exit 1' EXIT; patroni_dir=$PWD; ")
+}
+
+/// The same in version 0.3.0.
+fn former_check_after(wal_dir: &str) -> String {
     format!("test ! -f {wal_dir}/{SCRIPT} || trap 'test $? != 0 || sh {wal_dir}/{SCRIPT} %f fetched || exit 1' EXIT; ")
 }
 
@@ -51,7 +58,11 @@ pub fn wrap(command: &str, version: PgVersion) -> String {
 pub fn unwrap(command: &str) -> &str {
     let without = |wal_dir| {
         let rest = command.strip_prefix(&check_before(wal_dir))?;
-        Some(rest.strip_prefix(&check_after(wal_dir)).unwrap_or(rest))
+        Some(
+            rest.strip_prefix(&check_after(wal_dir))
+                .or(rest.strip_prefix(&former_check_after(wal_dir)))
+                .unwrap_or(rest),
+        )
     };
     ["pg_wal", "pg_xlog"].into_iter().find_map(without).unwrap_or(command)
 }
@@ -212,25 +223,32 @@ mod tests {
     fn a_damaged_segment_counts_as_missing() {
         const NAME: &str = "000000010000000000000003";
         const SIZE: usize = 64 * 1024;
-        let segment = |written: usize, rest: u8| {
-            let mut bytes: Vec<u8> = (0..SIZE).map(|at| if at < written { 1 } else { rest }).collect();
-            bytes[32..36].copy_from_slice(&u32::try_from(SIZE).unwrap().to_ne_bytes());
-            bytes
-        };
+        let segment =
+            |written: usize, rest: u8| (0..SIZE).map(|at| if at < written { 1 } else { rest }).collect::<Vec<u8>>();
         for (case, fetched, local, is_used) in [
             ("complete", segment(SIZE, 0), None, true),
             ("the same", segment(20_000, 0), Some(segment(20_000, 0)), true),
             ("more than the local one", segment(30_000, 0), Some(segment(20_000, 9)), true),
-            ("truncated", segment(SIZE, 0)[..20_000].to_vec(), None, false),
-            ("empty", Vec::new(), None, false),
+            ("truncated", segment(SIZE, 0)[..20_000].to_vec(), Some(segment(20_000, 0)), false),
+            ("empty", Vec::new(), Some(segment(20_000, 0)), false),
+            ("a recycled local one", segment(SIZE, 0), Some(segment(0, 9)), true),
             ("less than the local one", segment(20_000, 0), Some(segment(30_000, 0)), false),
         ] {
             let dir = standby(ArchiveAccess::Open);
             std::fs::write(dir.path().join("archived"), fetched).unwrap();
             local.inspect(|bytes| std::fs::write(dir.path().join("pg_wal").join(NAME), bytes).unwrap());
-            let output = shell(dir.path(), "cp archived pg_wal/RECOVERYXLOG; exit # done", NAME).output().unwrap();
+            let output =
+                shell(dir.path(), "cp archived pg_wal/RECOVERYXLOG; cd /; exit # done", NAME).output().unwrap();
             let warns = String::from_utf8_lossy(&output.stderr).contains(NAME);
             assert_eq!((output.status.code(), warns), (Some(i32::from(!is_used)), !is_used), "{case}: {output:?}");
+        }
+    }
+
+    #[test]
+    fn a_command_may_change_its_shell() {
+        let dir = standby(ArchiveAccess::Open);
+        for command in ["cd /", "PATH=/nowhere", "set -eu", "exec true", "trap true EXIT", "IFS=/", "exec >&- 2>&-"] {
+            assert!(shell(dir.path(), command, "000000010000000000000003").status().unwrap().success(), "{command}");
         }
     }
 
@@ -272,5 +290,7 @@ mod tests {
         let of_0_2 =
             r#"trap "exit 1" WINCH; test ! -f pg_wal/patroni.restore || sh pg_wal/patroni.restore %f || exit 1; x"#;
         assert_eq!(unwrap(of_0_2), "x");
+        let trap = "test ! -f pg_wal/patroni.restore || trap 'test $? != 0 || sh pg_wal/patroni.restore %f fetched || exit 1' EXIT";
+        assert_eq!(unwrap(&of_0_2.replace("; x", &format!("; {trap}; x"))), "x", "0.3.0");
     }
 }

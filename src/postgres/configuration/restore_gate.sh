@@ -28,23 +28,23 @@ if test "${2:-}" != fetched; then
     exit
 fi
 
+# Only a segment that the server has is at risk: a standby ignores any other short file.
 name=$1 fetched=$wal/RECOVERYXLOG
 case $name in *.*) exit 0 ;; esac
-test -f "$fetched" || exit 0
-for program in od wc tr head tail; do command -v $program >/dev/null || exit 0; done
+{ test -f "$fetched" && test -f "$wal/$name"; } || exit 0
+for program in wc tr head tail; do command -v $program >/dev/null || exit 0; done
 reject() {
     echo "WARNING:  archive file \"$name\" $1, so it is treated as missing. Replace it with a complete copy" >&2
     rm -f "$fetched"
     exit 1
 }
 
-# An interrupted archive_command leaves a short file, which would end every promotion. The header has the size.
-size=$(od -An -tu4 -j32 -N4 "$fetched" 2>/dev/null | tr -d ' ')
-test "$(wc -c <"$fetched" | tr -d ' ')" = "$size" || reject "has the wrong size"
+# An interrupted archive_command leaves a short file, which would end every promotion.
+test "$(wc -c <"$fetched")" -ge "$(wc -c <"$wal/$name")" || reject "has the wrong size"
 
 # PostgreSQL replaces its own segment with the fetched one. Every page of WAL has a header, so the fetched WAL ends at
 # the first difference if a page of zeros follows there. The local segment then has all of it.
-test -f "$wal/$name" || exit 0
-first=$(cmp -l "$fetched" "$wal/$name" 2>/dev/null | { read -r offset _ && echo "$offset"; })
+# The output is "FILE FILE differ: byte N, line M". With -l, cmp would list every byte of a recycled segment.
+first=$(LC_ALL=C cmp "$fetched" "$wal/$name" 2>/dev/null | { IFS=' ,' read -r _ _ _ _ offset _ && echo "$offset"; })
 test -n "$first" || exit 0
-test "$(tail -c "+$first" "$fetched" | head -c 8192 | tr -d '\000' | wc -c)" -gt 0 || reject "has no more WAL than the local segment"
+test "$(tail -c "+$first" "$fetched" 2>/dev/null | head -c 8192 | tr -d '\000' | wc -c)" -gt 0 || reject "has no more WAL than the local segment"
