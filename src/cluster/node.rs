@@ -320,6 +320,9 @@ pub struct ServerFacts {
     /// The size of the segment that `restore_command` is writing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fetched_bytes: Option<u64>,
+    /// The process of the `restore_command` that recovery is waiting for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fetch_pid: Option<i32>,
 }
 
 /// Which files a standby's `restore_command` may fetch.

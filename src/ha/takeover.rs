@@ -22,6 +22,9 @@ pub struct Takeover {
     /// The election under the lock has shown that it has every acknowledged commit.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_all_commits: bool,
+    /// It has the last record of a switchover, so the archive has nothing more.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_shutdown_checkpoint: bool,
 }
 
 /// How the standby came to hold the lock.
@@ -75,6 +78,7 @@ impl Takeover {
             stage,
             prepared: None,
             has_all_commits: false,
+            has_shutdown_checkpoint: false,
         }
     }
 
@@ -119,13 +123,15 @@ pub struct ArchiveMemory {
     pub streamed_at: Option<Mono>,
 }
 
-/// A standby that neither streams, replays nor fetches.
+/// The progress of a standby that does not stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ArchiveStall {
     pub leader: String,
     pub replayed: Lsn,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fetched: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fetch_pid: Option<i32>,
     pub since: Mono,
     /// How often the archive was closed without streaming starting.
     pub closings: u32,

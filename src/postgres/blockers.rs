@@ -1,5 +1,6 @@
 //! Sessions and processes that block a start, replication, a promotion or a shutdown.
 
+use super::configuration::restore_gate;
 use super::connection::local::LocalConnection;
 use super::process::activity;
 use super::{PgError, SenderProcess, SenderProgress, WalSender};
@@ -104,6 +105,14 @@ pub(super) fn checkpointer_writes(postmaster: Postmaster) -> Option<u64> {
 /// The I/O of the startup process and its children. `None` if there is no startup process or no I/O accounting.
 pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
     activity::io_of_tree(child(postmaster, is_startup)?.pid)
+}
+
+/// The running `restore_command`. The startup process also runs `recovery_end_command`, and `exec` replaces the wrapper.
+pub(super) fn fetch_pid(postmaster: Postmaster) -> Option<i32> {
+    let startup = child(postmaster, is_startup)?;
+    let command = sys::children_of(startup.pid).into_iter().next()?;
+    let is_fetch = restore_gate::is_wrapper(&command) || sys::command_line(startup.pid)?.contains("waiting for ");
+    is_fetch.then_some(command.pid)
 }
 
 /// The segment that the startup process has failed to find. `None` while it replays WAL or runs `restore_command`.

@@ -72,6 +72,7 @@ pub fn snapshot() -> Snapshot {
                 start_failure: None,
                 recovery_target: None,
                 fetched_bytes: None,
+                fetch_pid: None,
                 upgrade_files: None,
                 unfinished: None,
             },

@@ -45,6 +45,12 @@ impl Inner {
         self.archive.is_down && self.access(node) != ArchiveAccess::Closed
     }
 
+    /// Whether a `restore_command` hangs now.
+    pub fn is_fetching(&self, node: usize) -> bool {
+        let Some(process) = &self.nodes[node].server.process else { return false };
+        process.in_recovery && (!process.streaming || process.promote_at.is_some()) && self.waits_for_archive(node)
+    }
+
     /// The archived end of the newest timeline that this standby can see.
     fn latest_visible(&self, node: usize) -> Option<Position> {
         let limit = match self.access(node) {

@@ -137,6 +137,7 @@ impl PostgresControl for ModelPostgres {
             unfinished: None,
             recovery_target: None,
             fetched_bytes: None,
+            fetch_pid: inner.is_fetching(self.node).then_some(1),
             upgrade_files: server.extras.files(),
         }
     }

@@ -59,6 +59,7 @@ mod tests {
                 start_failure: None,
                 recovery_target: None,
                 fetched_bytes: None,
+                fetch_pid: None,
                 upgrade_files: None,
                 unfinished: None,
             },

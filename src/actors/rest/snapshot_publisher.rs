@@ -165,6 +165,7 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
             start_failure: None,
             recovery_target: None,
             fetched_bytes: None,
+            fetch_pid: None,
             upgrade_files: None,
             unfinished: None,
         },

@@ -174,6 +174,7 @@ impl PostgresControl for ScriptedPostgres {
             start_failure: None,
             recovery_target: None,
             fetched_bytes: None,
+            fetch_pid: None,
             upgrade_files: None,
             unfinished: None,
         }

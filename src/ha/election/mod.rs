@@ -149,6 +149,7 @@ impl<'a> Election<'a> {
             must_catch_up: false,
             has_all_commits: self.has_shutdown_checkpoint(entry, &entries)
                 || self.mode() != SynchronousMode::Off && !entry.is_on_unproven_timeline(),
+            has_shutdown_checkpoint: self.has_shutdown_checkpoint(entry, &entries),
             ahead: entries.iter().filter(|other| other.is_ahead_of(entry)).map(name).collect(),
             verdict,
         };

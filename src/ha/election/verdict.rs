@@ -105,6 +105,8 @@ pub struct Candidate {
     pub must_catch_up: bool,
     /// If it is eligible, it has every acknowledged commit.
     pub has_all_commits: bool,
+    /// It has all WAL that the leader of a switchover has written.
+    pub has_shutdown_checkpoint: bool,
     /// The standbys that have WAL that it lacks. They diverge if it is promoted.
     pub ahead: Vec<String>,
 }

@@ -4,18 +4,22 @@
 //! that timeline forks earlier. So it gets no history file above the cluster's timeline. PostgreSQL also waits for
 //! `restore_command` before it streams and before it ends recovery, so an archive that delivers nothing is skipped.
 
-use super::last_copy;
+use super::{last_copy, sync};
 use crate::cluster::{ArchiveAccess, NodeStatus, PgState};
 use crate::ha::cycle::{Cycle, Maybe, describe};
 use crate::ha::takeover::{ArchiveStall, Stage, Takeover};
 use crate::ha::{Command, Outcome};
-use crate::types::Timeline;
+use crate::types::{Mono, Timeline};
 use std::time::Duration;
 
 /// How long a fetch may make no progress before the archive is skipped, and for how long it is then skipped.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// The same in the promotion of a standby that may depend on the archive for most of its missing WAL.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same while synchronous commits can be waiting for this standby to connect.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How soon a standby that should stream is checked for a running fetch.
+const RECHECK: Duration = Duration::from_millis(500);
 /// How long the search for later timelines may delay a promotion that needs no WAL from the archive.
 const SHORT_SEARCH: Duration = Duration::from_secs(3);
 /// The timeout doubles up to this many times, so that a slow archive can still supply what the leader no longer has.
@@ -49,37 +53,47 @@ pub(super) fn reopen(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// For how long the archive has been skipped. `None`: the server may be waiting for a fetch.
-pub(super) fn closed_for(cycle: &Cycle<'_>) -> Option<Duration> {
-    cycle.memory.archive.closed_until.map(|until| (cycle.view.now + TIMEOUT).since(until))
+/// Whether recovery waits for a fetch, which has its own timeout.
+pub(super) fn is_fetching(cycle: &Cycle<'_>) -> bool {
+    cycle.view.server.facts.fetch_pid.is_some() && !is_closed(cycle)
+}
+
+/// Whether the server streamed until a leader was lost whose successor was known at this time.
+fn has_streamed_until(cycle: &Cycle<'_>, moment: Mono) -> bool {
+    let global = &cycle.view.global;
+    // The lock of a lost leader lasts for up to `ttl`, and both times are read once per cycle.
+    cycle.memory.archive.streamed_at.is_some_and(|at| moment.since(at) <= global.usual_ttl() + global.loop_wait * 2)
 }
 
 /// How long the promotion waits for one fetch that makes no progress. The less is known about the WAL that the standby
 /// lacks, the more the archive can add.
 fn promotion_timeout(cycle: &Cycle<'_>, takeover: &Takeover) -> Duration {
-    let global = &cycle.view.global;
-    // The lock of a lost leader lasts for up to `ttl`, and both times are read once per cycle.
-    let is_recent = |at| takeover.since.since(at) <= global.usual_ttl() + global.loop_wait * 2;
-    let has_streamed = cycle.memory.archive.streamed_at.is_some_and(is_recent);
-    let lag = cycle.cluster.last_lsn().ahead_of(cycle.facts.position.unwrap_or_default());
-    match (takeover.has_all_commits, has_streamed) {
-        (true, true) => Duration::ZERO,
-        // It can have been restored from a snapshot.
-        (true, false) => TIMEOUT,
-        (false, true) if lag <= global.maximum_lag_on_failover => TIMEOUT,
-        (false, _) => LONG_TIMEOUT,
+    if takeover.has_shutdown_checkpoint {
+        return Duration::ZERO;
     }
+    let lag = cycle.cluster.last_lsn().ahead_of(cycle.facts.position.unwrap_or_default());
+    let is_recent = has_streamed_until(cycle, takeover.since) && lag <= cycle.view.global.maximum_lag_on_failover;
+    // Even with all commits it waits as long as the other standbys, which must not get ahead of it.
+    if takeover.has_all_commits || is_recent { TIMEOUT } else { LONG_TIMEOUT }
 }
 
 /// The timeout of each lookup of a history file before the promotion.
 pub(super) fn search_timeout(cycle: &Cycle<'_>) -> Duration {
-    let needs_no_wal = cycle.memory.takeover.as_ref().is_some_and(|it| promotion_timeout(cycle, it).is_zero());
-    if needs_no_wal { SHORT_SEARCH } else { TIMEOUT }
+    let needs_no_wal = |takeover: &Takeover| takeover.has_all_commits && has_streamed_until(cycle, takeover.since);
+    if cycle.memory.takeover.as_deref().is_some_and(needs_no_wal) { SHORT_SEARCH } else { TIMEOUT }
+}
+
+/// Whether this standby has just lost its stream, and synchronous commits wait until it connects again.
+fn is_awaited(cycle: &Cycle<'_>) -> bool {
+    !cycle.facts.has_lock && sync::is_active(cycle) && has_streamed_until(cycle, cycle.view.now)
 }
 
 /// How long one fetch may make no progress.
 fn fetch_timeout(cycle: &Cycle<'_>, closings: u32) -> Duration {
+    let leader = cycle.cluster.leader_member();
+    let has_primary = leader.is_some_and(|it| it.is_primary() && it.data.state == Some(PgState::Running));
     match cycle.memory.takeover.as_deref() {
+        _ if has_primary && closings == 0 && is_awaited(cycle) => RECONNECT_TIMEOUT,
         _ if !cycle.facts.has_lock => TIMEOUT * (1 << closings.min(MAX_DOUBLINGS)),
         // Another standby has the WAL, and the fetch only delays the connection to it.
         Some(Takeover { stage: Stage::Checking, catch_up: Some(_), .. }) | None => TIMEOUT,
@@ -119,10 +133,21 @@ fn watch_progress(cycle: &mut Cycle<'_>) {
         cycle.memory.archive.stall = None;
         return;
     };
-    let deadline = stall.since + fetch_timeout(cycle, stall.closings);
-    if now < deadline {
-        cycle.wake_at(deadline);
+    let timeout = fetch_timeout(cycle, stall.closings);
+    if now < stall.since + timeout {
+        cycle.wake_at(stall.since + timeout);
+        if is_awaited(cycle) {
+            cycle.wake_within(RECHECK);
+        }
     } else {
+        if !timeout.is_zero() {
+            let (seconds, has_lock) = (now.since(stall.since).as_secs(), cycle.facts.has_lock);
+            let effect =
+                if has_lock { "The promotion can miss WAL that only the archive has" } else { "Trying to stream" };
+            cycle.warn(format!(
+                "Skipping the WAL archive: restore_command has delivered nothing for {seconds} s. {effect}"
+            ));
+        }
         (stall.since, stall.closings) = (now + TIMEOUT, stall.closings.saturating_add(1));
         cycle.memory.archive.closed_until = Some(stall.since);
         cycle.wake_within(TIMEOUT);
@@ -148,8 +173,10 @@ fn stall(cycle: &Cycle<'_>) -> Option<ArchiveStall> {
         None => return None,
     };
     let before = cycle.memory.archive.stall.as_ref().filter(|before| before.leader == leader);
-    let fetched = facts.fetched_bytes;
-    let unchanged = before.filter(|before| before.replayed == replayed && before.fetched == fetched);
+    let (fetched, fetch_pid) = (facts.fetched_bytes, facts.fetch_pid);
+    // Only a running fetch is timed: replay also stands still during a long record.
+    let same_fetch = before.filter(|before| fetch_pid.is_some() && before.fetch_pid == fetch_pid);
+    let unchanged = same_fetch.filter(|before| before.replayed == replayed && before.fetched == fetched);
     let since = unchanged.map_or(view.now, |before| before.since);
-    Some(ArchiveStall { leader, replayed, fetched, since, closings: before.map_or(0, |before| before.closings) })
+    Some(ArchiveStall { leader, replayed, fetched, fetch_pid, since, closings: before.map_or(0, |it| it.closings) })
 }

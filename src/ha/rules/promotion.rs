@@ -119,7 +119,8 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     };
     let replayed = status.replay_lsn.unwrap_or_default();
-    let replay = UnchangedLsn::observe(cycle.memory.promotion.replay, replayed, view.now);
+    let before = cycle.memory.promotion.replay.filter(|_| !archive::is_fetching(cycle));
+    let replay = UnchangedLsn::observe(before, replayed, view.now);
     cycle.memory.promotion.replay = Some(replay);
     cycle.wake_within(CONFLICT_TIMEOUT);
     let standstill = replay.duration(view.now);
@@ -127,12 +128,7 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.tail(Command::EndRecoveryConflicts);
     }
     let timeout = view.global.primary_start_timeout.max(view.global.usual_ttl());
-    // A fetch from the archive has its own timeout.
-    let stalled = match view.me.has_restore_command {
-        true => archive::closed_for(cycle).unwrap_or_default().min(standstill),
-        false => standstill,
-    };
-    if stalled < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
+    if standstill < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;

@@ -111,6 +111,7 @@ fn server() -> ServerReport {
             start_failure: None,
             recovery_target: None,
             fetched_bytes: None,
+            fetch_pid: None,
             upgrade_files: None,
             unfinished: None,
         },

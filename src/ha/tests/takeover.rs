@@ -138,7 +138,7 @@ fn access(course: &Course) -> Option<ArchiveAccess> {
 fn the_archive_is_limited_to_the_cluster_s_timeline_and_skipped_while_it_delivers_nothing() {
     let view = |replayed| {
         cluster().leader("b").replica(replayed).cluster_with(|c| c.status.optime = Some(Lsn(1000))).change(|v| {
-            v.me.has_restore_command = true;
+            (v.me.has_restore_command, v.server.facts.fetch_pid) = (true, Some(7));
             v.status.as_mut().unwrap().receiver = None;
         })
     };
@@ -156,7 +156,10 @@ fn the_archive_is_limited_to_the_cluster_s_timeline_and_skipped_while_it_deliver
     let started = run(&starting(view(900).memory, 0), &world());
     assert_eq!(access(&run(&starting(started.finish.memory, 10), &world())), Some(ArchiveAccess::Closed));
     let catching_up = |memory, seconds| {
-        let holder = cluster().leader("a").replica(900).change(|v| v.me.has_restore_command = true);
+        let holder = cluster()
+            .leader("a")
+            .replica(900)
+            .change(|v| (v.me.has_restore_command, v.server.facts.fetch_pid) = (true, Some(7)));
         run(&holder.change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds))), &world())
     };
     let streaming = catching_up(view(900).memory, 0);
@@ -233,24 +236,44 @@ fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
     let detached = |view: View| view.change(|v| v.status.as_mut().unwrap().receiver = None);
     let lagging = cluster().cluster_with(|c| c.status.optime = Some(Lsn(9 << 20))).failover(None, Some("a"));
     for (view, timeout) in [
-        (synchronous(On, 1000, 1000), 0),
+        (cluster().failover(Some("b"), Some("a")), 0),
+        (synchronous(On, 1000, 1000), 10),
         (detached(synchronous(On, 1000, 1000)), 10),
         (cluster(), 10),
         (detached(cluster()), 60),
         (lagging, 60),
     ] {
         let view = view.change(|v| v.me.has_restore_command = true);
-        let next = |course: &Course, seconds, fetched| {
-            let view = later(view.clone(), course, seconds).change(|v| v.server.facts.fetched_bytes = fetched);
+        let next = |course: &Course, seconds, pid, fetched| {
+            let view = later(view.clone(), course, seconds)
+                .change(|v| (v.server.facts.fetch_pid, v.server.facts.fetched_bytes) = (pid, fetched));
             run(&view.job(Job::Promote { wait: secs(10), timeline: None }, crate::ha::JobPhase::Promoting), &world())
         };
         let closes = |course: &Course| access(course) == Some(ArchiveAccess::Closed);
-        let waiting = next(&run(&view, &world()), 0, None);
-        assert_eq!(closes(&waiting), timeout == 0);
+        let elected = run(&view, &if timeout == 0 { stopped(Some(1000)) } else { world() });
+        let waiting = next(&elected, 0, Some(7), None);
+        assert_eq!((closes(&waiting), waiting.logged("Skipping")), (timeout == 0, false));
         if timeout > 0 {
-            assert!(!closes(&next(&waiting, timeout - 1, None)) && closes(&next(&waiting, timeout, None)), "{timeout}");
-            assert!(!closes(&next(&waiting, timeout, Some(8192))), "the fetch makes progress");
+            assert!(!closes(&next(&waiting, timeout - 1, Some(7), None)), "{timeout}");
+            let late = next(&waiting, timeout, Some(7), None);
+            assert!(closes(&late) && late.logged("Skipping the WAL archive"), "{timeout}");
+            assert!(!closes(&next(&waiting, timeout, Some(7), Some(8192))), "the fetch makes progress");
+            assert!(!closes(&next(&waiting, timeout, Some(8), None)), "another fetch");
+            assert!(!closes(&next(&next(&elected, 0, None, None), timeout, None, None)), "replay is slow");
         }
+    }
+}
+
+#[test]
+fn a_standby_for_which_commits_wait_skips_a_silent_archive_after_a_second() {
+    for (view, skips) in [(synchronous(On, 1000, 1000), true), (cluster(), false)] {
+        let view = view.leader("b").change(|v| {
+            (v.me.has_restore_command, v.server.facts.fetch_pid) = (true, Some(7));
+            (v.status.as_mut().unwrap().receiver, v.memory.archive.streamed_at) = (None, Some(v.now));
+        });
+        let memory = run(&view, &world()).finish.memory;
+        let course = run(&view.change(|v| (v.memory, v.now) = (memory, v.now + secs(1))), &world());
+        assert_eq!(access(&course) == Some(ArchiveAccess::Closed), skips);
     }
 }
 

@@ -70,7 +70,6 @@ pub fn unwrap(command: &str) -> &str {
 /// The size of the segment that `restore_command` is writing.
 #[must_use]
 pub fn fetched_bytes(instance: &Instance) -> Option<u64> {
-    configured(&instance.settings())?;
     Some(std::fs::metadata(instance.wal_dir().join("RECOVERYXLOG")).ok()?.len())
 }
 
@@ -135,11 +134,14 @@ impl RestoreGate {
     }
 }
 
+#[must_use]
+pub fn is_wrapper(process: &ProcessStat) -> bool {
+    sys::arguments(process.pid).iter().any(|argument| argument.starts_with(TRAP.as_bytes()))
+}
+
 /// Ends the wrapped command that the server runs, as if its file were not in the archive. Returns whether one ran.
 pub fn end_commands(instance: &Instance) -> bool {
     let Some(postmaster) = postmaster::find(instance) else { return false };
-    let is_wrapper =
-        |process: &ProcessStat| sys::arguments(process.pid).iter().any(|it| it.starts_with(TRAP.as_bytes()));
     let wrappers: Vec<ProcessStat> = process_tree::descendants(postmaster.pid).into_iter().filter(is_wrapper).collect();
     // A subshell has the command line of its parent.
     let is_outermost = |shell: &&ProcessStat| wrappers.iter().all(|other| other.pid != shell.ppid);

@@ -116,6 +116,7 @@ impl Server {
             start_failure: None,
             recovery_target: None,
             fetched_bytes: None,
+            fetch_pid: None,
             upgrade_files: None,
             unfinished: None,
         };

@@ -163,6 +163,7 @@ fn the_loss_is_unknown_after_a_failover_to_a_twin_timeline() {
             source: None,
             must_catch_up: false,
             has_all_commits: false,
+            has_shutdown_checkpoint: false,
             ahead: vec![],
         };
         let result = ElectionResult { candidates: vec![winner], choice: Choice::One("b".to_owned()) };

@@ -126,6 +126,7 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
             cycle.warn("A voter has not detached from the former primary within ttl. Its present position counts");
         }
         (takeover.stage, takeover.has_all_commits) = (Stage::Passed(cluster.sync.revision), own.has_all_commits);
+        takeover.has_shutdown_checkpoint = own.has_shutdown_checkpoint;
         cycle.memory.sync.ahead = result.ahead_of(cycle.me());
     }
     Ok(decision)

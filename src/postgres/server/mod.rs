@@ -1,11 +1,13 @@
 //! This member's server. Implements [`PostgresControl`] by delegating to the other modules.
 
+mod facts;
+
 use super::archiving::ArchiveKeeper;
 use super::backup::{self, Activity};
 use super::configuration::places::postgresql_conf;
-use super::configuration::restore_gate::{self, RestoreGate};
+use super::configuration::restore_gate::RestoreGate;
 use super::configuration::state::Configuration;
-use super::configuration::{config_files, config_writer, parameters, recovery_target, sync_names};
+use super::configuration::{config_files, config_writer, parameters, sync_names};
 use super::connection::local::{self, LocalConnection};
 use super::connection::{readiness, replication};
 use super::data_dir::controldata::ControlFile;
@@ -28,7 +30,7 @@ use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
     Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress, ShutdownPoint, StartAs,
-    WalSender, blockers, detach, programs, promotion, replica, uncancelled, upgrade,
+    WalSender, blockers, detach, promotion, replica, uncancelled, upgrade,
 };
 use crate::clock::Clock;
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
@@ -119,33 +121,7 @@ impl PostgresControl for Server {
     }
 
     async fn look(&self) -> ServerFacts {
-        let instance = &*self.instance;
-        let (directory, data_dir) = (instance.data_dir(), directory::look(&instance.data_dir()));
-        if let Some(major) = data_dir.major() {
-            programs::select(instance, major).await;
-        }
-        let control = self.control.read_or_remembered(|| postmaster::find(instance).is_some()).await;
-        let at = instance.clock().mono();
-        let newest_timeline = self.newest_timeline.look(instance, &data_dir, control.as_ref()).await;
-        let postmaster = postmaster::find(instance);
-        let recovery_files =
-            ["standby.signal", "recovery.signal", "recovery.conf"].iter().any(|name| instance.has_file(name));
-        let facts = ServerFacts {
-            at,
-            newest_timeline,
-            data_dir,
-            postmaster,
-            control,
-            recovery_files,
-            backup_label: instance.has_file("backup_label"),
-            disk_full: self.disk_room.is_full(&directory, recovery_files),
-            recovery_target: recovery_files.then(|| recovery_target::pending(&self.configuration)).flatten(),
-            upgrade_files: backup::saved::look(instance),
-            fetched_bytes: recovery_files.then(|| restore_gate::fetched_bytes(instance)).flatten(),
-            unfinished: None,
-            start_failure: self.start_log.failure(&directory, postmaster.is_some()),
-        };
-        unfinished::apply(instance, facts)
+        self.facts().await
     }
 
     async fn exited(&self, postmaster: Postmaster) {
