@@ -4,7 +4,7 @@
 //! So [`record`] judges every cycle, whichever rule has ended it, and [`enforce`] runs before any rule that can keep the
 //! lock.
 
-use super::{archive, candidates, demote, recover};
+use super::{archive, candidates, demote, promotion, recover};
 use crate::cluster::Readiness;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::{DemoteMode, LockMemory};
@@ -98,6 +98,7 @@ fn is_unattended(cycle: &Cycle<'_>, memory: &LockMemory) -> bool {
 fn has_waited_too_long(cycle: &Cycle<'_>) -> bool {
     let global = &cycle.view.global;
     let start = global.primary_start_timeout.max(cycle.memory.start.timeout.unwrap_or_default());
+    let start = if cycle.is_promoting() { start.max(promotion::MIN_TIMEOUT) } else { start };
     let fetch = if cycle.view.me.has_restore_command { archive::LONG_TIMEOUT } else { Duration::ZERO };
     let limit = start.saturating_add(global.usual_ttl() * WAITS_BEFORE_PROMOTION + fetch);
     let memory = &cycle.memory.lock;

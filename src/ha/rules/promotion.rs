@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// Queries that conflict with recovery are terminated when replay has stalled for this long.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The end of recovery can be as slow on every member, so a low `primary_start_timeout` would prevent all promotions.
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// After so many failed promotions, another member gets the lock.
 const MAX_ATTEMPTS: u32 = 2;
 
@@ -127,7 +129,7 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
     if standstill >= CONFLICT_TIMEOUT {
         cycle.tail(Command::EndRecoveryConflicts);
     }
-    let timeout = view.global.primary_start_timeout.max(view.global.usual_ttl());
+    let timeout = view.global.primary_start_timeout.max(view.global.usual_ttl()).max(MIN_TIMEOUT);
     if standstill < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }

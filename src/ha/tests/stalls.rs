@@ -101,6 +101,11 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
         assert_eq!(course.finish.wake_in, Some(secs(1)), "{case}");
     }
     assert_eq!(run(&promoting(1000, 300), &world()).finish.rule, Rule::PromotionUnfinished);
+    let impatient = promoting(1000, 299).change(|v| {
+        v.global.primary_start_timeout = secs(0);
+        (v.memory.lock.waited, v.memory.lock.replayed) = (secs(299), Some(Lsn(1000)));
+    });
+    assert_eq!(run(&impatient, &successor()).finish.rule, Rule::PromotionUnfinished);
     let sentence = "demoting self because WAL replay has stalled during the promotion";
     does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
 }
