@@ -176,8 +176,15 @@ pub async fn restore_segment(
     if line.trim().is_empty() {
         return Ok(false);
     }
-    // PostgreSQL runs restore_command through a shell, in the data directory, like archive_command.
-    Ok(Program::shell(instance, &in_data_dir(instance, &line)).within(SEGMENT_TIMEOUT).run(cancel).await?.success())
+    let path = instance.wal_dir().join(segment);
+    let was_missing = !path.exists();
+    let program = Program::shell(instance, &in_data_dir(instance, &line)).idle_for_at_most(SEGMENT_TIMEOUT);
+    let result = program.run(cancel).await.map(|finished| finished.success());
+    // A partial file would make the next pg_rewind fail instead of asking for it again.
+    if result != Ok(true) && was_missing && path.exists() {
+        std::fs::remove_file(&path).map_err(|error| PgError::File(format!("{}: {error}", path.display())))?;
+    }
+    result
 }
 
 /// Replaces `%p`, `%f`, `%r` and `%%` as PostgreSQL does. The oldest segment still needed (`%r`) is unknown here, so
@@ -247,6 +254,8 @@ mod tests {
         assert!(restore_segment(&instance, command, "SEG", &cancel).await.unwrap());
         assert_eq!(std::fs::read_to_string(data.join("pg_wal/SEG")).unwrap(), "wal");
         assert!(!restore_segment(&instance, command, "OTHER", &cancel).await.unwrap());
+        assert!(!restore_segment(&instance, "echo part >%p; false", "OTHER", &cancel).await.unwrap());
+        assert!(!data.join("pg_wal/OTHER").exists());
         assert!(!restore_segment(&instance, " ", "SEG", &cancel).await.unwrap());
     }
 

@@ -78,21 +78,23 @@ pub async fn run(
     let interrupted = interrupted::list(instance).await;
     let result = pg_rewind(instance, progress, &conn, cancel).await;
     interrupted::write(instance, interrupted).await;
-    let end = match result {
+    match result {
         Ok(true) => {
             clean_slot_directories(instance);
-            return RewindEnd::Done;
+            RewindEnd::Done
         }
-        Ok(false) => "pg_rewind failed".to_owned(),
-        // An interrupted run must be repeated, and the server must not be started in between.
-        Err(PgError::Cancelled) => return RewindEnd::TryAgain("cancelled".to_owned()),
-        Err(error) => error.to_string(),
-    };
-    classify(control, leader, &conn, end).await
+        Ok(false) => classify(control, leader, &conn, PgError::Program("pg_rewind failed".to_owned())).await,
+        Err(error) => classify(control, leader, &conn, error).await,
+    }
 }
 
 /// A failure is final, unless the leader became unavailable and the control file is still intact.
-async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, reason: String) -> RewindEnd {
+async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, error: PgError) -> RewindEnd {
+    let reason = error.to_string();
+    // An interrupted run says nothing about the data directory, which a final failure can remove.
+    if matches!(error, PgError::Cancelled | PgError::TimedOut(_)) {
+        return RewindEnd::TryAgain(reason);
+    }
     let healthy = match is_primary(conn).await {
         Ok(primary) => primary,
         Err(error) => {

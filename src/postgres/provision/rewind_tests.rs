@@ -253,3 +253,15 @@ async fn a_data_directory_that_pg_rewind_left_halfway_is_not_started() {
         assert_eq!(rewind_marker::refuse_start(&place.configuration.instance).is_ok(), starts, "{case}");
     }
 }
+
+#[tokio::test]
+async fn a_timeout_is_not_a_failed_rewind() {
+    let place = place("15", false, |_| ());
+    let control = ControlFile::new(std::rc::Rc::clone(&place.configuration.instance));
+    let conn = Conninfo::from([("host".to_owned(), place.path("no-server").display().to_string())]);
+    let leader =
+        Upstream { name: "a".to_owned(), conn: conn.clone(), slot: None, recovery: Conninfo::new(), is_member: true };
+    let end = async |error| classify(&control, &leader, &conn, error).await;
+    assert_eq!(end(PgError::TimedOut("x".to_owned())).await, RewindEnd::TryAgain("x".to_owned()));
+    assert_eq!(end(PgError::Program("x".to_owned())).await, RewindEnd::Failed("x".to_owned()));
+}
