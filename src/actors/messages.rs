@@ -161,8 +161,11 @@ impl Told {
 /// Sent by the monitor to the supervisor after each status query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
-pub struct StatusSeen {
-    pub answered: bool,
+pub enum StatusSeen {
+    Answered,
+    /// The server has sent an error for the statement.
+    Rejected,
+    Silent,
 }
 
 /// The local configuration was reread, whether or not it has changed. Files that it refers to, such as certificates,

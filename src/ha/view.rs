@@ -148,6 +148,25 @@ pub struct ServerReport {
     /// How long a new connection to the primary has been waiting for the postmaster.
     #[serde(default, skip_serializing_if = "std::time::Duration::is_zero")]
     pub connection_wait: std::time::Duration,
+    /// Set while the primary rejects the status query, for example because a catalog is locked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status_error: Option<StatusError>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StatusError {
+    /// When the server last sent an error.
+    pub at: Mono,
+    /// From a query that reads no table.
+    pub flush: Option<FlushState>,
+}
+
+/// The flush position of a primary at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FlushState {
+    pub at: Mono,
+    pub lsn: crate::types::Lsn,
+    pub wal_flush: crate::cluster::WalFlush,
 }
 
 impl ServerReport {

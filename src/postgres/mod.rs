@@ -163,6 +163,11 @@ pub trait PostgresControl {
     /// Runs the status query: 3 s to connect, 2 s for the statement, one retry.
     async fn status(&self) -> Result<NodeStatus, PgError>;
 
+    /// The flush position of a primary, by a query that reads no table. `None` before PostgreSQL 10.
+    async fn wal_flush(&self) -> Result<Option<(Lsn, crate::cluster::WalFlush)>, PgError> {
+        Ok(None)
+    }
+
     /// Reports when the session that ran the last status query closes.
     fn status_session(&self) -> SessionEnd {
         SessionEnd::default()

@@ -88,6 +88,7 @@ pub fn snapshot() -> Snapshot {
             recovered_until: None,
             shutdown_checkpoint: None,
             connection_wait: std::time::Duration::ZERO,
+            status_error: None,
         },
         status: None,
         replica_timeline: Some(Timeline(2)),

@@ -75,6 +75,7 @@ mod tests {
             recovered_until: None,
             shutdown_checkpoint: None,
             connection_wait: std::time::Duration::ZERO,
+            status_error: None,
         }
     }
 

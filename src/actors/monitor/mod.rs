@@ -166,7 +166,7 @@ impl Handler<QueryStatus> for PostgresMonitor {
         cycles.push(message);
         if cycles.len() > 1 {
             // An earlier cycle has timed out on this query. The supervisor probes the port from now on.
-            self.supervisor.do_send(StatusSeen { answered: false });
+            self.supervisor.do_send(StatusSeen::Silent);
         }
     }
 }
@@ -208,6 +208,11 @@ impl Handler<Queried> for PostgresMonitor {
 
     fn handle(&mut self, message: Queried, context: &mut Self::Context) {
         let Some(waiting) = self.running.take() else { return };
+        self.supervisor.do_send(match &message.0 {
+            Ok(_) => StatusSeen::Answered,
+            Err(PgError::Sql(_)) => StatusSeen::Rejected,
+            Err(_) => StatusSeen::Silent,
+        });
         self.last = match message.0 {
             Ok(mut status) => {
                 self.watch_standbys(&mut status, context);
@@ -223,7 +228,6 @@ impl Handler<Queried> for PostgresMonitor {
                 None
             }
         };
-        self.supervisor.do_send(StatusSeen { answered: self.last.is_some() });
         let status = self.last.as_ref().map(|last| Arc::clone(&last.status));
         for question in waiting.cycles {
             let status = status.as_deref().cloned();

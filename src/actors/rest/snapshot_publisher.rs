@@ -181,5 +181,6 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
         recovered_until: None,
         shutdown_checkpoint: None,
         connection_wait: std::time::Duration::ZERO,
+        status_error: None,
     }
 }

@@ -195,7 +195,10 @@ impl Handler<StatusSeen> for PostgresSupervisor {
     type Result = ();
 
     fn handle(&mut self, message: StatusSeen, _: &mut Self::Context) {
-        self.server.set_answered(message.answered);
+        self.server.set_answered(message == StatusSeen::Answered);
+        if message == StatusSeen::Rejected {
+            self.server.note_status_error();
+        }
     }
 }
 

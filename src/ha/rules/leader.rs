@@ -100,14 +100,19 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> St
         }
     }
     if cycle.facts.is_primary {
-        let Some(status) = &cycle.view.status else { return unresponsive::rule(cycle) };
         if let Some(rule) = unresponsive::hung_postmaster(cycle)? {
             return Ok(rule);
         }
+        let Some(status) = &cycle.view.status else {
+            return match wal_stall::rule(cycle)? {
+                Some(Rule::DemotedWalStalled) => Ok(Rule::DemotedWalStalled),
+                _ => unresponsive::rule(cycle),
+            };
+        };
         if let Some(rule) = full_disk::rule(cycle)? {
             return Ok(rule);
         }
-        if let Some(rule) = wal_stall::rule(cycle, status)? {
+        if let Some(rule) = wal_stall::rule(cycle)? {
             return Ok(rule);
         }
         cycle.set_role(Role::Primary);

@@ -55,7 +55,9 @@ fn is_left_to_operator(cycle: &Cycle<'_>) -> bool {
 
 /// A server that refuses only the agent's login still serves other clients.
 fn serves(cycle: &Cycle<'_>) -> bool {
-    let responds = cycle.view.status.is_some() || cycle.view.server.readiness == Readiness::Accepting;
+    let view = cycle.view;
+    let sends_errors = view.server.status_error.is_some_and(|error| view.now.since(error.at) < view.global.usual_ttl());
+    let responds = view.status.is_some() || sends_errors || view.server.readiness == Readiness::Accepting;
     cycle.facts.running && responds && (cycle.facts.is_primary || cycle.in_standby_cluster())
 }
 

@@ -8,7 +8,7 @@ use crate::ha::{Cause, Rule};
 use crate::types::lease;
 
 /// Records when the server last responded. An error counts as a response: a server that rejects the agent (wrong
-/// password, no free connection) may still serve other clients.
+/// password, no free connection, a locked catalog) may still serve other clients.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let (server, now) = (&cycle.view.server, cycle.view.now);
     let leads = cycle.facts.is_primary || cycle.facts.has_lock && cycle.facts.running;
@@ -19,6 +19,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
         // The port is probed only after a failed status query, so the result may be old.
         Readiness::Accepting | Readiness::Rejecting => Some(server.probed_at.unwrap_or(now)),
     };
+    let answered = answered.max(server.status_error.map(|error| error.at));
     cycle.memory.health.last_sign = cycle.memory.health.last_sign.max(answered).or(Some(now));
 }
 

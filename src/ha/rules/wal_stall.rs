@@ -2,10 +2,10 @@
 //! take over.
 
 use super::{candidates, demote};
-use crate::cluster::{NodeStatus, WalFlush};
+use crate::cluster::WalFlush;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::{DemoteMode, WalStall};
-use crate::ha::{Cause, Command, Rule};
+use crate::ha::{Cause, Command, FlushState, Rule};
 use crate::types::{Mono, UnchangedLsn};
 use std::time::Duration;
 
@@ -22,25 +22,33 @@ fn deadline(cycle: &Cycle<'_>, stall: &WalStall) -> Option<Mono> {
     Some((stall.flush.since + timeout).max(stall.waiting_since? + timeout / 2))
 }
 
+fn flush_state(cycle: &Cycle<'_>) -> Option<FlushState> {
+    match &cycle.view.status {
+        Some(status) => Some(FlushState { at: cycle.view.now, lsn: status.write_lsn, wal_flush: status.wal_flush }),
+        None => cycle.view.server.status_error?.flush,
+    }
+}
+
 /// Forgets a stall as soon as the flush position moves or the server is not a primary.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    let status = cycle.view.status.as_ref();
+    let state = flush_state(cycle);
     let has_ended = |stall: &mut WalStall| {
-        status.is_some_and(|status| status.wal_flush == WalFlush::Done || status.write_lsn != stall.flush.lsn)
+        state.is_some_and(|state| state.wal_flush == WalFlush::Done || state.lsn != stall.flush.lsn)
     };
     cycle.memory.health.wal_stall.take_if(|stall| !cycle.facts.is_primary || has_ended(stall));
 }
 
 /// For the primary that holds the lock.
-pub(super) fn rule(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
-    if status.wal_flush == WalFlush::Done {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+    // The stall is timed by its observations, which can be older than this cycle.
+    let Some(FlushState { at: now, lsn, wal_flush }) = flush_state(cycle) else { return Ok(None) };
+    if wal_flush == WalFlush::Done {
         return Ok(None);
     }
-    let now = cycle.view.now;
-    let flush = UnchangedLsn { lsn: status.write_lsn, since: now };
+    let flush = UnchangedLsn { lsn, since: now };
     let first_seen = WalStall { flush, waiting_since: None, forced: false, is_overdue: false };
     let mut stall = cycle.memory.health.wal_stall.take().unwrap_or(first_seen);
-    stall.waiting_since = (status.wal_flush == WalFlush::Awaited).then(|| stall.waiting_since.unwrap_or(now));
+    stall.waiting_since = (wal_flush == WalFlush::Awaited).then(|| stall.waiting_since.unwrap_or(now));
     if stall.waiting_since.is_none() && stall.flush.since < now && !std::mem::replace(&mut stall.forced, true) {
         // A process that hangs in open() shows no wait event. The WAL writer shows one when it queues up behind it.
         cycle.tail(Command::ProduceWal);
@@ -51,7 +59,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
     cycle.memory.health.wal_stall = Some(stall);
     let Some(deadline) = deadline else { return Ok(None) };
     if now < deadline {
-        cycle.wake_at(deadline);
+        cycle.wake_within(deadline.since(now));
         return Ok(None);
     }
     cycle.warn(format!("PostgreSQL has flushed no WAL for {} s. Check the disk of pg_wal", standstill.as_secs()));

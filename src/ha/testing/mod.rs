@@ -127,6 +127,7 @@ fn server() -> ServerReport {
         recovered_until: None,
         shutdown_checkpoint: None,
         connection_wait: std::time::Duration::ZERO,
+        status_error: None,
     }
 }
 

@@ -5,7 +5,7 @@ use crate::cluster::*;
 use crate::config::settings::SynchronousMode::On;
 use crate::ha::memory::WalStall;
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Rule, View};
+use crate::ha::{Command, FlushState, Job, JobKind, JobPhase, JobResult, Rule, StatusError, View};
 use crate::types::{Lsn, UnchangedLsn};
 
 fn successor() -> World {
@@ -124,5 +124,34 @@ fn a_primary_that_accepts_no_connection_steps_down_after_ttl_if_there_is_a_succe
         let view = view().primary().member("b", 1000).leader("a").change(|v| v.server.connection_wait = secs(seconds));
         let course = run(&view, &if successor { world().peer(peer("b", 1000)) } else { world() });
         assert_eq!((course.job().is_some(), course.release()), (stops, None), "{seconds} {successor}");
+    }
+}
+
+#[test]
+fn a_primary_that_rejects_the_status_query_is_replaced_only_if_a_part_of_it_hangs() {
+    let rejecting = |age, wal_flush| {
+        unflushed(WalFlush::Awaited, 1000, 20, Some(20)).change(|v| {
+            let at = v.now - secs(age);
+            (v.status, v.server.readiness) = (None, Readiness::NoResponse);
+            v.server.status_error = Some(StatusError { at, flush: Some(FlushState { at, lsn: Lsn(1000), wal_flush }) });
+            v.memory.health.last_sign = Some(v.now - secs(100));
+        })
+    };
+    for (case, view, rule) in [
+        (
+            "a locked catalog",
+            rejecting(1, WalFlush::Done).change(|v| v.memory.lock.waited = secs(999)),
+            Rule::ServerSilent,
+        ),
+        ("no error for ttl", rejecting(30, WalFlush::Done), Rule::DemotedMute),
+        (
+            "the postmaster",
+            rejecting(1, WalFlush::Done).change(|v| v.server.connection_wait = secs(30)),
+            Rule::DemotedMute,
+        ),
+        ("the WAL disk", rejecting(0, WalFlush::Awaited), Rule::DemotedWalStalled),
+        ("an old flush position", rejecting(10, WalFlush::Awaited), Rule::ServerSilent),
+    ] {
+        assert_eq!(run(&view, &successor()).finish.rule, rule, "{case}");
     }
 }

@@ -106,6 +106,16 @@ impl StatusQuery {
         }
     }
 
+    /// The part of the status that shows a hung WAL disk.
+    pub async fn wal_flush(&self) -> Result<Option<(Lsn, WalFlush)>, PgError> {
+        if !self.connection.told_version().is_some_and(|version| version.at_least(100_000)) {
+            return Ok(None);
+        }
+        let query = format!("SELECT pg_catalog.pg_current_wal_flush_lsn()::text{UNFLUSHED_10}{FROM_93}");
+        let rows = self.connection.query(&query).await?;
+        Ok(rows.first().and_then(|row| Some((row.parse(0)?, wal_flush(row.text(1))))))
+    }
+
     async fn ask(&self) -> Result<NodeStatus, SqlError> {
         let session = self.connection.heartbeat().await?;
         let result = self.status_on(&session).await;
@@ -236,17 +246,22 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         timeline_start: None,
         switch_points: Vec::new(),
         complete_lsn: None,
-        wal_flush: match row.from_end(2).filter(|_| version.at_least(100_000)) {
-            None => WalFlush::Done,
-            Some("t") => WalFlush::Awaited,
-            Some(_) => WalFlush::Pending,
-        },
+        wal_flush: wal_flush(row.from_end(2).filter(|_| version.at_least(100_000))),
         stalled_senders: Vec::new(),
         oldest_sync_wait: None,
         commit_waits: Vec::new(),
         process_starts: None,
         archive: None,
     })
+}
+
+/// The column of [`UNFLUSHED_10`].
+fn wal_flush(column: Option<&str>) -> WalFlush {
+    match column {
+        None => WalFlush::Done,
+        Some("t") => WalFlush::Awaited,
+        Some(_) => WalFlush::Pending,
+    }
 }
 
 /// Columns 12 to 16. The received timeline is meaningless until the sender has reported a position.

@@ -145,6 +145,10 @@ impl PostgresControl for Server {
         result
     }
 
+    async fn wal_flush(&self) -> Result<Option<(Lsn, crate::cluster::WalFlush)>, PgError> {
+        self.status.wal_flush().await
+    }
+
     fn told_version(&self) -> Option<PgVersion> {
         self.connection.told_version()
     }

@@ -1,7 +1,9 @@
-//! Checks that a primary accepts new connections. The agent's own connection keeps working while the postmaster hangs.
+//! Checks of a primary beside the status query, which keeps working while the postmaster hangs, and fails while a
+//! catalog is locked.
 
-use super::Server;
+use super::{QUERY_TIMEOUT, Server, bounded};
 use crate::cluster::Role;
+use crate::ha::{FlushState, StatusError};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -12,6 +14,22 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const STEP: Duration = Duration::from_secs(1);
 
 impl Server {
+    /// An error shows that the primary responds. Its postmaster and its WAL disk can hang nevertheless.
+    pub fn note_status_error(self: &Rc<Self>) {
+        if self.role() != Role::Primary {
+            return;
+        }
+        let (server, at) = (Rc::clone(self), self.clock.mono());
+        self.inner_mut().report.status_error.get_or_insert(StatusError { at, flush: None }).at = at;
+        self.probe_connections();
+        actix::spawn(async move {
+            let flush = bounded(QUERY_TIMEOUT, "query of the flush position", server.control.wal_flush()).await;
+            if let Some(error) = &mut server.inner_mut().report.status_error {
+                error.flush = flush.ok().flatten().map(|(lsn, wal_flush)| FlushState { at, lsn, wal_flush });
+            }
+        });
+    }
+
     /// Opens a connection in the background, unless that was done recently. The postmaster accepts connections in
     /// order, so no later one is served while this one waits.
     pub(super) fn probe_connections(self: &Rc<Self>) {

@@ -137,6 +137,7 @@ impl Server {
             recovered_until: None,
             shutdown_checkpoint: None,
             connection_wait: Duration::ZERO,
+            status_error: None,
         };
         control.configure(Arc::clone(&settings));
         let inner = Inner {
@@ -394,6 +395,7 @@ impl Server {
             }
         }
         if answered {
+            self.inner_mut().report.status_error = None;
             self.archive_placeholders();
             self.watch_receiver();
             self.probe_connections();

@@ -70,6 +70,7 @@ impl Server {
                 return;
             }
             inner.known = None;
+            inner.report.status_error = None;
             inner.changes += 1;
             inner.answered = false;
             inner.report.facts.postmaster = None;
