@@ -4,6 +4,7 @@ use super::{MemberTags, Role, TimelineStart};
 use crate::types::{Lsn, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::time::Duration;
 
 /// PostgreSQL's default `wal_block_size`.
 pub const WAL_PAGE: u64 = 8192;
@@ -63,6 +64,10 @@ pub struct PeerStatus {
     /// The start of the last WAL record of a primary that has shut down cleanly and has not been started again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_checkpoint: Option<Lsn>,
+    /// How long ago the last completed test write to its WAL disk began, or the maximum if there is none. `None`: it was
+    /// not asked, or cannot test that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_write_age: Option<Duration>,
 }
 
 impl PeerStatus {
@@ -93,6 +98,7 @@ impl PeerStatus {
             system_id: None,
             is_busy: false,
             shutdown_checkpoint: None,
+            disk_write_age: None,
         }
     }
 
@@ -171,8 +177,13 @@ impl PeerStatus {
             system_id,
             is_busy: false,
             shutdown_checkpoint: None,
+            disk_write_age: answer.get("disk_write_age").map(|age| seconds(age).unwrap_or(Duration::MAX)),
         })
     }
+}
+
+fn seconds(value: &Value) -> Option<Duration> {
+    Duration::try_from_secs_f64(value.as_f64()?).ok()
 }
 
 fn position(wal: &Map<String, Value>, key: &str) -> Lsn {

@@ -87,6 +87,7 @@ pub struct App {
     /// Cached response bodies.
     pub rendered: info::Rendered,
     pub join_attempts: join::Attempts,
+    pub disk_probe: super::disk_probe::DiskProbe,
 }
 
 /// The context of one request.
@@ -173,13 +174,7 @@ impl Call<'_> {
             Route::Ui(route) => Ok(Box::pin(ui::handle(self, route, payload)).await),
             Route::Liveness => Ok(Reply::bare(health::liveness(&self.snapshot, self.now()))),
             Route::Readiness => Ok(self.readiness().await),
-            Route::Status => {
-                let facts = self.facts(self.status_policy()).await;
-                let progress = self.app.gateway.progress();
-                let for_election = Some(ForElection { ballot: self.snapshot.ballot });
-                let facts = Facts { progress, guard: facts.snapshot.guard, for_election, ..facts };
-                Ok(Reply::json(200, &status::status(&facts)))
-            }
+            Route::Status => Ok(self.status().await),
             Route::Cluster => info::cluster(self).await,
             Route::History => info::history(self).await,
             Route::Config => config::get(self).await,
@@ -252,6 +247,19 @@ impl Call<'_> {
         let agent = self.request.headers().get(header::USER_AGENT);
         let is_member = agent.is_some_and(|name| name.as_bytes().starts_with(b"Patroni/"));
         if is_member { MEMBER } else { HEALTH_CHECK }
+    }
+
+    async fn status(&self) -> Reply {
+        let facts = self.facts(self.status_policy()).await;
+        let progress = self.app.gateway.progress();
+        let for_election = Some(ForElection { ballot: self.snapshot.ballot });
+        let facts = Facts { progress, guard: facts.snapshot.guard, for_election, ..facts };
+        let mut status = status::status(&facts);
+        if self.target.parameter("check") == Some("disk") && facts.standby().is_some() {
+            let age = self.app.disk_probe.poll(facts.snapshot.settings.postgresql.data_dir.clone(), facts.now);
+            status.insert("disk_write_age".to_owned(), age.map(|age| age.as_secs_f64()).into());
+        }
+        Reply::json(200, &status)
     }
 
     fn now(&self) -> crate::types::Mono {

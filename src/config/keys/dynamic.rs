@@ -70,6 +70,12 @@ pub const KEYS: &[Key] = &[
     .also(&["master_stop_timeout"])
     .default("0"),
     key(
+        "primary_stall_timeout",
+        seconds(-1),
+        "seconds without a WAL flush before the primary is replaced, at least 5; 0: never; -1: `ttl` - `loop_wait`",
+    )
+    .default("-1"),
+    key(
         "maximum_wal_on_crash_recovery",
         bytes(0),
         "in a synchronous mode, fail over if a crashed primary has this much more WAL to replay than its standbys, \

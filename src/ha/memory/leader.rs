@@ -98,6 +98,9 @@ pub struct WalStall {
     pub forced: bool,
     /// The timeout has passed.
     pub is_overdue: bool,
+    /// Since when every check has found a successor whose disk works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor_since: Option<Mono>,
 }
 
 /// The keys of [`WalStall::flush`] in the journal.

@@ -45,6 +45,7 @@ fn unflushed(wal_flush: WalFlush, lsn: u64, seconds: u64, waiting: Option<u64>) 
             waiting_since,
             forced: false,
             is_overdue: false,
+            successor_since: Some(v.now - secs(3)),
         });
     })
 }
@@ -56,7 +57,20 @@ fn a_primary_that_flushes_no_wal_steps_down_within_ttl() {
     let Some(Job::Stop { mode, timeout, .. }) = course.job() else { panic!("{course:?}") };
     assert!(*mode == StopMode::Immediate && timeout.unwrap() < secs(1), "{mode:?} {timeout:?}");
 
+    let wrote = |age: &str| {
+        let body = format!(r#"{{"xlog":{{"replayed_location":1000}},"timeline":1,"disk_write_age":{age}}}"#);
+        world().peer(PeerStatus::parse("b", body.as_bytes(), view().wall).unwrap())
+    };
+    let with_timeout = |seconds| stalled().change(|v| v.global.primary_stall_timeout = Some(secs(seconds)));
+    let resumed = stalled().change(|v| v.memory.health.wal_stall.as_mut().unwrap().successor_since = None);
+    assert_eq!(run(&with_timeout(20), &wrote("1.5")).finish.rule, Rule::DemotedWalStalled);
+
     for (case, view, world, rule) in [
+        ("the standby's write is pending", stalled(), wrote("null"), Rule::WalStalled),
+        ("it wrote before the stall", stalled(), wrote("21"), Rule::WalStalled),
+        ("the storage has just resumed", resumed, wrote("1"), Rule::WalStalled),
+        ("disabled", with_timeout(0), successor(), Rule::WalStalled),
+        ("a longer timeout", with_timeout(21), successor(), Rule::Leader),
         ("no successor", stalled(), world(), Rule::WalStalled),
         ("maintenance mode", stalled().paused(), successor(), Rule::WalStalled),
         ("too early", unflushed(WalFlush::Awaited, 1000, 19, Some(19)), successor(), Rule::Leader),

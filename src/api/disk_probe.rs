@@ -1,0 +1,70 @@
+//! Writes to a standby's WAL disk for a primary whose own disk has stalled. If both are on the same storage, a failover
+//! gains nothing.
+
+use crate::types::Mono;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The request needs no login, so it causes at most one write in this time.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub struct DiskProbe(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    is_pending: bool,
+    next_at: Mono,
+    /// When the last completed write began.
+    written_at: Option<Mono>,
+}
+
+impl DiskProbe {
+    /// Begins a write in the background. Returns how long ago the last completed one began.
+    pub fn poll(&self, data_dir: PathBuf, now: Mono) -> Option<Duration> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !state.is_pending && now >= state.next_at {
+            (state.is_pending, state.next_at) = (true, now + INTERVAL);
+            let shared = Arc::clone(&self.0);
+            // The task reports through the state.
+            drop(tokio::task::spawn_blocking(move || {
+                let result = write(&data_dir).inspect_err(|error| tracing::warn!("Could not write to pg_wal: {error}"));
+                let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                (state.is_pending, state.written_at) = (false, result.ok().map(|()| now));
+            }));
+        }
+        state.written_at.map(|at| now.since(at))
+    }
+}
+
+/// PostgreSQL removes a file of this name after a crash.
+fn write(data_dir: &Path) -> io::Result<()> {
+    let path = data_dir.join(format!("pg_wal/xlogtemp.{}", std::process::id()));
+    let mut file = std::fs::File::create(&path)?;
+    let written = file.write_all(b"\n").and_then(|()| file.sync_data());
+    drop(file);
+    std::fs::remove_file(&path).and(written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_completed_write_counts() {
+        let (dir, probe) = (tempfile::tempdir().unwrap(), DiskProbe::default());
+        let poll = async |seconds| {
+            let age = probe.poll(dir.path().to_owned(), Mono(Duration::from_secs(seconds)));
+            while probe.0.lock().unwrap().is_pending {
+                tokio::task::yield_now().await;
+            }
+            age.map(|age| age.as_secs())
+        };
+        assert_eq!([poll(1).await, poll(2).await], [None, None]);
+        std::fs::create_dir(dir.path().join("pg_wal")).unwrap();
+        assert_eq!([poll(3).await, poll(7).await], [None, Some(4)]);
+        assert_eq!(std::fs::read_dir(dir.path().join("pg_wal")).unwrap().count(), 0);
+    }
+}
