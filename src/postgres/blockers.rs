@@ -102,6 +102,26 @@ pub(super) fn checkpointer_writes(postmaster: Postmaster) -> Option<u64> {
     counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok())
 }
 
+/// The I/O of the archiver, its command and the WAL senders. That of the postmaster is no progress: it rereads its lock
+/// file, and logs each connection that it refuses.
+pub(super) fn shipping_io(postmaster: Postmaster) -> Option<u64> {
+    let archived = match archiver(postmaster) {
+        Some(archiver) => activity::io_of_tree(archiver.pid)?,
+        // Without I/O accounting, the senders' progress is unknown too.
+        None => activity::io_of_tree(postmaster.pid).map(|_| 0)?,
+    };
+    Some(sender_progress(postmaster).iter().map(|sender| sender.pages).fold(archived, u64::wrapping_add))
+}
+
+/// Whether the server runs `archive_command` now.
+pub(super) fn is_archiving(postmaster: Postmaster) -> bool {
+    archiver(postmaster).is_some_and(|archiver| !sys::children_of(archiver.pid).is_empty())
+}
+
+fn archiver(postmaster: Postmaster) -> Option<sys::ProcessStat> {
+    child(postmaster, |title| title.contains(": archiver ") || title.ends_with(": archiver"))
+}
+
 /// The I/O of the startup process and its children. `None` if there is no startup process or no I/O accounting.
 pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
     activity::io_of_tree(child(postmaster, is_startup)?.pid)

@@ -271,10 +271,13 @@ pub trait PostgresControl {
         None
     }
 
-    /// The I/O of all processes of the server, as a measure of progress after the shutdown checkpoint.
-    fn server_io(&self, _postmaster: Postmaster) -> Option<u64> {
+    /// The I/O of the archiver and the WAL senders, as a measure of progress after the shutdown checkpoint.
+    fn shipping_io(&self, _postmaster: Postmaster) -> Option<u64> {
         None
     }
+
+    /// Records what an immediate stop is about to interrupt.
+    async fn before_abort(&self, _postmaster: Postmaster) {}
 
     /// The I/O of the startup process and of its `restore_command`, as a measure of the progress of a start.
     fn startup_io(&self, _postmaster: Postmaster) -> Option<u64> {

@@ -282,7 +282,7 @@ impl PostgresControl for ScriptedPostgres {
         self.checkpointer_writes.get()
     }
 
-    fn server_io(&self, _: Postmaster) -> Option<u64> {
+    fn shipping_io(&self, _: Postmaster) -> Option<u64> {
         self.io.get()
     }
 

@@ -4,14 +4,13 @@ use super::commands::{Archiving, Found, Transfer};
 use super::directory::{self, Disk};
 use crate::cluster::archive::{ArchiveOffer, ArchiveRecord, ArchiveReport, WalFile, WalRange};
 use crate::cluster::archive_gaps::{self, LocalWal, Primary};
-use crate::cluster::{Cluster, ControlState, NodeStatus, Postmaster};
+use crate::cluster::{Cluster, ControlState, NodeStatus};
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
 use crate::postgres::provision::{archive, interrupted, rewind_marker};
-use crate::sys;
 use crate::types::{Mono, SystemId, Timeline};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -104,10 +103,8 @@ impl ArchiveKeeper {
     }
 
     /// Records the file that a user's `archive_command` is copying, before the server is aborted.
-    pub async fn before_abort(&self, postmaster: Postmaster) {
-        let is_archiver = |pid| sys::command_line(pid).is_some_and(|title| title.contains(": archiver "));
-        let is_copying = |child: &sys::ProcessStat| is_archiver(child.pid) && !sys::children_of(child.pid).is_empty();
-        if self.is_built_in() || !sys::children_of(postmaster.pid).iter().any(is_copying) {
+    pub async fn note_interruption(&self) {
+        if self.is_built_in() {
             return;
         }
         let ready = self.disk.run(self.instance().wal_dir().join("archive_status"), archive::ready_segments);

@@ -21,7 +21,7 @@ use super::mpp::{self, NodeTable};
 use super::process::callbacks::{self, Callbacks};
 use super::process::progress::ProgressBoard;
 use super::process::start_log::StartLog;
-use super::process::{activity, before_stop, launch, postmaster};
+use super::process::{before_stop, launch, postmaster};
 use super::provision::{archive, bootstrap, rewind, rewind_marker, single_user};
 use super::slots::list::RecentSlots;
 use super::slots::reconcile::Slots;
@@ -266,8 +266,14 @@ impl PostgresControl for Server {
         blockers::checkpointer_writes(postmaster)
     }
 
-    fn server_io(&self, postmaster: Postmaster) -> Option<u64> {
-        activity::io_of_tree(postmaster.pid)
+    fn shipping_io(&self, postmaster: Postmaster) -> Option<u64> {
+        blockers::shipping_io(postmaster)
+    }
+
+    async fn before_abort(&self, postmaster: Postmaster) {
+        if blockers::is_archiving(postmaster) {
+            self.archive_keeper.note_interruption().await;
+        }
     }
 
     fn startup_io(&self, postmaster: Postmaster) -> Option<u64> {

@@ -183,9 +183,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
         }
     }
     if plan.mode == StopMode::Fast {
-        if let Some(keeper) = context.control().archive_keeper() {
-            keeper.before_abort(postmaster).await;
-        }
+        context.control().before_abort(postmaster).await;
         if let Err(error) = signal(context, postmaster, StopMode::Immediate).await {
             warn!("could not signal the postmaster: {error}");
         }
@@ -245,14 +243,14 @@ async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
 }
 
 /// Returns when the stop has made no progress for too long: first the WAL senders and the checkpointer, and after the
-/// shutdown checkpoint any process.
+/// shutdown checkpoint the senders and the archiver.
 async fn stalls(context: &JobContext, postmaster: Postmaster, limit: Duration) {
     let progress = async || match point(context).await {
         None => {
             let sent: u64 = context.control().sender_progress(postmaster).iter().map(|sender| sender.pages).sum();
             context.control().checkpointer_writes(postmaster).map(|written| written.wrapping_add(sent))
         }
-        Some(_) => context.control().server_io(postmaster),
+        Some(_) => context.control().shipping_io(postmaster),
     };
     unchanged_for(limit, progress).await;
     warn!("The shutdown of PostgreSQL has made no progress for {} s", limit.as_secs());
