@@ -47,12 +47,13 @@ async fn logical_progress(context: &JobContext, postmaster: Postmaster, sender: 
     Some((progress.pages << 16).wrapping_add(progress.unsent / WAL_PAGE))
 }
 
-/// Disconnects the logical replication clients that lose nothing by it, or have stalled. Never returns.
-pub(super) async fn end_logical(context: &JobContext, postmaster: Postmaster, senders: &[WalSender], restarts: bool) {
+/// Disconnects the logical replication clients that lose nothing by it, or have stalled. `hands_over`: a primary stops
+/// in order, and its clients will not find this server again. Never returns.
+pub(super) async fn end_logical(context: &JobContext, postmaster: Postmaster, senders: &[WalSender], hands_over: bool) {
     let began = context.server.clock.mono();
     let end = async |sender: &WalSender| {
         let Some(backlog) = sender.logical_backlog else { return };
-        if restarts || is_permanent(context, &sender.slot) {
+        if !hands_over || is_permanent(context, &sender.slot) {
             tokio::time::sleep((SENDER_GRACE + Duration::from_secs(backlog >> 20)).min(MAX_SENDER_GRACE)).await;
         } else {
             unchanged_for(LOGICAL_STALL_TIMEOUT, async || logical_progress(context, postmaster, sender).await).await;
