@@ -42,7 +42,7 @@ pub(super) fn limit(cycle: &mut Cycle<'_>) -> Maybe {
     Ok(None)
 }
 
-pub(super) fn is_closed(cycle: &Cycle<'_>) -> bool {
+fn is_closed(cycle: &Cycle<'_>) -> bool {
     cycle.memory.archive.closed_until.is_some()
 }
 

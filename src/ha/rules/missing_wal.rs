@@ -31,10 +31,15 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 /// Checks whether the upstream of a stalled standby still has its WAL. If not, reinitializes the standby when the
 /// setting allows it.
 pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
-    // While the archive is skipped, nothing shows whether it has the WAL.
-    let Some((whom, position)) = stalled(cycle).filter(|_| !archive::is_closed(cycle)) else { return Ok(None) };
+    let Some((whom, position)) = stalled(cycle) else { return Ok(None) };
     let now = cycle.view.now;
     let next = Stall { position, probe_at: now + (cycle.view.global.loop_wait * STALLED_CYCLES).max(SHORTEST_STALL) };
+    // While the archive is skipped, nothing shows whether it has the WAL. It gets the time for a fetch afterwards.
+    if let Some(until) = cycle.memory.archive.closed_until {
+        cycle.memory.repair.stall =
+            Some(Stall { position, probe_at: next.probe_at.max(until + SHORTEST_STALL + archive::TIMEOUT) });
+        return Ok(None);
+    }
     // The position is lower for a while after a restart or a rewind.
     let due = cycle.memory.repair.stall.filter(|stall| stall.position == position).map(|stall| stall.probe_at <= now);
     if due != Some(false) {

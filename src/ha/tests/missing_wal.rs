@@ -44,6 +44,12 @@ fn the_upstream_is_asked_only_about_a_standby_that_has_stalled() {
         ("stalled", due(stalled()), true),
         ("in pause", due(stalled().paused()), true),
         ("not for long", later(stalled(), &gone, 29), false),
+        (
+            "the archive was skipped until recently",
+            later(due(stalled()).change(|v| v.memory.archive.closed_until = Some(v.now)), &gone, 15)
+                .change(|v| v.memory.archive.closed_until = None),
+            false,
+        ),
         ("it streams", due(stalled().replica(1000)), false),
         (
             "the archive helps",
