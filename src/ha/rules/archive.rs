@@ -175,7 +175,10 @@ fn stall(cycle: &Cycle<'_>) -> Option<ArchiveStall> {
     let before = cycle.memory.archive.stall.as_ref().filter(|before| before.leader == leader);
     let (fetched, fetch_pid) = (facts.fetched_bytes, facts.fetch_pid);
     // Only a running fetch is timed: replay also stands still during a long record.
-    let same_fetch = before.filter(|before| fetch_pid.is_some() && before.fetch_pid == fetch_pid);
+    let running = before.filter(|before| before.fetch_pid.is_some() && fetch_pid.is_some());
+    // PostgreSQL repeats a failed fetch several times in a promotion. The runs add up if no commit depends on them.
+    let adds_up = cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.has_all_commits);
+    let same_fetch = running.filter(|before| adds_up || before.fetch_pid == fetch_pid);
     let unchanged = same_fetch.filter(|before| before.replayed == replayed && before.fetched == fetched);
     let since = unchanged.map_or(view.now, |before| before.since);
     Some(ArchiveStall { leader, replayed, fetched, fetch_pid, since, closings: before.map_or(0, |it| it.closings) })

@@ -258,7 +258,8 @@ fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
             let late = next(&waiting, timeout, Some(7), None);
             assert!(closes(&late) && late.logged("Skipping the WAL archive"), "{timeout}");
             assert!(!closes(&next(&waiting, timeout, Some(7), Some(8192))), "the fetch makes progress");
-            assert!(!closes(&next(&waiting, timeout, Some(8), None)), "another fetch");
+            let has_all_commits = view.global.synchronous_mode == On;
+            assert_eq!(closes(&next(&waiting, timeout, Some(8), None)), has_all_commits, "another fetch");
             assert!(!closes(&next(&next(&elected, 0, None, None), timeout, None, None)), "replay is slow");
         }
     }
