@@ -13,7 +13,7 @@ use std::time::Duration;
 const SPARE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same for any sender in a switchover, which is then cancelled unless a successor has all WAL.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
-const RECHECK: Duration = Duration::from_millis(500);
+const RECHECK: Duration = Duration::from_secs(1);
 
 /// What happens to WAL that the standbys have not received when the server exits.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,8 @@ pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<()
         cycle.wake_at(signalled_at + SPARE_TIMEOUT);
         return Ok(());
     }
-    cycle.wake_within(RECHECK);
+    // The other cases poll the members.
+    cycle.wake_within(if unsent == UnsentWal::SentLater { RECHECK / 2 } else { RECHECK });
     let successor = if unsent == UnsentWal::SentLater { None } else { successor_with_all_wal(cycle)? };
     let mut timeouts = BTreeMap::new();
     for slot in slots_of_members(cycle) {

@@ -61,7 +61,7 @@ pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: O
     let furthest = positions.chain(demotion.received.map(|before| before.lsn)).max().unwrap_or_default();
     let received = UnchangedLsn::observe(demotion.received, furthest, cycle.view.now);
     let needs_archive = survey.answers.iter().any(|peer| peer.tags.nostream());
-    let timeout = ARRIVAL_TIMEOUT + if needs_archive { archive::TIMEOUT } else { Duration::ZERO };
+    let timeout = ARRIVAL_TIMEOUT + if needs_archive { archive::LONG_TIMEOUT } else { Duration::ZERO };
     if received.duration(cycle.view.now) >= timeout {
         return cancel(cycle, demotion).map(Some);
     }
