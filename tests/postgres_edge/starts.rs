@@ -68,3 +68,23 @@ fn a_failed_start_is_explained_and_a_wrong_mode_is_repaired() {
         assert_eq!(member.server.look().await.start_failure, None);
     });
 }
+
+#[apply(system_test)]
+fn a_member_from_init_does_not_start_without_its_address() {
+    as_postgres(async {
+        let (mut member, postmaster) = primary(|_| {}).await;
+        member.stop(postmaster, StopMode::Fast).await;
+        let (own, dir) = (member.settings.postgresql.connect_address.clone(), member.data().with_file_name("member"));
+        // This address is reserved for documentation, so no interface has it.
+        member.reconfigure(|s| {
+            s.membership.dir = Some(dir);
+            s.postgresql.listen_addresses = "127.0.0.1,203.0.113.77".to_owned();
+            s.postgresql.connect_address = "203.0.113.77:5432".to_owned();
+        });
+        member.server.launch(&StartAs::Primary).await.unwrap_err();
+        assert!(member.server.look().await.start_failure.unwrap().contains("does not have its address"));
+        // Any other address may be missing.
+        member.reconfigure(|s| s.postgresql.connect_address = own);
+        member.start(&StartAs::Primary).await;
+    });
+}

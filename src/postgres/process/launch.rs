@@ -7,21 +7,46 @@ use crate::cluster::Postmaster;
 use crate::postgres::PgError;
 use crate::postgres::instance::Instance;
 use crate::sys::detach::spawn_detached;
+use crate::types::address::{bare, split_port};
 use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use tracing::{debug, info};
 
+/// PostgreSQL starts if it can bind any of its addresses, and never retries the others. `patroni init` lists localhost
+/// too, so a server that starts during a network outage would stay unreachable.
+async fn require_address(instance: &Instance) -> Result<(), PgError> {
+    let settings = instance.settings();
+    let host = bare(split_port(&settings.postgresql.connect_address).0);
+    let is_listed = settings.postgresql.listen_addresses.split(',').any(|listed| bare(listed) == host);
+    if settings.membership.dir.is_none() || !is_listed {
+        return Ok(());
+    }
+    let is_missing = |address| UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
+    let reason = match tokio::net::lookup_host((host, 0)).await.map(|mut found| found.all(is_missing)) {
+        Ok(false) => return Ok(()),
+        Ok(true) => format!("this host does not have its address {host}"),
+        Err(error) => format!("the name {host} of this host cannot be resolved ({error})"),
+    };
+    Err(PgError::Program(format!(
+        "{reason}. Repair the network or, if the address has changed, run `patroni set-address ADDRESS`"
+    )))
+}
+
 /// Starts the server without waiting for readiness. No server may be running.
 ///
 /// # Errors
-/// [`PgError::Program`] if it cannot be executed, or another agent or server holds the data directory.
+/// [`PgError::Program`] if it cannot be executed, the host lacks its address, or another agent or server holds the data
+/// directory.
 pub async fn launch(
     instance: &Instance,
     log: &StartLog,
     config_file: &Path,
     parameters: &[String],
 ) -> Result<Postmaster, PgError> {
+    require_address(instance).await?;
     let mut command = Command::new(instance.bin("postgres"));
     let data_dir = instance.data_dir();
     command.arg("-D").arg(&data_dir);
