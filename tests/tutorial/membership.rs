@@ -343,6 +343,8 @@ fn repair_two_hosts(lab: &mut Lab) {
     let join = lab.join_command("db2");
     lab.refused("db1", &join, "this host was removed");
     lab.until("db1", "grep 'patroni leave' /var/log/patroni.log");
+    let marker = lab.until("db1", &format!("ls {DIR}/raft/revoked-* | grep -E 'revoked-[0-9a-f]+$'"));
+    lab.refused("db1", "patroni recover --force", &format!("`rm {}`", marker.trim()));
     lab.ok("db1", "patroni leave --force; patroni leave; test -e /var/lib/postgresql/prod/data.left-*/PG_VERSION");
     lab.ok("db1", &join);
     assert_eq!(lab.sql("db1", "TABLE t"), "7\n8");

@@ -1,6 +1,8 @@
 //! Makes a new store of one node from the file of a node that has lost its majority. All functions block.
 
 use super::protocol::{Action, Command, Expect, Item};
+use super::security::Security;
+use super::settings::RaftSettings;
 use super::state::State;
 use super::storage::Storage;
 use super::types::Snapshot;
@@ -9,7 +11,7 @@ use openraft::{BasicNode, CommittedLeaderId, EntryPayload, LogId, Membership, Sn
 use redb::StorageBackend as _;
 use redb::backends::InMemoryBackend;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What a node's file holds. Empty if there is no file.
 #[derive(Default)]
@@ -68,4 +70,10 @@ pub fn replace(file: &Path, address: &str, keys: BTreeMap<String, String>) -> an
 #[must_use]
 pub fn is_in_use(file: &Path) -> bool {
     file.exists() && matches!(Storage::open(file).and_then(|it| it.close()), Err(redb::Error::DatabaseAlreadyOpen))
+}
+
+/// The file that keeps this host out of every store, because a node has rejected its key as revoked.
+#[must_use]
+pub fn removal_marker(raft: &RaftSettings) -> Option<PathBuf> {
+    Security::new(raft).ok()?.removal_marker()
 }

@@ -179,6 +179,11 @@ impl Security {
             .is_some_and(|key| key.is_marked || locked(&self.rejected).contains(&key.digest))
     }
 
+    /// The file that records the rejection of the present key, if it exists.
+    pub(super) fn removal_marker(&self) -> Option<PathBuf> {
+        self.in_force().own_key.as_ref().filter(|key| key.is_marked).map(|key| key.marker.clone())
+    }
+
     /// After a restart, the node that has rejected the key may be unreachable.
     async fn remember_removal(&self, key: &OwnKey) {
         if !locked(&self.rejected).insert(key.digest.clone()) {

@@ -1,6 +1,6 @@
 //! `patroni recover`: a new embedded store of one node, with the keys of the old one and a manual failover to this host.
 
-use super::host::{Host, check_address};
+use super::host::{Host, check_address, raft_settings};
 use crate::clock::Clock;
 use crate::cluster::archive::WalFile;
 use crate::cluster::membership::Enrolled;
@@ -57,6 +57,7 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     }
     // A host can have returned while the question was open.
     remains.require_silence(&address)?;
+    refuse_if_rejected(host)?;
     let (lock, state) = host.stop()?;
     let remains = Remains::read(host, &state, &file)?;
     let state = state.alone(remains.cluster.enrolled(), Clock::system().wall()).map_err(text)?;
@@ -69,8 +70,20 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     finish(host, &remains.cluster)
 }
 
+/// The cluster has continued without such a host, perhaps on new hosts, whose silence cannot be checked from here.
+fn refuse_if_rejected(host: &Host<'_>) -> Result<(), String> {
+    let Some(marker) = raft_settings(&host.config).as_ref().and_then(recovery::removal_marker) else { return Ok(()) };
+    Err(format!(
+        "the cluster has removed this host and continued without it, so nothing was changed; see `patroni leave`. If \
+         all its hosts are lost, including any that joined later, and you accept the loss of their commits, stop the \
+         agent, run `rm {}`, and run this command again",
+        marker.display()
+    ))
+}
+
 fn check_host(host: &Host<'_>) -> Result<(), String> {
     host.require_member()?;
+    refuse_if_rejected(host)?;
     check_address(&host.state, &host.config)?;
     let has_data = |dir: &Path| dir.join("global/pg_control").exists() && !dir.join("backup_label").exists();
     if !host.data_dir().is_some_and(has_data) {
