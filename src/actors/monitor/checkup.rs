@@ -3,11 +3,16 @@
 use super::PostgresMonitor;
 use crate::cluster::ServerCheckup;
 use crate::postgres::PostgresControl;
+use crate::types::Mono;
 use actix::{Context, Handler, Message};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::debug;
+
+/// Between the starts of two checkups. GET /doctor needs no login, so its callers must not decide the load.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests a checkup of the machine and the server, for the REST API.
 #[derive(Debug, Message)]
@@ -17,20 +22,26 @@ pub struct AskCheckup {
 }
 
 /// The requests that wait for the running checkup.
-#[derive(Clone, Default)]
-pub(super) struct Waiters(Rc<RefCell<Vec<oneshot::Sender<ServerCheckup>>>>);
+#[derive(Default)]
+pub(super) struct Waiters {
+    answers: Rc<RefCell<Vec<oneshot::Sender<ServerCheckup>>>>,
+    last_start: Cell<Option<Mono>>,
+}
 
 impl Waiters {
     /// Joins the running checkup or starts one. Each of its steps has its own timeout.
-    pub(super) fn join(&self, control: &Rc<dyn PostgresControl>, answer: oneshot::Sender<ServerCheckup>) {
-        self.0.borrow_mut().push(answer);
-        if self.0.borrow().len() > 1 {
+    pub(super) fn join(&self, control: &Rc<dyn PostgresControl>, now: Mono, answer: oneshot::Sender<ServerCheckup>) {
+        self.answers.borrow_mut().push(answer);
+        if self.answers.borrow().len() > 1 {
             return;
         }
-        let (waiters, control) = (self.clone(), Rc::clone(control));
+        let start = self.last_start.get().map_or(now, |last| now.max(last + MIN_INTERVAL));
+        self.last_start.set(Some(start));
+        let (answers, control) = (Rc::clone(&self.answers), Rc::clone(control));
         actix::spawn(async move {
+            tokio::time::sleep(start.since(now)).await;
             let found = control.checkup().await;
-            for answer in waiters.0.take() {
+            for answer in answers.take() {
                 if answer.send(found.clone()).is_err() {
                     debug!("the request for the checkup was abandoned");
                 }

@@ -132,7 +132,7 @@ impl PostgresMonitor {
 
     /// Runs a checkup of the machine and the server.
     pub(super) fn look(&self, answer: oneshot::Sender<ServerCheckup>) {
-        self.waiters.join(&self.control, answer);
+        self.waiters.join(&self.control, self.clock.mono(), answer);
     }
 
     /// How long the running query has been pending.

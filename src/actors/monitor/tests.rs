@@ -55,6 +55,25 @@ fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
     });
 }
 
+#[test]
+fn at_most_one_checkup_starts_in_a_second() {
+    paused(async {
+        let stage = Stage::primary().await;
+        let seen = stage.supervisor.clone().recipient();
+        let monitor = PostgresMonitor::new(stage.postgres.clone(), stage.clock.clone(), seen).start();
+        let ask = async || {
+            let (answer, given) = tokio::sync::oneshot::channel();
+            monitor.do_send(super::checkup::AskCheckup { answer });
+            given.await.unwrap();
+        };
+        let began = stage.clock.mono();
+        for second in 0..3 {
+            tokio::join!(ask(), ask());
+            assert_eq!(stage.clock.mono().since(began).as_secs(), second);
+        }
+    });
+}
+
 /// Sends the request of a member at once, and returns the future position.
 fn ask_position(monitor: &Addr<PostgresMonitor>) -> impl Future<Output = Option<Lsn>> {
     let (answer, given) = tokio::sync::oneshot::channel();

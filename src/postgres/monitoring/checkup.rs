@@ -1,12 +1,11 @@
 //! Checks disks, certificates, slots and settings for `patronictl doctor`. Runs only on request, with timeouts.
 
+use super::logins::Logins;
 use super::{host, service};
 use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse, VipCheckup};
 use crate::config::Settings;
 use crate::config::backup::discards;
 use crate::net::tls::{Holds, expiry};
-use crate::postgres::connection::local;
-use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::data_dir::controldata::ControlFile;
@@ -96,6 +95,7 @@ struct Slot {
 #[derive(Default)]
 pub struct Memory {
     reading_files: Arc<AtomicBool>,
+    logins: Logins,
     visits: host::Visits,
 }
 
@@ -115,7 +115,7 @@ pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, mem
     let address = instance.settings().vip.address;
     found.vip =
         address.map(|address| VipCheckup { address, held: vip::is_local(address), managed: vip::is_claimed(address) });
-    let session = in_time(ask(instance, &mut found)).await;
+    let session = in_time(ask(instance, &memory.logins, &mut found)).await;
     if let Err(error) = &session {
         found.missing.push(format!("slots, WAL and parameters: {error}"));
     }
@@ -161,8 +161,8 @@ async fn read_files(instance: &Instance, control: &ControlFile, memory: &Memory,
     }
 }
 
-async fn ask(instance: &Instance, found: &mut ServerCheckup) -> Result<Session, SqlError> {
-    let session = local::open(instance, &SessionOptions::short("doctor")).await;
+async fn ask(instance: &Instance, logins: &Logins, found: &mut ServerCheckup) -> Result<Session, SqlError> {
+    let session = logins.open(instance, &instance.settings().postgresql.database).await;
     found.service.login_error = session.as_ref().err().filter(|error| error.code.is_some()).map(host::reason);
     let session = session?;
     let names: Vec<String> = PARAMETERS.iter().chain(&ARCHIVERS).map(|name| format!("'{name}'")).collect();

@@ -1,9 +1,8 @@
 //! The part of a checkup about what the databases need from this host: locales, collation versions and libraries.
 
+use super::logins::Logins;
 use crate::cluster::{HostCheckup, HostProblem, HostProblemKind as Kind};
 use crate::config::parameters::{is_recovery, on_command_line};
-use crate::postgres::connection::local;
-use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
@@ -15,9 +14,11 @@ use std::time::Duration;
 
 /// A checkup visits databases for this long. The next one continues with the others.
 const VISITS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A result without a problem is reused for this time multiplied by the number of databases, so that the load of
-/// monitoring does not grow with their number.
+/// A result is reused for this time multiplied by the number of databases, so that the load of monitoring does not grow
+/// with their number.
 const AGE_PER_DATABASE: Duration = Duration::from_secs(5);
+/// A checkup visits this many databases with a problem before they are due, so that a repair shows at once.
+const EARLY_VISITS: usize = 3;
 
 /// The owner of a database can set its search path, and define operators there.
 const SAFE_PATH: &str = "SET search_path = pg_catalog, pg_temp";
@@ -56,7 +57,10 @@ const MISSING_LIBRARIES: &str = "SELECT format('the library %s is not installed'
 
 /// The last visit to each database.
 #[derive(Default)]
-pub struct Visits(RefCell<BTreeMap<String, (Mono, Visit)>>);
+pub struct Visits {
+    last: RefCell<BTreeMap<String, (Mono, Visit)>>,
+    logins: Logins,
+}
 
 #[derive(Clone)]
 enum Visit {
@@ -73,7 +77,7 @@ pub(super) async fn look(instance: &Instance, session: &Session, visits: &Visits
     let mut found = HostCheckup { locales: column(session, LOCALES).await?, ..HostCheckup::default() };
     let mut wanted = BTreeSet::new();
     for database in &databases {
-        match visits.0.borrow().get(database) {
+        match visits.last.borrow().get(database) {
             None | Some((_, Visit::Unfinished)) => found.unchecked_databases += 1,
             Some((_, Visit::Forbidden)) => found.forbidden_databases += 1,
             Some((_, Visit::Done { problems, libraries })) => {
@@ -102,25 +106,28 @@ pub(super) async fn look(instance: &Instance, session: &Session, visits: &Visits
 impl Visits {
     /// Visits the databases that are due, beginning with the oldest result.
     async fn refresh(&self, instance: &Instance, databases: &BTreeSet<String>) {
-        self.0.borrow_mut().retain(|name, _| databases.contains(name));
+        self.last.borrow_mut().retain(|name, _| databases.contains(name));
         let (clock, max_age) =
             (instance.clock(), AGE_PER_DATABASE * u32::try_from(databases.len()).unwrap_or(u32::MAX));
-        let mut queue: Vec<_> = databases.iter().map(|name| (name, self.0.borrow().get(name).cloned())).collect();
+        let mut queue: Vec<_> = databases.iter().map(|name| (name, self.last.borrow().get(name).cloned())).collect();
         queue.sort_by_key(|(_, last)| last.as_ref().map(|(at, _)| *at));
+        let mut early_visits = 0;
         for (name, last) in queue {
-            let (at, last) = last.unwrap_or((clock.mono(), Visit::Unfinished));
+            let is_due = last.as_ref().is_none_or(|(at, _)| clock.mono().since(*at) >= max_age);
+            let last = last.map_or(Visit::Unfinished, |(_, last)| last);
             let is_settled = match &last {
                 Visit::Unfinished => false,
                 Visit::Forbidden => true,
                 Visit::Done { problems, .. } => problems.is_empty(),
             };
-            if is_settled && clock.mono().since(at) < max_age {
+            if !is_due && (is_settled || early_visits == EARLY_VISITS) {
                 continue;
             }
+            early_visits += usize::from(!is_due);
             // A database that hangs goes to the end of the queue.
-            self.0.borrow_mut().insert(name.clone(), (clock.mono(), last));
-            match visit(instance, name).await {
-                Ok(result) => drop(self.0.borrow_mut().insert(name.clone(), (clock.mono(), result))),
+            self.last.borrow_mut().insert(name.clone(), (clock.mono(), last));
+            match visit(instance, &self.logins, name).await {
+                Ok(result) => drop(self.last.borrow_mut().insert(name.clone(), (clock.mono(), result))),
                 Err(error) => tracing::debug!("database {name} was not checked: {error}"),
             }
         }
@@ -132,10 +139,8 @@ fn is_caused_by_host(error: &SqlError) -> bool {
     ["22023", "58P01", "0A000", "XX000"].iter().any(|code| error.is(code))
 }
 
-async fn visit(instance: &Instance, database: &str) -> Result<Visit, SqlError> {
-    let mut conn = local::conninfo(instance);
-    conn.insert("dbname".to_owned(), database.to_owned());
-    let session = match Session::open(&conn, &SessionOptions::short("doctor").untracked()).await {
+async fn visit(instance: &Instance, logins: &Logins, database: &str) -> Result<Visit, SqlError> {
+    let session = match logins.open(instance, database).await {
         Ok(session) => session,
         Err(error) if error.is("28000") || error.is("28P01") => return Ok(Visit::Forbidden),
         Err(error) if is_caused_by_host(&error) => {

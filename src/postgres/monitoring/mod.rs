@@ -3,6 +3,7 @@
 pub(super) mod checkup;
 pub(super) mod host;
 mod last_record;
+mod logins;
 mod outage_probe;
 mod service;
 pub mod status;
