@@ -26,20 +26,6 @@ const DEFAULTS: &str = "SELECT r.rolname, d.datname, unnest(setconfig) FROM pg_d
     LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase
     WHERE (r.rolname = SESSION_USER) IS NOT FALSE AND (d.datname = current_database()) IS NOT FALSE ORDER BY 1, 2, 3";
 
-/// The highest OID of a function, a hash of those up to `$1` that may set a setting, and how many rows were deleted and
-/// updated. These statistics cover later functions too, but arrive some seconds late.
-fn functions(version: u32) -> String {
-    let body = if version >= 14 { "prosqlbody" } else { "NULL" };
-    format!(
-        "SELECT coalesce(max(oid), 0), sum(hashtextextended(concat(source, proconfig), 0))
-            FILTER (WHERE oid <= $1 AND (source ~ '[sS][eE][tT]' OR proconfig IS NOT NULL)),
-        pg_stat_get_tuples_deleted('pg_proc'::regclass), pg_stat_get_tuples_updated('pg_proc'::regclass)
-        FROM pg_proc, concat(prosrc, proargdefaults, {body}) source WHERE oid >= 16384"
-    )
-}
-
-const HIGHEST_OID: &[u8] = b"4294967295";
-
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("{0}")]
@@ -159,8 +145,6 @@ pub struct Backend {
     pub undelivered: Vec<u8>,
     /// The settings of the role and the database at the login, to which RESET returns. `None` if unreadable.
     pub defaults: Defaults,
-    /// The result of [`functions`] at the login.
-    functions: Option<Vec<Vec<u8>>>,
 }
 
 impl Backend {
@@ -177,7 +161,6 @@ impl Backend {
             parameters: Parameters::new(),
             undelivered: Vec::new(),
             defaults: None,
-            functions: None,
         };
         let offered = own.authentication(&startup.packet, 10).await?;
         let response = Response::new(&offered, binding.as_deref(), &random_hex::<18>().map_err(io::Error::from)?);
@@ -201,25 +184,11 @@ impl Backend {
         let mut batch = Batch::begin();
         batch.run("SET LOCAL search_path = pg_catalog, pg_temp", &[]);
         batch.run(DEFAULTS, &[]);
-        batch.run(functions(own.version), &[HIGHEST_OID]);
         own.defaults = match own.run(batch).await {
             Err(Failure::Statement(_)) => None,
             results => Some(results?.rows),
         };
-        own.functions = own.defaults.as_mut().and_then(Vec::pop);
         Ok((own, notices))
-    }
-
-    /// Whether no function was dropped or replaced since the login. `batch` must set `search_path`.
-    pub async fn has_same_functions(&mut self, mut batch: Batch) -> Result<bool, Failure> {
-        let before = self.functions.clone();
-        let Some([highest, hash, deleted, updated]) = before.as_deref() else { return Ok(false) };
-        batch.run(functions(self.version), &[highest]);
-        let now = self.run(batch).await?.rows.pop();
-        let Some([highest_now, hash_now, deleted_now, updated_now]) = now.as_deref() else { return Ok(false) };
-        // The hash omits functions that were created after the login, so any update may have replaced one of those.
-        let may_hide_change = highest_now != highest && updated_now != updated;
-        Ok(hash_now == hash && deleted_now == deleted && !may_hide_change)
     }
 
     /// Sends a request, and returns the data of the Authentication message of this kind.

@@ -1,6 +1,7 @@
 //! A client before its session: TLS, the startup packet, pg_hba and SCRAM.
 
 use super::backend::{Backend, Failure, offers_tls, secure};
+use super::functions::Functions;
 use super::host::{Denial, Host, Target};
 use super::peer::{Peer, buffered};
 use super::port::SessionPort;
@@ -120,6 +121,8 @@ pub struct Applicant<'a, H> {
 pub struct Link {
     pub server: Target,
     pub backend: Backend,
+    /// As they were at the login.
+    pub functions: Option<Functions>,
     /// Makes a planned stop wait.
     pub active: Option<Token>,
 }
@@ -186,8 +189,13 @@ impl<H: Host> Applicant<'_, H> {
         } else {
             self.port.connect(self.host, server, has_tls).await?
         };
-        Ok(match Backend::log_in(connection, &self.startup, keys).await {
-            Ok((backend, notices)) => Ok((Link { server: server.clone(), backend, active }, notices)),
+        let login = async {
+            let (mut backend, notices) = Backend::log_in(connection, &self.startup, keys).await?;
+            let functions = self.port.functions.at_login(&mut backend, &self.startup).await?;
+            Ok::<_, Failure>((Link { server: server.clone(), backend, functions, active }, notices))
+        };
+        Ok(match login.await {
+            Ok(opened) => Ok(opened),
             Err(failure) if failure.is_temporary() => return Err(io::Error::other(failure)),
             Err(Failure::Fatal(body)) => Err(Refusal::ByServer(body)),
             Err(Failure::Scram(error)) => Err(self.denial(error).into()),

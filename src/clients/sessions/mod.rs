@@ -6,6 +6,7 @@
 
 mod backend;
 mod certificate;
+mod functions;
 mod host;
 mod login;
 mod moving;

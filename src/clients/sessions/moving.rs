@@ -82,7 +82,7 @@ impl<H: Host> Mover<'_, H> {
         if let (Some(object), None) = (&catalog.computed_in, listed) {
             return Err(StateError::Obstacle(Reason::ComputedSettings.with(format!("in {object}"))));
         }
-        if listed.is_none() && !traces.receivers.is_disjoint(&catalog.executors) {
+        if listed.is_none() && catalog.has_executor(backend, &traces.receivers).await? {
             return Err(StateError::Obstacle(
                 Reason::ComputedSettings.with("in a string that a function may have run"),
             ));
@@ -93,8 +93,11 @@ impl<H: Host> Mover<'_, H> {
         if state.listens() && !options.moves_listeners {
             return Err(Reason::Listening.into());
         }
-        if listed.is_none() {
-            Catalog::check_is_complete(backend).await?;
+        let at_login = self.link.functions.as_ref();
+        if listed.is_none()
+            && !port.functions.are_unchanged(backend, startup, at_login).await.map_err(StateError::Broken)?
+        {
+            return Err(Reason::ChangedFunctions.into());
         }
         Ok(state)
     }
@@ -115,7 +118,7 @@ impl<H: Host> Mover<'_, H> {
 
     /// Waits for the end of the connection. Succeeds if the stop is called off.
     async fn stop(&mut self) -> Result<(), Failure> {
-        let (Link { server, backend, active }, mut routes) = (&mut *self.link, self.who.port.route.subscribe());
+        let (Link { server, backend, active, .. }, mut routes) = (&mut *self.link, self.who.port.route.subscribe());
         let is_over = |route: &Route| route.hold.is_none() && !route.extends_wait || !route.keeps(server);
         tokio::select! {
             biased;

@@ -2,6 +2,7 @@
 
 use super::backend::secure;
 use super::certificate::Certificates;
+use super::functions::Hashes;
 use super::host::{Host, Options, Route, Target};
 use super::peer::Peer;
 use super::protocol::startup::{self, CancelKey};
@@ -35,6 +36,7 @@ pub struct SessionPort {
     pub(super) registry: Registry,
     pub(super) certificates: Certificates,
     pub(super) verifiers: Verifiers,
+    pub(super) functions: Hashes,
     /// The sessions that a planned stop waits for.
     pub(super) active: Group,
     /// The held sessions with LISTEN. The others wait for them, so that they miss no notification.

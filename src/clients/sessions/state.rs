@@ -7,7 +7,10 @@ use super::backend::{Backend, Batch, Defaults, Failure, OWN_STATEMENT};
 use super::protocol::frames::{Fields, Malformed};
 use super::protocol::sql;
 use crate::cluster::sessions::{Obstacle, Reason};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use tokio::sync::OnceCell;
 
 /// Replaces the session's own timeouts, which may be too short, or let the proxy wait for a lock without end.
 const TIMEOUT: &str = "'5s'";
@@ -52,15 +55,17 @@ const SOURCES: &str = "SELECT 'function ' || oid::regproc, replace(prosrc, 'set_
     UNION ALL SELECT 'domain ' || typname, typdefault FROM pg_type WHERE typdefaultbin::text ~ $1";
 const SOURCES_14: &str = "SELECT 'function ' || oid::regproc, pg_get_functiondef(oid)
     FROM pg_proc WHERE oid >= 16384 AND prosqlbody::text ~ $1";
-/// The functions that can run a string as SQL, also by passing it on to another.
-const EXECUTORS: &str = "WITH RECURSIVE
-    own AS (SELECT oid, lower(proname) AS name, lower(prosrc) AS source FROM pg_proc WHERE oid >= 16384),
-    calls AS (SELECT name, regexp_split_to_table(source, '[^[:alnum:]_]+') AS callee FROM own
-        UNION SELECT a.name, b.name FROM pg_depend JOIN own a ON a.oid = objid JOIN own b ON b.oid = refobjid
-        WHERE classid = 'pg_proc'::regclass AND refclassid = classid),
-    found AS (SELECT name FROM own WHERE source ~ 'execute|spi_exec'
-        UNION SELECT calls.name FROM calls JOIN found ON callee = found.name)
-    SELECT name, '', '' FROM found";
+/// Whether a function named `$1` can run a string as SQL, also by passing it on. Reads only the functions that it may call.
+const EXECUTES: &str = "WITH RECURSIVE
+    own AS (SELECT oid, lower(proname) AS name FROM pg_proc WHERE oid >= 16384),
+    reached AS (SELECT oid FROM own WHERE name = $1
+        UNION SELECT own.oid FROM own JOIN (SELECT unnest(ARRAY(
+            SELECT regexp_split_to_table(lower(prosrc), '[^[:alnum:]_]+') FROM pg_proc WHERE oid = reached.oid
+            UNION SELECT lower(proname) FROM pg_depend JOIN pg_proc p ON p.oid = refobjid
+            WHERE classid = 'pg_proc'::regclass AND objid = reached.oid AND refclassid = classid
+        )) AS name FROM reached) words USING (name))
+    SELECT EXISTS (SELECT FROM reached
+        WHERE (SELECT lower(prosrc) ~ 'execute|spi_exec' FROM pg_proc WHERE oid = reached.oid))";
 /// The OIDs of `set_config` and `current_setting`.
 const CALL: &[u8] = b":funcid (2077|2078|3294) ";
 
@@ -129,40 +134,52 @@ fn use_catalog(batch: &mut Batch, backend: &Backend) {
     }
 }
 
+pub fn catalog_batch(backend: &Backend) -> Batch {
+    let mut batch = begin(backend);
+    use_catalog(&mut batch, backend);
+    batch
+}
+
 /// The custom settings that the objects of a database mention.
 #[derive(Default)]
 pub struct Catalog {
     pub names: BTreeSet<String>,
     /// An object that computes the name of a setting.
     pub computed_in: Option<String>,
-    /// The names of the functions that can run a string as SQL, in lower case.
-    pub executors: BTreeSet<Vec<u8>>,
+    /// The results of [`EXECUTES`] for the names that sessions have asked about.
+    executes: RefCell<BTreeMap<Vec<u8>, Rc<OnceCell<bool>>>>,
 }
 
 impl Catalog {
-    /// Fails if the session may have called a function whose text is no longer in the catalog.
-    pub async fn check_is_complete(backend: &mut Backend) -> Result<(), StateError> {
-        let mut batch = begin(backend);
-        use_catalog(&mut batch, backend);
-        let is_same = backend.has_same_functions(batch).await.map_err(because(Reason::Unreadable))?;
-        if is_same { Ok(()) } else { Err(Reason::ChangedFunctions.into()) }
+    /// Whether one of these functions can run a string as SQL. The names are in lower case.
+    pub async fn has_executor(&self, backend: &mut Backend, names: &BTreeSet<Vec<u8>>) -> Result<bool, StateError> {
+        for name in names {
+            let cell = Rc::clone(self.executes.borrow_mut().entry(name.clone()).or_default());
+            if *cell.get_or_try_init(|| Self::executes(backend, name)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn executes(backend: &mut Backend, name: &[u8]) -> Result<bool, StateError> {
+        let mut batch = catalog_batch(backend);
+        batch.run("SET LOCAL client_encoding = SQL_ASCII", &[]);
+        batch.run(EXECUTES, &[name]);
+        let row = backend.run(batch).await.map_err(because(Reason::Unreadable))?.rows.pop();
+        Ok(row.is_none_or(|row| row.concat() != b"f"))
     }
 
     pub async fn read(backend: &mut Backend) -> Result<Self, StateError> {
-        let mut batch = begin(backend);
-        use_catalog(&mut batch, backend);
+        let mut batch = catalog_batch(backend);
         batch.run("SET LOCAL client_encoding = SQL_ASCII", &[]);
         batch.run("SET LOCAL quote_all_identifiers = off", &[]);
-        batch.run(EXECUTORS, &[]);
         batch.run(SOURCES, &[CALL]);
         if backend.version >= 14 {
             batch.run(SOURCES_14, &[CALL]);
         }
         let mut catalog = Self::default();
         for row in backend.run(batch).await.map_err(because(Reason::Unreadable))?.rows {
-            if let [name, _, _] = row.as_slice() {
-                catalog.executors.insert(name.clone());
-            }
             let [object, text] = row.as_slice() else { continue };
             let found = sql::scan(text);
             if found.computes_names || !found.parameters.is_empty() {

@@ -17,6 +17,7 @@ use stage::Stage;
 fn sessions_continue_with_their_state_or_are_closed() {
     let stage = Stage::new("sessions", 2);
     state::state_moves_or_closes(&stage);
+    state::sessions_share_the_reading_of_functions(&stage);
     state::traffic_continues(&stage);
     random::results_are_equal(&stage, 16, 1);
 

@@ -103,6 +103,27 @@ fn after_grant(stage: &Stage) -> Client {
     client
 }
 
+/// The server's log shows how often the bodies are read.
+pub fn sessions_share_the_reading_of_functions(stage: &Stage) {
+    stage.sql("CREATE DATABASE logged");
+    stage.sql("ALTER ROLE app IN DATABASE logged SET log_statement = 'all'");
+    let run = |sql| Client::new(stage.direct_port(), "boss", "logged").must(sql);
+    let count = |text| stage.cluster.nodes[stage.leader()].log().matches(text).count();
+    run("CREATE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.key = 1'");
+    let clients = [(); 3].map(|()| Client::new(stage.port, "app", "logged"));
+    let reasons = || -> Vec<_> {
+        let own = stage.check().into_iter().filter(|it| it.database == "logged");
+        own.map(|it| it.obstacle.map(|it| it.reason)).collect()
+    };
+    run("GRANT EXECUTE ON FUNCTION put TO app");
+    assert_eq!(reasons(), [None; 3]);
+    run("CREATE OR REPLACE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.new = 1'");
+    assert_eq!(reasons(), [Some(Reason::ChangedFunctions); 3]);
+    stage.cluster.wait("the log", 30, || count("hashtextextended") >= 3);
+    assert_eq!([count("hashtextextended"), count("regexp_split_to_table")], [3, 0]);
+    drop(clients);
+}
+
 pub fn state_moves_or_closes(stage: &Stage) {
     let mut direct = Client::new(stage.direct_port(), "boss", "postgres");
     let mut moving: Vec<_> = MOVING.iter().map(|(user, commands, ..)| after(stage, user, commands)).collect();
