@@ -117,6 +117,11 @@ fn damage(cluster: &Cluster) {
     let lost = switch_segment(cluster);
     cluster.wait("the lag", 40, || status(cluster)["archive_lag_seconds"].as_u64() > Some(0));
     assert_eq!(status(cluster)["archive_lacks"], lost);
+
+    // An empty directory is what remains of a lost mount.
+    run(cluster, "mv repo unmounted && mkdir repo");
+    assert!(ctl(cluster, &["backup", "enable", "--retention=7d"], 1).contains("check that it is mounted"));
+    run(cluster, "rmdir repo && mv unmounted repo");
     sql(cluster, "ALTER SYSTEM RESET archive_command");
     sql(cluster, "SELECT pg_reload_conf()");
 }

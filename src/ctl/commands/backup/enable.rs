@@ -50,7 +50,8 @@ pub(super) async fn run(
     let (first, reuses_stanza) = (primary(cluster)?, is_same_place || args.reuse);
     let has_only_new_agents = old_agent(context, cluster).await?.is_none();
     let mut needs_restart = false;
-    if section(cluster).is_some() && sets_only_retention(args) {
+    let skips_check = section(cluster).is_some() && sets_only_retention(args);
+    if skips_check {
         // The check writes to the repository, which may be full.
         next.shift_remove("secrets_id");
         next.extend(message.base.map(|id| ("secrets_id".to_owned(), id.into())));
@@ -68,11 +69,15 @@ pub(super) async fn run(
     let begin = |state: &mut BackupState| {
         let last_verification = state.last_verification.take().filter(|_| continues);
         let (revision, disabled, run) = (state.revision, state.disabled.take(), state.run.take().filter(|_| continues));
-        let request = request.clone();
-        *state = BackupState { revision, disabled, run, request, last_verification, ..BackupState::default() };
+        // Without a catalog the leader creates a missing stanza, even on the empty mount point of the repository.
+        let (catalog, request) = (state.catalog.take().filter(|_| skips_check), request.clone());
+        *state = BackupState { revision, disabled, run, request, catalog, last_verification, ..BackupState::default() };
     };
     write_section(context, name, Some(&next)).await?;
     update(context, name, begin).await?;
+    if skips_check {
+        context.console.line("The retention is changed. Older backups expire with the next backup.");
+    }
     match &request {
         Some(request) => watch(context, name, request).await?,
         None => context.console.line(&format!(
