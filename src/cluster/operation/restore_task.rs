@@ -36,6 +36,9 @@ pub enum RestoreWork {
         /// The WAL for a rollback has been read up to here.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         proven: Option<WalPoint>,
+        /// The cluster's timeline, if it has left that of `proven`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        current: Option<Timeline>,
     },
     /// Check that the stopped primary has archived all commits, and read the WAL after `proven`.
     CheckArchive { proven: Option<WalPoint> },

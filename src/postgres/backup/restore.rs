@@ -23,14 +23,11 @@ use crate::postgres::upgrade::layout::entries;
 use crate::postgres::{Cancel, PgError};
 use crate::types::{Lsn, Timeline};
 use std::ops::Range;
-use std::time::Duration;
 
 /// Lines of the history file in the record. A member on an older timeline is copied.
 const KEPT_ANCESTORS: usize = 16;
 /// The offset of the first record in a segment.
 const FIRST_RECORD: u64 = 40;
-/// The cluster has no primary meanwhile.
-const LAST_WAL_TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Work<'a> {
     instance: &'a Instance,
@@ -53,8 +50,8 @@ pub(in crate::postgres) async fn run(
         RestoreWork::Recover { system_id, target, timeline, backup, current, reaches } => {
             work.recover(system_id, (target, *timeline, backup.as_deref()), *current, *reaches).await
         }
-        RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven } => {
-            work.prepare(plan, *timeline, *is_rollback, primary.as_deref(), *proven).await
+        RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current } => {
+            work.prepare(plan, *timeline, *is_rollback, primary.as_deref(), *proven, *current).await
         }
         RestoreWork::CheckArchive { proven } => work.check_archive(control, *proven).await,
         RestoreWork::Install => work.install().await.map(done),
@@ -179,18 +176,14 @@ impl Work<'_> {
         is_rollback: bool,
         primary: Option<&Upstream>,
         proven: Option<WalPoint>,
+        current: Option<Timeline>,
     ) -> Result<RestoreReport, PgError> {
         self.require("recovered")?;
         let repository = Repository::of(&self.instance.settings(), self.cancel)?;
         let contents = Contents::read(&repository, None).await?;
         let mut recovery = self.recovery(&repository, self.survey(&contents, plan.timeline).await?).await?;
-        let mut way_back = None;
-        // The confirmation can have taken hours. What is read now does not add to the downtime.
-        if let Some(proven) = proven {
-            let archive = &self.survey(&contents, proven.timeline).await?.archive;
-            let end = archive.own_runs().last().map_or(proven.lsn, |run| archive.start_of(run.end).max(proven.lsn));
-            way_back = Some(prove_rest(Reader { archive, ..recovery.reader() }, proven, end).await?);
-        }
+        // The confirmation can have taken hours. This comes first, so that the passwords below are recent.
+        let proven = self.prove_archived(recovery.reader(), &contents, proven, current).await?;
         let above_archive = contents.timelines.last().map(|newest| Timeline(newest.0.saturating_add(1)));
         if recovery.dir.join("recovery.signal").exists() {
             let timeline = timeline.max(above_archive.unwrap_or_default());
@@ -207,6 +200,7 @@ impl Work<'_> {
         else {
             return failure("the recovered server has not shut down cleanly");
         };
+        let way_back = self.prove_archived(recovery.reader(), &contents, proven, current).await?;
         let finish = |directory: &WorkDirectory, id: &str| {
             directory.require_complete()?;
             scratch::restore_configuration(&directory.scratch()).and_then(|()| directory.mark("prepared", id))
@@ -220,6 +214,30 @@ impl Work<'_> {
             history: last.copied().collect(),
         };
         Ok(RestoreReport { prepared: Some(prepared), warnings, way_back, plan: None })
+    }
+
+    /// Reads the WAL that was archived after `proven`, so that it does not add to the downtime. The primary keeps
+    /// writing, so this is repeated while the rest gets shorter.
+    async fn prove_archived(
+        &self,
+        reader: Reader<'_>,
+        contents: &Contents<'_>,
+        proven: Option<WalPoint>,
+        current: Option<Timeline>,
+    ) -> Result<Option<WalPoint>, PgError> {
+        let Some(mut proven) = proven else { return Ok(None) };
+        let mut last_rest = u64::MAX;
+        loop {
+            let archive = &self.survey(contents, current.unwrap_or(proven.timeline)).await?.archive;
+            let end = archive.own_runs().last().map_or(proven.lsn, |run| archive.start_of(run.end));
+            let rest = end.0.saturating_sub(proven.lsn.0);
+            // Just after a promotion, the history file may be missing.
+            let lacks_history = archive.timeline != proven.timeline && archive.ancestors.is_empty();
+            if rest == 0 || rest >= last_rest || lacks_history {
+                return Ok(Some(proven));
+            }
+            (proven, last_rest) = (prove_rest(Reader { archive, ..reader }, proven, end).await?, rest);
+        }
     }
 
     /// A primary that archives switches the segment just before its shutdown checkpoint.
@@ -239,9 +257,7 @@ impl Work<'_> {
         let installation = &Installation::of(self.instance, self.instance.any_version().await.number()).await?;
         let archive = &Archive::new(size, control.timeline, &local_history(dir, control.timeline).unwrap_or_default());
         let reader = Reader { repository, installation, archive, dir, activity: self.activity };
-        let rest = prove_rest(reader, proven, Lsn(control.checkpoint_lsn.0 - FIRST_RECORD));
-        let late = |_| failure("the last WAL could not be read from the repository within a minute; try again");
-        let end = tokio::time::timeout(LAST_WAL_TIMEOUT, rest).await.unwrap_or_else(late)?;
+        let end = prove_rest(reader, proven, Lsn(control.checkpoint_lsn.0 - FIRST_RECORD)).await?;
         Ok(RestoreReport { way_back: Some(end), ..RestoreReport::default() })
     }
 

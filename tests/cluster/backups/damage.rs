@@ -248,11 +248,39 @@ fn a_target_just_before_a_fork_at_a_segment_boundary_is_reached() {
     {
         sql(cluster, statement);
     }
+    begin_timeline(cluster);
+    with_copy(cluster, &["--before-drop=postgres.public.t"], |output| expect_in_copy(cluster, output, "TABLE t", "1"));
+}
+
+fn begin_timeline(cluster: &mut Cluster) {
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].kill_postmaster();
     run(cluster, &format!("touch {}/standby.signal", cluster.nodes[0].data_dir.display()));
     cluster.nodes[0].start();
     cluster.wait("the promotion", 60, || cluster.nodes[0].sql("CREATE TABLE later ()").is_ok());
     cluster.wait_cycles(0, 2);
-    with_copy(cluster, &["--before-drop=postgres.public.t"], |output| expect_in_copy(cluster, output, "TABLE t", "1"));
+}
+
+#[apply(system_test)]
+#[needs(Full, PackagedPostgres)]
+fn the_wal_of_a_new_timeline_is_read_before_the_downtime_of_a_restore() {
+    let cluster = Cluster::new("proof");
+    let (program, dir) = (cluster.dir.join("pgbackrest"), cluster.dir.display());
+    let script = format!("#!/bin/sh\necho \"$*\" >>{dir}/calls\nexec pgbackrest \"$@\"\n");
+    std::fs::write(cluster.dir.join("script"), script).unwrap();
+    run(&cluster, "install script pgbackrest");
+    let cluster = &mut enable(cluster, &program, None);
+    sql(cluster, "SELECT pg_create_restore_point('good')");
+    let begun = cluster.nodes[0].send("POST", "/operation", &json!({"kind": "restore", "to_name": "good"}));
+    assert!(begun.code < 300, "{}", begun.body);
+    cluster.wait("the recovery", 90, || cluster.key("operation").is_some_and(|it| it.contains(r#""confirm""#)));
+    begin_timeline(cluster);
+    let [first, _, last] = [(); 3].map(|()| switch_segment(cluster));
+    cluster.wait("the segments", 30, || !run(cluster, &format!("find repo -name '{last}-*.zst'")).is_empty());
+    ctl(cluster, &["restore", "--confirm", "--force"], 0);
+    // The stopped primary fetches into its own data directory.
+    let fetches = run(cluster, &format!("grep pgsql_tmp.wal/{first} calls"));
+    assert!(!fetches.contains(&format!("{}/base", cluster.nodes[0].data_dir.display())), "{fetches}");
+    ctl(cluster, &["restore", "--rollback", "--force"], 0);
+    sql(cluster, "TABLE later");
 }

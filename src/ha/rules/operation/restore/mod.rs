@@ -233,7 +233,8 @@ fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     let timeline = Timeline(highest_timeline(cycle).0.saturating_add(1));
     let is_rollback = record.restore.is_rollback;
     let proven = record.restore.way_back.filter(|_| !is_rollback);
-    match record.run(cycle, RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven })? {
+    let current = Some(cycle.cluster.timeline()).filter(|current| proven.is_some_and(|it| it.timeline < *current));
+    match record.run(cycle, RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current })? {
         None => Ok(()),
         Some(Err(error)) => record.cancel(cycle, error),
         Some(Ok(report)) => record.write(cycle, |next| {
