@@ -37,7 +37,7 @@ impl Change {
     /// `None` if the rules stay the same.
     ///
     /// # Errors
-    /// PostgreSQL would reject the new rules.
+    /// PostgreSQL would reject a new or changed line.
     pub fn between(
         before: &Map<String, Value>,
         after: &Map<String, Value>,
@@ -50,8 +50,9 @@ impl Change {
         for key in KEYS.into_iter().filter(|key| given(before, *key) != given(after, *key)) {
             let [old, new] = [before, after].map(|data| given(data, key).or_else(|| given(data, "pg_hba")));
             let Some(new) = new else { continue };
-            parse::validate(&new, version).map_err(|error| format!("postgresql.{key}: {error}"))?;
-            edits.push((key, old.and_then(|old| parse::rules(&old).ok()), parse::rules(&new).unwrap_or_default()));
+            parse::validate(old.as_deref().unwrap_or_default(), &new, version)
+                .map_err(|error| format!("postgresql.{key}: {error}"))?;
+            edits.push((key, old.as_deref().map(parse::known_rules), parse::known_rules(&new)));
         }
         Ok((!edits.is_empty()).then(|| Self { edits, members: BTreeSet::new() }))
     }

@@ -2,6 +2,8 @@
 
 use super::{Address, Name, Network, Rule, Transport};
 use crate::types::PgVersion;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
 
 const METHODS: &str = "trust reject scram-sha-256 md5 password gss sspi ident ldap radius cert pam bsd oauth";
 
@@ -14,7 +16,7 @@ pub enum Entry {
     IncludeDir(String),
 }
 
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Token {
     text: String,
     /// A quoted word is never a keyword.
@@ -46,9 +48,11 @@ fn lines(text: &str) -> Vec<(usize, Vec<Field>)> {
     lines
 }
 
-/// Finds a line for which PostgreSQL would reject the file.
-pub(super) fn validate(text: &str, version: Option<PgVersion>) -> Result<(), String> {
-    for (number, fields) in lines(text) {
+/// Finds a line for which PostgreSQL would reject the file. The lines of `before` are not judged, so that a mistake
+/// here cannot block other edits.
+pub(super) fn validate(before: &str, text: &str, version: Option<PgVersion>) -> Result<(), String> {
+    let unchanged: BTreeSet<_> = lines(before).into_iter().map(|(_, fields)| fields).collect();
+    for (number, fields) in lines(text).into_iter().filter(|(_, fields)| !unchanged.contains(fields)) {
         // A file can stand for any field.
         if !fields.iter().flatten().any(|token| name(token) == Name::File) {
             validate_line(&fields, version).map_err(|reason| format!("line {number} is invalid: {reason}"))?;
@@ -70,11 +74,8 @@ fn validate_line(fields: &[Field], version: Option<PgVersion>) -> Result<(), &'s
         let is_too_old = version.is_some_and(|version| !version.at_least(160_000));
         return if is_too_old { Err("includes need PostgreSQL 16") } else { Ok(()) };
     };
-    if let (Address::Unknown, Some((base, length))) = (&rule.address, word_at(3).split_once('/')) {
-        let is_short_form = base.split('.').count() <= 4 && base.split('.').all(|part| part.parse::<u8>().is_ok());
-        if !is_short_form || !length.parse::<u8>().is_ok_and(|length| length <= 32) {
-            return Err("the address is not a network such as 10.0.0.0/24");
-        }
+    if rule.address == Address::Unknown && word_at(3).contains('/') {
+        return Err("the address is not a network such as 10.0.0.0/24");
     }
     validate_options(word_at(0), &rule.method, &rule.options, version)
 }
@@ -107,7 +108,8 @@ fn validate_options(
         "oauth" => "map issuer scope validator delegate_ident_mapping",
         _ => "",
     };
-    let may_be_old = version.is_none_or(|version| !version.at_least(140_000));
+    let is_before = |first| version.is_some_and(|version| !version.at_least(first));
+    let may_be_old = version.is_none() || is_before(140_000);
     for pair in &pairs {
         match *pair {
             ("clientcert", "verify-full") | ("clientname", "CN" | "DN") => {}
@@ -130,6 +132,17 @@ fn validate_options(
         {
             Err("ldapprefix and ldapsuffix exclude the options for a search")
         }
+        "ldap" if has("ldapsearchattribute") && has("ldapsearchfilter") => {
+            Err("use either ldapsearchattribute or ldapsearchfilter")
+        }
+        "ldap"
+            if pairs.iter().any(|(name, port)| *name == "ldapport" && !port.contains(|it| matches!(it, '1'..='9'))) =>
+        {
+            Err("ldapport must be a port number")
+        }
+        "sspi" | "bsd" => Err("this method does not exist on Linux"),
+        "oauth" if is_before(180_000) => Err("oauth needs PostgreSQL 18"),
+        _ if has("clientname") && is_before(140_000) => Err("clientname needs PostgreSQL 14"),
         "radius" if !has("radiusservers radiusserver") || !has("radiussecrets radiussecret") => {
             Err("radius needs radiusservers and radiussecrets")
         }
@@ -154,6 +167,11 @@ pub fn rejects_locally(line: &str, role: &str) -> bool {
 pub fn rules(text: &str) -> Result<Vec<Rule>, String> {
     let rule = |entry| if let Entry::Rule(rule) = entry { Some(rule) } else { None };
     Ok(entries(text)?.into_iter().filter_map(rule).collect())
+}
+
+/// Like [`rules`], but skips the lines that are not understood. This must not decide on a login.
+pub(super) fn known_rules(text: &str) -> Vec<Rule> {
+    lines(text).iter().filter_map(|(_, fields)| rule(fields)).collect()
 }
 
 fn fields(line: &str) -> Vec<Field> {
@@ -227,18 +245,42 @@ fn rule(fields: &[Field]) -> Option<Rule> {
 /// Takes one field, or two for an address with a mask.
 fn address<'a>(fields: &mut impl Iterator<Item = &'a Field>) -> Option<Address> {
     let [Token { text, is_quoted }] = fields.next()?.as_slice() else { return None };
-    if let Ok(base) = text.parse() {
-        return Network::masked(base, word(fields.next()?)?.parse().ok()?).map(Address::Network);
+    if let Some(base) = numeric(text) {
+        return Network::masked(base, numeric(word(fields.next()?)?)?).map(Address::Network);
     }
     Some(match (text.as_str(), is_quoted) {
         ("all", false) => Address::All,
         ("samehost", false) => Address::SameHost,
         ("samenet", false) => Address::Unknown,
         _ if text.starts_with(['.', '@']) => Address::Unknown,
-        // The C library also accepts rare forms such as 10.1/16.
-        _ if text.contains('/') => Network::parse(text).map_or(Address::Unknown, Address::Network),
+        _ if text.contains('/') => network(text).map_or(Address::Unknown, Address::Network),
         _ => Address::Host(text.clone(), None),
     })
+}
+
+fn network(text: &str) -> Option<Network> {
+    let (base, length) = text.split_once('/')?;
+    Network::parse(&format!("{}/{length}", numeric(base)?))
+}
+
+/// An address as the C library reads it for PostgreSQL. In IPv4, a part can be octal or hexadecimal, and the last one
+/// fills the remaining bytes: 010.1 is 8.0.0.1.
+fn numeric(text: &str) -> Option<IpAddr> {
+    if text.contains(':') {
+        return text.split('%').next()?.parse().ok().map(IpAddr::V6);
+    }
+    let number = |part: &str| match part.strip_prefix("0x") {
+        _ if part.contains('+') => None,
+        Some(digits) => u32::from_str_radix(digits, 16).ok(),
+        None => u32::from_str_radix(part, if part.starts_with('0') { 8 } else { 10 }).ok(),
+    };
+    let parts: Vec<u32> = text.to_ascii_lowercase().split('.').map(number).collect::<Option<_>>()?;
+    let (last, leading) = parts.split_last().filter(|_| parts.len() <= 4)?;
+    let mut bytes = last.to_be_bytes();
+    for (byte, part) in bytes.iter_mut().zip(leading) {
+        *byte = u8::try_from(*part).ok().filter(|_| *byte == 0)?;
+    }
+    Some(Ipv4Addr::from(bytes).into())
 }
 
 fn name(token: &Token) -> Name {

@@ -193,7 +193,10 @@ async fn an_edit_names_who_gains_and_loses_access() {
 async fn an_invalid_line_is_refused() {
     let invalid = "host all all 10.1.0.0/33 md5; host all all 10.0.0.256/32 md5; host all all db/24 md5; local all all all md5; \
         local all all scram; host all all all cert; host all all all md5 map=a; host all all all peer; host all; \
-        hostssl all all all md5 clientcert=1; host all all all ldap; local all all ldap ldapsever=a ldapprefix=b";
+        hostssl all all all md5 clientcert=1; host all all all ldap; local all all ldap ldapsever=a ldapprefix=b; \
+        host all all 10.0.0 md5; host all all 10.0.0.08/32 md5; host all all 10.1.65536/32 md5; host all all all sspi; \
+        host all all all ldap ldapbasedn=a ldapsearchattribute=b ldapsearchfilter=c; \
+        host all all all ldap ldapprefix=a ldapport=ldaps; host all all all oauth issuer=a scope=b";
     for line in invalid.split(';') {
         assert!(
             review("", &format!("# a;{line}"), Unlisted::Strict).await.unwrap_err().contains("line 2 is"),
@@ -203,6 +206,31 @@ async fn an_invalid_line_is_refused() {
     let valid = "host all all 10.1/16 md5; local all all peer map=a; hostssl all all ::/0 md5 clientcert=verify-ca; include a; \
         host all @users samenet ldap ldapserver=a ldapprefix=b; host all all 10.0.0.0 255.0.0.0 md5";
     review("", valid, Unlisted::Strict).await.unwrap();
-    let suits_13 = |line| parse::validate(line, Some(crate::types::PgVersion(130_000))).is_ok();
+    let suits_13 = |line| parse::validate("", line, Some(crate::types::PgVersion(130_000))).is_ok();
     assert!(suits_13("hostssl all all all md5 clientcert=1") && !suits_13("include a"));
+}
+
+#[tokio::test]
+async fn an_unchanged_line_blocks_no_edit_and_hides_no_effect() {
+    let kept = "host all all 10.0.0.1/32 md5; host all all 10.0.0.1/32 method-of-a-fork";
+    let longer = format!("host all all 10.0.0.5/32 md5;{kept}");
+    assert!(review(kept, &longer, Unlisted::Strict).await.unwrap().contains("10.0.0.5/32 will gain"));
+    assert!(review(&longer, kept, Unlisted::Auto).await.unwrap_err().contains("begin to admit"));
+    assert!(review(kept, &format!("{kept};host all"), Unlisted::Strict).await.unwrap_err().contains("line 3 is"));
+}
+
+#[test]
+fn addresses_are_read_as_by_the_c_library() {
+    for (written, meant) in [
+        ("192.168.001.000 255.255.255.000", "192.168.1.0/24"),
+        ("010.0.0.010/32", "8.0.0.8/32"),
+        ("10.258/32", "10.0.1.2/32"),
+        ("0XA.1.0 0xffff0000", "10.1.0.0/16"),
+        ("0/0", "0.0.0.0/0"),
+        ("fe80::1%1 ffff::", "fe80::/16"),
+    ] {
+        let line = format!("host all all {written} md5");
+        assert_eq!(parse::validate("", &line, None), Ok(()), "{line}");
+        assert_eq!(rules(&line).unwrap()[0].address, Address::Network(Network::parse(meant).unwrap()), "{line}");
+    }
 }
