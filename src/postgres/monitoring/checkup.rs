@@ -11,7 +11,7 @@ use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::debian;
 use crate::postgres::instance::Instance;
-use crate::postgres::provision::rewind_marker;
+use crate::postgres::provision::{interrupted, rewind_marker};
 use crate::postgres::slots::reconcile::Slots;
 use crate::sys::vip;
 use crate::types::PgVersion;
@@ -128,13 +128,18 @@ pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, mem
     };
     let marker = tokio::fs::try_exists(instance.data_dir().join(rewind_marker::FILE));
     let marker = tokio::time::timeout(FILES_TIMEOUT, marker);
-    let (of_host, marker, versions, ()) =
-        tokio::join!(of_host, marker, service::versions(instance), read_files(instance, control, memory, &mut found));
+    let (of_host, marker, archive_interrupted_at, versions, ()) = tokio::join!(
+        of_host,
+        marker,
+        interrupted::list(instance),
+        service::versions(instance),
+        read_files(instance, control, memory, &mut found)
+    );
     match of_host.transpose() {
         Ok(host) => found.host = host,
         Err(error) => found.missing.push(format!("locales and libraries: {error}")),
     }
-    ServerCheckup { versions, rewind_unfinished: matches!(marker, Ok(Ok(true))), ..found }
+    ServerCheckup { versions, archive_interrupted_at, rewind_unfinished: matches!(marker, Ok(Ok(true))), ..found }
 }
 
 async fn in_time<T>(statements: impl Future<Output = Result<T, SqlError>>) -> Result<T, SqlError> {
