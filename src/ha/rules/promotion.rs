@@ -133,6 +133,8 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
     if standstill < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
+    // Its end-of-recovery record would make it win again.
+    cycle.memory.candidacy.no_race_until = Some(view.now + view.global.usual_ttl());
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
     Ok(Some(Rule::PromotionTimedOut))
 }

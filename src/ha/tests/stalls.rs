@@ -121,7 +121,8 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
     });
     assert_eq!(run(&impatient, &successor()).finish.rule, Rule::PromotionUnfinished);
     let sentence = "demoting self because WAL replay has stalled during the promotion";
-    does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
+    let course = does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
+    assert_eq!(course.finish.memory.candidacy.no_race_until, Some(view().now + secs(30)));
 }
 
 #[test]
