@@ -82,3 +82,23 @@ fn a_holder_in_recovery_hands_over_only_to_a_member_with_its_wal() {
         assert_eq!(course.job().map(Job::kind) == Some(JobKind::Stop), stops);
     }
 }
+
+#[test]
+fn a_candidate_that_is_lost_while_the_primary_archives_is_replaced() {
+    let third = |received| world().peer(peer("c", received));
+    for (case, seconds, world, expected) in [
+        ("lost", 15, third(1100), Some("c")),
+        ("too early", 14, third(1100), None),
+        ("slow", 15, third(1100).peer(peer("b", 1000)), None),
+        ("the other member lacks WAL", 15, third(1099), None),
+    ] {
+        let view = running(requested(), switchover(), JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1100) })
+            .change(|v| v.server.last_stop = Some((v.server.facts.postmaster.unwrap(), v.now - secs(seconds))));
+        let course = run(&view, &world);
+        let named = course.all().find_map(|command| match command {
+            Command::WriteFailover { leader: Some(_), candidate, .. } => candidate.as_deref(),
+            _ => None,
+        });
+        assert_eq!((named, course.release()), (expected, None), "{case}");
+    }
+}

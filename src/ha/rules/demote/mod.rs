@@ -231,14 +231,14 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if demotion.released || !cycle.facts.is_leader {
         return Ok(());
     }
-    if candidates::exists(cycle, Some(checkpoint))? {
-        cycle.set_role(Role::Demoted);
-        cycle.memory.switchover = None;
-        give_up_key(cycle, Some(optime))?;
-    } else {
+    let survey = candidates::survey(cycle, Some(checkpoint))?;
+    if survey.successors.is_empty() {
         cycle.wake_within(RETRY);
+        return switchover::replace_lost_candidate(cycle, &survey.answers, checkpoint);
     }
-    Ok(())
+    cycle.set_role(Role::Demoted);
+    cycle.memory.switchover = None;
+    give_up_key(cycle, Some(optime))
 }
 
 fn end_stalled_senders(cycle: &mut Cycle<'_>) -> Result<(), Stop> {

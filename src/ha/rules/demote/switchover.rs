@@ -1,10 +1,11 @@
 //! A switchover releases the lock only if a successor has all WAL. Otherwise it is cancelled.
 
 use super::{RETRY, announce_stop, follow};
-use crate::cluster::SwitchoverState;
-use crate::ha::cycle::{Cycle, Maybe, Step};
+use crate::cluster::{PeerStatus, SwitchoverState};
+use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::election::{Election, Occasion, Request, elect};
 use crate::ha::memory::{DemoteMode, Demotion};
-use crate::ha::rules::{archive, candidates};
+use crate::ha::rules::{archive, candidates, poll};
 use crate::ha::{Command, Rule};
 use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;
@@ -12,6 +13,8 @@ use std::time::Duration;
 /// After the stop, the last WAL can still arrive through another standby or the archive. This is longer than the default
 /// `wal_retrieve_retry_interval`.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(6);
+/// A stop that takes longer is not only waiting for a stalled WAL sender.
+const LOST_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// At the start of a demotion.
 pub(super) fn begin(cycle: &mut Cycle<'_>) {
@@ -37,6 +40,33 @@ pub(in crate::ha::rules) fn bookkeeping(cycle: &mut Cycle<'_>) {
 fn interrupt(cycle: &mut Cycle<'_>) {
     cycle.warn("The switchover was interrupted before a successor had all WAL. The guarantees of a failover apply");
     cycle.memory.switchover = Some(SwitchoverState::Interrupted);
+}
+
+/// A server that still archives cannot lead again, so a member that has the shutdown checkpoint replaces a lost
+/// candidate. The request must name it, or the candidate could return and win without that WAL.
+pub(super) fn replace_lost_candidate(cycle: &mut Cycle<'_>, asked: &[PeerStatus], checkpoint: Lsn) -> Result<(), Stop> {
+    let Some(key) = cycle.cluster.failover.clone().filter(|key| key.candidate.is_some()) else { return Ok(()) };
+    let is_late = cycle.view.server.last_stop.is_some_and(|(_, at)| cycle.view.now.since(at) >= LOST_CANDIDATE_TIMEOUT);
+    if !is_pending(cycle) || !is_late || cycle.facts.paused || asked.iter().any(|peer| peer.reachable) {
+        return Ok(());
+    }
+    let mut others = poll::members(cycle);
+    others.retain(|member| key.candidate.as_deref() != Some(member.name.as_str()));
+    let answers = poll::ask(cycle, &others)?;
+    let can_take_over = |peer: &&PeerStatus| {
+        let request = Some(Request { candidate: Some(&peer.name), ..Request::of(&key) });
+        let occasion = Occasion::Handover { reached: Some(checkpoint) };
+        let election =
+            Election { cluster: &cycle.cluster, global: &cycle.view.global, answers: &answers, request, occasion };
+        !elect(&election).winners().is_empty()
+    };
+    let Some(best) = answers.iter().filter(can_take_over).max_by_key(|peer| peer.tags.failover_priority()) else {
+        return Ok(());
+    };
+    cycle.warn(format!("The candidate does not respond: switching over to {}, which has all WAL", best.name));
+    let (leader, candidate, expect) = (key.leader, Some(best.name.clone()), Some(key.revision));
+    cycle.tail(Command::WriteFailover { leader, candidate, site: None, scheduled_at: None, expect });
+    Ok(())
 }
 
 /// After the stop. `end` is the end of the last commit, if the stop was clean. `None`: the lock may be released.
