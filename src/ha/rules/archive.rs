@@ -85,7 +85,8 @@ pub(super) fn search_timeout(cycle: &Cycle<'_>) -> Duration {
 
 /// Whether this standby has just lost its stream, and synchronous commits wait until it connects again.
 fn is_awaited(cycle: &Cycle<'_>) -> bool {
-    !cycle.facts.has_lock && sync::is_active(cycle) && has_streamed_until(cycle, cycle.view.now)
+    let can_confirm = sync::is_active(cycle) && !cycle.view.me.tags.nosync();
+    !cycle.facts.has_lock && can_confirm && has_streamed_until(cycle, cycle.view.now)
 }
 
 /// How long one fetch may make no progress.

@@ -267,7 +267,8 @@ fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
 
 #[test]
 fn a_standby_for_which_commits_wait_skips_a_silent_archive_after_a_second() {
-    for (view, skips) in [(synchronous(On, 1000, 1000), true), (cluster(), false)] {
+    let nosync = synchronous(On, 1000, 1000).tagged(serde_json::json!({"nosync": true}));
+    for (view, skips) in [(synchronous(On, 1000, 1000), true), (nosync, false), (cluster(), false)] {
         let view = view.leader("b").change(|v| {
             (v.me.has_restore_command, v.server.facts.fetch_pid) = (true, Some(7));
             (v.status.as_mut().unwrap().receiver, v.memory.archive.streamed_at) = (None, Some(v.now));
