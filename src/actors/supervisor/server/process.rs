@@ -163,7 +163,10 @@ impl Server {
         let (doubt, alive) = {
             let inner = self.inner();
             let starting = matches!(inner.report.state, PgState::Starting | PgState::BootstrapStarting);
-            let running = inner.report.state == PgState::Running && !inner.answered;
+            // While pg_authid is locked, each probe would hold a connection slot until `authentication_timeout`.
+            let max_age = inner.settings.global.loop_wait + LOOK_TIMEOUT;
+            let sends_errors = inner.report.status_error.is_some_and(|it| self.clock.mono().since(it.at) < max_age);
+            let running = inner.report.state == PgState::Running && !inner.answered && !sends_errors;
             (inner.report.job.is_none() && (starting || running), inner.known.is_some())
         };
         if doubt && alive {
