@@ -7,7 +7,7 @@ use super::{disk, servers, store};
 use crate::cluster::harness::http;
 use crate::cluster::harness::store::is_embedded;
 use crate::common::process::{self, Program, as_postgres, give_to_postgres, kill, kill_everything_below, pg_bin};
-use crate::common::signal::kill_all;
+use crate::common::signal::{kill_all, runs};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,8 +18,10 @@ pub const API_PORT: u16 = 8008;
 pub const SCOPE: &str = "batman";
 
 /// How the cluster replicates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Mode {
+    #[default]
     Asynchronous,
     Synchronous,
     Quorum,
@@ -48,13 +50,18 @@ pub struct Make {
     pub ttl: u64,
     /// Another agent binary. It gets none of our additional settings.
     pub program: Option<PathBuf>,
+    /// The other nodes run only a DCS server.
+    pub members: usize,
+    /// The pause between two checks of a condition.
+    pub poll: Duration,
 }
 
 impl Make {
     /// Our agent with the recommended settings. `PATRONI_FAULTS_TTL` selects a short lease.
     pub fn ours(mode: Mode) -> Self {
         let ttl = std::env::var("PATRONI_FAULTS_TTL").map_or(20, |text| text.parse().unwrap());
-        Self { mode, guard: true, failsafe: false, copies_diverged: true, ttl, program: None }
+        let poll = Duration::from_millis(50);
+        Self { mode, guard: true, failsafe: false, copies_diverged: true, ttl, program: None, members: NODES, poll }
     }
 
     /// Our agent without the guard.
@@ -98,7 +105,7 @@ impl Disk {
 pub struct Cluster {
     pub network: Network,
     pub make: Make,
-    dir: PathBuf,
+    pub dir: PathBuf,
     nodes: Vec<Node>,
     slowdown: Option<Program>,
 }
@@ -106,6 +113,13 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a healthy cluster with the workload's tables.
     pub fn start(test: &str, make: Make) -> Self {
+        let mut cluster = Self::without_agents(test, make);
+        cluster.form();
+        cluster
+    }
+
+    /// Creates the nodes and starts the DCS servers. The configuration files can be changed before [`Self::form`].
+    pub fn without_agents(test: &str, make: Make) -> Self {
         let network = Network::new(NODES);
         let dir = crate::common::scratch::directory(test);
         crate::common::scratch::link_programs(&dir.join("bin"));
@@ -122,17 +136,19 @@ impl Cluster {
         if !is_embedded() {
             cluster.wait("the store", 30, || store::ailment().is_none());
         }
-        for n in 0..NODES {
-            cluster.start_agent(n);
+        cluster
+    }
+
+    pub fn form(&mut self) {
+        for n in 0..self.make.members {
+            self.start_agent(n);
             // The embedded store needs all nodes to start.
             if n == 0 && !is_embedded() {
-                cluster.wait("a leader", 60, || cluster.leader().is_some());
+                self.wait("a leader", 60, || self.leader().is_some());
             }
         }
-        cluster.wait_healthy(90);
-        let leader = cluster.leader().unwrap();
-        workload::prepare(&cluster.ways(leader).socket);
-        cluster
+        self.wait_healthy(90);
+        workload::prepare(&self.ways(self.leader().unwrap()).socket);
     }
 
     fn node(&self, number: usize) -> Node {
@@ -222,6 +238,10 @@ impl Cluster {
         command.arg(&at.config_file).current_dir(&at.dir);
         let log = at.log_file.clone();
         self.nodes[node].agent = Some(self.network.within(node, || Program::start(command, &log)));
+    }
+
+    pub fn agent_runs(&self, node: usize) -> bool {
+        self.nodes[node].agent.as_ref().is_some_and(|agent| runs(agent.pid()))
     }
 
     /// Kills the agent with SIGKILL.
@@ -372,10 +392,11 @@ impl Cluster {
         let sql = "SELECT count(*) FILTER (WHERE state = 'streaming' AND application_name ~ '^postgres-') FROM pg_stat_replication";
         let socket = self.ways(leader).socket;
         let streaming = workload::ask(&socket, sql);
-        if streaming.as_deref() != Some("2") {
+        let members = self.make.members;
+        if streaming != Some((members - 1).to_string()) {
             return Some(format!("node {leader} leads, streaming standbys: {streaming:?}"));
         }
-        let timelines: Vec<Value> = (0..NODES).map(|n| self.status(n)["timeline"].clone()).collect();
+        let timelines: Vec<Value> = (0..members).map(|n| self.status(n)["timeline"].clone()).collect();
         if timelines.iter().any(|t| !t.is_number() || *t != timelines[0]) {
             return Some(format!("timelines: {timelines:?}"));
         }
@@ -384,7 +405,7 @@ impl Cluster {
         let wanted = match self.make.mode {
             Mode::Asynchronous => 0,
             Mode::Synchronous => 1,
-            Mode::Quorum => 2,
+            Mode::Quorum => members - 1,
         };
         if standbys != wanted || (wanted > 0 && sync["leader"] != self.nodes[leader].name) {
             return Some(format!("sync key: {sync}"));
@@ -397,7 +418,7 @@ impl Cluster {
         let end = process::deadline(seconds);
         while let Some(reason) = self.ailment() {
             assert!(Instant::now() < end, "not healthy in time ({seconds} s): {reason}\n{}", self.logs());
-            std::thread::sleep(Duration::from_millis(100));
+            std::thread::sleep(2 * self.make.poll);
         }
     }
 
@@ -406,7 +427,7 @@ impl Cluster {
         let end = process::deadline(seconds);
         while !condition() {
             assert!(Instant::now() < end, "waited too long for {what} ({seconds} s)\n{}", self.logs());
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(self.make.poll);
         }
     }
 

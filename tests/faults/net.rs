@@ -3,7 +3,7 @@
 //! The namespaces are unnamed. They exist only while a descriptor or a process refers to them, so they disappear
 //! however the test exits. The module runs `unshare`, `ip`, `nft` and `tc`.
 
-use rustix::fd::{AsFd as _, OwnedFd};
+use rustix::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::Write as _;
@@ -126,6 +126,11 @@ impl Network {
         let result = what();
         self.hub.enter();
         result
+    }
+
+    /// The namespace of a node, for `nsenter --net`.
+    pub fn path(&self, node: usize) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.nodes[node].fd.as_raw_fd())
     }
 
     /// The processes of a node.

@@ -8,9 +8,6 @@ use super::record::{Accepted, Record, Reign};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause between two attempts or connections.
-const GAP: Duration = Duration::from_millis(10);
-const NEW_CONNECTION: Duration = Duration::from_millis(100);
 /// An accepted connection eventually responds or closes.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -18,20 +15,20 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const OPTIONS: &str = "-c synchronous_commit=local -c log_min_messages=panic -c application_name=prober";
 
 /// Probes one node on a persistent connection.
-pub async fn keep_asking(node: usize, way: Way, record: Record, newest: watch::Sender<Option<Reign>>) {
+pub async fn keep_asking(node: usize, way: Way, gap: Duration, record: Record, newest: watch::Sender<Option<Reign>>) {
     loop {
         if let Some(connection) = Connection::open(&way, OPTIONS, TIMEOUT).await {
             while !connection.client.is_closed() {
                 ask(node, &connection, &record, &newest).await;
-                tokio::time::sleep(GAP).await;
+                tokio::time::sleep(gap).await;
             }
         }
-        tokio::time::sleep(GAP).await;
+        tokio::time::sleep(gap).await;
     }
 }
 
 /// Probes one node on a new connection each time, so that a hanging connection cannot hide a writable server.
-pub async fn ask_anew(node: usize, way: Way, record: Record, newest: watch::Sender<Option<Reign>>) {
+pub async fn ask_anew(node: usize, way: Way, gap: Duration, record: Record, newest: watch::Sender<Option<Reign>>) {
     loop {
         let once = async {
             if let Some(connection) = Connection::open(&way, OPTIONS, TIMEOUT).await {
@@ -40,7 +37,7 @@ pub async fn ask_anew(node: usize, way: Way, record: Record, newest: watch::Send
         };
         // The timeout keeps hanging connections from using up `max_connections`.
         tokio::time::timeout(Duration::from_secs(5), once).await.ok();
-        tokio::time::sleep(NEW_CONNECTION).await;
+        tokio::time::sleep(gap).await;
     }
 }
 

@@ -4,7 +4,7 @@ use super::checker::{self, Found, Overlap};
 use super::cluster::{Cluster, Make, Mode, NODES};
 use super::kinds::{Fault, Lasts};
 use super::record::{Accepted, Done, Moment, Record};
-use super::workload::{self, Load};
+use super::workload::{self, Load, Pace};
 use crate::cluster::harness::store::is_embedded;
 use serde_json::json;
 use std::io::Write as _;
@@ -72,7 +72,7 @@ impl Stage {
     pub fn set(test: &str, make: Make) -> Self {
         let cluster = Cluster::start(test, make);
         let record = Record::new();
-        let load = Load::start((0..NODES).map(|node| cluster.ways(node)).collect(), CLIENTS, &record);
+        let load = Load::start((0..NODES).map(|node| cluster.ways(node)).collect(), CLIENTS, Pace::FAST, &record);
         Self { cluster, _load: load, record, thaws: Vec::new() }
     }
 

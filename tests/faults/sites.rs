@@ -5,7 +5,7 @@ use super::client::{PORT, Way};
 use super::cluster::{API_PORT, Mode, SCOPE, call, name};
 use super::net::{Cut, Network, STORE_PORT, address};
 use super::record::{Moment, Record};
-use super::workload::{self, Load, Ways};
+use super::workload::{self, Load, Pace, Ways};
 use super::{checker, links};
 use crate::cluster::harness::http;
 use crate::common::process::{self, Program, as_postgres, give_to_postgres, pg_bin};
@@ -205,7 +205,7 @@ fn the_loss_of_the_primarys_site_loses_no_commit() {
     let leader = sites.wait_protected(Mode::Quorum);
     workload::prepare(&sites.ways(leader).socket);
     let record = Record::new();
-    let _load = Load::start((0..VOTER).map(|node| sites.ways(node)).collect(), 4, &record);
+    let _load = Load::start((0..VOTER).map(|node| sites.ways(node)).collect(), 4, Pace::FAST, &record);
     let cases = [
         (Mode::Quorum, Loss::CutOff),
         (Mode::Synchronous, Loss::Killed),

@@ -12,8 +12,28 @@ pub const REGISTERS: i32 = 4;
 
 /// After this time a client abandons a step and looks for the primary again.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two steps of a client.
-const GAP: Duration = Duration::from_millis(20);
+
+/// The pauses between two writes.
+#[derive(Clone, Copy)]
+pub struct Pace {
+    client: Duration,
+    probe: Duration,
+    new_connection: Duration,
+}
+
+impl Pace {
+    pub const FAST: Self = Self {
+        client: Duration::from_millis(20),
+        probe: Duration::from_millis(10),
+        new_connection: Duration::from_millis(100),
+    };
+    /// For many clusters on one machine.
+    pub const LIGHT: Self = Self {
+        client: Duration::from_millis(400),
+        probe: Duration::from_millis(400),
+        new_connection: Duration::from_secs(5),
+    };
+}
 
 pub const TABLES: &str = "\
 CREATE TABLE probes (node int); \
@@ -38,7 +58,7 @@ pub struct Load {
 
 impl Load {
     /// Starts both on a new thread, in the network namespace of the calling thread.
-    pub fn start(ways: Vec<Ways>, clients: u32, record: &Record) -> Self {
+    pub fn start(ways: Vec<Ways>, clients: u32, pace: Pace, record: &Record) -> Self {
         let (stop, stopped) = oneshot::channel();
         let record = record.clone();
         let thread = std::thread::spawn(move || {
@@ -48,11 +68,11 @@ impl Load {
                 let mut tasks = tokio::task::JoinSet::new();
                 for (node, way) in ways.iter().enumerate() {
                     let (socket, record) = (way.socket.clone(), record.clone());
-                    tasks.spawn(prober::keep_asking(node, socket.clone(), record.clone(), newest.clone()));
-                    tasks.spawn(prober::ask_anew(node, socket, record, newest.clone()));
+                    tasks.spawn(prober::keep_asking(node, socket.clone(), pace.probe, record.clone(), newest.clone()));
+                    tasks.spawn(prober::ask_anew(node, socket, pace.new_connection, record, newest.clone()));
                 }
                 for client in 0..clients {
-                    tasks.spawn(write(client, ways.clone(), record.clone(), newest.subscribe()));
+                    tasks.spawn(write(client, ways.clone(), pace.client, record.clone(), newest.subscribe()));
                 }
                 tokio::select! {
                     // An error means that the sender was dropped.
@@ -75,7 +95,13 @@ impl Drop for Load {
 }
 
 /// One client. It learns the primary from the prober, like a client behind a load balancer.
-async fn write(client: u32, ways: Vec<Ways>, record: Record, mut newest: watch::Receiver<Option<Reign>>) {
+async fn write(
+    client: u32,
+    ways: Vec<Ways>,
+    gap: Duration,
+    record: Record,
+    mut newest: watch::Receiver<Option<Reign>>,
+) {
     let mut number = 0;
     loop {
         let known = *newest.borrow_and_update();
@@ -101,10 +127,10 @@ async fn write(client: u32, ways: Vec<Ways>, record: Record, mut newest: watch::
                 if !ended {
                     break;
                 }
-                tokio::time::sleep(GAP).await;
+                tokio::time::sleep(gap).await;
             }
         }
-        tokio::time::sleep(GAP).await;
+        tokio::time::sleep(gap).await;
     }
 }
 
