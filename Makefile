@@ -2,7 +2,7 @@
 
 CARGO ?= cargo
 
-.PHONY: help demo check test test-full endurance test-image test-kubernetes lint deny fuzz bench docs build release package clean
+.PHONY: help demo check test test-full compare endurance test-image test-kubernetes lint deny fuzz bench docs build release package clean
 
 help: ## Show this list
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -24,6 +24,10 @@ test-full: ## Also run 5,000 simulated hours, all faults, and PostgreSQL 13, 17 
 	@scripts/install-deps
 	@scripts/install-deps drivers
 	@scripts/test-full $(PART)
+
+compare: ## Compare the outcomes of slow and dead parts with Python Patroni and the release in PREVIOUS; takes ONLY, AGENT and JOBS
+	@scripts/install-deps
+	@scripts/compare
 
 endurance: ## Run random commands and faults under an application; takes MINUTES, SEED, EVENTS, SETUP, AGENT and PREVIOUS
 	@scripts/install-deps

@@ -37,6 +37,9 @@ run_alone() {
 # Removes the shared files of the tests from a directory, and what killed tests have left behind.
 sweep() {
     local find=(find /proc -mindepth 2 -maxdepth 2 '(' -name exe -o -name cwd ')' -lname "$1/patroni-test-*")
+    # A process that writes to a frozen file system cannot be killed.
+    awk -v tmp="$1/patroni-test-" 'index($2, tmp) == 1 && $3 == "ext4" { print $2 }' /proc/mounts 2>/dev/null |
+        xargs -rn1 fsfreeze --unfreeze 2>/dev/null || true
     # In a container, root cannot read these links for the processes of user postgres.
     { "${find[@]}" || true; [ "$(id -u)" -ne 0 ] || setpriv --reuid postgres --regid postgres --clear-groups "${find[@]}" || true; } \
         2>/dev/null | cut -d/ -f3 | sort -u | xargs -r kill -KILL 2>/dev/null || true

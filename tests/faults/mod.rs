@@ -9,6 +9,7 @@
 pub mod checker;
 mod client;
 mod cluster;
+mod compare;
 mod disk;
 mod kinds;
 mod links;

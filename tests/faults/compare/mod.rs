@@ -1,0 +1,201 @@
+//! Slow and dead parts must do no harm that Python Patroni or the previous release avoids.
+//! See docs/internals/fault-tests.md.
+
+mod outcome;
+mod rows;
+mod trial;
+
+use crate::common::{installed, process, scratch};
+use outcome::Outcome;
+use rows::Row;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::time::Duration;
+use trial::Trial;
+
+/// Between the starts of two clusters, which take most of a row's CPU time.
+const STAGGER: Duration = Duration::from_secs(5);
+
+/// A variable of `make compare`.
+fn option(name: &str) -> Option<String> {
+    std::env::var(format!("PATRONI_COMPARE_{name}")).ok().filter(|value| !value.is_empty())
+}
+
+fn results() -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("compare")
+}
+
+/// A column of the table.
+struct Agent {
+    program: PathBuf,
+    version: String,
+    /// Has a directory for each row, with the logs and the outcome.
+    results: PathBuf,
+    is_reference: bool,
+}
+
+impl Agent {
+    fn reference(bin: &Path) -> Self {
+        let program = bin.join("patroni");
+        let ask = |(language, option): (&str, &str)| {
+            let mut command = Command::new(&program);
+            command.arg(option);
+            let (0, output) = process::run(command) else { return None };
+            Some(format!("{language} {}", output.split_whitespace().nth(1)?))
+        };
+        let version = [("Rust", "--build-version"), ("Python", "--version")].into_iter().find_map(ask);
+        let version = version.unwrap_or_else(|| panic!("{} prints no version", program.display()));
+        Self { program, results: results().join(version.to_lowercase().replace(' ', "-")), version, is_reference: true }
+    }
+
+    fn tested(bin: &Path) -> Self {
+        Self { results: results().join("tested"), is_reference: false, ..Self::reference(bin) }
+    }
+
+    fn outcome_file(&self, row: &Row) -> PathBuf {
+        self.results.join(&row.name).join("outcome.json")
+    }
+
+    fn outcome(&self, row: &Row) -> Option<Outcome> {
+        let (definition, outcome): (String, Outcome) =
+            serde_json::from_slice(&fs::read(self.outcome_file(row)).ok()?).ok()?;
+        (definition == row.definition()).then_some(outcome)
+    }
+
+    /// Stores the outcome, unless the row cannot be staged.
+    fn run(&self, row: &Row) {
+        let mut trial = Trial::new(row, Some(self.program.clone()), &self.results.join(&row.name));
+        let outcome = trial.run();
+        if !self.is_reference {
+            // This panics if the agent has logged a violated invariant.
+            drop(trial);
+        }
+        println!("{} {}, {}: {outcome}", jiff::Zoned::now().strftime("%T"), row.name, self.version);
+        fs::write(self.outcome_file(row), serde_json::to_vec(&(row.definition(), outcome)).unwrap()).unwrap();
+    }
+}
+
+/// The user postgres may have no access to the original directory.
+fn accessible_copy(bin: &Path) -> PathBuf {
+    let names = ["patroni", "patronictl", "patroni-guard"];
+    let programs = names.map(|name| bin.join(name));
+    programs.iter().for_each(|program| assert!(program.exists(), "{} is missing", program.display()));
+    scratch::shared("release", &programs, |copy| {
+        for name in names {
+            fs::copy(bin.join(name), copy.join(name)).unwrap();
+        }
+    })
+}
+
+/// Runs what has no stored outcome. Each trial has a thread, which it moves into its own network.
+fn run_all(rows: &[Row], agents: &[Agent]) {
+    let jobs = option("JOBS").map_or(8, |text| text.parse::<usize>().expect("JOBS must be a number"));
+    let trials = rows.iter().flat_map(|row| agents.iter().map(move |agent| (row, agent)));
+    let queue = Mutex::new(trials.filter(|(row, agent)| agent.outcome(row).is_none()));
+    let next = || {
+        let mut queue = queue.lock().unwrap();
+        queue.next().inspect(|_| std::thread::sleep(STAGGER))
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..jobs {
+            scope.spawn(move || {
+                while let Some((row, agent)) = next() {
+                    let thread = std::thread::Builder::new().name(format!("{}, {}", row.name, agent.version));
+                    // A panic leaves no outcome, which fails the row.
+                    thread.spawn_scoped(scope, move || agent.run(row)).unwrap().join().ok();
+                }
+            });
+        }
+    });
+}
+
+/// The Markdown table, and the rows that fail.
+fn judge(rows: &[Row], agents: &[Agent]) -> (String, Vec<String>) {
+    let versions: Vec<&str> = agents.iter().map(|agent| agent.version.as_str()).collect();
+    let mut table = format!("| action | condition | members | {} | remark |\n", versions.join(" | "));
+    table += &format!("|{}\n", "---|".repeat(agents.len() + 4));
+    let mut failures = Vec::new();
+    for row in rows {
+        let outcomes: Vec<_> = agents.iter().map(|agent| agent.outcome(row)).collect();
+        let mut fail = |agent: &Agent, reason: &str| {
+            failures.push(format!("{}: {reason}; see {}", row.name, agent.results.join(&row.name).display()));
+        };
+        let mut cells = Vec::new();
+        for (agent, outcome) in agents.iter().zip(&outcomes) {
+            cells.push(outcome.as_ref().map_or("no outcome".to_owned(), Outcome::to_string));
+            if outcome.is_none() {
+                fail(agent, "no outcome");
+            }
+        }
+        let mut remarks: Vec<String> = row.trade.iter().map(|trade| format!("trade: {}", trade.name)).collect();
+        if let [Some(python), Some(previous), Some(ours)] = &outcomes[..] {
+            // Smaller differences depend on the moment in the agents' cycles.
+            if ours.downtime > python.downtime.min(previous.downtime) + 5.0 {
+                remarks.push("slower".to_owned());
+            }
+            let worse = ours.worse_than([python, previous], row.trade.as_ref().map_or(&[][..], |trade| &trade.accepts));
+            if !worse.is_empty() {
+                remarks.push("**fails**".to_owned());
+                fail(&agents[2], &format!("{worse:?}"));
+            }
+        }
+        let members = format!("{}, {:?}", row.members, row.mode).to_lowercase().replace("hronous", "");
+        let (cells, remarks) = (cells.join(" | "), remarks.join("; "));
+        table += &format!("| {} | {} | {members} | {cells} | {remarks} |\n", row.action, row.condition);
+    }
+    (table, failures)
+}
+
+#[apply(system_test)]
+#[needs(Request, Etcd3, Python, Network, LoopDevices)]
+fn all_rows() {
+    let only = regex_lite::Regex::new(&option("ONLY").unwrap_or_default()).expect("ONLY must be a regular expression");
+    let mut rows = Row::all();
+    rows.retain(|row| only.is_match(&row.name));
+    assert!(!rows.is_empty(), "ONLY matches no row of rows.yml");
+    let previous = accessible_copy(Path::new(&option("PREVIOUS").expect("set PREVIOUS")));
+    let mut agents = vec![Agent::reference(&installed::python_bin()), Agent::reference(&previous)];
+    let built = Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap();
+    let bin = option("AGENT").map_or(built.to_owned(), PathBuf::from);
+    if bin != Path::new("none") {
+        let tested = Agent::tested(&accessible_copy(&bin));
+        for file in rows.iter().map(|row| tested.outcome_file(row)).filter(|file| file.exists()) {
+            fs::remove_file(file).unwrap();
+        }
+        agents.push(tested);
+    }
+    run_all(&rows, &agents);
+    let (table, failures) = judge(&rows, &agents);
+    let file = results().join("table.md");
+    fs::write(&file, &table).unwrap();
+    println!("\n{table}\nThis table is in {}.", file.display());
+    assert!(failures.is_empty(), "these rows fail:\n{}", failures.join("\n"));
+}
+
+/// For rows in which Python Patroni does no harm.
+fn does_no_harm(name: &str) {
+    let row = Row::all().into_iter().find(|row| row.name == name).expect("a row of rows.yml");
+    let logs = results().join("short").join(name);
+    let outcome = Trial::new(&row, None, &logs).run();
+    assert!(outcome.harms.is_empty(), "{outcome}; see {}", logs.display());
+}
+
+#[apply(system_test)]
+#[needs(Etcd3, Network)]
+fn a_switchover_over_a_stalled_link_loses_no_commit() {
+    does_no_harm("switchover-link-stalls");
+}
+
+#[apply(system_test)]
+#[needs(Etcd3, Network)]
+fn a_service_stop_over_a_stalled_link_loses_no_commit() {
+    does_no_harm("stop-link-stalls");
+}
+
+#[apply(system_test)]
+#[needs(Etcd3, Network)]
+fn a_restart_during_a_slow_copy_leaves_the_archive_intact() {
+    does_no_harm("restart-archive-stalls");
+}

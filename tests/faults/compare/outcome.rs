@@ -1,0 +1,82 @@
+//! What was observed in a row, and the verdict.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Harm {
+    LostRows,
+    Overlap,
+    MissingFiles,
+    DamagedFiles,
+    StrandedMembers,
+    DeletedData,
+    NoPrimary,
+}
+
+impl Harm {
+    fn describe(self, count: usize) -> String {
+        let plural = if count == 1 { "" } else { "s" };
+        match self {
+            Self::LostRows => format!("{count} row{plural} lost"),
+            Self::Overlap => "two primaries".to_owned(),
+            Self::MissingFiles => format!("{count} archive file{plural} missing"),
+            Self::DamagedFiles => format!("{count} archive file{plural} damaged"),
+            Self::StrandedMembers => format!("{count} member{plural} stranded"),
+            Self::DeletedData => "data directory deleted".to_owned(),
+            Self::NoPrimary => "no primary".to_owned(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Outcome {
+    /// No count is zero.
+    pub harms: BTreeMap<Harm, usize>,
+    /// The longest time without a commit, in seconds.
+    pub downtime: f64,
+    /// How often another member became the primary.
+    pub moves: usize,
+}
+
+impl Outcome {
+    pub fn add(&mut self, harm: Harm, count: usize) {
+        if count > 0 {
+            *self.harms.entry(harm).or_default() += count;
+        }
+    }
+
+    /// The harms that either reference has avoided, except those that a trade accepts.
+    pub fn worse_than(&self, references: [&Self; 2], accepted: &[Harm]) -> Vec<Harm> {
+        let is_avoidable = |harm: &Harm| references.iter().any(|other| !other.harms.contains_key(harm));
+        self.harms.keys().copied().filter(|harm| is_avoidable(harm) && !accepted.contains(harm)).collect()
+    }
+}
+
+/// A cell of the table.
+impl fmt::Display for Outcome {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:.0} s", self.downtime.ceil())?;
+        match self.moves {
+            0 => {}
+            1 => write!(out, ", moved")?,
+            moves => write!(out, ", moved {moves} times")?,
+        }
+        self.harms.iter().try_for_each(|(harm, count)| write!(out, ", **{}**", harm.describe(*count)))
+    }
+}
+
+#[apply(system_test)]
+fn a_harm_fails_a_row_if_either_reference_avoids_it() {
+    let with = |harm| Outcome { harms: [(harm, 1)].into(), ..Outcome::default() };
+    let (clean, lossy, split) = (Outcome::default(), with(Harm::LostRows), with(Harm::Overlap));
+    assert_eq!(lossy.worse_than([&clean, &lossy], &[]), [Harm::LostRows]);
+    assert_eq!(lossy.worse_than([&lossy, &split], &[]), [Harm::LostRows]);
+    assert_eq!(lossy.worse_than([&lossy, &lossy], &[]), []);
+    assert_eq!(lossy.worse_than([&clean, &clean], &[Harm::LostRows]), []);
+    assert_eq!(split.worse_than([&clean, &clean], &[Harm::LostRows]), [Harm::Overlap]);
+    let slow = Outcome { downtime: 60.0, moves: 2, ..Outcome::default() };
+    assert_eq!(slow.worse_than([&clean, &clean], &[]), []);
+}
