@@ -32,6 +32,8 @@ faults:
   - {name: partition, at: [primary, standby, witness], effect: loss, seconds: 20, run: cut_off 10.0.0.0/24, end: reconnect}
   - {name: partition-with-clients, at: [primary, standby2], effect: loss, seconds: 20, run: cut_off 10.0.0.1-10.0.0.4, end: reconnect}
   - {name: disk-slow, at: [primary, standby], effect: delay, seconds: 15, run: slow_disk, end: pkill -KILL -x strace}
+  - {name: link-stalled, weight: 2, at: [primary, standby], effect: delay, seconds: 11, run: stall_link 11, end: reconnect}
+  - {name: replay-slow, weight: 2, at: [standby, standby2], effect: delay, seconds: 15, run: slow_replay 15}
   - {name: disk-full, at: [primary, standby], effect: hang, seconds: 15, reported: disk, run: fill_disk, end: free_disk}
   - {name: repository-down, weight: 2, at: [repository], seconds: 20, reported: archiv, run: pkill -KILL -x minio, end: start_s3}
   - {name: repository-hangs, at: [repository], seconds: 20, reported: archiv, run: pkill -STOP -x minio, end: pkill -CONT -x minio}

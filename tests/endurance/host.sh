@@ -215,6 +215,24 @@ slow_disk() {
     within 10 grep -q '^TracerPid:.[1-9]' "/proc/$(cat /run/patroni.pid)/status" || [ -n "$OVERLAPS" ]
 }
 
+# Drops the packets of this host's replication connections for some seconds. The proxies use the same server port.
+stall_link() {
+    local pid ports
+    ports=$(for pid in $(pgrep -u postgres -f 'walsender|walreceiver'); do ss -Htnp | grep "pid=$pid," || true; done |
+        awk '{ sub(/.*:/, "", $4); sub(/.*:/, "", $5); print $5 " . " $4 }' | paste -sd,)
+    nft "table ip cut { set ports { type inet_service . inet_service; timeout $1s; ${ports:+elements = { $ports \};} };
+        chain in { type filter hook input priority 0; tcp sport . tcp dport @ports drop; }; }"
+    [ -n "$ports$OVERLAPS" ]
+}
+
+# For some seconds, each read of the startup process takes three.
+slow_replay() {
+    local pid
+    pid=$(pgrep -u postgres -f 'postgres: .*startup') || [ -n "$OVERLAPS" ]
+    daemon strace timeout -s KILL "$1" strace -qq -o /dev/null -e trace=pread64 -e inject=pread64:delay_exit=3s -p "$pid"
+    [ -n "$OVERLAPS" ] || within 10 grep -q '^TracerPid:.[1-9]' "/proc/$pid/status"
+}
+
 # Shrinking the file system takes no memory. The file uses up the rest.
 fill_disk() {
     df --output=size $DISK | tail -1 >/run/disk-size
