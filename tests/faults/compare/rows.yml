@@ -86,12 +86,12 @@ rows:
       - power_on: 0
   - name: lost-host-catch-up-stalls
     action: lost host
-    condition: only a `nofailover` standby has the last rows, and replication from it stalls for 60 s
+    condition: only a `nofailover` standby has the last local commits, and replication from it stalls for 60 s
+    mode: synchronous
     members: 3
     prepare: sed -i /nofailover/s/false/true/ postgres-2/patroni.yml
-    only_staged_commits: true
     steps:
-      - run: stall_link 1; commit 0; within 30 has_all_rows 2; lacks_rows 1
+      - run: stall_link 1; commit 0 local; within 30 has_all_rows 2; lacks_rows 1
       - power_off: 0
       - run: sleep 60; release_link 1; expect_primary 60
       - power_on: 0
@@ -140,6 +140,7 @@ rows:
     members: 2
     settings: *any_lag
     only_staged_commits: true
+    trade: {name: silent archive, accepts: [lost_rows]}
     steps:
       - run: stall 1 restore; stall_link 1; commit 0; archive_wal 0; lacks_rows 1
       - power_off: 0
@@ -167,10 +168,14 @@ rows:
       - power_on: 0
   - name: stop-starting-standby-stalls
     action: service stop of a standby
-    condition: its start stalls for 40 s
+    condition: its start stalls for 46 s
     members: 2
     steps:
-      - run: stall 1 restore; restart 1; await_log 1 'starting PostgreSQL'; reached 1 restore; suspend_process 1 startup
+      - stop: 1
+      - await_exit: 1
+      - run: stall 1 restore
+      - start: 1
+      - run: reached 1 restore; suspend_process 1 startup; sleep 6
       - run: fails sql 1 SELECT; release 1 restore
       - stop: 1
       - run: sleep 40; resume_processes
@@ -322,6 +327,7 @@ rows:
     condition: a logical client hangs, with `wal_sender_timeout` 0
     members: 2
     settings: *logical
+    trade: {name: stalled subscriber}
     steps:
       - run: subscribe; kill -STOP $(<subscriber); publish 500; switchover; await_shutdown 0; expect_primary 75; kill -KILL $(<subscriber)
 
@@ -360,6 +366,16 @@ rows:
       - inject: agent killed
       - run: within 90 is_promoted 1; sleep 5
       - repair: agent killed
+  - name: agent-frozen
+    action: none
+    condition: the primary's agent hangs
+    mode: synchronous
+    members: 2
+    trade: {name: hung agent}
+    steps:
+      - inject: agent frozen
+      - run: within 90 is_promoted 1; sleep 5
+      - repair: agent frozen
   - name: lost-host
     action: lost host
     condition: none
