@@ -27,10 +27,11 @@ const END_CONFLICTS: &str = "WITH startup AS (SELECT pid, wait_event_type, wait_
     WHERE pg_catalog.pg_is_in_recovery()";
 
 const WAL_SENDERS: &str = "SELECT r.pid, r.application_name, s.slot_name, CASE WHEN s.slot_type = 'logical' THEN \
-        greatest(pg_catalog.pg_wal_lsn_diff(CASE WHEN pg_catalog.pg_is_in_recovery() \
-            THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_lsn() END, \
-            coalesce(nullif(r.sent_lsn, '0/0'), s.restart_lsn)), 0) END \
-    FROM pg_catalog.pg_stat_replication r LEFT JOIN pg_catalog.pg_replication_slots s ON s.active_pid = r.pid";
+        greatest(pg_catalog.pg_wal_lsn_diff(e.lsn, coalesce(nullif(r.sent_lsn, '0/0'), s.restart_lsn)), 0) END, \
+        greatest(pg_catalog.pg_wal_lsn_diff(e.lsn, s.restart_lsn), 0) \
+    FROM pg_catalog.pg_stat_replication r LEFT JOIN pg_catalog.pg_replication_slots s ON s.active_pid = r.pid, \
+        (SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() \
+            ELSE pg_catalog.pg_current_wal_lsn() END AS lsn) e";
 
 /// Both queries need PostgreSQL 10.
 fn is_supported(connection: &LocalConnection) -> bool {
@@ -64,6 +65,7 @@ pub(super) async fn wal_senders(connection: &LocalConnection) -> Result<Vec<WalS
             application_name,
             slot,
             logical_backlog: row.parse(3),
+            retained: row.parse(4)?,
         })
     });
     Ok(senders.collect())

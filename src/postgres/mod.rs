@@ -139,6 +139,8 @@ pub struct WalSender {
     pub slot: String,
     /// For logical replication, the bytes of WAL that it has not decoded yet.
     pub logical_backlog: Option<u64>,
+    /// The bytes of WAL that its slot retains.
+    pub retained: u64,
 }
 
 /// Operations on a server and its files. Implemented for real servers and for the simulation.

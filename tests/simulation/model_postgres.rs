@@ -238,6 +238,7 @@ impl PostgresControl for ModelPostgres {
             application_name: inner.name(standby),
             slot: String::new(),
             logical_backlog: None,
+            retained: 0,
         };
         Ok((0..inner.nodes.len()).filter(|node| *node != self.node).map(sender).collect())
     }

@@ -38,13 +38,23 @@ fn is_permanent(context: &JobContext, slot: &str) -> bool {
     is_copied && !context.needs_archiver && global.slots.get(slot).and_then(permanent_slots::kind).is_some()
 }
 
-/// Changes while a sender decodes WAL or its client takes data, but not with keepalives.
-async fn logical_progress(context: &JobContext, postmaster: Postmaster, sender: &WalSender) -> Option<u64> {
-    if !context.control().no_clients(postmaster).await {
-        return None;
-    }
-    let progress = context.control().sender_progress(postmaster).into_iter().find(|it| it.process == sender.process)?;
-    Some((progress.pages << 16).wrapping_add(progress.unsent / WAL_PAGE))
+/// Changes while a sender decodes WAL or its client takes data, but not with keepalives. At the end of WAL a sender
+/// rereads the last page in a loop, so no more I/O counts than decoding its slot can need, with spill files and catalogs.
+fn logical_progress(first: SenderProgress, now: SenderProgress, retained: u64) -> u64 {
+    let needed = retained.saturating_mul(4).saturating_add(64 << 20) / WAL_PAGE;
+    let pages = now.pages.saturating_sub(first.pages).min(needed);
+    (pages << 16).wrapping_add(now.unsent / WAL_PAGE)
+}
+
+async fn logical_stalls(context: &JobContext, postmaster: Postmaster, sender: &WalSender) {
+    let look = || context.control().sender_progress(postmaster).into_iter().find(|it| it.process == sender.process);
+    let first = look();
+    let progress = async || {
+        // A session that has not exited can still commit.
+        let is_final = context.control().no_clients(postmaster).await;
+        is_final.then_some(logical_progress(first?, look()?, sender.retained))
+    };
+    unchanged_for(LOGICAL_STALL_TIMEOUT, progress).await;
 }
 
 /// Disconnects the logical replication clients that lose nothing by it, or have stalled. `hands_over`: a primary stops
@@ -56,7 +66,7 @@ pub(super) async fn end_logical(context: &JobContext, postmaster: Postmaster, se
         if !hands_over || is_permanent(context, &sender.slot) {
             tokio::time::sleep((SENDER_GRACE + Duration::from_secs(backlog >> 20)).min(MAX_SENDER_GRACE)).await;
         } else {
-            unchanged_for(LOGICAL_STALL_TIMEOUT, async || logical_progress(context, postmaster, sender).await).await;
+            logical_stalls(context, postmaster, sender).await;
         }
         if context.control().end_sender(sender.process) {
             let (slot, seconds) = (&sender.slot, context.server.clock.mono().since(began).as_secs());
@@ -101,5 +111,20 @@ pub(super) async fn end_stalled(context: &JobContext, postmaster: Postmaster, se
         }
         // A sender blocks on its error message until it is signalled again.
         ended.retain(|process| context.control().end_sender(*process));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::postgres::SenderProcess;
+
+    #[test]
+    fn rereading_the_last_page_and_keepalives_are_no_progress() {
+        let at = |pages, unsent| SenderProgress { process: SenderProcess { pid: 1, start_ticks: 0 }, pages, unsent };
+        let progress = |pages, unsent| logical_progress(at(1_000_000, 0), at(pages, unsent), 1 << 30);
+        assert_ne!(progress(1_100_000, 0), progress(1_100_001, 0));
+        assert_ne!(progress(2_000_000, 90_000), progress(2_000_000, 50_000));
+        assert_eq!(progress(2_000_000, 0), progress(3_000_000, 23));
     }
 }

@@ -7,7 +7,7 @@ use crate::cluster::{ControlState, PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::provision::archive::ARCHIVER_TIMEOUT;
-use crate::postgres::{PgError, ShutdownPoint};
+use crate::postgres::{PgError, ShutdownPoint, WalSender};
 use std::time::Duration;
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -174,7 +174,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
         () = watched => return Ok(()),
         () = context.cancelled() => return Err(PgError::Cancelled),
         () = over => warn!("{TIMED_OUT}"),
-        () = stalls(context, postmaster, stall_timeout) => warn!("{TIMED_OUT}"),
+        () = stalls(context, postmaster, &senders, stall_timeout) => warn!("{TIMED_OUT}"),
         () = archiver_stalls(context, postmaster, plan), if plan.mode == StopMode::Fast && !context.needs_archiver => {
             warn!("Not waiting for archive_command, which delays the shutdown. The remaining WAL is archived later");
         }
@@ -244,10 +244,13 @@ async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
 
 /// Returns when the stop has made no progress for too long: first the WAL senders and the checkpointer, and after the
 /// shutdown checkpoint the senders and the archiver.
-async fn stalls(context: &JobContext, postmaster: Postmaster, limit: Duration) {
+async fn stalls(context: &JobContext, postmaster: Postmaster, senders: &[WalSender], limit: Duration) {
     let progress = async || match point(context).await {
         None => {
-            let sent: u64 = context.control().sender_progress(postmaster).iter().map(|sender| sender.pages).sum();
+            // A logical sender that was not listed has no timeout of its own.
+            let mut progress = context.control().sender_progress(postmaster);
+            progress.retain(|it| senders.iter().any(|sender| sender.process == it.process));
+            let sent: u64 = progress.iter().map(|sender| sender.pages).sum();
             context.control().checkpointer_writes(postmaster).map(|written| written.wrapping_add(sent))
         }
         Some(_) => context.control().shipping_io(postmaster),
