@@ -27,7 +27,7 @@ pub(super) enum UnsentWal {
 pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<(), Stop> {
     let server = &cycle.view.server;
     let Some((postmaster, signalled_at)) = server.last_stop else { return Ok(()) };
-    if server.facts.postmaster != Some(postmaster) || server.facts.recovery_files || !server.no_clients {
+    if server.facts.postmaster != Some(postmaster) || server.facts.recovery_files {
         return Ok(());
     }
     if cycle.view.now.since(signalled_at) < SPARE_TIMEOUT {
@@ -66,7 +66,7 @@ fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop>
     let Some(control) = &cycle.view.server.facts.control else { return Ok(None) };
     // Until the first checkpoint after a promotion, the control file names the wrong segments.
     let is_current = control.timeline >= cycle.facts.cluster_timeline;
-    if !is_current || demote::shut_down_point(cycle).is_some() {
+    if !is_current || !cycle.view.server.no_clients || demote::shut_down_point(cycle).is_some() {
         return Ok(None);
     }
     let successors = candidates::survey(cycle, Some(control.checkpoint_lsn))?.successors;

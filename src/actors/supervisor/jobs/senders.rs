@@ -49,11 +49,11 @@ fn logical_progress(first: SenderProgress, now: SenderProgress, retained: u64) -
 async fn logical_stalls(context: &JobContext, postmaster: Postmaster, sender: &WalSender) {
     let look = || context.control().sender_progress(postmaster).into_iter().find(|it| it.process == sender.process);
     let first = look();
-    let progress = async || {
-        // A session that has not exited can still commit.
-        let is_final = context.control().no_clients(postmaster).await;
-        is_final.then_some(logical_progress(first?, look()?, sender.retained))
-    };
+    // A session that has not exited can still commit.
+    while !context.control().no_clients(postmaster).await {
+        tokio::time::sleep(POLL).await;
+    }
+    let progress = async || Some(logical_progress(first?, look()?, sender.retained));
     unchanged_for(LOGICAL_STALL_TIMEOUT, progress).await;
 }
 
