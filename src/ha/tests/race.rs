@@ -56,7 +56,8 @@ fn position_decides() {
 #[test]
 fn a_member_on_a_full_disk_leaves_the_race_to_those_with_room() {
     let b = |lsn, disk_full| PeerStatus { disk_full, ..peer("b", lsn) };
-    wins(cluster(), world().peer(b(2000, true)));
+    let catches_up = "holding the leader lock and catching up from b before the promotion";
+    assert!(says(cluster(), world().peer(b(2000, true)), catches_up).asked.contains(&Command::AcquireLeader));
     let primary = PeerStatus { in_recovery: Some(false), ..b(0, true) };
     assert!(stands_back(cluster(), world().peer(primary)).logged("Primary (b) is still alive"));
     let full = || cluster().change(|v| v.server.facts.disk_full = true);

@@ -22,8 +22,12 @@ pub(super) enum Progress {
 
 pub(super) fn progress(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>) -> Progress {
     let is_lossless = count.election.mode() != SynchronousMode::Off || count.election.request.is_some();
-    let is_wanted = is_lossless || takeover.origin == Origin::ElectedToCatchUp;
-    let Some(name) = count.own.source.as_deref().filter(|_| is_wanted) else { return Progress::CaughtUp };
+    let Some(name) = count.own.source.as_deref() else { return Progress::CaughtUp };
+    // Patroni would elect that standby, and keep its commits.
+    let has_given_way = count.election.answers.iter().any(|peer| peer.name == name && peer.disk_full);
+    if !is_lossless && !has_given_way && takeover.origin != Origin::ElectedToCatchUp {
+        return Progress::CaughtUp;
+    }
     let has_reached_goal = takeover.catch_up.is_some_and(|catch_up| count.status.wal_end().received >= catch_up.goal);
     if has_reached_goal && count.own.obstacle().is_none() && !lacks_wal_of_switchover(cycle, count) {
         return Progress::CaughtUp;
