@@ -253,6 +253,17 @@ rows:
       - inject: disk full on the primary
       - run: fails sql 0 'CREATE TABLE large AS SELECT generate_series(1, 10000)'; await_log 0 'No space left'; sleep 30
       - repair: disk full on the primary
+  - name: lost-host-standby-disk-full
+    action: lost host
+    condition: only one standby has the last rows, and its disk is full for 70 s
+    members: 3
+    steps:
+      - run: stall_link 2; commit 0; within 30 has_all_rows 1; lacks_rows 2
+      - run: mountpoint -q postgres-1/disk; fails dd if=/dev/zero of=postgres-1/disk/filler bs=64k count=32k
+      - power_off: 0
+      - run: release_link 2; sleep 70; rm postgres-1/disk/filler; expect_primary 90
+      - power_on: 0
+    only_staged_commits: true
 
   # ---- The server
   - name: catalog-locked
@@ -342,6 +353,16 @@ rows:
       - inject: store stopped
       - run: sleep 45; logged 0 'received .* shutdown request'; resume_processes
       - repair: store stopped
+  - name: switchover-dcs-stalls
+    action: switchover
+    condition: the DCS is down for 40 s from `pre_promote` on, before a timeline is reserved
+    members: 2
+    steps:
+      - run: commit 0; stall 1 pre_promote; switchover; reached 1 pre_promote
+      - inject: store stopped
+      - run: release 1 pre_promote; sleep 40
+      - repair: store stopped
+      - run: expect_primary 120
 
   # ---- Ordinary failures
   - name: switchover
