@@ -12,6 +12,7 @@ pub mod data_dir;
 pub mod debian;
 mod detach;
 pub mod files;
+mod inspector;
 pub mod instance;
 pub mod monitoring;
 pub mod mpp;

@@ -1,10 +1,10 @@
 //! Which WAL senders a stopping primary may terminate. PostgreSQL waits for a stalled one until `wal_sender_timeout`,
 //! and a link that recovers in that time still delivers the last commits.
 
-use super::{candidates, demote};
+use super::candidates;
 use crate::cluster::slot_name;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, Outcome};
+use crate::ha::{Command, JobPhase, Outcome};
 use crate::types::Lsn;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -66,7 +66,8 @@ fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop>
     let Some(control) = &cycle.view.server.facts.control else { return Ok(None) };
     // Until the first checkpoint after a promotion, the control file names the wrong segments.
     let is_current = control.timeline >= cycle.facts.cluster_timeline;
-    if !is_current || !cycle.view.server.no_clients || demote::shut_down_point(cycle).is_some() {
+    let is_shut_down = cycle.view.server.job.as_ref().is_some_and(|job| matches!(job.phase, JobPhase::ShutDown { .. }));
+    if !is_current || !cycle.view.server.no_clients || is_shut_down {
         return Ok(None);
     }
     let successors = candidates::survey(cycle, Some(control.checkpoint_lsn))?.successors;

@@ -96,7 +96,6 @@ struct Inner {
 }
 
 impl Server {
-    /// The data directory counts as inaccessible until the first inspection.
     pub fn new(
         control: Rc<dyn PostgresControl>,
         clock: Clock,
@@ -104,27 +103,11 @@ impl Server {
         wake: Recipient<Wake>,
     ) -> Rc<Self> {
         let at = clock.mono();
-        let facts = ServerFacts {
-            at,
-            data_dir: DataDir::Inaccessible("not inspected yet".to_owned()),
-            postmaster: None,
-            control: None,
-            recovery_files: false,
-            backup_label: false,
-            disk_full: false,
-            newest_timeline: None,
-            start_failure: None,
-            recovery_target: None,
-            fetched_bytes: None,
-            fetch_pid: None,
-            upgrade_files: None,
-            unfinished: None,
-        };
         let report = ServerReport {
             state: PgState::Stopped,
             state_since: at,
             role: Role::Uninitialized,
-            facts,
+            facts: not_inspected(at),
             readiness: Readiness::Unknown,
             probed_at: None,
             version: None,
@@ -462,6 +445,26 @@ impl Server {
 
     pub fn end_checkpoint(&self) {
         self.checkpointing.set(false);
+    }
+}
+
+/// The data directory counts as inaccessible until the first inspection.
+fn not_inspected(at: Mono) -> ServerFacts {
+    ServerFacts {
+        at,
+        data_dir: DataDir::Inaccessible("not inspected yet".to_owned()),
+        postmaster: None,
+        control: None,
+        recovery_files: false,
+        backup_label: false,
+        disk_full: false,
+        newest_timeline: None,
+        start_failure: None,
+        recovery_target: None,
+        fetched_bytes: None,
+        fetch_pid: None,
+        upgrade_files: None,
+        unfinished: None,
     }
 }
 

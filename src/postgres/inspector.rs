@@ -1,20 +1,30 @@
 //! Inspects the data directory, the control file and the processes, without a connection.
 
-use super::Server;
+use super::configuration::state::Configuration;
+use super::configuration::{recovery_target, restore_gate};
+use super::data_dir::controldata::ControlFile;
+use super::data_dir::disk_room::DiskRoom;
+use super::data_dir::newest_timeline::NewestTimeline;
+use super::data_dir::{directory, unfinished};
+use super::process::postmaster;
+use super::process::start_log::StartLog;
+use super::{backup, blockers, programs};
 use crate::cluster::{NodeStatus, ServerFacts};
-use crate::postgres::configuration::{recovery_target, restore_gate};
-use crate::postgres::data_dir::{directory, unfinished};
-use crate::postgres::process::postmaster;
-use crate::postgres::{backup, blockers, programs};
 
-impl Server {
-    pub(super) async fn facts(&self) -> ServerFacts {
-        let instance = &*self.instance;
+#[derive(Default)]
+pub(super) struct Inspector {
+    disk_room: DiskRoom,
+    newest_timeline: NewestTimeline,
+}
+
+impl Inspector {
+    pub async fn look(&self, configuration: &Configuration, control: &ControlFile, start_log: &StartLog) -> ServerFacts {
+        let instance = &*configuration.instance;
         let (directory, data_dir) = (instance.data_dir(), directory::look(&instance.data_dir()));
         if let Some(major) = data_dir.major() {
             programs::select(instance, major).await;
         }
-        let control = self.control.read_or_remembered(|| postmaster::find(instance).is_some()).await;
+        let control = control.read_or_remembered(|| postmaster::find(instance).is_some()).await;
         let at = instance.clock().mono();
         let newest_timeline = self.newest_timeline.look(instance, &data_dir, control.as_ref()).await;
         let postmaster = postmaster::find(instance);
@@ -33,12 +43,12 @@ impl Server {
             recovery_files,
             backup_label: instance.has_file("backup_label"),
             disk_full: self.disk_room.is_full(&directory, recovery_files),
-            recovery_target: recovery_files.then(|| recovery_target::pending(&self.configuration)).flatten(),
+            recovery_target: recovery_files.then(|| recovery_target::pending(configuration)).flatten(),
             upgrade_files: backup::saved::look(instance),
             fetched_bytes: may_fetch.then(|| restore_gate::fetched_bytes(instance)).flatten(),
             fetch_pid: postmaster.filter(|_| may_fetch).and_then(blockers::fetch_pid),
             unfinished: None,
-            start_failure: self.start_log.failure(&directory, postmaster.is_some()),
+            start_failure: start_log.failure(&directory, postmaster.is_some()),
         };
         unfinished::apply(instance, facts)
     }

@@ -1,7 +1,5 @@
 //! This member's server. Implements [`PostgresControl`] by delegating to the other modules.
 
-mod facts;
-
 use super::archiving::ArchiveKeeper;
 use super::backup::{self, Activity};
 use super::configuration::places::postgresql_conf;
@@ -11,8 +9,7 @@ use super::configuration::{config_files, config_writer, parameters, sync_names};
 use super::connection::local::{self, LocalConnection};
 use super::connection::{readiness, replication};
 use super::data_dir::controldata::ControlFile;
-use super::data_dir::disk_room::DiskRoom;
-use super::data_dir::newest_timeline::NewestTimeline;
+use super::inspector::Inspector;
 use super::data_dir::{directory, history, unfinished, waldump};
 use super::instance::Instance;
 use super::monitoring::checkup;
@@ -60,8 +57,7 @@ pub struct Server {
     /// The progress of a base backup or rewind.
     progress: ProgressBoard,
     start_log: StartLog,
-    disk_room: DiskRoom,
-    newest_timeline: NewestTimeline,
+    inspector: Inspector,
     timeline_files: TimelineFiles,
     placeholder_archiver: PlaceholderArchiver,
     archive_keeper: Rc<ArchiveKeeper>,
@@ -91,8 +87,7 @@ impl Server {
             callbacks: Callbacks::default(),
             progress: Arc::new(tokio::sync::watch::channel(None).0),
             start_log: StartLog::default(),
-            disk_room: DiskRoom::default(),
-            newest_timeline: NewestTimeline::default(),
+            inspector: Inspector::default(),
             checkups: checkup::Memory::default(),
         }
     }
@@ -121,7 +116,7 @@ impl PostgresControl for Server {
     }
 
     async fn look(&self) -> ServerFacts {
-        self.facts().await
+        self.inspector.look(&self.configuration, &self.control, &self.start_log).await
     }
 
     async fn exited(&self, postmaster: Postmaster) {
