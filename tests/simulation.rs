@@ -221,8 +221,9 @@ fn seeds_that_have_failed_pass() {
 
 #[test]
 fn the_checker_sees_a_primary_without_an_agent_beside_another_one() {
-    let asleep = |seed| Options { guard: GuardLife::Asleep, ..options(seed, Duration::from_secs(3600)) };
-    caught_from(25, "two servers accept writes", asleep);
+    let with = |guard| move |seed| Options { guard, ..in_story(Story::IsolatedWithoutAgent, seed) };
+    caught("two servers accept writes", with(GuardLife::Asleep));
+    play_with(with(GuardLife::There));
 }
 
 fn failsafe(seed: u64, length: Duration) -> Options {

@@ -35,6 +35,8 @@ pub enum Story {
     StrayPromotion,
     /// In quorum mode the agent and the guard of the primary are killed.
     UnguardedPrimary,
+    /// The agent of the primary is killed, and no member reaches its server.
+    IsolatedWithoutAgent,
     /// The DCS is restored to the time before a switchover.
     RestoredDcs,
     /// The primary is lost while the archive does not respond.
@@ -77,6 +79,7 @@ impl Cluster {
                 self.enter_quorum_mode().await;
                 self.lose_agent_and_guard().await
             }
+            Story::IsolatedWithoutAgent => self.isolate_without_agent().await,
             Story::RestoredDcs => self.restore_dcs().await,
             Story::ControlFileLost => self.lose_control_file().await,
             Story::SwitchoverWithLoss(lost) => self.switchover_with_loss(lost).await,
@@ -97,6 +100,15 @@ impl Cluster {
         }
         (0..self.nodes()).for_each(|node| Fault::NodeLost(node).end(self));
         self.heal("the story", HEAL_BOUND).await;
+    }
+
+    async fn isolate_without_agent(&self) -> Option<()> {
+        let primary = self.primary()?;
+        let faults = [Fault::AgentKilled(primary), Fault::Isolated(primary)];
+        faults.iter().for_each(|fault| fault.begin(self));
+        sleep(FAILOVER).await;
+        faults.iter().for_each(|fault| fault.end(self));
+        Some(())
     }
 
     async fn expect_primary(&self, why: &str) -> Option<usize> {
