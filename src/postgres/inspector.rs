@@ -18,7 +18,12 @@ pub(super) struct Inspector {
 }
 
 impl Inspector {
-    pub async fn look(&self, configuration: &Configuration, control: &ControlFile, start_log: &StartLog) -> ServerFacts {
+    pub async fn look(
+        &self,
+        configuration: &Configuration,
+        control: &ControlFile,
+        start_log: &StartLog,
+    ) -> ServerFacts {
         let instance = &*configuration.instance;
         let (directory, data_dir) = (instance.data_dir(), directory::look(&instance.data_dir()));
         if let Some(major) = data_dir.major() {
