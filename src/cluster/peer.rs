@@ -64,8 +64,8 @@ pub struct PeerStatus {
     /// The start of the last WAL record of a primary that has shut down cleanly and has not been started again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_checkpoint: Option<Lsn>,
-    /// How long ago the last completed test write to its WAL disk began, or the maximum if there is none. `None`: it was
-    /// not asked, or cannot test that.
+    /// The age of the member's last completed test write to `pg_wal`, from its start; `Duration::MAX` if none has
+    /// completed. `None` if the member was not asked, or its agent has no such test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_write_age: Option<Duration>,
 }
