@@ -220,6 +220,14 @@ fn seeds_that_have_failed_pass() {
 }
 
 #[test]
+#[ignore = "known fault: a foreign standby counts as a member that has reconnected"]
+fn a_restarted_primary_keeps_its_sync_standby_beside_a_foreign_one() {
+    let seed = 270_102_010;
+    let outcome = life(initialized(seed, LIFE));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
+#[test]
 fn the_checker_sees_a_primary_without_an_agent_beside_another_one() {
     let with = |guard| move |seed| Options { guard, ..in_story(Story::IsolatedWithoutAgent, seed) };
     caught("two servers accept writes", with(GuardLife::Asleep));
