@@ -47,7 +47,7 @@ impl Archive {
         Self { segment_size, timeline, ancestors: ancestors(history), runs: Vec::new() }
     }
 
-    /// Adds a path of the repository, if it is a complete segment.
+    /// Adds a path of the repository, if it is a complete segment. The paths come in descending order.
     pub fn add(&mut self, path: &str) -> Option<()> {
         let (name, rest) = path.rsplit('/').next()?.split_once('-')?;
         if !is_segment(name) || rest.ends_with(".tmp") {
@@ -56,7 +56,7 @@ impl Archive {
         let part = |at: usize| u32::from_str_radix(name.get(at..at + 8)?, 16).ok();
         let number = u64::from(part(8)?) * ((1 << 32) / self.segment_size) + u64::from(part(16)?);
         match (self.runs.last_mut(), Timeline(part(0)?)) {
-            (Some((last, run)), timeline) if *last == timeline && run.end == number => run.end += 1,
+            (Some((last, run)), timeline) if *last == timeline && run.start == number + 1 => run.start = number,
             (_, timeline) => self.runs.push((timeline, number..number + 1)),
         }
         Some(())
@@ -68,6 +68,11 @@ impl Archive {
 
     pub fn start_of(&self, number: u64) -> Lsn {
         Lsn(number.saturating_mul(self.segment_size))
+    }
+
+    /// The switch point of an ancestor.
+    pub fn end_of(&self, timeline: Timeline) -> Option<Lsn> {
+        self.ancestors.iter().find(|(of, _)| *of == timeline).map(|(_, end)| *end)
     }
 
     /// The segment of a switch point is read from the later timeline.
@@ -129,7 +134,7 @@ mod tests {
     fn windows(segments: &[(u32, u64)], backups: Vec<Backup>) -> (usize, Vec<(u64, Option<String>)>) {
         let ancestors = vec![(Timeline(1), Lsn(0x100 * SIZE + 80))];
         let mut archive = Archive { segment_size: SIZE, timeline: Timeline(3), ancestors, runs: Vec::new() };
-        for (timeline, number) in segments {
+        for (timeline, number) in segments.iter().rev() {
             archive.add(&format!("x/{}-0a.zst", segment_name(Timeline(*timeline), *number, SIZE))).unwrap();
         }
         for rest in [".partial-0a.zst", "-0a.zst.pgbackrest.tmp", ".00000028.backup"] {

@@ -22,18 +22,18 @@ pub(super) async fn abandoned_at(
     contents: &Contents<'_>,
     time: Wall,
 ) -> Result<Option<Timeline>, PgError> {
-    let now = recovery.activity.clock().wall();
     for restored in contents.restores_since_backup(time).await? {
         let left = contents.newest_before(restored).await?;
         let has_later_backup = contents.backups().any(|it| it.timeline < restored && it.ended_at > time);
         let usable = recovery.survey.catalog.backups.iter().rfind(|it| it.ended_at <= time).map(|it| it.stop_lsn);
         let (false, Some(lsn)) = (has_later_backup, usable) else { return Ok(Some(left)) };
         recovery.prepare_reading(lsn).await?;
-        let (old, new) = (contents.survey(left, None, now).await?, contents.survey(restored, None, now).await?);
+        let listed = &recovery.survey.archive;
+        let (old, new) = (contents.along(left, listed).await?, contents.along(restored, listed).await?);
         // The former primary still commits for a moment after the restored timeline has begun.
         let is_earlier = async {
-            Ok(first_commit(Reader { archive: &new.archive, ..recovery.reader() }).await?.is_none_or(|at| at > time)
-                || last_commit(Reader { archive: &old.archive, ..recovery.reader() }).await? > Some(time))
+            Ok(first_commit(Reader { archive: &new, ..recovery.reader() }).await?.is_none_or(|at| at > time)
+                || last_commit(Reader { archive: &old, ..recovery.reader() }).await? > Some(time))
         };
         match is_earlier.await {
             Ok(true) => return Ok(Some(left)),

@@ -83,7 +83,7 @@ impl<'a> Request<'a> {
             Some((data_dir, timeline)) => (*timeline, local_history(data_dir, *timeline)),
             None => (contents.newest_before(Timeline(u32::MAX)).await?, None),
         };
-        let survey = contents.survey(timeline, known, self.activity.clock().wall()).await?;
+        let survey = contents.survey(timeline, known, self.activity).await?;
         let (place, live) = ((self.dir.to_owned(), placement), member.map(|(data_dir, _)| data_dir));
         Ok(Recovery::new(self.repository, installation, survey, place, live, self.activity))
     }

@@ -78,9 +78,10 @@ async fn survey(
     repository: &Repository,
     system_id: &str,
     at: Timeline,
+    activity: &Activity,
 ) -> Result<Survey, PgError> {
     let contents = Contents::read(repository, Some(system_id)).await?;
-    contents.survey(at, local_history(&instance.data_dir(), at), instance.clock().wall()).await
+    contents.survey(at, local_history(&instance.data_dir(), at), activity).await
 }
 
 pub async fn catalog(
@@ -89,7 +90,8 @@ pub async fn catalog(
     system_id: &str,
     at: Timeline,
 ) -> Result<Catalog, PgError> {
-    let mut catalog = survey(instance, repository, system_id, at).await?.catalog;
+    let activity = &Activity::new(instance.clock().clone());
+    let mut catalog = survey(instance, repository, system_id, at, activity).await?.catalog;
     let live = tablespaces(&instance.data_dir());
     if let Some(last) = catalog.backups.last().filter(|_| !live.is_empty()) {
         let saved = repository.tablespaces(&last.label).await?;
@@ -137,7 +139,7 @@ pub async fn verify(
     activity: &Activity,
 ) -> Result<Duration, PgError> {
     remove_verification(instance).await?;
-    let survey = survey(instance, repository, system_id, marker.timeline).await?;
+    let survey = survey(instance, repository, system_id, marker.timeline, activity).await?;
     let installation = Installation::of(instance, survey.major).await?;
     let (dir, live) = (WorkDirectory::new(&instance.data_dir(), "verify").scratch(), Some(instance.data_dir()));
     let placement = Placement::Below(dir.with_file_name("tablespaces"));

@@ -7,6 +7,7 @@ use crate::config::Settings;
 use crate::config::backup::{Policy, command, command_word};
 use crate::postgres::connection::local;
 use crate::postgres::instance::Instance;
+use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::process::program::Program;
 use crate::postgres::{Cancel, PgError};
 use crate::types::digest::{hex, sha256};
@@ -14,11 +15,14 @@ use crate::types::{Timeline, Wall};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 
 /// For one small file. pgBackRest itself retries an unreachable repository for minutes.
 const SHORT: Duration = Duration::from_secs(40);
-/// For a listing of the archive, or one segment.
+/// For work that grows with the data, this is the time without progress.
 const LONG: Duration = Duration::from_mins(5);
 /// The first release of pgBackRest 2 that works with each major version, and that has all options used here.
 const RELEASES: [(u32, u32); 4] = [(13, 41), (16, 46), (17, 52), (18, 55)];
@@ -124,8 +128,10 @@ impl Repository {
     /// `info` exits with 0 whatever it finds, so its status decides.
     async fn info(&self, label: Option<&str>) -> Result<Option<Value>, PgError> {
         let program = self.command("info").arg("--output=json").args(label.map(|label| format!("--set={label}")));
+        // With a label it reads the list of the backup's files.
+        let program = if label.is_some() { program.idle_for_at_most(SHORT) } else { program.within(SHORT) };
         // A message can quote bytes that were decrypted with the wrong passphrase.
-        let output = self.run(program.within(SHORT)).await?.replace(char::is_control, " ");
+        let output = self.run(program).await?.replace(char::is_control, " ");
         let Ok([info]) = serde_json::from_str::<[Value; 1]>(&output) else { return failure(explain(&output)) };
         match info.pointer("/repo/0/status/code").and_then(Value::as_u64) {
             Some(0 | 2) => Ok(Some(info)),
@@ -176,13 +182,36 @@ impl Repository {
         Ok(self.files(&directory, &format!("^{segment}-")).await?.into_values().max())
     }
 
-    /// Passes the paths below a directory to `visit`, in order.
+    /// Passes the paths in an archive to `visit`, in descending order, down to the directory of the segment `oldest`.
     pub(super) async fn walk(
         &self,
-        directory: &str,
+        (archive, oldest): (&str, &str),
+        activity: &Activity,
         visit: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<(), PgError> {
-        self.run(self.command("repo-ls").args([directory, "--recurse"]).read_lines(visit).within(LONG)).await.map(drop)
+        let (count, complete) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
+        let read = {
+            let (count, complete, activity) = (Arc::clone(&count), Arc::clone(&complete), activity.clone());
+            let last_directory = oldest.get(..16).unwrap_or_default().to_owned();
+            move |path: &str| {
+                if path.split_once('/').is_some_and(|(directory, _)| directory < last_directory.as_str()) {
+                    return complete.notify_one();
+                }
+                visit(path);
+                let listed = count.fetch_add(1, Ordering::Relaxed) + 1;
+                if listed.is_multiple_of(1000) {
+                    activity.update(|| format!("listing the archive: {listed} files"));
+                }
+            }
+        };
+        // The default buffer holds back 12,000 names.
+        let program = self.command("repo-ls").args([archive, "--recurse", "--sort=desc", "--buffer-size=16384"]);
+        let names = async move || Some(count.load(Ordering::Relaxed));
+        tokio::select! {
+            result = self.run(program.read_lines(read)) => result.map(drop),
+            () = complete.notified() => Ok(()),
+            () = unchanged_for(LONG, names) => failure(format!("{} does not respond; check its address", self.place)),
+        }
     }
 
     pub(super) async fn read(&self, path: &str) -> Result<String, PgError> {
@@ -230,7 +259,7 @@ impl Repository {
 
     pub(super) async fn has_expired_backups(&self) -> Result<bool, PgError> {
         let program = self.command("expire").env(PAGE_ERROR, "n").args(["--dry-run", "--log-level-console=info"]);
-        Ok(self.run(program.within(LONG)).await?.contains("repo1: expire "))
+        Ok(self.run(program.idle_for_at_most(LONG)).await?.contains("repo1: expire "))
     }
 
     /// Reads the whole repository. `verify` exits with 0 whatever it finds.
@@ -253,7 +282,7 @@ impl Repository {
     /// pgBackRest reads the system identifier from `data_dir`.
     pub(super) async fn fetch_segment(&self, name: &str, to: &Path, data_dir: &Path) -> Result<(), PgError> {
         let program = self.on("archive-get", data_dir).args(["--no-archive-async", name]);
-        self.run(program.arg(std::path::absolute(to).as_deref().unwrap_or(to)).within(LONG)).await.map(drop)
+        self.run(program.arg(std::path::absolute(to).as_deref().unwrap_or(to)).idle_for_at_most(LONG)).await.map(drop)
     }
 
     pub(super) fn restore_command(&self, data_dir: &Path) -> String {
@@ -324,4 +353,51 @@ fn parse_backup(info: &Value) -> Option<(Backup, String)> {
         has_bad_pages: info.get("error").and_then(Value::as_bool) == Some(true),
     };
     Some((backup, first_segment.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Clock;
+
+    /// A listing with these directories, which arrive four minutes apart. The program never exits.
+    async fn listing(directories: &[u8]) -> Result<(), PgError> {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("pgbackrest");
+        let script = format!(
+            "#!/bin/sh\nfor n in 4 3 2 1; do until [ -e {}/$n ]; do sleep 0.01; done; echo 000000010000000$n/x; done\nsleep 600",
+            dir.path().display()
+        );
+        // A file that this process has had open for writing can be busy.
+        let write = ["-c", "printf %s \"$0\" >\"$1\"; chmod +x \"$1\"", &script];
+        assert!(std::process::Command::new("sh").args(write).arg(&program).status().unwrap().success());
+        let policy = Policy::parse(&serde_json::Map::new(), "s");
+        let repository = Repository::new(&program, PathBuf::new(), &policy, &tokio::sync::watch::channel(false).1);
+        let (seen, activity) = (Arc::new(AtomicU64::new(0)), Activity::new(Clock::system()));
+        let counted = Arc::clone(&seen);
+        let visit = move |_: &str| _ = counted.fetch_add(1, Ordering::Relaxed);
+        let feed = async {
+            for (directory, before) in directories.iter().zip(0..) {
+                tokio::time::sleep(Duration::from_mins(4)).await;
+                std::fs::write(dir.path().join(directory.to_string()), "").unwrap();
+                // The paused clock does not advance during blocking work.
+                while seen.load(Ordering::Relaxed) == before {
+                    tokio::task::spawn_blocking(|| std::thread::sleep(Duration::from_millis(5))).await.unwrap();
+                }
+            }
+            std::future::pending().await
+        };
+        let result = tokio::select! {
+            result = repository.walk(("archive", "0000000100000002000000FF"), &activity, visit) => result,
+            never = feed => never,
+        };
+        assert_eq!(seen.load(Ordering::Relaxed), 3);
+        result
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_listing_continues_while_names_arrive_and_ends_below_the_oldest_backup() {
+        assert_eq!(listing(&[4, 3, 2, 1]).await, Ok(()));
+        assert!(listing(&[4, 3, 2]).await.is_err());
+    }
 }

@@ -77,7 +77,8 @@ async fn restore(instance: &Instance, source: &Upstream, cancel: &Cancel) -> Res
     let history = if system.timeline.0 > 1 { Some(session.timeline_history(system.timeline).await?) } else { None };
     drop(session);
     let contents = Contents::read(&repository, Some(&system.system_id)).await?;
-    let survey = contents.survey(system.timeline, history, instance.clock().wall()).await?;
+    let activity = &Activity::printed(|line| info!("pgbackrest: {line}"));
+    let survey = contents.survey(system.timeline, history, activity).await?;
     let window = survey.catalog.open_window();
     let best = window.and_then(|window| survey.catalog.candidates(window.last_lsn()).into_iter().next());
     let (Some(window), Some(backup)) = (window, best.filter(|backup| !backup.has_bad_pages)) else {
@@ -113,7 +114,7 @@ async fn restore(instance: &Instance, source: &Upstream, cancel: &Cancel) -> Res
         clear_leftovers(&dir, &BTreeMap::new())
     };
     on_disk("prepare the data directory", clear).await?;
-    let program = repository.restore(backup, &data_dir, &Activity::printed(|line| info!("pgbackrest: {line}")));
+    let program = repository.restore(backup, &data_dir, activity);
     let program = program.args(kept.iter().map(|(oid, path)| format!("--tablespace-map={oid}={}", path.display())));
     repository.run(program.args(wal_dir.map(|it| format!("--link-map=pg_wal={}", it.display()))).input(marker)).await?;
     survey.write_histories(instance.wal_dir(), Timeline(system.timeline.0.saturating_add(1))).await?;

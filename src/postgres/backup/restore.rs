@@ -110,9 +110,7 @@ impl Work<'_> {
     }
 
     async fn survey(&self, contents: &Contents<'_>, timeline: Timeline) -> Result<Survey, PgError> {
-        contents
-            .survey(timeline, local_history(&self.instance.data_dir(), timeline), self.instance.clock().wall())
-            .await
+        contents.survey(timeline, local_history(&self.instance.data_dir(), timeline), self.activity).await
     }
 
     async fn recovery<'r>(&'r self, repository: &'r Repository, survey: Survey) -> Result<Recovery<'r>, PgError> {

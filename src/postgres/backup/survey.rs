@@ -1,6 +1,7 @@
 //! Reads what a repository can restore along one history.
 
-use super::archive::{Archive, segment_size};
+use super::activity::Activity;
+use super::archive::{Archive, ancestors, segment_size};
 use super::pgbackrest::{Repository, Stanza};
 use super::{failure, on_disk};
 use crate::cluster::backup::{Backup, Catalog, Target, utc};
@@ -122,9 +123,23 @@ impl<'a> Contents<'a> {
         Ok(found)
     }
 
+    /// The segments of a listing along another history. The file of an ancestor may be missing in the archive.
+    pub async fn along(&self, timeline: Timeline, listed: &Archive) -> Result<Archive, PgError> {
+        let ancestors = match listed.timeline == timeline || listed.end_of(timeline).is_some() {
+            true => listed.ancestors.iter().copied().take_while(|(of, _)| *of < timeline).collect(),
+            false => ancestors(&self.history(timeline).await?.unwrap_or_default()),
+        };
+        Ok(Archive { timeline, ancestors, ..listed.clone() })
+    }
+
     /// `known` is the timeline's history file according to a member. The archive may not have it.
-    pub async fn survey(&self, timeline: Timeline, known: Option<String>, now: Wall) -> Result<Survey, PgError> {
-        let (repository, stanza) = (self.repository, &self.stanza);
+    pub async fn survey(
+        &self,
+        timeline: Timeline,
+        known: Option<String>,
+        activity: &Activity,
+    ) -> Result<Survey, PgError> {
+        let (repository, stanza, now) = (self.repository, &self.stanza, activity.clock().wall());
         let history = match known.filter(|text| !history::is_placeholder(text.as_bytes())) {
             Some(text) => text,
             None => self.history(timeline).await?.unwrap_or_default(),
@@ -133,8 +148,10 @@ impl<'a> Contents<'a> {
         let shared = Arc::new(Mutex::new(empty));
         let filled = Arc::clone(&shared);
         let add = move |path: &str| filled.lock().unwrap_or_else(PoisonError::into_inner).add(path).unwrap_or_default();
-        repository.walk(&stanza.archive, add).await?;
-        let archive = shared.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let oldest = stanza.backups.iter().map(|(_, segment)| segment.as_str()).min().unwrap_or_default();
+        repository.walk((&stanza.archive, oldest), activity, add).await?;
+        let mut archive = shared.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        archive.runs.reverse();
         let allowed = self.backups().filter(|backup| self.label.as_ref().is_none_or(|label| *label == backup.label));
         let (backups, mut windows) = archive.windows(allowed.cloned().collect());
         for window in &mut windows {

@@ -35,7 +35,7 @@ async fn choose_history(
     if let Some(timeline) = found.filter(|timeline| *timeline != recovery.survey.archive.timeline) {
         let known =
             recovery.live.as_ref().filter(|_| !contents.is_superseded).and_then(|dir| local_history(dir, timeline));
-        recovery.follow(contents.survey(timeline, known, recovery.activity.clock().wall()).await?);
+        recovery.follow(contents.survey(timeline, known, recovery.activity).await?);
     }
     Ok(())
 }
