@@ -57,7 +57,7 @@ async fn first_commit(reader: Reader<'_>) -> Result<Option<Wall>, PgError> {
     for run in archive.own_runs() {
         let range = start..archive.start_of(run.end);
         for number in run.start.max(archive.number(start))..run.end {
-            if let Some((_, at)) = commits(reader, &range, number).await?.first() {
+            if let Some((_, at)) = commits(reader, &range, number, Wall::MIN).await?.first() {
                 return Ok(Some(*at));
             }
         }
@@ -69,7 +69,7 @@ async fn last_commit(reader: Reader<'_>) -> Result<Option<Wall>, PgError> {
     for run in reader.archive.own_runs().into_iter().rev() {
         let range = Lsn(0)..reader.archive.start_of(run.end);
         for number in run.rev() {
-            if let Some((_, at)) = commits(reader, &range, number).await?.last() {
+            if let Some((_, at)) = commits(reader, &range, number, Wall::MAX).await?.last() {
                 return Ok(Some(*at));
             }
         }
@@ -97,7 +97,7 @@ pub(super) async fn find(
     let guess = first_archived_after(recovery, first..end, time).await?;
     let (mut last, mut is_passed) = (None, false);
     for number in (guess..end).filter(|number| (number - guess) % STEP == 0) {
-        let commits = commits(recovery.reader(), &range, number).await?;
+        let commits = commits(recovery.reader(), &range, number, time).await?;
         last = commits.iter().take_while(|(_, at)| *at <= time).last().copied().or(last);
         is_passed = commits.iter().any(|(_, at)| *at > time);
         if is_passed {
@@ -107,7 +107,11 @@ pub(super) async fn find(
     let mut number = guess;
     while last.is_none() && number > first {
         number = number.saturating_sub(STEP).max(first);
-        last = commits(recovery.reader(), &range, number).await?.into_iter().take_while(|(_, at)| *at <= time).last();
+        last = commits(recovery.reader(), &range, number, time)
+            .await?
+            .into_iter()
+            .take_while(|(_, at)| *at <= time)
+            .last();
     }
     let of_last = last.map(|(_, at)| format!(" (last commit: {})", at.strftime("%Y-%m-%d %H:%M:%S%.6f UTC")));
     let description = utc(time) + &of_last.unwrap_or_default();
@@ -129,15 +133,28 @@ pub(super) async fn find(
 
 /// Whether the backup itself contains a later commit.
 async fn ends_after(recovery: &Recovery<'_>, stop: Lsn, range: &Range<Lsn>, time: Wall) -> Result<bool, PgError> {
-    let commits = commits(recovery.reader(), range, recovery.survey.archive.number(stop).saturating_sub(STEP)).await?;
+    let commits =
+        commits(recovery.reader(), range, recovery.survey.archive.number(stop).saturating_sub(STEP), time).await?;
     Ok(commits.iter().any(|(lsn, at)| *lsn < stop && *at > time))
 }
 
-/// Those from this segment on. One more segment is read, because a record can continue there.
-async fn commits(reader: Reader<'_>, range: &Range<Lsn>, number: u64) -> Result<Vec<(Lsn, Wall)>, PgError> {
+/// Those from this segment on. One more segment is read, because a record can continue there. Damage after a commit
+/// that is later than `until` is no error.
+async fn commits(
+    reader: Reader<'_>,
+    range: &Range<Lsn>,
+    number: u64,
+    until: Wall,
+) -> Result<Vec<(Lsn, Wall)>, PgError> {
     let archive = reader.archive;
     let part = archive.start_of(number).max(range.start)..archive.start_of(number + STEP + 1).min(range.end);
-    reader.scan(part, Some("Transaction"), wal::commit_time).await
+    let (found, damage) = reader.scan_until_damage(part, Some("Transaction"), wal::commit_time).await?;
+    let Some(damage) = damage else { return Ok(found) };
+    match found.iter().map(|(_, at)| *at).max() {
+        Some(last) if last > until => Ok(found),
+        Some(last) => failure(format!("{}. A target before {} does not need that WAL", damage.reason, utc(last))),
+        None => failure(damage.reason),
+    }
 }
 
 /// A binary search. The result only saves reading, so wrong times of the files do no harm.

@@ -28,6 +28,13 @@ pub(super) struct Reader<'a> {
     pub activity: &'a Activity,
 }
 
+/// Where a scan had to end.
+pub(super) struct Damage {
+    /// The WAL before this position was read.
+    pub lsn: Lsn,
+    pub reason: String,
+}
+
 impl Reader<'_> {
     /// The records in this range for whose description `select` returns a value.
     pub async fn scan<T: Send + 'static>(
@@ -36,12 +43,25 @@ impl Reader<'_> {
         manager: Option<&str>,
         select: impl Fn(&str) -> Option<T> + Send + Sync + Clone + 'static,
     ) -> Result<Vec<(Lsn, T)>, PgError> {
+        match self.scan_until_damage(range, manager, select).await? {
+            (found, None) => Ok(found),
+            (_, Some(damage)) => failure(damage.reason),
+        }
+    }
+
+    /// The same up to the first WAL that cannot be read, for a target that may lie before it.
+    pub async fn scan_until_damage<T: Send + 'static>(
+        &self,
+        range: Range<Lsn>,
+        manager: Option<&str>,
+        select: impl Fn(&str) -> Option<T> + Send + Sync + Clone + 'static,
+    ) -> Result<(Vec<(Lsn, T)>, Option<Damage>), PgError> {
         let (archive, dir) = (self.archive, self.dir.join(FETCHED));
         let (first, end) = (archive.number(range.start), range.end.0.div_ceil(archive.segment_size));
         let found = Arc::new(Mutex::new(BTreeMap::new()));
-        let mut start = first;
-        while start < end {
-            self.activity.update(|| format!("reading the WAL:  segment {} of {}", start - first + 1, end - first));
+        let (mut start, mut damage) = (first, None);
+        while start < end && damage.is_none() {
+            self.activity.update(|| format!("reading the WAL: segment {} of {}", start - first + 1, end - first));
             let (stop, made) = (end.min(start + BATCH), dir.clone());
             on_disk("make a directory for WAL", move || remove(&made).and_then(|()| std::fs::create_dir_all(&made)))
                 .await?;
@@ -51,10 +71,16 @@ impl Reader<'_> {
                 let name = archive.name(number);
                 match self.repository.fetch_segment(&name, &path, self.dir).await {
                     Err(PgError::Program(reason)) => {
-                        return failure(format!("the segment {name} cannot be read: {reason}"));
+                        let reason = format!("the segment {name} cannot be read: {reason}");
+                        damage = Some(Damage { lsn: archive.start_of(number), reason });
+                        break;
                     }
                     other => other?,
                 }
+            }
+            let stop = damage.as_ref().map_or(stop, |damage| archive.number(damage.lsn));
+            if stop == start {
+                break;
             }
             let (range, select, shared) = (range.clone(), select.clone(), Arc::clone(&found));
             let program = self.installation.program("pg_waldump").read_lines(move |line| {
@@ -66,13 +92,18 @@ impl Reader<'_> {
             let program = program.arg("--path").arg(&dir).arg(format!("--timeline={}", archive.timeline)).args(bounds);
             let finished = program.args(manager.map(|it| format!("--rmgr={it}"))).run(&self.repository.cancel).await?;
             if !finished.success() {
-                return failure(format!("the archived WAL cannot be read: {}", finished.stderr.trim()));
+                let reason = format!("the archived WAL cannot be read: {}", finished.stderr.trim());
+                damage = Some(Damage { lsn: archive.start_of(start), reason });
             }
             // The batches overlap, because a record can continue in the next segment.
             start = if stop == end { end } else { stop - 1 };
         }
         on_disk("remove the fetched WAL", move || remove(&dir)).await?;
         let found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
-        Ok(found.into_iter().collect())
+        if damage.is_some() {
+            // An outage of the repository is no damage.
+            self.repository.read_stanza().await?;
+        }
+        Ok((found.into_iter().collect(), damage))
     }
 }

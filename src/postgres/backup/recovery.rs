@@ -43,7 +43,8 @@ struct Unpacked {
     backup: Backup,
     has_run: bool,
     /// The creation of a tablespace that this host's member uses. Its replay would overwrite that member's files.
-    barrier: Option<(Lsn, PathBuf)>,
+    /// Unreadable WAL may contain one. The text is the error for a later target.
+    barrier: Option<(Lsn, String)>,
 }
 
 impl<'a> Recovery<'a> {
@@ -179,25 +180,28 @@ impl<'a> Recovery<'a> {
         &self,
         backup: &Backup,
         live: &BTreeMap<String, PathBuf>,
-    ) -> Result<Option<(Lsn, PathBuf)>, PgError> {
+    ) -> Result<Option<(Lsn, String)>, PgError> {
         let location =
             |text: &str| Some(PathBuf::from(text.strip_prefix("CREATE ")?.split_once('"')?.1.strip_suffix('"')?));
-        let created =
-            self.reader().scan(backup.start_lsn..self.window_end(backup), Some("Tablespace"), location).await?;
+        let range = backup.start_lsn..self.window_end(backup);
+        let (created, damage) = self.reader().scan_until_damage(range, Some("Tablespace"), location).await?;
         let is_live = |path: &PathBuf| live.values().any(|it| it.canonicalize().ok() == path.canonicalize().ok());
-        Ok(created.into_iter().find(|(_, path)| is_live(path)))
+        let Some((lsn, path)) = created.into_iter().find(|(_, path)| is_live(path)) else {
+            // The last record before the damage can continue in it, and has then not been read.
+            return Ok(damage.map(|damage| (Lsn(damage.lsn.0.saturating_sub(WAL_PAGE)), damage.reason)));
+        };
+        let reason = format!(
+            "the tablespace in {} was created at LSN {lsn}, between the backup and the target, and recovery would \
+             overwrite its files. Choose a target before that or after the next backup, or run patroni init \
+             --from-backup on another host",
+            path.display()
+        );
+        Ok(Some((lsn, reason)))
     }
 
     fn require_safe(&self, point: Point) -> Result<(), PgError> {
         match self.unpacked.as_ref().and_then(|unpacked| unpacked.barrier.as_ref()) {
-            Some((barrier, location)) if point.lsn() >= *barrier && point != Point::Before(*barrier) => {
-                failure(format!(
-                    "the tablespace in {} was created at LSN {barrier}, between the backup and the target, and recovery would \
-                 overwrite its files. Choose a target before that or after the next backup, or run patroni init \
-                 --from-backup on another host",
-                    location.display()
-                ))
-            }
+            Some((barrier, reason)) if point.lsn() >= *barrier && point != Point::Before(*barrier) => failure(reason),
             _ => Ok(()),
         }
     }

@@ -69,7 +69,7 @@ pub(super) async fn resolve(
         Target::Lsn(lsn) => (Point::Before(*lsn), target.to_string()),
         Target::Name(name) => {
             recovery.prepare_reading(last.last_lsn()).await?;
-            let lsn = find_name(recovery, name).await?;
+            let lsn = find_name(recovery, name, &mut warnings).await?;
             (Point::After(lsn), format!("{target} (LSN {lsn})"))
         }
         Target::BeforeDrop(table) => {
@@ -101,12 +101,19 @@ async fn last_record(recovery: &mut Recovery<'_>, before: Lsn) -> Result<Point, 
     }
 }
 
-async fn find_name(recovery: &Recovery<'_>, name: &str) -> Result<Lsn, PgError> {
+async fn find_name(recovery: &Recovery<'_>, name: &str, warnings: &mut Vec<String>) -> Result<Lsn, PgError> {
     recovery.activity.begin("searching the WAL");
     let (wanted, mut found) = (format!("RESTORE_POINT {name}"), Vec::new());
     let is_wanted = move |description: &str| (description == wanted).then_some(());
     for window in &recovery.survey.catalog.windows {
-        found.extend(recovery.reader().scan(window.from_lsn..window.to_lsn, Some("XLOG"), is_wanted.clone()).await?);
+        let range = window.from_lsn..window.to_lsn;
+        let (points, damage) = recovery.reader().scan_until_damage(range, Some("XLOG"), is_wanted.clone()).await?;
+        found.extend(points);
+        let Some(damage) = damage else { continue };
+        if found.is_empty() {
+            return failure(damage.reason);
+        }
+        warnings.push(format!("a later restore point of the same name may exist, because {}", damage.reason));
     }
     match found.as_slice() {
         [] => failure(format!("the archived WAL has no restore point {name}; see patronictl backup list")),

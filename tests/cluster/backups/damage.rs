@@ -100,11 +100,13 @@ fn damage(cluster: &Cluster) {
     assert!(ctl(cluster, &["backup", "verify"], 1).contains(&refusal));
     assert!(ctl(cluster, &["backup", "now"], 0).contains("F took"), "a full backup follows a failed verification");
 
+    let time = sql(cluster, "SELECT now()");
     let (lsn, segment) = (sql(cluster, "SELECT pg_current_wal_lsn()"), [(); 2].map(|()| switch_segment(cluster)));
     let find = format!("find repo -name '{}-*.zst'", segment[1]);
     cluster.wait("the segment", 30, || !run(cluster, &find).is_empty());
     run(cluster, &format!(": >$({find})"));
     assert!(ctl(cluster, &["restore", "--to-lsn", &lsn, "--force"], 1).contains("which a rollback needs"));
+    with_copy(cluster, &["--to", &time], |output| expect_in_copy(cluster, output, "TABLE t", "1"));
 
     assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"backup": null})).code, 200);
     assert!(ctl(cluster, &["doctor"], 2).contains("the backups have stopped"));
