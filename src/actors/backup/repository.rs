@@ -101,6 +101,10 @@ async fn inspect(link: &Link, facts: &Facts, policy: &Policy, has_catalog: bool)
         upgrades.filter_map(|it| it.replaced_system_id).chain(known.map(|it| it.system_id.clone())).collect();
     // A stanza that has existed is missing only where the repository is not mounted.
     jobs::register(&instance, &repository, (facts.system_id(), &former), known.is_none()).await?;
+    // A full repository must still get a catalog, so that backups can expire.
+    if let Err(error) = jobs::archive_histories(&instance, &repository, facts.system_id(), timeline).await {
+        warn!("Could not archive the history of timeline {timeline}: {error}");
+    }
     Ok(Some(Found::Catalog(jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?.abridged())))
 }
 

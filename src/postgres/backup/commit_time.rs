@@ -22,7 +22,7 @@ pub(super) async fn abandoned_at(
     contents: &Contents<'_>,
     time: Wall,
 ) -> Result<Option<Timeline>, PgError> {
-    for restored in contents.restores_since_backup(time).await? {
+    for restored in contents.restores_since_backup(time, &recovery.survey).await? {
         let left = contents.newest_before(restored).await?;
         let has_later_backup = contents.backups().any(|it| it.timeline < restored && it.ended_at > time);
         let usable = recovery.survey.catalog.backups.iter().rfind(|it| it.ended_at <= time).map(|it| it.stop_lsn);

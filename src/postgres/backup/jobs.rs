@@ -13,6 +13,7 @@ use crate::cluster::backup::{ArchiveMark, Catalog, Point, WalPoint};
 use crate::postgres::PgError;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::{conninfo, local};
+use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
 use crate::types::{Lsn, PgVersion, Timeline};
 use std::time::Duration;
@@ -64,6 +65,29 @@ pub async fn register(
     }
     if session.query("SHOW archive_mode").await?.first().and_then(|row| row.text(0)) != Some("on") {
         return failure("archive_mode needs a restart; run patronictl restart CLUSTER --rolling --pending");
+    }
+    Ok(())
+}
+
+/// On the primary: archives the history files that the repository lacks. PostgreSQL offers each only once, possibly
+/// while the backups were disabled.
+pub async fn archive_histories(
+    instance: &Instance,
+    repository: &Repository,
+    system_id: &str,
+    current: Timeline,
+) -> Result<(), PgError> {
+    let Some(own) = local_history(&instance.data_dir(), current) else { return Ok(()) };
+    let contents = Contents::read(repository, Some(system_id)).await?;
+    // pgBackRest expires the earlier files.
+    let Some(oldest) = contents.backups().map(|backup| backup.timeline).min() else { return Ok(()) };
+    for timeline in history::parse(&own).into_iter().map(|line| line.timeline).chain([current]) {
+        let (wal_dir, name) = (instance.wal_dir(), history::file_name(timeline));
+        let is_missing = timeline > oldest && !contents.timelines.contains(&timeline);
+        let awaits_archiver = wal_dir.join(format!("archive_status/{name}.ready")).exists();
+        if is_missing && !awaits_archiver && wal_dir.join(&name).exists() {
+            repository.push_history(&wal_dir.join(name)).await?;
+        }
     }
     Ok(())
 }

@@ -285,6 +285,11 @@ impl Repository {
         self.run(program.arg(std::path::absolute(to).as_deref().unwrap_or(to)).idle_for_at_most(LONG)).await.map(drop)
     }
 
+    pub(super) async fn push_history(&self, file: &Path) -> Result<(), PgError> {
+        let program = self.command("archive-push").arg("--no-archive-async");
+        self.run(program.arg(std::path::absolute(file).as_deref().unwrap_or(file)).within(SHORT)).await.map(drop)
+    }
+
     pub(super) fn restore_command(&self, data_dir: &Path) -> String {
         let start = command(&self.program, &self.config_file, &self.stanza);
         format!("{start} --pg1-path={} --no-archive-async archive-get %f \"%p\"", command_word(data_dir))

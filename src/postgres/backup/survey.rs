@@ -46,6 +46,13 @@ fn generation_for(all: &[Stanza], target: &Target, label: Option<&str>) -> Optio
     }
 }
 
+/// The timelines that a restore has begun, according to the history file of `timeline`.
+fn restores_in(history: &str, timeline: Timeline) -> BTreeSet<Timeline> {
+    let lines = history::parse(history);
+    let children = lines.iter().skip(1).map(|line| line.timeline).chain([timeline]);
+    lines.iter().zip(children).filter(|(line, _)| line.is_recovery_target()).map(|(_, child)| child).collect()
+}
+
 impl<'a> Contents<'a> {
     /// Reads the newest generation.
     pub async fn read(repository: &'a Repository, system_id: Option<&str>) -> Result<Self, PgError> {
@@ -109,16 +116,16 @@ impl<'a> Contents<'a> {
     }
 
     /// The timelines that a restore has begun after the last backup before this time.
-    pub async fn restores_since_backup(&self, time: Wall) -> Result<Vec<Timeline>, PgError> {
-        let mut found = Vec::new();
+    pub async fn restores_since_backup(&self, time: Wall, current: &Survey) -> Result<BTreeSet<Timeline>, PgError> {
         let Some(last) = self.backups().filter(|it| it.ended_at <= time).map(|it| it.timeline).max() else {
-            return Ok(found);
+            return Ok(BTreeSet::new());
         };
+        // The archive lacks the history file of a timeline that began without archiving.
+        let mut found = restores_in(&current.history, current.archive.timeline);
+        found.retain(|timeline| *timeline > last);
         for timeline in self.timelines.iter().filter(|it| **it > last) {
-            let lines = history::parse(&self.history(*timeline).await?.unwrap_or_default());
-            if lines.last().is_some_and(|line| line.is_recovery_target()) {
-                found.push(*timeline);
-            }
+            let history = self.history(*timeline).await?.unwrap_or_default();
+            found.extend(restores_in(&history, *timeline).into_iter().filter(|restored| *restored > last));
         }
         Ok(found)
     }
@@ -232,5 +239,11 @@ mod tests {
         let by_time = [5, 15, 25, 35].map(|second| generation_for(&all, &Target::Time(at(second)), None));
         assert_eq!(by_time, [None, Some(0), Some(1), Some(2)]);
         assert_eq!([Some("10F"), None].map(|label| generation_for(&all, &Target::Latest, label)), [Some(0), None]);
+    }
+
+    #[test]
+    fn a_history_file_names_the_restores_of_its_ancestors_too() {
+        let history = "1\t0/1\tafter LSN 0/1\n3\t0/2\tno recovery target specified\n4\t0/3\tbefore LSN 0/3\n";
+        assert_eq!(restores_in(history, Timeline(6)), [3, 6].map(Timeline).into());
     }
 }

@@ -213,6 +213,9 @@ fn the_history_of_a_time_does_not_depend_on_the_times_of_files() {
         run(cluster, &format!("touch -d {date} repo/archive/*/*/*.history"));
         with_copy(cluster, &["--to", &time], |output| expect_in_copy(cluster, output, "SELECT sum(n) FROM t", sum));
     }
+    run(cluster, "rm repo/archive/*/*/*.history");
+    ctl(cluster, &["backup", "enable", "--retention=7d"], 0);
+    run(cluster, "ls repo/archive/*/*/00000002.history");
 }
 
 #[apply(system_test)]
