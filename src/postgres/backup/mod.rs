@@ -2,6 +2,7 @@
 
 mod activity;
 mod archive;
+mod branches;
 pub mod check;
 mod commit_time;
 pub mod config_file;

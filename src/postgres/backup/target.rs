@@ -3,7 +3,7 @@
 use super::dropped::{self, Loss};
 use super::recovery::Recovery;
 use super::survey::{Contents, Survey};
-use super::{commit_time, failure};
+use super::{branches, commit_time, failure};
 use crate::cluster::backup::{Plan, Point, Target, utc};
 use crate::postgres::PgError;
 use crate::postgres::data_dir::history;
@@ -29,13 +29,17 @@ async fn choose_history(
 ) -> Result<(), PgError> {
     let found = match (wanted, target) {
         (None, Target::Time(time)) => commit_time::abandoned_at(recovery, contents, *time).await?,
-        (None, Target::Lsn(lsn)) => return require_unambiguous(&recovery.survey, *lsn),
+        (None, Target::Lsn(lsn)) => require_unambiguous(&recovery.survey, *lsn).map(|()| None)?,
         _ => wanted,
     };
     if let Some(timeline) = found.filter(|timeline| *timeline != recovery.survey.archive.timeline) {
         let known =
             recovery.live.as_ref().filter(|_| !contents.is_superseded).and_then(|dir| local_history(dir, timeline));
         recovery.follow(contents.survey(timeline, known, recovery.activity).await?);
+    }
+    let is_from_member = found.is_none() && recovery.live.is_some() && !contents.is_superseded;
+    if wanted.is_none() && !is_from_member {
+        Box::pin(branches::require_latest(recovery, contents, target)).await?;
     }
     Ok(())
 }

@@ -15,6 +15,12 @@ pub(super) fn commit_time(description: &str) -> Option<Wall> {
     format!("{}Z", rest.split_once(" UTC")?.0).parse().ok()
 }
 
+/// The time in the record that a promotion writes.
+pub(super) fn promotion_time(description: &str) -> Option<Wall> {
+    let (_, rest) = description.strip_prefix("END_OF_RECOVERY ")?.split_once("; time ")?;
+    format!("{}Z", rest.split_once(" UTC")?.0).parse().ok()
+}
+
 /// A commit that has removed files.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Removal {
@@ -63,6 +69,12 @@ mod tests {
         assert_eq!((lsn, &Removal::parse(description)), (Lsn(0x301_E3F8), &removal));
         assert_eq!(Removal::parse(&description.replace("COMMIT", "COMMIT_PREPARED 729:")), removal);
         assert_eq!(Removal::parse(&description.replace("COMMIT", "ABORT")), None);
+    }
+
+    #[test]
+    fn a_promotion_has_a_time() {
+        let text = "END_OF_RECOVERY tli 2; prev tli 1; time 2030-01-02 09:12:48.500000 UTC; wal_level replica";
+        assert_eq!(promotion_time(text), Some("2030-01-02T09:12:48.5Z".parse().unwrap()));
     }
 
     proptest::proptest! {
