@@ -18,6 +18,8 @@ pub struct Rescue {
     pub tables: Vec<Table>,
     /// The error says why no command is known to be right.
     pub copy_back: Result<CopyBack, String>,
+    /// What the operator must correct in the dump before it is loaded.
+    pub corrections: Vec<String>,
 }
 
 pub struct Table {
@@ -64,6 +66,7 @@ pub(super) async fn examine(
             Ok(CopyBack::Rows { tables: copied.clone(), live_sequences: names(&session, &is_live).await? })
         }
     };
+    let corrections = corrections(&session, loss, &scope).await?;
     let affected = names(&session, &format!("relkind IN ('r', 'm') AND relfilenode = {files}")).await?;
     let mut tables: Vec<_> =
         affected.into_iter().map(|name| Table { is_copied: copied.contains(&name), name, rows: None }).collect();
@@ -72,7 +75,7 @@ pub(super) async fn examine(
         () = count(&session, &mut tables) => {}
         _ = pause(COUNT_TIMEOUT, cancel) => {}
     }
-    Ok(Rescue { tables, copy_back })
+    Ok(Rescue { tables, copy_back, corrections })
 }
 
 async fn count(session: &Session, tables: &mut [Table]) {
@@ -120,4 +123,56 @@ async fn obstacle(session: &Session, loss: &Loss, lost: &str, scope: &str) -> Re
         }
     }
     Ok(None)
+}
+
+/// `pg_dump` expects a new database, and omits or repeats what involves objects outside its selection.
+async fn corrections(session: &Session, loss: &Loss, scope: &str) -> Result<Vec<String>, PgError> {
+    let Loss { is_drop, drops_schema, .. } = loss;
+    // The superuser creates the objects, and then changes their owner. The defaults of a dropped schema are set last.
+    let applies = match drops_schema {
+        true => "defaclnamespace = 0",
+        false => "defaclnamespace IN (0, relnamespace) AND defaclobjtype IN ('r', 'S')",
+    };
+    let cases = [
+        (
+            format!(
+                "{is_drop} AND EXISTS (SELECT FROM pg_catalog.pg_default_acl \
+                 WHERE pg_catalog.pg_get_userbyid(defaclrole) = CURRENT_USER AND {applies})"
+            ),
+            "would get the superuser's default privileges (\\ddp). Add REVOKE or GRANT where \\dp in the copy differs",
+        ),
+        (
+            format!("{drops_schema} AND nspname = 'public'"),
+            "is in the schema public, whose initial privileges the dump omits. Add those that \\dn+ shows in the copy, \
+             usually with GRANT USAGE ON SCHEMA public TO PUBLIC",
+        ),
+        (
+            format!(
+                "{is_drop} AND relispartition AND c.oid NOT IN (SELECT inhrelid FROM pg_catalog.pg_inherits \
+                 JOIN pg_catalog.pg_class c ON c.oid = inhparent \
+                 JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE {scope})"
+            ),
+            "is a partition, and its parent is not in the dump. The parent must exist. Remove the statements for the \
+             constraints, indexes and triggers that the partition inherits from it",
+        ),
+        (
+            format!(
+                "EXISTS (SELECT FROM pg_catalog.pg_publication p WHERE ({is_drop} OR NOT pubtruncate) AND ( \
+                 (p.oid, c.oid) IN (SELECT prpubid, prrelid FROM pg_catalog.pg_publication_rel) OR \
+                 (pubname, nspname, relname) IN (SELECT pubname, schemaname, tablename FROM pg_catalog.pg_publication_tables)))"
+            ),
+            "was in a publication (\\dRp+ in the copy). Its subscribers still have the rows, and must not get them \
+             twice. If the publication has lost the table, add it again after the rows are loaded",
+        ),
+    ];
+    let mut found = Vec::new();
+    for (condition, advice) in cases {
+        let tables = names(session, &format!("{scope} AND relkind IN ('r', 'p', 'm') AND {condition}")).await?;
+        match tables.as_slice() {
+            [] => {}
+            [name] => found.push(format!("{name} {advice}")),
+            [name, rest @ ..] => found.push(format!("{name} (and {} more) {advice}", rest.len())),
+        }
+    }
+    Ok(found)
 }

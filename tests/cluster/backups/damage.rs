@@ -169,6 +169,14 @@ fn a_rescue_finds_the_last_commit_and_copies_its_rows_unchanged() {
     }
     copy_back(cluster, "public.t", &["public.child: 2 rows\n", "public.items: 1 rows (NOT", "before that", "later, "]);
     assert_eq!(sql(cluster, "SELECT sum(n) FROM t"), "7");
+
+    sql(cluster, "CREATE TABLE whole (n int) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF whole DEFAULT");
+    sql(cluster, "CREATE PUBLICATION p FOR TABLE whole; ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC");
+    sql(cluster, "DROP TABLE part");
+    with_copy(cluster, &["--before-drop=postgres.public.part"], |output| {
+        assert!(["default privileges", "is a partition", "in a publication"].iter().all(|it| output.contains(it)));
+        assert!(!output.contains("Copy the "));
+    });
 }
 
 #[apply(system_test)]
@@ -186,7 +194,11 @@ fn a_rescue_handles_schemas_libraries_and_limits_that_were_higher() {
     cluster.wait_cycles(0, 2);
     sql(cluster, "CREATE TYPE mood AS ENUM ('ok'); CREATE TABLE t AS SELECT 'ok'::mood");
     sql(cluster, "DROP SCHEMA public CASCADE; CREATE SCHEMA public");
-    copy_back(cluster, "public.t", &["the schema back"]);
+    with_copy(cluster, &["--before-drop=postgres.public.t"], |output| {
+        assert!(output.contains("the schema back") && output.contains("GRANT USAGE ON SCHEMA public"));
+        run(cluster, line_after(output, "No single command"));
+        run(cluster, line_after(output, "Correct that file"));
+    });
     assert_eq!(sql(cluster, "TABLE t"), "ok");
 
     sql(cluster, "CREATE TABLE child () INHERITS (t)");

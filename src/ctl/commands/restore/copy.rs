@@ -69,7 +69,7 @@ pub(super) async fn run(
     if let (Target::BeforeDrop(table), Some(rescue)) = (target, &copy.rescue) {
         context.console.line(&affected(rescue));
         context.console.line(&match &rescue.copy_back {
-            Ok(how) => copy_back(&copy, (table, how), dir, &primary, &sudo),
+            Ok(how) => copy_back(&copy, (table, how, &rescue.corrections), dir, &primary, &sudo),
             Err(reason) => format!("WARNING: copy the data back by hand, because {reason}."),
         });
     }
@@ -135,7 +135,7 @@ fn affected(rescue: &Rescue) -> String {
 
 fn copy_back(
     copy: &SideCopy,
-    (table, how): (&TableName, &CopyBack),
+    (table, how, corrections): (&TableName, &CopyBack, &[String]),
     dir: &Path,
     primary: &Conninfo,
     sudo: &str,
@@ -160,13 +160,19 @@ fn copy_back(
     // The option -d would read a name with an equals sign as a connection string.
     let (start, bin) =
         (format!("{sudo}env PGDATABASE={}", quoted(&table.database)), |name| quoted(copy.bin_dir.join(name)));
-    format!(
-        "Copy {what}:\n  {start} {}{}{options} --strict-names -f {dump} && \
-         {start} PGPASSFILE={} {}{} -X -1 -v ON_ERROR_STOP=1 -c {first} -f {dump}",
-        bin("pg_dump"),
-        login(&copy.conninfo),
+    let write = format!("{start} {}{}{options} --strict-names -f {dump}", bin("pg_dump"), login(&copy.conninfo));
+    let load = format!(
+        "{start} PGPASSFILE={} {}{} -X -1 -v ON_ERROR_STOP=1 -c {first} -f {dump}",
         quoted(dir.join(PASSFILE)),
         bin("psql"),
         login(primary)
+    );
+    if corrections.is_empty() {
+        return format!("Copy {what}:\n  {write} && {load}");
+    }
+    let warnings: String = corrections.iter().map(|text| format!("\nWARNING: {text}.")).collect();
+    format!(
+        "No single command is known to be right. To copy {what}, first write a dump:\n  {write}\n\
+         Correct that file as the warnings below say, and only then load it:\n  {load}{warnings}"
     )
 }
