@@ -65,6 +65,9 @@ pub struct Check {
     /// No agent has version 0.2, which looks for a file instead of that stanza.
     #[serde(default)]
     pub has_only_new_agents: bool,
+    /// The repository may be full, so reading the cluster's stanza is enough. Earlier agents ignore this.
+    #[serde(default)]
+    pub is_read_only: bool,
     pub results: BTreeMap<String, CheckResult>,
 }
 

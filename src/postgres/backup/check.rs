@@ -62,6 +62,7 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
                  add --reuse if no other cluster writes there"
             ));
         }
+        Some(_) if check.is_read_only => return Ok(result),
         _ => {}
     }
     let is_first = check.first == settings.name;

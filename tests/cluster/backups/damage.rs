@@ -135,7 +135,12 @@ fn expiry(cluster: &Cluster) {
     assert_ne!(before, "1");
     // An unreadable file makes every backup fail.
     run(cluster, &format!("install -m 0 secrets {}/unreadable; mv {file} moved", cluster.nodes[0].data_dir.display()));
-    ctl(cluster, &["backup", "enable", "-o", "repo1-retention-full=1"], 1);
+    ctl(cluster, &["backup", "disable", "--force"], 0);
+    // Like a full repository, this one cannot take the stanza of a check.
+    run(cluster, "chmod u-w repo/archive");
+    let output = ctl(cluster, &["backup", "enable", "-o", "repo1-retention-full=1"], 1);
+    run(cluster, "chmod u+w repo/archive");
+    assert!(!output.contains("nothing was changed"));
     assert_eq!(run(cluster, count), before);
     run(cluster, &format!("mv moved {file}"));
     ctl(cluster, &["backup", "now"], 1);

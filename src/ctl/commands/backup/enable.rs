@@ -58,7 +58,8 @@ pub(super) async fn run(
     } else {
         context.console.line(&format!("Checking {} from all members", policy.place()));
         let (section, results) = (next.clone(), BTreeMap::new());
-        let check = Check { id, section, first, reuses_stanza, has_only_new_agents, results };
+        let is_read_only = sets_only_retention(args);
+        let check = Check { id, section, first, reuses_stanza, has_only_new_agents, is_read_only, results };
         needs_restart = run_check(context, name, cluster, &check, &message).await?;
     }
 
