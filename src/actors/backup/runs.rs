@@ -74,9 +74,11 @@ impl Scheduler {
 
     async fn claim(&self, mut run: Run, before: &BackupState) {
         if run.job == Job::Verify {
-            match jobs::mark(&self.link.instance()).await {
+            match jobs::mark_after_backlog(&self.link.instance()).await {
                 Ok(mark) if mark.is_archived => run.marker = Some(mark.marker),
-                Ok(_) => return self.end(&run, Err("a new commit was not archived within 30 s".to_owned())).await,
+                Ok(_) => {
+                    return self.end(&run, Err("a new commit was not archived; see patronictl doctor".to_owned())).await;
+                }
                 Err(error) => return self.end(&run, Err(error.to_string())).await,
             }
         }

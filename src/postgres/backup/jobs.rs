@@ -15,11 +15,15 @@ use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::{conninfo, local};
 use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
+use crate::postgres::process::activity::unchanged_for;
+use crate::postgres::provision::archive::ready_segments;
 use crate::types::{Lsn, PgVersion, Timeline};
 use std::time::Duration;
 
 const ARCHIVE_POLL: Duration = Duration::from_millis(50);
-const ARCHIVE_ROUNDS: u32 = 600;
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Together with that, it is less than patronictl waits for a response.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// A transaction with an ID has a commit record.
 const MARKER: &str = "SELECT pg_catalog.pg_current_wal_insert_lsn(), pg_catalog.txid_current(), \
     pg_catalog.set_config('synchronous_commit', 'local', false)";
@@ -30,6 +34,20 @@ const READERS: &str = "SELECT slot_type || ' slot', slot_name::text FROM pg_cata
 
 /// Commits a marker on the primary, and waits up to 30 s until it is archived.
 pub async fn mark(instance: &Instance) -> Result<ArchiveMark, PgError> {
+    mark_until(instance, async |_| tokio::time::sleep(ARCHIVE_TIMEOUT).await).await
+}
+
+/// The same for as long as the archiver completes earlier segments.
+pub async fn mark_after_backlog(instance: &Instance) -> Result<ArchiveMark, PgError> {
+    let backlog = async |segment: &String| {
+        let marks = instance.wal_dir().join("archive_status");
+        let ready = on_disk("read archive_status", move || ready_segments(&marks)).await.unwrap_or_default();
+        Some(ready.iter().filter(|name| *name < segment).count() as u64)
+    };
+    mark_until(instance, async |segment| unchanged_for(ARCHIVE_TIMEOUT, async || backlog(&segment).await).await).await
+}
+
+async fn mark_until(instance: &Instance, limit: impl AsyncFnOnce(String)) -> Result<ArchiveMark, PgError> {
     let session = local::open(instance, &SessionOptions::unlimited()).await?;
     let lsn = session.query_within(MARKER, QUERY_TIMEOUT).await?.first().and_then(|row| row.parse(0));
     let switched = session.query_within(SWITCH, QUERY_TIMEOUT).await?.first().and_then(|row| {
@@ -41,10 +59,25 @@ pub async fn mark(instance: &Instance) -> Result<ArchiveMark, PgError> {
     let rows = session.query_within(READERS, QUERY_TIMEOUT).await?;
     let readers = rows.iter().filter_map(|row| Some((row.text(0)?.to_owned(), row.text(1)?.to_owned()))).collect();
     let ready = instance.wal_dir().join(format!("archive_status/{segment}.ready"));
-    for _ in (0..ARCHIVE_ROUNDS).take_while(|_| ready.exists()) {
-        tokio::time::sleep(ARCHIVE_POLL).await;
+    let archiver = async {
+        while ready.exists() {
+            tokio::time::sleep(ARCHIVE_POLL).await;
+        }
+    };
+    tokio::select! {
+        () = archiver => {}
+        () = limit(segment.clone()) => {}
     }
-    Ok(ArchiveMark { marker: WalPoint { timeline, lsn }, is_archived: !ready.exists(), readers })
+    // `archive_command` can succeed without storing anything. The restore itself reports an unreadable repository.
+    let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, is_stored(instance, &segment));
+    let is_archived = !ready.exists() && lookup.await != Ok(Ok(false));
+    Ok(ArchiveMark { marker: WalPoint { timeline, lsn }, is_archived, readers })
+}
+
+async fn is_stored(instance: &Instance, segment: &str) -> Result<bool, PgError> {
+    let repository = Repository::of(&instance.settings(), &tokio::sync::watch::channel(false).1)?;
+    let Some(stanza) = repository.read_stanza().await? else { return Ok(false) };
+    Ok(repository.archived_at(&stanza.archive, segment).await?.is_some())
 }
 
 /// On the primary: creates the stanza if `is_new`, or continues it after one of the `former` system identifiers.

@@ -119,6 +119,7 @@ fn damage(cluster: &Cluster) {
     let lost = switch_segment(cluster);
     cluster.wait("the lag", 40, || status(cluster)["archive_lag_seconds"].as_u64() > Some(0));
     assert_eq!(status(cluster)["archive_lacks"], lost);
+    assert_eq!(cluster.nodes[0].send("POST", "/backup", &json!({"action": "archive"})).json()["archived"], false);
 
     // An empty directory is what remains of a lost mount.
     run(cluster, "mv repo unmounted && mkdir repo");
