@@ -18,7 +18,7 @@ pub(super) async fn create(
     backup::restore::give_up_exchange(instance).await?;
     let former = timeline_files.before_copy().await?;
     let is_restored = match source.filter(|_| !basebackup_only) {
-        Some(source) => Box::pin(backup::replica::create(instance, source, cancel)).await?,
+        Some(source) => Box::pin(backup::replica::create(instance, source, progress, cancel)).await?,
         None => false,
     };
     if !is_restored {

@@ -77,7 +77,9 @@ impl Scheduler {
             match jobs::mark_after_backlog(&self.link.instance()).await {
                 Ok(mark) if mark.is_archived => run.marker = Some(mark.marker),
                 Ok(_) => {
-                    return self.end(&run, Err("a new commit was not archived; see patronictl doctor".to_owned())).await;
+                    return self
+                        .end(&run, Err("a new commit was not archived; see patronictl doctor".to_owned()))
+                        .await;
                 }
                 Err(error) => return self.end(&run, Err(error.to_string())).await,
             }

@@ -1,8 +1,9 @@
 //! One line about what long work is doing.
 
 use crate::clock::Clock;
+use crate::postgres::process::progress::ProgressReader;
 use crate::types::Mono;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 /// Each change is written to the DCS, or printed.
@@ -13,17 +14,29 @@ pub struct Activity {
     clock: Clock,
     state: Arc<Mutex<(String, Mono)>>,
     print: Option<fn(&str)>,
+    progress: Weak<ProgressReader>,
 }
 
 impl Activity {
     #[must_use]
     pub fn new(clock: Clock) -> Self {
-        Self { state: Arc::new(Mutex::new((String::new(), clock.mono()))), clock, print: None }
+        Self { state: Arc::new(Mutex::new((String::new(), clock.mono()))), clock, print: None, progress: Weak::new() }
     }
 
     #[must_use]
     pub fn printed(print: fn(&str)) -> Self {
         Self { print: Some(print), ..Self::new(Clock::system()) }
+    }
+
+    /// Shows the restored bytes in the member's status too.
+    pub(super) fn publishing(self, progress: &Arc<ProgressReader>) -> Self {
+        Self { progress: Arc::downgrade(progress), ..self }
+    }
+
+    pub(super) fn copied(&self, percent: f64, total: u64) {
+        if let Some(progress) = self.progress.upgrade() {
+            progress.set((total as f64 * percent / 100.0) as u64, total);
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, (String, Mono)> {

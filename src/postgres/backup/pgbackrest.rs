@@ -250,7 +250,7 @@ impl Repository {
 
     pub(super) async fn back_up(&self, instance: &Instance, is_full: bool, activity: &Activity) -> Result<(), PgError> {
         let program = self.with_login("backup", instance).arg(if is_full { "--type=full" } else { "--type=diff" });
-        self.run(with_progress(program, "copying the files".to_owned(), activity)).await.map(drop)
+        self.run(with_progress(program, "copying the files".to_owned(), None, activity)).await.map(drop)
     }
 
     pub(super) async fn expire(&self) -> Result<(), PgError> {
@@ -276,7 +276,7 @@ impl Repository {
         let program = if backup.has_bad_pages { program.env(PAGE_ERROR, "n") } else { program };
         let program = program.args(["--delta", "--type=standby", "--target-timeline=current"]);
         let program = program.args([format!("--set={}", backup.label), format!("--pg1-path={}", data_dir.display())]);
-        with_progress(program, format!("restoring the backup {}", backup.label), activity)
+        with_progress(program, format!("restoring the backup {}", backup.label), Some(backup.size), activity)
     }
 
     /// pgBackRest reads the system identifier from `data_dir`.
@@ -296,13 +296,16 @@ impl Repository {
     }
 }
 
-fn with_progress(program: Program, what: String, activity: &Activity) -> Program {
+fn with_progress(program: Program, what: String, size: Option<u64>, activity: &Activity) -> Program {
     let activity = activity.clone();
     activity.begin(&what);
     program.arg("--log-level-console=detail").read_lines(move |line| {
         let percent = line.rsplit_once("%)").and_then(|(start, _)| start.rsplit_once(' ')?.1.parse::<f64>().ok());
         if let Some(percent) = percent {
             activity.update(|| format!("{what}: {percent:.0}%"));
+            if let Some(size) = size {
+                activity.copied(percent, size);
+            }
         }
     })
 }

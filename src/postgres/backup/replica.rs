@@ -5,7 +5,7 @@ use super::pgbackrest::Repository;
 use super::survey::Contents;
 use super::work_directory::{clear_leftovers, tablespaces};
 use super::{QUERY_TIMEOUT, failure, on_disk};
-use crate::cluster::Upstream;
+use crate::cluster::{Upstream, Work};
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::{ReplicationSession, member_connection};
 use crate::postgres::connection::session::Session;
@@ -15,6 +15,7 @@ use crate::postgres::data_dir::unfinished::{self, Writer};
 use crate::postgres::files::{self, Step};
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::pause;
+use crate::postgres::process::progress::{ProgressBoard, ProgressReader};
 use crate::postgres::provision::create_replica::after_creation;
 use crate::postgres::upgrade::layout::{entries, remove};
 use crate::postgres::{Cancel, PgError};
@@ -22,6 +23,7 @@ use crate::types::Timeline;
 use base64::Engine;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
@@ -39,6 +41,7 @@ const CURRENT_FILES: &str = "SELECT name, pg_catalog.encode(pg_catalog.pg_read_b
 pub(in crate::postgres) async fn create(
     instance: &Instance,
     source: &Upstream,
+    board: &ProgressBoard,
     cancel: &Cancel,
 ) -> Result<bool, PgError> {
     let settings = instance.settings();
@@ -52,7 +55,7 @@ pub(in crate::postgres) async fn create(
     if instance.has_file("backup_label") && instance.has_file("postmaster.opts") {
         return Ok(false);
     }
-    match restore(instance, source, cancel).await {
+    match restore(instance, source, board, cancel).await {
         Ok(()) => info!("replica has been created using the backup repository"),
         Err(PgError::Cancelled) => return Err(PgError::Cancelled),
         Err(reason) => {
@@ -63,7 +66,13 @@ pub(in crate::postgres) async fn create(
     Ok(true)
 }
 
-async fn restore(instance: &Instance, source: &Upstream, cancel: &Cancel) -> Result<(), PgError> {
+async fn restore(
+    instance: &Instance,
+    source: &Upstream,
+    board: &ProgressBoard,
+    cancel: &Cancel,
+) -> Result<(), PgError> {
+    let progress = Arc::new(ProgressReader::new(board, Work::BaseBackup));
     let (settings, data_dir) = (instance.settings(), instance.data_dir());
     let data_dir = std::path::absolute(&data_dir).unwrap_or(data_dir).components().collect::<PathBuf>();
     let repository = Repository::of(&settings, cancel)?;
@@ -77,7 +86,7 @@ async fn restore(instance: &Instance, source: &Upstream, cancel: &Cancel) -> Res
     let history = if system.timeline.0 > 1 { Some(session.timeline_history(system.timeline).await?) } else { None };
     drop(session);
     let contents = Contents::read(&repository, Some(&system.system_id)).await?;
-    let activity = &Activity::printed(|line| info!("pgbackrest: {line}"));
+    let activity = &Activity::printed(|line| info!("pgbackrest: {line}")).publishing(&progress);
     let survey = contents.survey(system.timeline, history, activity).await?;
     let window = survey.catalog.open_window();
     let best = window.and_then(|window| survey.catalog.candidates(window.last_lsn()).into_iter().next());

@@ -24,8 +24,12 @@ impl ProgressReader {
     /// Processes a line of output. Returns whether it was a progress line.
     pub fn take(&self, line: &str) -> bool {
         let Some((bytes, total)) = parse(line) else { return false };
-        self.board.send_replace(Some(Progress { work: self.work, bytes, total_bytes: Some(total) }));
+        self.set(bytes, total);
         true
+    }
+
+    pub fn set(&self, bytes: u64, total: u64) {
+        self.board.send_replace(Some(Progress { work: self.work, bytes, total_bytes: Some(total) }));
     }
 }
 

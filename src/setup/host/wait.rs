@@ -2,13 +2,15 @@
 
 use super::{say, text};
 use crate::clock::Clock;
-use crate::cluster::{Checkup, Cluster, HostCheckup, Member, PgState, Progress, Role};
+use crate::cluster::{Checkup, Cluster, HostCheckup, Member, PgState, Progress, Role, Work};
 use crate::config::{CtlConfig, Store};
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::dcs::{self, Dcs};
+use crate::diagnosis::units;
 use crate::ha::membership::{lagging, orders};
 use crate::ha::operation::is_in_service;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest};
+use crate::types::Lsn;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,11 @@ const POLL: Duration = Duration::from_millis(200);
 const PEER_POLL: Duration = Duration::from_secs(1);
 /// The wait ends when nothing has changed for this long.
 const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+/// A copy begins with a checkpoint or a listing of the archive, which report no progress.
+const PREPARATION_TIMEOUT: Duration = Duration::from_hours(3);
+/// A standby that is closer to the primary should stream. It could follow the archive for ever.
+const REPLAY_BACKLOG: u64 = 64 << 20;
+const COPY: &str = "the copy of the data";
 /// The interval between lines about the same copy.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
@@ -70,7 +77,36 @@ pub struct Observer {
 enum Status {
     Ready(Arc<Cluster>),
     Waiting(String),
-    Copying(String),
+    /// A copy has begun, and has no bytes yet.
+    Preparing,
+    /// The line is rounded, so only the bytes show progress.
+    Working {
+        bytes: u64,
+        line: String,
+    },
+}
+
+/// Decides what is progress.
+#[derive(Default)]
+struct Steps {
+    seen: Vec<String>,
+    bytes: Option<u64>,
+}
+
+impl Steps {
+    fn is_progress(&mut self, status: &Status) -> bool {
+        match status {
+            // An agent that keeps restarting repeats its states.
+            Status::Waiting(what) if self.seen.contains(what) => false,
+            Status::Waiting(what) => {
+                self.seen.push(what.clone());
+                true
+            }
+            Status::Working { bytes, .. } => self.bytes.replace(*bytes) != Some(*bytes),
+            Status::Preparing => self.is_progress(&Status::Waiting(COPY.to_owned())),
+            Status::Ready(_) => false,
+        }
+    }
 }
 
 impl Observer {
@@ -85,27 +121,26 @@ impl Observer {
     /// Returns the cluster once this member is in service and the others have accepted it.
     pub async fn until_ready(&self, name: &str, log: &str) -> Result<Arc<Cluster>, String> {
         let now = self.clock.mono();
-        let (mut seen, mut copied, mut progress_at, mut shown_at) = (Vec::new(), String::new(), now, now);
+        let (mut steps, mut shown, mut progress_at, mut shown_at) = (Steps::default(), String::new(), now, now);
         loop {
             let status = self.status(name).await.map_err(|reason| format!("{reason}; see {log}"))?;
             let now = self.clock.mono();
+            let is_progress = steps.is_progress(&status);
+            if is_progress {
+                progress_at = now;
+            }
+            let limit = if matches!(status, Status::Preparing) { PREPARATION_TIMEOUT } else { STALL_TIMEOUT };
             match status {
                 Status::Ready(cluster) => return Ok(cluster),
-                // An agent that keeps restarting repeats its states, which is no progress.
-                Status::Waiting(what) if !seen.contains(&what) => {
-                    say(format!("Waiting for {what}"));
-                    seen.push(what);
-                    progress_at = now;
+                Status::Waiting(what) if is_progress => say(format!("Waiting for {what}")),
+                Status::Preparing if is_progress => say(format!("Waiting for {COPY}")),
+                Status::Working { line, .. } if line != shown && now.since(shown_at) >= PROGRESS_EVERY => {
+                    say(format!("  {line}"));
+                    (shown, shown_at) = (line, now);
                 }
-                Status::Copying(line) if line != copied => {
-                    if now.since(shown_at) >= PROGRESS_EVERY {
-                        say(&line);
-                        shown_at = now;
-                    }
-                    (copied, progress_at) = (line, now);
-                }
-                _ if now.since(progress_at) >= STALL_TIMEOUT => {
-                    return Err(format!("no progress for 5 minutes; see {log}, and run this command again"));
+                _ if now.since(progress_at) >= limit => {
+                    let minutes = limit.as_secs() / 60;
+                    return Err(format!("no progress for {minutes} minutes; see {log}, and run this command again"));
                 }
                 _ => {}
             }
@@ -118,7 +153,7 @@ impl Observer {
         let Ok(cluster) = self.dcs.load_now(Duration::from_secs(1)).await else { return waiting("the agent") };
         let entry = cluster.enrolled().and_then(|membership| Some((membership, membership.members.get(name)?)));
         match cluster.member(name) {
-            Some(member) if !is_in_service(&cluster, member) => return self.server_status(member).await,
+            Some(member) if !is_in_service(&cluster, member) => return self.server_status(&cluster, member).await,
             Some(member) if cluster.leader_name() == Some(&member.name) && member.data.role == Some(Role::Replica) => {
                 return waiting("the promotion");
             }
@@ -154,21 +189,53 @@ impl Observer {
         self.http.send(HttpRequest { method: hyper::Method::GET, url, body: None, timeout: BUDGET }).await.ok()?.json()
     }
 
-    async fn server_status(&self, member: &Member) -> Result<Status, String> {
+    async fn server_status(&self, cluster: &Cluster, member: &Member) -> Result<Status, String> {
         if let Some(state @ (PgState::InitdbFailed | PgState::StartFailed)) = member.data.state {
             return Err(format!("PostgreSQL: {state}"));
         }
         let url = member.data.api_url.as_deref().unwrap_or_default();
-        let status = self.member_status(url).await;
-        let progress = status.and_then(|status| serde_json::from_value(status.get("progress")?.clone()).ok());
-        Ok(match (progress, member.data.state) {
-            (Some(progress), _) => Status::Copying(describe(&progress)),
-            (None, Some(PgState::CreatingReplica)) => Status::Waiting("the copy of the data".to_owned()),
-            _ => Status::Waiting("PostgreSQL to start".to_owned()),
-        })
+        Ok(work(&self.member_status(url).await.unwrap_or_default(), member.data.state, cluster.last_lsn()))
     }
 }
 
-fn describe(progress: &Progress) -> String {
-    format!("  {}", crate::diagnosis::units::progress(progress))
+/// What a member that is not in service is doing, according to its GET /patroni.
+fn work(status: &serde_json::Value, state: Option<PgState>, primary: Lsn) -> Status {
+    let progress = serde_json::from_value::<Progress>(status["progress"].clone()).ok();
+    match (progress, status["xlog"]["replayed_location"].as_u64()) {
+        (Some(Progress { work: Work::BaseBackup, bytes: 0, .. }), _) => Status::Preparing,
+        (Some(progress), _) => Status::Working { bytes: progress.bytes, line: units::progress(&progress) },
+        (None, Some(bytes)) if primary.ahead_of(Lsn(bytes)) > REPLAY_BACKLOG => {
+            Status::Working { bytes, line: format!("{} of WAL to replay", units::bytes(primary.ahead_of(Lsn(bytes)))) }
+        }
+        _ if state == Some(PgState::CreatingReplica) => Status::Waiting(COPY.to_owned()),
+        _ => Status::Waiting("PostgreSQL to start".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn each_byte_of_a_copy_or_of_a_long_replay_is_progress() {
+        const TB: u64 = 1 << 40;
+        let copy = |bytes: u64| json!({"progress": {"work": "base backup", "bytes": bytes, "total_bytes": 2 * TB}});
+        let replay = |lsn: u64| json!({"xlog": {"replayed_location": lsn}});
+        let mut steps = Steps::default();
+        for (status, expected) in [
+            (copy(0), true),
+            (copy(0), false),
+            (copy(TB), true),
+            (copy(TB + 1), true),
+            (copy(TB + 1), false),
+            (json!({}), true),
+            (replay(1), true),
+            (replay(2), true),
+            (replay(2), false),
+            (replay(TB - 1), false),
+        ] {
+            assert_eq!(steps.is_progress(&work(&status, None, Lsn(TB))), expected, "{status}");
+        }
+    }
 }
