@@ -29,13 +29,14 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(3);
 const FILES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parameters that are compared with each other and with the cluster's settings.
-const PARAMETERS: [&str; 13] = [
+const PARAMETERS: [&str; 14] = [
     "archive_mode",
     "fsync",
     "full_page_writes",
     "max_replication_slots",
     "max_slot_wal_keep_size",
     "max_wal_senders",
+    "shared_preload_libraries",
     "ssl",
     "ssl_ca_file",
     "ssl_cert_file",

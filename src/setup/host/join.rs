@@ -7,7 +7,7 @@ use super::output::Outcome;
 use super::service::{self, Service};
 use super::sizing::Capacity;
 use super::template::{ExternalDcs, Template};
-use super::wait::{Observer, host_checkup, until_joinable};
+use super::wait::{Observer, checkup, until_joinable};
 use super::{activate, block_on, default_server, files, init, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
@@ -68,11 +68,11 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     Ok(outcome)
 }
 
-/// Only a running copy shows which libraries and collations this host lacks.
+/// Only a running copy shows which other libraries and collations this host lacks.
 async fn warn_of_host(args: &JoinArguments, state: &State) -> Result<(), String> {
     let entry = state.entry().map_err(text)?;
     let Some(port) = entry.ports.api else { return Ok(()) };
-    match host_checkup(&Observer::new(&args.host.config)?.http, &entry.address, port).await {
+    match checkup(&Observer::new(&args.host.config)?.http, &entry.address, port).await.and_then(|it| it.host) {
         Some(host) => takeover_warnings(&state.name, &host, None).into_iter().for_each(say),
         None => say("Its locales and libraries could not be checked; run `patronictl doctor`."),
     }
@@ -132,10 +132,20 @@ impl Peer {
         Ok(Self { host, port, url, client: HttpClient::with_connector(connector.build()), token })
     }
 
-    fn check_locales(&self) -> Result<(), String> {
-        let host = block_on(async { Ok(host_checkup(&self.client, &self.host, self.port).await) })?;
+    /// Compares this host with what the member's databases need.
+    fn check_host(&self, found: &programs::Installation) -> Result<(), String> {
+        let server = block_on(async { Ok(checkup(&self.client, &self.host, self.port).await) })?.unwrap_or_default();
+        // Only that member's own file may name the library, so this is no reason to refuse.
+        let preloaded = server.settings.get("shared_preload_libraries").map_or("", String::as_str);
+        for library in programs::missing_libraries(&found.bin_dir, preloaded) {
+            say(format!(
+                "WARNING: the library {library} was not found on this host. PostgreSQL does not start while \
+                 shared_preload_libraries names it, as it does on {}. Install its package now.",
+                self.host
+            ));
+        }
         let remedy = "a database of the cluster needs it, so install it and run this command again";
-        host.unwrap_or_default().locales.iter().try_for_each(|locale| programs::check_locale(locale, remedy))
+        server.host.unwrap_or_default().locales.iter().try_for_each(|locale| programs::check_locale(locale, remedy))
     }
 
     fn ask<T: DeserializeOwned>(&self, step: Step) -> Result<T, String> {
@@ -192,7 +202,7 @@ fn enroll(
     let own = machine.own_files(&address)?;
     let server = (!args.witness).then(|| {
         let found = programs::find(machine, Some(cluster.major))?;
-        peer.check_locales()?;
+        peer.check_host(&found)?;
         machine.require_user().and(machine.empty_data_dir(&cluster.scope)).map(|data_dir| (found, data_dir))
     });
     let server = server.transpose()?;

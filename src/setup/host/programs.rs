@@ -62,3 +62,32 @@ pub fn check_locale(locale: &str, remedy: &str) -> Result<(), String> {
         _ => Ok(()),
     }
 }
+
+/// The libraries in a value of `shared_preload_libraries` that an installation lacks. `pg_config` may not be installed,
+/// so the usual directories are tried, and none is reported for another layout.
+pub fn missing_libraries<'a>(bin_dir: &Path, list: &'a str) -> Vec<&'a str> {
+    let usual = ["lib", "lib/postgresql", "lib64", "lib64/pgsql"].map(|dir| bin_dir.join("..").join(dir));
+    let Some(lib_dir) = usual.iter().find(|dir| dir.join("plpgsql.so").exists()) else { return Vec::new() };
+    let is_missing = |name: &&str| {
+        let path = lib_dir.join(name.trim_start_matches("$libdir/"));
+        !name.is_empty() && !path.is_file() && !path.with_added_extension("so").is_file()
+    };
+    list.split(',').map(|name| name.trim().trim_matches('"')).filter(is_missing).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_library_that_is_known_to_be_missing_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let (bin, lib) = (dir.path().join("bin"), dir.path().join("lib"));
+        [&bin, &lib].iter().for_each(|dir| std::fs::create_dir(dir).unwrap());
+        let list = r#"plpgsql, "$libdir/plpgsql.so",pg_cron"#;
+        assert_eq!(missing_libraries(&bin, list), [""; 0]);
+        std::fs::write(lib.join("plpgsql.so"), "").unwrap();
+        assert_eq!(missing_libraries(&bin, list), ["pg_cron"]);
+        assert_eq!(missing_libraries(&bin, ""), [""; 0]);
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::{say, text};
 use crate::clock::Clock;
-use crate::cluster::{Checkup, Cluster, HostCheckup, Member, PgState, Progress, Role, Work};
+use crate::cluster::{Checkup, Cluster, Member, PgState, Progress, Role, ServerCheckup, Work};
 use crate::config::{CtlConfig, Store};
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::dcs::{self, Dcs};
@@ -28,11 +28,11 @@ const COPY: &str = "the copy of the data";
 /// The interval between lines about the same copy.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
-/// The host's part of a member's GET /doctor; `None` if it reports none.
-pub async fn host_checkup(http: &HttpClient, address: &str, port: u16) -> Option<HostCheckup> {
+/// A member's GET /doctor.
+pub async fn checkup(http: &HttpClient, address: &str, port: u16) -> Option<ServerCheckup> {
     let url = format!("https://{}/doctor", crate::types::address::join(address, port));
     let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: BUDGET * 2 };
-    serde_json::from_slice::<Checkup>(&http.send(request).await.ok()?.body).ok()?.server.host
+    serde_json::from_slice::<Checkup>(&http.send(request).await.ok()?.body).ok().map(|it| it.server)
 }
 
 /// Waits until the member at `peer` runs PostgreSQL and knows a leader. The peer is not verified yet, so it gets no token.
