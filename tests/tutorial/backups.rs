@@ -86,7 +86,7 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
     run(&lab, "db2", &format!("pg_dropcluster --stop {} main; echo {secret} >/root/secrets", lab.major));
     let init = "patroni init --name prod --ttl 20 --from-backup /mnt/backups";
     assert!(run(&lab, "db2", &format!("! {init}")).contains("passphrase"));
-    run(&lab, "db2", &format!("{init} --secrets-file /root/secrets"));
+    assert!(!run(&lab, "db2", &format!("{init} --secrets-file /root/secrets")).contains("could not be checked"));
     write(&lab, "INSERT INTO orders VALUES (8)");
     expect_rows(&lab, &["db2"], "1 2 3 4 5 7 8");
 }

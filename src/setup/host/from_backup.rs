@@ -17,6 +17,9 @@ use crate::types::Timeline;
 use serde_json::{Map, Value, json};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::time::Duration;
+
+const DOCTOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Source {
     policy: Policy,
@@ -155,4 +158,41 @@ pub fn hint(args: &BackupArguments, scope: &str) -> String {
     format!(
         "This cluster has no backups of its own yet. It needs a new stanza:\n  sudo patronictl backup enable {words}"
     )
+}
+
+/// The configuration of the backup can need more than this host has, such as a standby in strict mode.
+pub async fn report_findings(config: &Path) {
+    let beside = std::env::current_exe().map(|own| own.with_file_name("patronictl")).ok().filter(|it| it.exists());
+    let mut command = tokio::process::Command::new(beside.unwrap_or_else(|| "patronictl".into()));
+    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    let output = crate::sys::output(command.arg("-c").arg(config).args(["doctor", "-f", "json"]), DOCTOR_TIMEOUT).await;
+    let report = output.ok().and_then(|output| serde_json::from_slice(&output.stdout).ok());
+    critical_lines(&report.unwrap_or_default()).into_iter().for_each(say);
+}
+
+fn critical_lines(report: &Value) -> Vec<String> {
+    let Some(checks) = report["checks"].as_array().filter(|_| report["checks"][0]["check"] != "examination") else {
+        return vec!["The cluster could not be checked; run `patronictl doctor`.".to_owned()];
+    };
+    let line = |finding: &Value| {
+        let [check, text, advice] = ["check", "text", "advice"].map(|key| finding[key].as_str().unwrap_or_default());
+        format!("CRITICAL {check}: {text}\n  {advice}")
+    };
+    checks.iter().filter(|finding| finding["grade"] == "critical").map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn critical_findings_and_a_failed_check_are_reported() {
+        let finding =
+            |grade: &str| json!({"check": "commits", "grade": grade, "text": "They hang.", "advice": "Join."});
+        let report = json!({"checks": [finding("critical"), finding("warning")]});
+        assert_eq!(critical_lines(&report), ["CRITICAL commits: They hang.\n  Join."]);
+        for report in [Value::Null, crate::diagnosis::doctor::no_report(None, "no DCS")] {
+            assert!(critical_lines(&report).concat().contains("could not be checked"));
+        }
+    }
 }

@@ -291,6 +291,9 @@ async fn finish(
     if !BackupStatus::of(&cluster, now).enabled {
         say(from_backup::hint(&args.backup, scope));
     }
+    if args.backup.from_backup.is_some() {
+        from_backup::report_findings(&machine.args.config).await;
+    }
     Ok(Invitation { peer, token })
 }
 
