@@ -52,5 +52,7 @@ pub struct TaskReport {
     pub token_digest: Option<String>,
     /// Seconds that `pg_upgrade` took in the trial.
     pub estimate: Option<f64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parcel_estimate: Option<u64>,
     pub new: Option<NewCluster>,
 }

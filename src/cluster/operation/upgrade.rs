@@ -4,6 +4,7 @@ use crate::types::digest::{hex, sha256};
 use crate::types::{Lsn, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Upgrade {
@@ -21,6 +22,9 @@ pub struct Upgrade {
     pub old_system_id: String,
     /// Seconds that `pg_upgrade` took in the trial.
     pub estimate: Option<f64>,
+    /// The expected size of the parcel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parcel_estimate: Option<u64>,
     /// The shutdown checkpoint of the old primary.
     pub checkpoint: Option<Lsn>,
     pub new: Option<NewCluster>,
@@ -91,6 +95,9 @@ pub struct Participant {
     /// SHA-256 of the token with which this member fetches the parcel.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_digest: Option<String>,
+    /// The bytes of the parcel that have arrived, if the transfer takes some time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub received: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -173,6 +180,19 @@ impl Upgrade {
         is_parked && self.direction == Direction::Forward && self.step != UpgradeStep::Finish
     }
 
+    /// The expected time for sending the parcel to one standby, at 1 Gbit/s.
+    #[must_use]
+    pub fn transfer_estimate(&self) -> Duration {
+        Duration::from_secs(self.parcel_estimate.unwrap_or_default() / 125_000_000)
+    }
+
+    /// How much of the parcel the furthest standby has.
+    #[must_use]
+    pub fn received_percent(&self) -> Option<u64> {
+        let received = self.members.values().filter_map(|member| member.received).max()?;
+        received.saturating_mul(100).checked_div(self.new.as_ref()?.parcel_size)
+    }
+
     pub(super) fn title(&self) -> String {
         let what = if self.check_only { "check of an upgrade" } else { "upgrade" };
         format!("{what} from PostgreSQL {} to {}", self.from, self.to)
@@ -187,7 +207,10 @@ impl Upgrade {
             UpgradeStep::Check => "checking all members".to_owned(),
             UpgradeStep::Stop => format!("stopping the primary on {leader}"),
             UpgradeStep::PgUpgrade => format!("running pg_upgrade on {leader}"),
-            UpgradeStep::Relink => "upgrading the standbys".to_owned(),
+            UpgradeStep::Relink => match self.received_percent() {
+                Some(percent) => format!("upgrading the standbys ({percent}% of the new catalog transferred)"),
+                None => "upgrading the standbys".to_owned(),
+            },
             UpgradeStep::Start => format!("starting PostgreSQL {target} on {leader}"),
             UpgradeStep::Follow => format!("waiting for the members to run PostgreSQL {target}"),
             UpgradeStep::Finalize if self.direction == Direction::RolledBack => "running post_upgrade".to_owned(),

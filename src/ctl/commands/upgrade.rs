@@ -10,7 +10,7 @@ use crate::ha::permanent_slots;
 use hyper::Method;
 use serde_json::json;
 
-/// Seconds for the stop, the transfer of the parcel and the start.
+/// Seconds for the stop and the start.
 const OVERHEAD: f64 = 2.0;
 
 pub async fn run(context: &mut Context<'_>, args: &operation_args::Upgrade) -> Result<(), CtlError> {
@@ -79,7 +79,15 @@ fn plan(upgrade: &Upgrade) -> String {
     if upgrade.kept.is_none() {
         lines.push(format!("No standby stays on {from}: once {to} has started, only a backup leads back."));
     }
-    lines.push(format!("Estimated write downtime: {:.0} s", (upgrade.estimate.unwrap_or_default() + OVERHEAD).ceil()));
+    let receivers = upgrade.members.len().saturating_sub(1 + usize::from(upgrade.kept.is_some()));
+    let transfer = upgrade.transfer_estimate().as_secs_f64() * receivers as f64;
+    if let Some(size) = upgrade.parcel_estimate.filter(|_| transfer > 0.0).map(bytes) {
+        lines.push(format!(
+            "The downtime includes a transfer of {size} to each upgraded standby: {transfer:.0} s at 1 Gbit/s."
+        ));
+    }
+    let downtime = upgrade.estimate.unwrap_or_default() + transfer + OVERHEAD;
+    lines.push(format!("Estimated write downtime: {:.0} s", downtime.ceil()));
     lines.join("\n") + "\n"
 }
 

@@ -15,6 +15,9 @@ pub struct OperationMemory {
     pub absent_since: Option<Mono>,
     /// The replay position of a standby that is about to stop.
     pub replay: Option<UnchangedLsn>,
+    /// The bytes of the parcel that all standbys have reported, and when this member saw that sum change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<(u64, Mono)>,
     /// What the operation does with the local server.
     pub claim: Option<ServerClaim>,
 }

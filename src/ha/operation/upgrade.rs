@@ -50,6 +50,7 @@ pub(super) fn plan(
         kept,
         old_system_id: cluster.system_id().ok_or(UpgradeRefusal::NotInitialized)?.to_string(),
         estimate: None,
+        parcel_estimate: None,
         checkpoint: None,
         new: None,
         stopped_at: None,

@@ -29,8 +29,9 @@ fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
         kept: Some("c".to_owned()),
         old_system_id: SYSTEM_ID.to_string(),
         estimate: Some(2.0),
+        parcel_estimate: None,
         checkpoint: Some(Lsn(800)),
-        new: Some(NewCluster { system_id, checkpoint: Lsn(900), seconds: 2.0, parcel_size: 1, parcel_digest }),
+        new: Some(NewCluster { system_id, checkpoint: Lsn(900), seconds: 2.0, parcel_size: 100, parcel_digest }),
         stopped_at: Some(view().wall),
         members: ["a", "b", "c"].into_iter().zip(progress).map(participant).collect(),
         failed_rollbacks: 0,
@@ -66,6 +67,11 @@ fn on_version(view: View, major: Option<u32>) -> View {
 fn unlocked_for(view: View, seconds: u64) -> View {
     view.cluster_with(|cluster| cluster.leader = None)
         .change(|v| v.memory.operation.unlocked_since = Some(v.now - secs(seconds)))
+}
+
+fn synchronous(view: View) -> View {
+    let view = view.change(|v| v.global.synchronous_mode = SynchronousMode::On);
+    view.cluster_with(|cluster| cluster.sync.sync_standby = vec!["a".to_owned()])
 }
 
 /// The step that the cycle has written, and the job that it has started.
@@ -133,10 +139,6 @@ fn a_failed_start_is_undone_only_if_the_control_file_is_unchanged() {
 
 #[test]
 fn the_point_of_no_return_needs_the_kept_standby_and_a_synchronous_one() {
-    let synchronous = |view: View| {
-        let view = view.change(|v| v.global.synchronous_mode = crate::config::settings::SynchronousMode::On);
-        view.cluster_with(|cluster| cluster.sync.sync_standby = vec!["a".to_owned()])
-    };
     for (view, expected) in [
         (at(Relink, "b", [Parked, Upgraded, Parked]), None),
         (at(Relink, "b", [Upgraded, Upgraded, Checked]), None),
@@ -353,4 +355,39 @@ fn a_primary_keeps_running_while_it_corrects_a_wiped_dcs() {
     let world = world().change(|w| w.other_record = Some(record));
     assert_eq!(result(&primary.clone().lease(20), &world), (Some(Wait), None));
     assert_eq!(result(&primary.change(|v| v.memory.lease_until = None), &world), (Some(Wait), Some(JobKind::Stop)));
+}
+
+/// After ten minutes of the transfer, `a` has reported these bytes, this many seconds ago.
+fn transferring(me: &str, progress_of_a: MemberProgress, bytes: u64, seconds: u64) -> View {
+    let view = at(Relink, me, [progress_of_a, Upgraded, Parked]).member("a", 800);
+    let mut record = record_of(&view);
+    let OperationKind::Upgrade(upgrade) = &mut record.kind else { panic!() };
+    upgrade.members["a"].received = Some(bytes);
+    view.cluster_with(|cluster| cluster.operation = Some(record.into())).change(|v| {
+        v.memory.operation.step = Some(("1 Relink".to_owned(), v.now - secs(600)));
+        v.memory.operation.transfer = Some((bytes, v.now - secs(seconds)));
+    })
+}
+
+#[test]
+fn a_slow_transfer_is_awaited_only_while_bytes_arrive_at_a_standby_that_commits_need() {
+    for (me, progress, bytes, seconds, expected) in [
+        ("b", Parked, 50, 29, None),
+        ("b", Parked, 50, 30, Some(Revert)),
+        ("b", Parked, 100, 33, None),
+        ("b", Parked, 100, 34, Some(Revert)),
+        ("b", Upgraded, 90, 9, Some(Start)),
+        ("c", Upgraded, 90, 9, None),
+        ("c", Parked, 50, 60, Some(Revert)),
+    ] {
+        let view = synchronous(transferring(me, progress, bytes, seconds));
+        assert_eq!(result(&view, &world()).0, expected, "{me} {progress:?} {bytes} {seconds}");
+    }
+    assert_eq!(result(&transferring("b", Parked, 50, 1), &world()).0, Some(Start));
+
+    for (size, seconds, expected) in [(60, 5, Some(Relink)), (60, 4, None), (50, 5, None)] {
+        let files = UpgradeFiles { parcel_size: Some(size), ..UpgradeFiles::default() };
+        let view = transferring("a", Parked, 50, seconds).change(|v| v.server.facts.upgrade_files = Some(files.into()));
+        assert_eq!(result(&view, &world()).0, expected, "{size} {seconds}");
+    }
 }

@@ -62,6 +62,8 @@ pub(super) async fn run(work: &Work<'_>, is_leader: bool, prepares: bool) -> Res
         report.obstacles.append(&mut facts.unready_tables);
     }
     drop(session);
+    report.parcel_estimate =
+        is_leader.then(|| facts.catalog_size + facts.segment_size + transaction_logs(&work.layout.data));
     let on_disk = examine_disks(work, &facts);
     let result = if on_disk.is_empty() { try_out(work, &facts, is_leader, &mut report).await } else { Ok(()) };
     report.obstacles.extend(on_disk);
@@ -128,6 +130,13 @@ async fn examine_server(
     Ok(())
 }
 
+/// The size of the files that `pg_upgrade` copies instead of linking them.
+fn transaction_logs(data: &Path) -> u64 {
+    let directories = ["pg_xact", "pg_multixact/members", "pg_multixact/offsets"];
+    let files = directories.iter().flat_map(|name| std::fs::read_dir(data.join(name))).flatten().flatten();
+    files.filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum()
+}
+
 fn examine_disks(work: &Work<'_>, facts: &Facts) -> Vec<String> {
     let (data, mut obstacles) = (&work.layout.data, Vec::new());
     for path in [data, &work.instance.config_dir()] {
@@ -153,11 +162,8 @@ fn examine_disks(work: &Work<'_>, facts: &Facts) -> Vec<String> {
         ),
         Err(error) => obstacles.push(format!("the tablespaces cannot be listed: {error}")),
     }
-    let logs =
-        ["pg_xact", "pg_multixact/members", "pg_multixact/offsets"].iter().flat_map(|name| entries(&data.join(name)));
-    let logs: u64 = logs.filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum();
     // Two scratch clusters and a dump, or the new cluster and the parcel. Restoring a schema writes WAL too.
-    let for_data = 2 * (EMPTY_CLUSTER + logs + 3 * facts.segment_size) + 4 * facts.catalog_size;
+    let for_data = 2 * (EMPTY_CLUSTER + transaction_logs(data) + 3 * facts.segment_size) + 4 * facts.catalog_size;
     for (directory, needed) in
         [(data.clone(), for_data), (data.join("pg_wal"), 4 * facts.segment_size + facts.catalog_size)]
     {

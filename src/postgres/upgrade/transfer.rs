@@ -52,6 +52,9 @@ pub(super) async fn fetch(work: &Work<'_>, http: HttpOptions, api_url: &str, new
     let mut file = work.on_disk("create the parcel", Hashed::create).await?;
     let (mut offset, mut failures) = (0, 0);
     while offset < new.parcel_size {
+        if *work.cancel.borrow() {
+            return Err(PgError::Cancelled);
+        }
         let body = serde_json::json!({"member": work.instance.settings().name, "token": token, "offset": offset});
         let request = HttpRequest { method: hyper::Method::POST, url: &url, body: Some(&body), timeout: PIECE_TIMEOUT };
         let reason = match client.send(request).await {

@@ -50,6 +50,7 @@ impl Extras {
         let files = UpgradeFiles {
             work: self.work.as_ref().map(|work| work.id.clone()),
             saved: self.upgrade.as_ref().and_then(Operation::as_saved_upgrade),
+            parcel_size: None,
             switch: self.switch.as_ref().and_then(Operation::as_saved_switch),
             restore: self.restore.as_ref().and_then(Operation::as_saved_restore),
             restore_directory: self.restore_directory.as_ref().map(super::restores::Directory::look),

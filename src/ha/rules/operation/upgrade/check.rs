@@ -49,6 +49,7 @@ fn check(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     let written = record.write(cycle, |next| {
         note(next, me, MemberProgress::Checked, &report.warnings);
         next.estimate = report.estimate.or(next.estimate);
+        next.parcel_estimate = report.parcel_estimate.or(next.parcel_estimate);
         if let Some(own) = next.members.get_mut(me) {
             own.obstacles = report.obstacles.iter().map(|text| abridged(text)).collect();
             own.token_digest = report.token_digest;

@@ -5,6 +5,7 @@ use super::{Record, held, hold, is_synchronous, note, start_primary, stop_server
 use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
 use crate::cluster::{ControlState, PgState, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::rules::operation::RETRY;
 use crate::ha::{Command, Job};
 use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;
@@ -14,6 +15,9 @@ const STOP_TIMEOUT: Duration = Duration::from_mins(15);
 /// A standby whose replay stands still for this long will not reach the shutdown checkpoint.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLAY_POLL: Duration = Duration::from_millis(50);
+/// A transfer of the parcel has stalled after this time without a byte.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Until the primary has stopped, the standbys work as usual and may take over.
 pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
@@ -55,6 +59,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     let now = cycle.view.now;
     let unlocked_since = &mut cycle.memory.operation.unlocked_since;
     *unlocked_since = cycle.facts.unlocked.then(|| unlocked_since.unwrap_or(now));
+    let received = record.upgrade.members.values().filter_map(|it| it.received).fold(0, u64::saturating_add);
+    let unchanged = cycle.memory.operation.transfer.filter(|(before, _)| *before == received);
+    cycle.memory.operation.transfer = (received > 0).then(|| unchanged.unwrap_or((received, now)));
     if let Some(error) = failure(cycle, record) {
         // The new primary may have accepted writes. An upgraded standby takes over, as in any failover.
         if record.upgrade.step != UpgradeStep::Start {
@@ -87,6 +94,23 @@ fn relink_timeout(record: Record<'_>) -> Duration {
     Duration::from_secs(20) + estimate(record) * 2
 }
 
+/// The time in the step `Relink` at which the last bytes of the parcel were reported.
+fn last_report(cycle: &Cycle<'_>, record: Record<'_>) -> Option<Duration> {
+    let (_, at) = cycle.memory.operation.transfer?;
+    Some(record.elapsed.saturating_sub(cycle.view.now.since(at)))
+}
+
+/// The time that a standby gets if the upgrade would be reverted without it. It grows while the parcel arrives.
+fn extended_timeout(cycle: &Cycle<'_>, record: Record<'_>) -> Duration {
+    let Some(reported) = last_report(cycle, record) else { return relink_timeout(record) };
+    // A complete parcel must still be unpacked and flushed.
+    let unpacking = match record.upgrade.received_percent() {
+        Some(100..) => (estimate(record) + record.upgrade.transfer_estimate()) * 2,
+        _ => Duration::ZERO,
+    };
+    relink_timeout(record).max(reported + TRANSFER_TIMEOUT + unpacking)
+}
+
 /// Why the step cannot be completed. Every member checks this, because the leader may be gone.
 fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
     let (leader, global) = (&record.upgrade.leader, &cycle.view.global);
@@ -98,8 +122,9 @@ fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
         return Some(format!("{leader} lost the leader lock"));
     }
     let limit = match record.upgrade.step {
-        UpgradeStep::PgUpgrade => Duration::from_mins(5) + estimate(record) * 10,
-        UpgradeStep::Relink => relink_timeout(record) + global.usual_ttl(),
+        // The trial has no transaction logs to copy and to write into the parcel.
+        UpgradeStep::PgUpgrade => Duration::from_mins(5) + (estimate(record) + record.upgrade.transfer_estimate()) * 10,
+        UpgradeStep::Relink => extended_timeout(cycle, record) + global.usual_ttl(),
         _ => global.primary_start_timeout.max(global.usual_ttl()),
     };
     (record.elapsed >= limit).then(|| format!("{} took more than {} s", record.operation.progress(), limit.as_secs()))
@@ -157,11 +182,25 @@ fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         _ => return hold(cycle, record),
     };
     match record.run(cycle, work)? {
+        None if success == MemberProgress::Upgraded => report_transfer(cycle, record)?,
         None => false,
         Some(Ok(_)) => record.report(cycle, success)?,
         Some(Err(error)) => record.write(cycle, |next| note(next, me, MemberProgress::NeedsCopy, &[error]))?,
     };
     hold(cycle, record)
+}
+
+/// Publishes how much of the parcel has arrived. Returns whether it has written the record.
+fn report_transfer(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+    cycle.wake_within(RETRY);
+    let (me, size) = (cycle.me(), cycle.view.server.facts.upgrade_files.as_ref().and_then(|files| files.parcel_size));
+    let reported = record.upgrade.members.get(me).and_then(|own| own.received);
+    // A restarted agent begins again, which is no progress.
+    let has_grown = size.unwrap_or_default() > reported.unwrap_or_default();
+    if !has_grown || record.elapsed < last_report(cycle, record).unwrap_or_default() + REPORT_INTERVAL {
+        return Ok(false);
+    }
+    record.write(cycle, |next| next.members.get_mut(me).into_iter().for_each(|own| own.received = size))
 }
 
 /// Whether the standby has replayed the checkpoint, or has stopped making progress. Its control file decides later.
@@ -182,18 +221,23 @@ fn await_relinks(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> 
         |name: &str, progress| matches!(progress, Upgraded | NeedsCopy) || progress == Parked && record.is_kept(name);
     let late: Vec<&String> =
         standbys().filter(|(name, it)| !has_reported(name, it.progress)).map(|(name, _)| name).collect();
-    let left = relink_timeout(record).saturating_sub(record.elapsed);
+    let unparked = upgrade.kept.as_deref().filter(|kept| upgrade.progress_of(kept) != Some(Parked));
+    let lacks_standby =
+        is_synchronous(cycle) && standbys().all(|(_, it)| it.progress != Upgraded) && standbys().next().is_some();
+    let limit =
+        if lacks_standby && unparked.is_none() { extended_timeout(cycle, record) } else { relink_timeout(record) };
+    let left = limit.saturating_sub(record.elapsed);
     if !left.is_zero() && late.iter().any(|name| cycle.cluster.member(name).is_some()) {
         cycle.wake_within(left);
         return Ok(());
     }
-    if let Some(kept) = upgrade.kept.as_deref().filter(|kept| upgrade.progress_of(kept) != Some(Parked)) {
+    if let Some(kept) = unparked {
         return record.revert(
             cycle,
             format!("{kept} has not stopped at the shutdown checkpoint, so no rollback would be possible"),
         );
     }
-    if is_synchronous(cycle) && standbys().all(|(_, it)| it.progress != Upgraded) && standbys().next().is_some() {
+    if lacks_standby {
         return record
             .revert(cycle, "no standby could be upgraded, so commits would have no synchronous standby".to_owned());
     }
