@@ -9,7 +9,7 @@ mod stop;
 pub use leader::{
     CandidacyMemory, FailsafeCaller, FailsafeMemory, HealthMemory, LockMemory, PromotionMemory, RaceMemory, WalStall,
 };
-pub use operation::{OperationMemory, ServerClaim};
+pub use operation::{OperationMemory, ReplayTrial, ServerClaim};
 pub use replication::{RepairMemory, SlotMemory, Stall};
 pub use server::{
     BootstrapMemory, CallbackMemory, JobMemory, PauseMemory, ScheduledRestart, StartEvent, StartMemory, StopEvent,

@@ -1,6 +1,6 @@
 //! The state of a stored operation on this member.
 
-use crate::types::{Mono, UnchangedLsn};
+use crate::types::{Lsn, Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};
 
 /// This member's view of the operation that is under way.
@@ -18,6 +18,8 @@ pub struct OperationMemory {
     /// The bytes of the parcel that all standbys have reported, and when this member saw that sum change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<(u64, Mono)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_trial: Option<ReplayTrial>,
     /// What the operation does with the local server.
     pub claim: Option<ServerClaim>,
 }
@@ -30,6 +32,15 @@ pub enum ServerClaim {
     Exclusive,
     /// The same for a long time, so the leader must not retain WAL for this member.
     Parked,
+}
+
+/// Before an upgrade: a position of the primary that the standbys must reach in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplayTrial {
+    pub target: Lsn,
+    /// The bytes that they had to replay when the trial began.
+    pub backlog: u64,
+    pub since: Mono,
 }
 
 impl OperationMemory {

@@ -109,3 +109,13 @@ fn an_upgrade_can_be_aborted_only_before_the_point_of_no_return() {
         );
     }
 }
+
+#[test]
+fn among_equal_standbys_one_that_is_up_to_date_is_kept() {
+    use crate::types::Lsn;
+    for (received, kept) in [(2000, "c"), (1 << 30, "b")] {
+        let positions = (Some(Lsn(received)), Some(Lsn(1000)));
+        let view = three().member_with("c", |c| (c.data.receive_lsn, c.data.replay_lsn) = positions);
+        assert_eq!(begun(&view, &UPGRADE).unwrap().upgrade().unwrap().kept.as_deref(), Some(kept));
+    }
+}

@@ -9,6 +9,8 @@ use crate::ha::refusal::UpgradeRefusal;
 /// The oldest versions to upgrade from and to. From 15 on, `pg_upgrade` keeps the OIDs of tablespaces.
 const OLDEST_SOURCE: u32 = 13;
 const OLDEST_TARGET: u32 = 15;
+/// A standby with more WAL to replay is not up to date.
+const USUAL_BACKLOG: u64 = 16 << 20;
 
 pub(super) fn plan(
     situation: &Situation<'_>,
@@ -73,13 +75,16 @@ fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Res
             true => Ok(Some(name.to_owned())),
         };
     }
-    let is_needed = |member: &Member| {
+    let drawbacks = |member: &Member| {
         let name = member.name.as_str();
         let is_upstream = all.iter().any(|other| other.data.tags.replicatefrom() == Some(name));
-        (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover())
+        // Both positions are from the same moment, which those of different members are not.
+        let positions = member.data.receive_lsn.zip(member.data.replay_lsn);
+        let is_behind = positions.is_some_and(|(received, replayed)| received.ahead_of(replayed) > USUAL_BACKLOG);
+        (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover(), is_behind)
     };
     let possible = all.iter().rev().filter(|member| can_commit_without(situation, &all, member.name.as_str()));
-    let best = possible.min_by_key(|member| is_needed(member)).filter(|_| all.len() >= 2);
+    let best = possible.min_by_key(|member| drawbacks(member)).filter(|_| all.len() >= 2);
     Ok(best.map(|member| member.name.to_string()))
 }
 

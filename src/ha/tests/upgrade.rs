@@ -391,3 +391,27 @@ fn a_slow_transfer_is_awaited_only_while_bytes_arrive_at_a_standby_that_commits_
         assert_eq!(result(&view, &world()).0, expected, "{size} {seconds}");
     }
 }
+
+#[test]
+fn the_primary_is_not_stopped_while_a_needed_standby_has_a_backlog() {
+    use UpgradeStep::{Check, Stop};
+    // The primary has gone on from 900 to 1000.
+    let after = |seconds| {
+        at(Check, "b", [Checked; 3]).member("a", 0).change(|v| v.server = view().server).primary().change(|v| {
+            let since = v.now - secs(seconds);
+            v.memory.operation.step = Some(("1 Check".to_owned(), since));
+            v.memory.operation.replay_trial =
+                Some(crate::ha::memory::ReplayTrial { target: Lsn(900), backlog: 500, since });
+        })
+    };
+    for (view, a, kept, expected) in [
+        (after(1), 0, 900, Some(Stop)),
+        (after(25), 900, 400, None),
+        (after(26), 900, 600, Some(Check)),
+        (after(26), 900, 500, Some(Revert)),
+        (synchronous(after(1)), 900, 900, Some(Stop)),
+        (synchronous(after(26)), 500, 900, Some(Revert)),
+    ] {
+        assert_eq!(result(&view, &world().peer(peer("a", a)).peer(peer("c", kept))), (expected, None), "{a} {kept}");
+    }
+}

@@ -1,6 +1,6 @@
 //! The checks before an upgrade. The cluster works as usual meanwhile.
 
-use super::{MAX_MESSAGES, Record, note};
+use super::{MAX_MESSAGES, Record, backlog, note};
 use crate::cluster::operation::{Direction, MemberProgress, TaskReport, UpgradeStep, UpgradeWork, abridged};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::appearance::Changed;
@@ -27,6 +27,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop
     }
     if upgrade.members.values().any(|it| !it.obstacles.is_empty()) {
         return record.revert(cycle, "the checks found obstacles, and nothing was changed".to_owned());
+    }
+    if !backlog::is_replayed(cycle, record)? {
+        return Ok(());
     }
     let (step, direction) = match upgrade.check_only {
         true => (UpgradeStep::Revert, Direction::Reverted),

@@ -85,12 +85,12 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     Ok(Some(held(cycle, record)))
 }
 
-fn estimate(record: Record<'_>) -> Duration {
+pub(super) fn estimate(record: Record<'_>) -> Duration {
     Duration::try_from_secs_f64(record.upgrade.estimate.unwrap_or_default().min(86_400.0)).unwrap_or_default()
 }
 
 /// The time that the standbys get after `pg_upgrade`.
-fn relink_timeout(record: Record<'_>) -> Duration {
+pub(super) fn relink_timeout(record: Record<'_>) -> Duration {
     Duration::from_secs(20) + estimate(record) * 2
 }
 

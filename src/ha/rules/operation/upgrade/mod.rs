@@ -3,6 +3,7 @@
 //! Only a compare-and-swap of the record leads to `Start` or to `Revert`, so the cluster takes exactly one of the two
 //! ways. While a member's files may be moved or are of the wrong version, this stage ends each of its cycles.
 
+mod backlog;
 mod check;
 mod downtime;
 mod join;
