@@ -70,6 +70,7 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
     expect_rows(&lab, &HOSTS, "1 2 3 4 5");
 
     restore_and_roll_back(&lab, &time);
+    run(&lab, "db1", "patronictl backup now");
     write(&lab, "INSERT INTO orders VALUES (7)");
     // This row is in the archive, and need not be in any backup.
     let segment = write(&lab, "SELECT pg_walfile_name(pg_switch_wal())");
@@ -86,6 +87,10 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
     run(&lab, "db2", &format!("pg_dropcluster --stop {} main; echo {secret} >/root/secrets", lab.major));
     let init = "patroni init --name prod --ttl 20 --from-backup /mnt/backups";
     assert!(run(&lab, "db2", &format!("! {init}")).contains("passphrase"));
+    // A promotion by mistake leaves such a file.
+    run(&lab, "db2", "cd /mnt/backups/archive/prod/*/ && cp -p 00000002.history 00000020.history");
+    assert!(run(&lab, "db2", &format!("! {init} --secrets-file /root/secrets")).contains(" or --timeline 32 "));
+    run(&lab, "db2", "rm /mnt/backups/archive/prod/*/00000020.history");
     assert!(!run(&lab, "db2", &format!("{init} --secrets-file /root/secrets")).contains("could not be checked"));
     write(&lab, "INSERT INTO orders VALUES (8)");
     expect_rows(&lab, &["db2"], "1 2 3 4 5 7 8");
