@@ -50,8 +50,8 @@ pub struct Application<'a> {
     pub user: Option<&'a str>,
 }
 
-/// A lost host is noticed after 12 s, however long a query takes.
-const KEEPALIVES: &str = "keepalives_idle=5&keepalives_interval=2&keepalives_count=3&tcp_user_timeout=12000";
+/// A lost host is noticed after this many seconds, however long a query takes.
+const LOST_HOST_TIMEOUT: u32 = 12;
 /// The seconds for all proxies together: longer than the default of `proxy.wait_timeout`.
 const PROXY_WAIT: usize = 36;
 const CONNECT_TIMEOUT: usize = 5;
@@ -59,7 +59,17 @@ const CONNECT_TIMEOUT: usize = 5;
 const DIRECT_TIMEOUT: usize = 3;
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.');
 
+fn keepalives(seconds: u32) -> String {
+    let (idle, interval) = ((seconds * 5 / 12).max(1), (seconds / 6).max(1));
+    format!("keepalives_idle={idle}&keepalives_interval={interval}&keepalives_count=3&tcp_user_timeout={seconds}000")
+}
+
 impl Driver {
+    #[must_use]
+    pub fn uses_libpq(self) -> bool {
+        matches!(self, Self::Libpq | Self::Psycopg | Self::Sqlalchemy | Self::Django)
+    }
+
     /// What the string cannot express, and what it costs.
     #[must_use]
     pub fn note(self) -> Option<&'static str> {
@@ -103,11 +113,18 @@ impl Application<'_> {
     /// are down, and verifies the server's certificate.
     #[must_use]
     pub fn string(self, cluster: &Cluster) -> Option<String> {
+        self.string_with_timeout(cluster, None)
+    }
+
+    /// The same with the seconds after which libpq gives up a lost host.
+    #[must_use]
+    pub fn string_with_timeout(self, cluster: &Cluster, timeout: Option<u32>) -> Option<String> {
         let hosts = hosts(cluster, self);
         if hosts.is_empty() {
             return None;
         }
-        let mut parameters = Vec::from_iter(self.parameters(cluster, hosts.len()));
+        let mut parameters =
+            Vec::from_iter(self.parameters(cluster, hosts.len(), timeout.unwrap_or(LOST_HOST_TIMEOUT)));
         parameters.extend(cluster.enrolled().map(|_| "sslmode=verify-full".to_owned()));
         Some(self.render(&hosts, parameters))
     }
@@ -116,7 +133,7 @@ impl Application<'_> {
         self.via == Via::Proxy && cluster.enrolled().is_some() && self.target != Target::Any
     }
 
-    fn parameters(self, cluster: &Cluster, hosts: usize) -> Option<String> {
+    fn parameters(self, cluster: &Cluster, hosts: usize, timeout: u32) -> Option<String> {
         let uses_proxy = self.uses_proxy(cluster);
         let connect = if self.via == Via::Direct { DIRECT_TIMEOUT } else { CONNECT_TIMEOUT };
         let wait = if uses_proxy { PROXY_WAIT.div_ceil(hosts).max(connect) } else { connect };
@@ -127,7 +144,7 @@ impl Application<'_> {
         };
         match self.driver {
             Driver::Libpq | Driver::Psycopg | Driver::Sqlalchemy | Driver::Django => {
-                Some(format!("{attributes}&connect_timeout={wait}&{KEEPALIVES}"))
+                Some(format!("{attributes}&connect_timeout={wait}&{}", keepalives(timeout)))
             }
             // Before 0.28 it would send this parameter to the server.
             Driver::Asyncpg => (!uses_proxy && self.target != Target::Any).then(|| attributes.to_owned()),
@@ -208,6 +225,13 @@ fn hosts(cluster: &Cluster, application: Application<'_>) -> Vec<(String, u16)> 
 mod tests {
     use super::*;
     use crate::cluster::{Keys, RawKey, Revision};
+
+    const KEEPALIVES: &str = "keepalives_idle=5&keepalives_interval=2&keepalives_count=3&tcp_user_timeout=12000";
+
+    #[test]
+    fn a_shorter_timeout_shortens_the_keepalives() {
+        assert_eq!(keepalives(5), "keepalives_idle=2&keepalives_interval=1&keepalives_count=3&tcp_user_timeout=5000");
+    }
 
     #[test]
     fn any_cluster_has_a_uri_with_its_running_members() {

@@ -61,6 +61,9 @@ pub struct Dsn {
     /// Like --uri, but for the ports of PostgreSQL instead of the proxy. Recommended for applications that retry
     #[arg(long, conflicts_with = "sessions")]
     pub direct: bool,
+    /// Like --uri, but give up a lost host after this time instead of 12 s. A COPY that stalls for as long fails too
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(2..=3600))]
+    pub timeout: Option<u32>,
     /// The database in the string. Default in a URI: postgres
     #[arg(short, long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub dbname: Option<String>,

@@ -9,7 +9,7 @@ use crate::ctl::select::{self, RoleChoice};
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    if args.uri || args.direct || args.sessions || args.driver.is_some() {
+    if args.uri || args.direct || args.sessions || args.driver.is_some() || args.timeout.is_some() {
         return uri(context, args, &name).await;
     }
     let clusters = context.load_all(&name).await?;
@@ -42,9 +42,15 @@ async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), Ct
     if args.direct && driver == Driver::NodePg {
         return Err(CtlError::Usage("node-pg takes one host, so it needs the proxy; omit --direct".to_owned()));
     }
+    if args.timeout.is_some() && !driver.uses_libpq() {
+        return Err(CtlError::Usage(
+            "this driver takes no keepalive settings from the string; omit --timeout".to_owned(),
+        ));
+    }
     let via = if args.direct { Via::Direct } else { Via::Proxy };
     let (database, user) = (args.dbname.as_deref(), args.username.as_deref());
-    let uri = Application { target, driver, via, database, user }.string(&context.load(name).await?);
+    let uri = Application { target, driver, via, database, user }
+        .string_with_timeout(&context.load(name).await?, args.timeout);
     let missing = match target {
         Target::Sessions => {
             "No session port is known. In a cluster from `patroni init`, run `patroni set-session-port`"
