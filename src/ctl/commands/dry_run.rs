@@ -1,11 +1,11 @@
 //! `--dry-run` of `switchover` and `failover`: the election on the members' present state.
 
-use crate::cluster::{Checkup, Cluster, Member, Modes, PeerStatus};
+use super::candidate;
+use crate::cluster::{Cluster, Member, Modes, PeerStatus};
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::context::Context;
 use crate::dcs::FailoverRequest;
-use crate::diagnosis::doctor::takeover_warnings;
 use crate::diagnosis::handover;
 use crate::diagnosis::succession::verdict;
 use crate::diagnosis::units::bytes;
@@ -19,12 +19,14 @@ pub(super) async fn run(context: &mut Context<'_>, cluster: &Cluster, wish: &Fai
     let (leader, others): (Vec<_>, Vec<_>) =
         members.iter().zip(&statuses).partition(|(member, _)| Some(&member.name) == cluster.leader_name());
     let answers: Vec<PeerStatus> = others.iter().map(|(member, answer)| answer.peer(member.name.as_str())).collect();
-    let request =
-        Request { leader: wish.leader.as_deref(), candidate: wish.candidate.as_deref(), site: wish.site.as_deref() };
+    let request = candidate::request(wish);
     let (lines, has_winner) = forecast(cluster, &answers, request, leader.first().and_then(|(_, it)| it.location()));
     context.console.line(&lines.join("\n"));
     let leader = leader.iter().find(|(_, answer)| answer.result.is_ok()).map(|(member, _)| **member);
     if let Ok(winners) = handover::successors(cluster, &answers, request) {
+        for line in answers.iter().filter(|peer| winners.contains(&peer.name)).filter_map(candidate::backlog_warning) {
+            context.console.line(&line);
+        }
         let winners: Vec<_> = winners.iter().filter_map(|name| cluster.member(name)).collect();
         warn_of_hosts(context, &winners, leader).await;
     }
@@ -40,10 +42,8 @@ pub(super) async fn run(context: &mut Context<'_>, cluster: &Cluster, wish: &Fai
 
 async fn warn_of_hosts(context: &mut Context<'_>, winners: &[&Member], leader: Option<&Member>) {
     let answers = ask::all(context, &[winners, leader.as_slice()].concat(), "doctor", LOOK_TIMEOUT).await;
-    let hosts: Vec<_> = answers.iter().map(|answer| answer.read::<Checkup>()?.server.host).collect();
-    let of_leader = hosts.get(winners.len()).and_then(Option::as_ref);
-    for (winner, host) in winners.iter().zip(&hosts) {
-        for line in host.iter().flat_map(|host| takeover_warnings(winner.name.as_str(), host, of_leader)) {
+    for (winner, answer) in winners.iter().zip(&answers) {
+        for line in candidate::host_warnings(winner.name.as_str(), answer, answers.get(winners.len())) {
             context.console.line(&line);
         }
     }

@@ -1,6 +1,7 @@
 //! One file per command.
 
 mod backup;
+mod candidate;
 mod cluster_role;
 mod config;
 pub mod doctor;

@@ -1,5 +1,6 @@
 //! `patronictl switchover` and `patronictl failover`.
 
+use super::candidate;
 use super::switchover_result::{self, Response};
 use crate::cluster::{Cluster, Member, Modes};
 use crate::ctl::args::{Failover, Switchover};
@@ -66,6 +67,13 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
     if wish.dry_run {
         return super::dry_run::run(context, &clusters.main, &request).await;
     }
+    let behind = if wish.switchover { candidate::warn(context, &clusters.main, &request).await } else { Vec::new() };
+    if !wish.force {
+        confirm(context, wish, clusters.main.leader_name().map(|it| it.as_str()), request.scheduled_at.as_deref())?;
+    }
+    if request.scheduled_at.is_none() {
+        candidate::await_replay(context, &behind, wish.force.then_some(candidate::FORCED_WAIT)).await;
+    }
     // After a fallback to the DCS, the table shows the previous state.
     let clusters = match send(context, &clusters.main, wish, &request).await {
         Ok(answer) => {
@@ -115,9 +123,6 @@ fn complete(context: &mut Context<'_>, cluster: &Cluster, wish: &Wish<'_>) -> Re
         }
     }
     let scheduled_at = if wish.switchover { ask_time(context, modes, wish)? } else { None };
-    if !wish.force {
-        confirm(context, wish, current, scheduled_at.as_deref())?;
-    }
     let site = wish.site.filter(|_| candidate.is_none()).map(str::to_owned);
     Ok(FailoverRequest { leader, candidate, site, scheduled_at })
 }
