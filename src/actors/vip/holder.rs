@@ -21,6 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(400);
 /// The interval at which the configuration and the cluster are read.
 const REFRESH: Duration = Duration::from_secs(5);
+const DRAIN_POLL: Duration = Duration::from_millis(100);
 const BUDGET: Duration = Duration::from_millis(1500);
 
 #[derive(Clone)]
@@ -112,8 +113,20 @@ impl Holder {
                 Err(reason) => tracing::warn!("This host cannot have {address}: {reason}"),
             }
             let interval = if state == Ok(State::AwaitingLease) { RETRY } else { INTERVAL };
+            let is_draining = matches!(state, Ok(State::Holding(_))) && self.health.get().probe == Probe::Draining;
             last = Some(state);
-            sleep(interval.saturating_sub(self.clock.mono().since(started))).await;
+            tokio::select! {
+                () = sleep(interval.saturating_sub(self.clock.mono().since(started))) => {}
+                () = self.drained(), if is_draining => {}
+            }
+        }
+    }
+
+    /// New clients are refused until the address has moved, so the end of a drain starts the next round.
+    async fn drained(&self) {
+        let settings = Arc::clone(&self.known.borrow().settings);
+        while crate::clients::is_draining(&settings).await {
+            sleep(DRAIN_POLL).await;
         }
     }
 

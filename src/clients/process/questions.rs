@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,10 +51,11 @@ pub async fn forward_cancel(name: String, key: CancelKey) {
     ask(&name, Question::Cancel(key), TIMEOUT).await;
 }
 
-pub async fn answer(shared: Rc<Shared>, stream: UnixStream) {
+pub async fn answer(shared: Rc<Shared>, stream: UnixStream, is_drain_known: watch::Sender<bool>) {
     let ((mut reader, mut writer), port) = (channel::split(stream), &shared.session_port);
     let Ok(Some(question)) = timeout(TIMEOUT, reader.next()).await else { return };
-    if matches!(question, Question::Draining) && !*shared.is_draining.borrow() {
+    let concerns_drain = matches!(question, Question::Draining);
+    if concerns_drain && !*shared.is_draining.borrow() {
         return;
     }
     let work = async {
@@ -69,6 +71,9 @@ pub async fn answer(shared: Rc<Shared>, stream: UnixStream) {
     tokio::select! {
         sessions = work => drop(timeout(TIMEOUT, writer.send(&sessions)).await),
         // The caller's time is over.
-        _ = reader.next::<Question>() => {}
+        _ = reader.next::<Question>() => return,
+    }
+    if concerns_drain {
+        is_drain_known.send_replace(true);
     }
 }

@@ -8,6 +8,7 @@ use crate::clients::proxy::{self, Listeners, Shared};
 use crate::clients::router::Router;
 use crate::clients::view::Input;
 use crate::clock::Clock;
+use crate::sys::vip;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::cell::{Cell, OnceCell};
 use std::ffi::CStr;
@@ -32,6 +33,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A proxy that has had no session for this long does not wait for the return of an agent that has exited.
 const UNUSED_AFTER: Duration = Duration::from_secs(3);
+/// `patroni vip` checks the proxy every second.
+const VIP_TIMEOUT: Duration = Duration::from_secs(3);
 const QUEUED_LINES: usize = 200;
 /// Each name lookup takes a thread and a descriptor.
 const BLOCKING_THREADS: usize = 8;
@@ -49,6 +52,8 @@ struct Process {
     has_agent_left: Cell<bool>,
     is_listening: Cell<bool>,
     is_retired: Cell<bool>,
+    /// `patroni vip` has been told of the drain.
+    is_drain_known: watch::Sender<bool>,
 }
 
 /// Runs as a proxy. `name` is that of the member's control sockets.
@@ -75,6 +80,7 @@ pub fn run_proxy(name: &str) -> io::Result<()> {
         has_agent_left: Cell::new(false),
         is_listening: Cell::new(false),
         is_retired: Cell::new(false),
+        is_drain_known: watch::Sender::default(),
     });
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(BLOCKING_THREADS).build()?;
@@ -115,7 +121,7 @@ impl Process {
                 Ok(Ok(AGENT)) => drop(agent.try_send(stream)),
                 Ok(Ok(QUESTION)) => {
                     if let Some(shared) = self.shared.get() {
-                        spawn_local(questions::answer(Rc::clone(shared), stream));
+                        spawn_local(questions::answer(Rc::clone(shared), stream, self.is_drain_known.clone()));
                     }
                 }
                 Ok(Ok(SUCCESSOR)) if self.is_listening.get() => drop(successor.try_send(stream)),
@@ -165,7 +171,17 @@ impl Process {
         let (Some(inputs), Some(shared)) = (self.inputs.get(), self.shared.get()) else { return };
         inputs.send_modify(|input| input.orphaned_at = input.orphaned_at.or(Some(self.clock.mono())));
         shared.is_draining.send_replace(true);
-        drop(timeout(proxy::DRAIN_TIMEOUT, shared.emptied()).await);
+        drop(timeout(proxy::DRAIN_TIMEOUT, self.emptied(shared)).await);
+    }
+
+    /// Resolves when the last client has left. `patroni vip` must also have seen a drain, however short: otherwise it
+    /// takes the exit for a crash, and keeps the address for the next proxy.
+    async fn emptied(&self, shared: &Shared) {
+        shared.emptied().await;
+        let has_address = shared.settings().vip.address.is_some_and(|it| vip::is_local(it) && vip::is_claimed(it));
+        if has_address && *shared.is_draining.borrow() {
+            drop(timeout(VIP_TIMEOUT, self.is_drain_known.subscribe().wait_for(|is_known| *is_known)).await);
+        }
     }
 
     async fn report(&self, mut writer: Writer, lines: &mut LogLines) -> io::Result<()> {
@@ -209,7 +225,7 @@ impl Process {
                 tracing::info!("proxy: process {} is replaced, and exits with its last session", std::process::id());
             }
             drop(ports);
-            shared.emptied().await;
+            self.emptied(&shared).await;
         };
         tokio::select! {
             // Sessions must not outlive the router that would cut them.
