@@ -27,6 +27,7 @@ mod patch;
 mod places;
 mod postgresql;
 mod protection;
+pub mod published;
 pub mod python;
 mod reader;
 mod roles;

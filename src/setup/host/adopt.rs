@@ -3,8 +3,8 @@
 use super::default_server::POSTGRES_PORT;
 use super::machine::Machine;
 use super::{block_on, files, programs, release, say, text};
-use crate::config::parameters;
 use crate::config::settings::PgUser;
+use crate::config::{parameters, published};
 use crate::membership::{REPLICATION_USER, REWIND_USER};
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
@@ -198,6 +198,9 @@ pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> 
     let slots: Vec<Value> = server.slots.iter().map(|name| json!({"name": name})).collect();
     let dynamic = json!({"ignore_slots": slots,
         "postgresql": {"parameters": shared, "pg_hba": rules_of("pg_hba.conf")?, "pg_ident": rules_of("pg_ident.conf")?}});
+    for secret in dynamic.get("postgresql").map(published::secrets).unwrap_or_default() {
+        say(format!("WARNING: after the adoption, {secret}. {}", published::REMEDY));
+    }
     let bin_dir = crate::setup::running::programs_of(data_dir)?;
     say(format!("PostgreSQL {} in {}; address {address}", server.get("server_version"), data_dir.display()));
     let local = json!({"listen": listen(server.get("listen_addresses"), address, port), "data_dir": data_dir,
