@@ -12,7 +12,7 @@ mod tests;
 pub use change::{Change, Review};
 pub use loaded::{Coverage, FileState, History, LoadedRules, hide_secrets};
 pub use network::Network;
-pub use parse::{Entry, entries, rejects_locally, rules};
+pub use parse::{Entry, asks_password_locally, entries, rejects_locally, rules};
 pub use relay::{Gap, Hop, Policy, Refusal, Unlisted};
 
 use serde::{Deserialize, Serialize};
