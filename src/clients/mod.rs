@@ -17,6 +17,7 @@ mod session_options;
 pub mod sessions;
 mod view;
 
+pub use access::review_unlisted;
 pub use pgbouncer::{RESUMER_COMMAND, run_resumer};
 pub use process::{Exit, PROXY_COMMAND, run_proxy};
 

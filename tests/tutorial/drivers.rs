@@ -154,8 +154,11 @@ fn rules_hold_or_are_named(lab: &Lab) {
     // db3 has the strict proxy of the member that it has joined.
     assert!(edit("host all app 10.0.0.5/32 reject").contains("can log in directly, but not through the proxy"));
     until(lab, "db5", &format!("({login} 2>&1 || true) | grep 'pg_hba.conf may reject'"));
-    ok(lab, "db3", "patroni set-unlisted-clients auto --force");
+    let output = ok(lab, "db3", "patroni set-unlisted-clients auto --force");
+    assert!(output.contains("from 10.0.0.5/32 will gain access through the proxy"), "{output}");
     until(lab, "db5", login);
+    edit("host all postgres 10.0.0.5/32 reject, host all all all scram-sha-256");
+    until(lab, "db3", "(patroni set-unlisted-clients strict --dry-run 2>&1 || true) | grep 'run this command again'");
     for (rule, result) in
         [("host all postgres 10.0.0.5/32 reject", login), ("host all all 10.0.0.0/30 trust", &is_refused)]
     {

@@ -70,8 +70,8 @@ async fn check_rules(call: &Call<'_>, cluster: &Cluster, after: &Map<String, Val
     }
     change.resolve(cluster.server_hosts(), crate::net::Names::addresses_of).await;
     // A long file must not delay health checks.
-    let review = tokio::task::spawn_blocking(move || change.review(Unlisted::Auto)).await;
-    review.map_err(|error| refusal(500, error.to_string()))?.map(drop).map_err(|reason| refusal(400, reason))
+    let review = tokio::task::spawn_blocking(move || change.check_auto()).await;
+    review.map_err(|error| refusal(500, error.to_string()))?.map_err(|reason| refusal(400, reason))
 }
 
 /// A bootstrapped or adopted server is reported as running shortly before its agent writes the cluster's keys. Waits for

@@ -7,7 +7,7 @@ pub use server::ServerRules;
 
 use crate::api::Snapshot;
 use crate::clock::Clock;
-use crate::config::hba::{Address, Gap, Policy, Rule, Unlisted};
+use crate::config::hba::{Address, Gap, Policy, Review, Rule, Unlisted, effects_of_setting};
 use crate::config::settings::Proxy;
 use crate::config::{PgRole, Settings};
 use crate::net::Names;
@@ -47,12 +47,32 @@ pub struct Access {
     pub tls: Parameters,
 }
 
-/// Keeps `access` current. While a disk hangs, the last rules stay in effect and no further thread is blocked.
-pub async fn follow(clock: Clock, mut snapshots: watch::Receiver<Arc<Snapshot>>, access: watch::Sender<Access>) {
+/// The arguments of [`gaps`].
+type Subject = (Arc<Policies>, Vec<IpAddr>, Proxy);
+
+/// Keeps `access` current. New rules do not wait for the analysis of the previous ones.
+pub async fn follow(clock: Clock, snapshots: watch::Receiver<Arc<Snapshot>>, access: watch::Sender<Access>) {
+    let (subject, mut subjects) = watch::channel(None::<Subject>);
+    let analyze = async {
+        while subjects.changed().await.is_ok() {
+            let Some((policies, own, proxy)) = subjects.borrow_and_update().clone() else { continue };
+            let gaps = spawn_blocking(move || gaps(&policies, &own, &proxy)).await.unwrap_or_default();
+            access.send_modify(|access| access.gaps = gaps);
+        }
+    };
+    tokio::join!(follow_rules(clock, snapshots, &access, subject), analyze);
+}
+
+/// While a disk hangs, the last rules stay in effect and no further thread is blocked.
+async fn follow_rules(
+    clock: Clock,
+    mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    access: &watch::Sender<Access>,
+    subject: watch::Sender<Option<Subject>>,
+) {
     let names = Names::system(clock);
     // Members that are down are remembered.
     let mut hosts = BTreeSet::new();
-    let mut examined = None;
     loop {
         // The rules can come from the dynamic configuration.
         let wanted = snapshots.wait_for(|now| now.settings.proxy.is_on() && now.cluster.is_some());
@@ -64,11 +84,9 @@ pub async fn follow(clock: Clock, mut snapshots: watch::Receiver<Arc<Snapshot>>,
         if let Ok(policies) = loaded {
             let own = resolve(&names, bare(split_port(&settings.postgresql.connect_address).0)).await;
             let inputs = (Arc::clone(&policies), own.unwrap_or_default(), settings.proxy.clone());
-            if examined.as_ref() != Some(&inputs) {
+            if subject.borrow().as_ref() != Some(&inputs) {
                 access.send_modify(|access| access.policies = Some(policies));
-                let (policies, own, proxy) = examined.insert(inputs).clone();
-                let gaps = spawn_blocking(move || gaps(&policies, &own, &proxy)).await.unwrap_or_default();
-                access.send_modify(|access| access.gaps = gaps);
+                subject.send_replace(Some(inputs));
             }
         }
         let pause = if error.is_some() { RETRY } else { REREAD };
@@ -83,10 +101,38 @@ pub async fn follow(clock: Clock, mut snapshots: watch::Receiver<Arc<Snapshot>>,
     }
 }
 
+/// What another value of `proxy.unlisted_clients` would change for this member's proxy. `hosts` are the members.
+///
+/// # Errors
+/// The rules cannot be read, or the member's address cannot be resolved.
+pub async fn review_unlisted(
+    before: Arc<Settings>,
+    hosts: &BTreeSet<String>,
+    unlisted: Unlisted,
+) -> Result<Review, String> {
+    let proxy = Proxy { unlisted_clients: unlisted, ..before.proxy.clone() };
+    let (after, names) = (Arc::new(Settings { proxy, ..Settings::clone(&before) }), Names::system(Clock::system()));
+    if before.proxy.client_check().is_none() {
+        return Ok(Review::default());
+    }
+    let host = bare(split_port(&before.postgresql.connect_address).0);
+    let own = resolve(&names, host).await.ok_or_else(|| format!("{host} cannot be resolved"))?;
+    let (old, new) = (load(&before, hosts, &names).await?, load(&after, hosts, &names).await?);
+    let mut pairs = vec![[&old.leader, &new.leader], [&old.replica, &new.replica]];
+    pairs.dedup();
+    let sources = own.iter().copied().collect();
+    let effects = pairs.into_iter().flat_map(|pair| effects_of_setting(pair, &sources, &before.proxy.allowlist));
+    let (former, mut gaps) = (gaps(&old, &own, &before.proxy), gaps(&new, &own, &after.proxy));
+    gaps.retain(|gap| former.iter().all(|known| known.text != gap.text));
+    Ok(Review { effects: effects.collect(), gaps })
+}
+
 /// Whom the proxy at these addresses treats differently from the server.
 fn gaps(policies: &Policies, own: &[IpAddr], proxy: &Proxy) -> BTreeSet<Gap> {
     let mut gaps = BTreeSet::new();
-    for policy in [&policies.leader, &policies.replica] {
+    let mut distinct = vec![&policies.leader, &policies.replica];
+    distinct.dedup();
+    for policy in distinct {
         if proxy.session_listen.is_some() {
             gaps.extend(policy.session_gaps());
         }

@@ -1,9 +1,12 @@
 //! Who can log in directly and who through a proxy, in words for the operator. No login is decided here.
 
-use super::relay::{OTHER_ADDRESS, OTHER_DATABASE, OTHER_USER, logins};
+use super::logins::{Index, OTHER_DATABASE, OTHER_USER, logins};
+use super::relay::OTHER_ADDRESS;
 use super::{Address, Gap, Hop, Login, Match, Network, Policy, Rule, Transport, Unlisted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+
+const OTHER_ORIGIN: &str = "all other addresses";
 
 /// Pairs of a user and a database.
 pub(super) type Logins<'a> = BTreeSet<(&'a str, &'a str)>;
@@ -30,7 +33,7 @@ pub(super) fn origins(
         }
         match networks.iter().filter(|network| network.contains(client)).max_by_key(|network| network.length()) {
             Some(network) => origins.insert(network.to_string(), client),
-            None if client == OTHER_ADDRESS => origins.insert("all other addresses".to_owned(), client),
+            None if client == OTHER_ADDRESS => origins.insert(OTHER_ORIGIN.to_owned(), client),
             None => None,
         };
     }
@@ -47,8 +50,7 @@ pub(super) struct Effect<'a> {
 
 impl<'a> Effect<'a> {
     pub fn new(policy: &'a Policy, client: IpAddr, members: &BTreeSet<IpAddr>) -> Self {
-        let may_cover =
-            |rule: &&Rule| members.iter().chain([&client]).any(|it| rule.address.matches(*it, *it) != Match::No);
+        let may_cover = |rule: &&Rule| members.iter().chain([&client]).any(|it| rule.may_cover(*it));
         let mut rules: Vec<_> =
             policy.rules.iter().filter(|rule| !rule.is_for_servers()).filter(may_cover).cloned().collect();
         for rule in &mut rules {
@@ -58,42 +60,79 @@ impl<'a> Effect<'a> {
     }
 
     /// The logins of applications that the rules distinguish.
-    pub fn logins(effects: &'a [Self]) -> Logins<'a> {
-        let rules: Vec<_> = effects.iter().flat_map(|effect| &effect.rules).collect();
-        logins(&rules).into_iter().filter_map(|login| Some((login.user, login.database?))).collect()
-    }
-
-    /// The logins that the server may admit without a proxy.
-    pub fn direct<'l>(&self, logins: &Logins<'l>, server: IpAddr) -> Logins<'l> {
-        self.admitted(logins, self.client, server)
-    }
-
-    /// The logins that may succeed through the proxy of this member.
-    pub fn proxied<'l>(&self, logins: &Logins<'l>, member: IpAddr) -> Logins<'l> {
-        self.admitted(logins, member, member)
-    }
-
-    fn admitted<'l>(&self, logins: &Logins<'l>, source: IpAddr, server: IpAddr) -> Logins<'l> {
-        let [tls, plain] =
-            [Transport::Tls, Transport::Plain].map(|transport| Hop { client: self.client, source, server, transport });
-        let passes_with_tls = self.policy.check(tls, None).is_ok();
-        let is_admitted = |(user, database): &(&str, &str)| {
-            let login = Login { user, database: Some(database) };
-            let with_tls = passes_with_tls && self.server_may_admit(tls, login);
-            with_tls || self.server_may_admit(plain, login) && self.policy.check(plain, Some(login)).is_ok()
+    pub fn logins(effects: &'a [Self], members: &BTreeSet<IpAddr>) -> Logins<'a> {
+        let scope = |rule: &Rule| {
+            let addresses = effects.iter().map(|effect| &effect.client).chain(members);
+            let covers: Vec<_> = addresses.map(|address| rule.may_cover(*address)).collect();
+            let transports = [Transport::Tls, Transport::Plain].map(|it| rule.transports.contains(&it));
+            // An edit can reorder rules, which matters if their results differ.
+            let result = (rule.rejects(), rule.is_passwordless());
+            matches!(rule.address, Address::All | Address::Network(_)).then_some((covers, transports, result))
         };
-        logins.iter().copied().filter(is_admitted).collect()
+        let all = logins(effects.iter().flat_map(|effect| &effect.rules), scope);
+        all.into_iter().filter_map(|login| Some((login.user, login.database?))).collect()
     }
 
-    fn server_may_admit(&self, hop: Hop, login: Login<'_>) -> bool {
-        for rule in self.rules.iter().filter(|rule| rule.transports.contains(&hop.transport)) {
-            match rule.address.matches(hop.source, hop.server).min(rule.matches(login)) {
-                Match::No => {}
-                Match::Maybe if rule.rejects() => {}
-                Match::Maybe | Match::Yes => return !rule.rejects(),
+    /// The logins that the server may admit without a proxy, with TLS and without.
+    pub fn direct<'l>(&self, logins: &Logins<'l>, server: IpAddr) -> [Logins<'l>; 2] {
+        self.hops(self.client, server).map(|hop| self.admitted_by_server(logins, hop))
+    }
+
+    /// The logins that may succeed through the proxy of this member, with TLS and without.
+    pub fn proxied<'l>(&self, logins: &Logins<'l>, member: IpAddr) -> [Logins<'l>; 2] {
+        let [tls, plain] = self.hops(member, member);
+        let with_tls = self.policy.check(tls, None).map(|()| self.admitted_by_server(logins, tls));
+        let (mut without, passes) = (self.admitted_by_server(logins, plain), self.policy.checker(plain));
+        without.retain(|(user, database)| passes(Login { user, database: Some(database) }));
+        [with_tls.unwrap_or_default(), without]
+    }
+
+    fn hops(&self, source: IpAddr, server: IpAddr) -> [Hop; 2] {
+        [Transport::Tls, Transport::Plain].map(|transport| Hop { client: self.client, source, server, transport })
+    }
+
+    fn admitted_by_server<'l>(&self, logins: &Logins<'l>, hop: Hop) -> Logins<'l> {
+        let rules: Vec<_> = self.rules.iter().filter(|rule| rule.transports.contains(&hop.transport)).collect();
+        let index = Index::new(rules.iter().copied());
+        let may_admit = |(user, database): &(&str, &str)| {
+            let login = Login { user, database: Some(database) };
+            for rule in index.positions(login).into_iter().filter_map(|at| rules.get(at)) {
+                match rule.address.matches(hop.source, hop.server).min(rule.matches(login)) {
+                    Match::No => {}
+                    Match::Maybe if rule.rejects() => {}
+                    Match::Maybe | Match::Yes => return !rule.rejects(),
+                }
             }
+            false
+        };
+        logins.iter().copied().filter(may_admit).collect()
+    }
+
+    /// By default, libpq repeats a refused login without TLS, and shows no message if that succeeds.
+    fn unencrypted(&self, origin: &str, member: IpAddr) -> Gap {
+        let address = if origin == OTHER_ORIGIN { "all" } else { origin };
+        let [tls, _] = self.hops(member, member);
+        let counterpart = |&(rule, is_missing): &(&Rule, bool)| {
+            let names = Vec::from_iter(rule.text.split(' ').skip(1).take(2)).join(" ");
+            let is_simple = rule.options.is_empty() && !rule.is_passwordless() && !names.contains('"');
+            (is_missing && is_simple).then(|| format!("\"hostssl {names} {address} {}\"", rule.method))
+        };
+        let missing: Option<BTreeSet<_>> = self.policy.evasions(tls).iter().map(counterpart).collect();
+        let remedy = match missing.filter(|rules| !rules.is_empty()) {
+            Some(rules) => format!(
+                "add {}, which admits these logins from there, or remove the members' rule for them",
+                Vec::from_iter(rules).join(" and ")
+            ),
+            None => "give these clients and the members' addresses the same rules".to_owned(),
+        };
+        Gap {
+            text: format!("the proxy refuses TLS from {origin}, so clients with sslmode=prefer {}", Gap::UNENCRYPTED),
+            needs_tls: true,
+            advice: Some(format!(
+                "To allow TLS, {remedy}. Otherwise give the clients the string of `patronictl dsn --direct`, and add \
+                 \"hostnossl all all {address} reject\" as the first rule."
+            )),
         }
-        false
     }
 }
 
@@ -121,25 +160,35 @@ impl Policy {
     /// Whom the primary and replica ports of the member at `source` treat differently from the server.
     #[must_use]
     pub fn differences(&self, unlisted: Unlisted, source: IpAddr, allowlist: &[Network]) -> BTreeSet<Gap> {
+        self.differences_for(unlisted, source, allowlist, |_| true)
+    }
+
+    /// The same for some client addresses.
+    pub(super) fn differences_for(
+        &self,
+        unlisted: Unlisted,
+        source: IpAddr,
+        allowlist: &[Network],
+        is_wanted: impl Fn(IpAddr) -> bool,
+    ) -> BTreeSet<Gap> {
         const CONNECT: &str = "Give these clients the string of `patronictl dsn --direct`, or give them and the members' \
                                addresses the same rules.";
-        let (mut gaps, members) = (self.gaps(source, allowlist), BTreeSet::from([source]));
-        for (origin, client) in origins(&[self], &members, allowlist) {
+        let (mut gaps, members) = (self.gaps(source, allowlist, &is_wanted), BTreeSet::from([source]));
+        for (origin, client) in origins(&[self], &members, allowlist).into_iter().filter(|(_, it)| is_wanted(*it)) {
             let effect = Effect::new(self, client, &members);
-            let all = Effect::logins(std::slice::from_ref(&effect));
-            let (direct, proxied) = (effect.direct(&all, source), effect.proxied(&all, source));
+            let all = Effect::logins(std::slice::from_ref(&effect), &members);
+            let ([direct_tls, direct_plain], [tls, plain]) =
+                (effect.direct(&all, source), effect.proxied(&all, source));
+            if plain.difference(&tls).any(|login| direct_tls.contains(login)) {
+                gaps.insert(effect.unencrypted(&origin, source));
+            }
+            let (direct, proxied) = (&direct_tls | &direct_plain, &tls | &plain);
             if !direct.is_subset(&proxied) {
                 let who = describe(&(&direct - &proxied), &all);
                 gaps.insert(advised(
                     format!("{who} from {origin} can log in directly, but not through the proxy"),
                     CONNECT,
                 ));
-            } else if !direct.is_empty() {
-                let hop = Hop { client, source, server: source, transport: Transport::Tls };
-                if let Err(super::Refusal::InDoubt(reason)) = self.check(hop, None) {
-                    let text = format!("the proxy refuses TLS from {origin}: {reason}");
-                    gaps.insert(Gap { needs_tls: true, ..advised(text, CONNECT) });
-                }
             }
             if unlisted == Unlisted::Auto && self.admits_unlisted && direct.is_empty() && !proxied.is_empty() {
                 let text = "only the members have rules, so the proxy admits addresses that the server refuses";

@@ -3,13 +3,14 @@
 mod change;
 mod effect;
 mod loaded;
+mod logins;
 mod network;
 mod parse;
 mod relay;
 #[cfg(test)]
 mod tests;
 
-pub use change::{Change, Review};
+pub use change::{Change, Review, effects_of_setting};
 pub use loaded::{Coverage, FileState, History, LoadedRules, hide_secrets};
 pub use network::Network;
 pub use parse::{Entry, asks_password_locally, entries, rejects_locally, rules};
@@ -148,6 +149,11 @@ impl Rule {
                 self.users.splice(index..=index, member(&group).map(Name::Is));
             }
         }
+    }
+
+    /// Whether it may apply to connections from this address.
+    fn may_cover(&self, address: IpAddr) -> bool {
+        self.address.matches(address, address) != Match::No
     }
 
     /// Whether only the server can tell whom it matches.

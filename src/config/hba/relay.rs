@@ -1,14 +1,13 @@
 //! Behind a proxy, the server chooses a rule by the proxy's address. This compares that rule with the one that the
 //! client's own address would get.
 
+use super::logins::{Index, logins};
 use super::{Address, Login, Match, Name, Network, Rule, Transport};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Stand for all names and addresses that no rule mentions.
-pub(super) const OTHER_USER: &str = "\0user";
-pub(super) const OTHER_DATABASE: &str = "\0database";
+/// Stands for all addresses that no rule mentions.
 pub(super) const OTHER_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
 
 /// `proxy.unlisted_clients`: whether a client without a rule of its own may use the members' rules.
@@ -74,6 +73,8 @@ pub struct Gap {
 impl Gap {
     /// How agents of all versions begin the text for a file that the server has rejected.
     pub const INVALID_FILE: &str = "pg_hba.conf is invalid";
+    /// Ends the text for clients that lose their encryption.
+    pub const UNENCRYPTED: &str = "continue unencrypted";
 }
 
 /// The rules of one server.
@@ -91,6 +92,19 @@ struct Candidate<'a> {
     rule: &'a Rule,
     client: Match,
     source: Match,
+}
+
+/// The rules that concern one connection.
+struct Candidates<'a> {
+    list: Vec<Candidate<'a>>,
+    index: Index<'a>,
+}
+
+impl<'a> Candidates<'a> {
+    fn outcomes(&self, login: Login<'_>) -> Vec<Outcome<'a>> {
+        let positions = self.index.positions(login).into_iter();
+        outcomes_of(&positions.filter_map(|at| self.list.get(at).copied()).collect::<Vec<_>>(), login)
+    }
 }
 
 /// A way in which the server may admit a client.
@@ -152,6 +166,18 @@ impl Policy {
         self.unenforced(hop, login).map(drop)
     }
 
+    /// Like [`Self::check`], for many logins of one remote client.
+    pub(super) fn checker(&self, hop: Hop) -> impl Fn(Login<'_>) -> bool {
+        let candidates = self.indexed(hop);
+        move |login| self.judge(candidates.outcomes(login), Some(login)).is_ok()
+    }
+
+    /// The members' rules that a client with TLS could use, and whether its own address lacks a rule for that login.
+    pub(super) fn evasions(&self, hop: Hop) -> Vec<(&Rule, bool)> {
+        let wrong = self.outcomes(hop, None).into_iter().filter(|it| !self.allows(it));
+        wrong.map(|it| (it.applied, it.own.is_none_or(rejects_the_rest))).collect()
+    }
+
     /// Decides on a client that proves its password and nothing else.
     ///
     /// # Errors
@@ -189,7 +215,11 @@ impl Policy {
         if hop.client == hop.source {
             return Ok(Vec::new());
         }
-        let (right, wrong): (Vec<_>, Vec<_>) = self.outcomes(hop, login).into_iter().partition(|it| self.allows(it));
+        self.judge(self.outcomes(hop, login), login)
+    }
+
+    fn judge<'a>(&self, outcomes: Vec<Outcome<'a>>, login: Option<Login<'_>>) -> Result<Vec<Outcome<'a>>, Refusal> {
+        let (right, wrong): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(|it| self.allows(it));
         if let Some(lent) = wrong.iter().find(|it| it.applied.is_passwordless()) {
             return Err(Refusal::Passwordless(lent.applied.text.clone()));
         }
@@ -216,24 +246,41 @@ impl Policy {
         }
     }
 
-    fn outcomes<'a>(&'a self, hop: Hop, login: Option<Login<'_>>) -> Vec<Outcome<'a>> {
+    fn candidates<'a>(&'a self, hop: Hop) -> Vec<Candidate<'a>> {
         let candidate = |rule: &'a Rule| {
             let [client, source] = [hop.client, hop.source].map(|address| self.covers(rule, address, hop.server));
             let applies = rule.transports.contains(&hop.transport) && client.max(source) != Match::No;
             applies.then_some(Candidate { rule, client, source })
         };
-        let candidates: Vec<_> = self.rules.iter().filter_map(candidate).collect();
+        self.rules.iter().filter_map(candidate).collect()
+    }
+
+    fn indexed(&self, hop: Hop) -> Candidates<'_> {
+        let list = self.candidates(hop);
+        Candidates { index: Index::new(list.iter().map(|it| it.rule)), list }
+    }
+
+    fn outcomes(&self, hop: Hop, login: Option<Login<'_>>) -> Vec<Outcome<'_>> {
         if let Some(login) = login {
-            return outcomes_of(&candidates, login);
+            return outcomes_of(&self.candidates(hop), login);
         }
-        let rules: Vec<_> = candidates.iter().map(|it| it.rule).collect();
-        logins(&rules).into_iter().flat_map(|login| outcomes_of(&candidates, login)).collect()
+        let scope = |rule: &Rule| {
+            let covers = [hop.client, hop.source].map(|address| self.covers(rule, address, hop.server));
+            (!covers.contains(&Match::Maybe)).then_some(covers)
+        };
+        let candidates = self.indexed(hop);
+        let logins = logins(candidates.list.iter().map(|it| it.rule), scope);
+        logins.into_iter().flat_map(|login| candidates.outcomes(login)).collect()
     }
 
     /// The rules that the proxy at `source` cannot apply. It tries the ends of every network that the rules or the
     /// allowlist name.
-    #[must_use]
-    pub fn gaps(&self, source: IpAddr, allowlist: &[Network]) -> BTreeSet<Gap> {
+    pub(super) fn gaps(
+        &self,
+        source: IpAddr,
+        allowlist: &[Network],
+        is_wanted: impl Fn(IpAddr) -> bool,
+    ) -> BTreeSet<Gap> {
         let mut clients: BTreeSet<IpAddr> = allowlist.iter().flat_map(Network::ends).chain([OTHER_ADDRESS]).collect();
         for rule in &self.rules {
             match &rule.address {
@@ -243,6 +290,9 @@ impl Policy {
         }
         clients.retain(|client| client.is_loopback() == source.is_loopback());
         clients.retain(|client| allowlist.is_empty() || allowlist.iter().any(|network| network.contains(*client)));
+        let mut seen = BTreeSet::new();
+        let covers = |client| Vec::from_iter(self.rules.iter().map(|rule| rule.address.matches(client, source)));
+        clients.retain(|client| *client != source && is_wanted(*client) && seen.insert(covers(*client)));
         let mut gaps = BTreeSet::new();
         for (client, transport) in clients.into_iter().flat_map(|it| [(it, Transport::Tls), (it, Transport::Plain)]) {
             match self.unenforced(Hop { client, source, server: source, transport }, None) {
@@ -275,25 +325,6 @@ fn gap(outcome: &Outcome<'_>) -> Gap {
         None => format!("\"{}\" also admits other addresses through the proxy, because {reason}", outcome.applied.text),
     };
     Gap { text, needs_tls, advice: None }
-}
-
-/// One login for each case that the rules distinguish.
-pub(super) fn logins<'a>(rules: &[&'a Rule]) -> Vec<Login<'a>> {
-    let mut users = names(rules.iter().flat_map(|rule| &rule.users));
-    if rules.iter().any(|rule| rule.databases.contains(&Name::SameUser)) {
-        users.extend(names(rules.iter().flat_map(|rule| &rule.databases)));
-    }
-    let mut logins = Vec::new();
-    for user in users.into_iter().chain([OTHER_USER]) {
-        let own = rules.iter().filter(|rule| rule.matches_user(user) != Match::No);
-        let databases = names(own.flat_map(|rule| &rule.databases)).into_iter().chain([user, OTHER_DATABASE]);
-        logins.extend(databases.map(Some).chain([None]).map(|database| Login { user, database }));
-    }
-    logins
-}
-
-fn names<'a>(list: impl Iterator<Item = &'a Name>) -> BTreeSet<&'a str> {
-    list.filter_map(|name| if let Name::Is(name) = name { Some(name.as_str()) } else { None }).collect()
 }
 
 /// Walks the rules for both addresses at once. Where a rule may or may not match, it follows both cases.
@@ -332,4 +363,31 @@ fn admits_only(rules: &[Rule], members: &BTreeSet<IpAddr>) -> bool {
         |address: &IpAddr| address.is_loopback() || members.contains(address) || replicating.contains(address);
     let names_member = |rule: &Rule| rule.address.of_host().is_some_and(|addresses| addresses.iter().all(is_member));
     admitting().all(|rule| rule.is_for_servers() || names_member(rule))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(2000))]
+        #[test]
+        fn tls_has_the_outcomes_of_all_logins(
+            lines in "(host (all|all|all|a|b|a,c|sameuser|b,samerole|replication|@f) (all|all|all|a|b|c|b,all|c,[+]g) \
+                      (all|all|1/32|1/32|2/32|2/32|samenet|samehost) (md5|md5|reject)\n){1,8}",
+        ) {
+            let policy = Policy::new(super::super::rules(&lines).unwrap(), Unlisted::Strict, &[].into());
+            let [client, source] = [1, 2].map(|last| IpAddr::from([0, 0, 0, last]));
+            let hop = Hop { client, source, server: source, transport: Transport::Tls };
+            let pair = |it: Outcome<'_>| (it.own.map(std::ptr::from_ref), std::ptr::from_ref(it.applied));
+            let mut all = BTreeSet::new();
+            for user in ["a", "b", "c", "d"] {
+                for database in ["a", "b", "c", "d", "e"].map(Some).into_iter().chain([None]) {
+                    all.extend(policy.outcomes(hop, Some(Login { user, database })).into_iter().map(pair));
+                }
+            }
+            prop_assert_eq!(BTreeSet::from_iter(policy.outcomes(hop, None).into_iter().map(pair)), all);
+        }
+    }
 }

@@ -46,7 +46,7 @@ fn clients_get_what_their_own_address_would_get() {
         let policy = policy(lines, Unlisted::Auto);
         assert_eq!(policy.check(hop(Transport::Plain), Some(APP)).is_ok(), plain, "{lines}");
         assert_eq!(policy.check(hop(Transport::Tls), None).is_ok(), tls, "{lines}");
-        let gaps = policy.gaps(hop(Transport::Tls).source, &[]);
+        let gaps = policy.gaps(hop(Transport::Tls).source, &[], |_| true);
         assert_eq!(gaps.len(), usize::from(!reported.is_empty()), "{lines}: {gaps:?}");
         assert!(gaps.iter().all(|gap| gap.text.contains(reported)), "{lines}: {gaps:?}");
     }
@@ -59,7 +59,7 @@ fn the_operator_decides_on_unlisted_clients() {
     assert_eq!(check("host all all PROXY md5", Unlisted::Refuse), Err(Refusal::Unlisted));
     assert!(check("host all all 10.0.0.0/24 trust", Unlisted::Admit).is_err());
     let policy = policy("host shop app CLIENT reject; host all all all md5", Unlisted::Auto);
-    assert!(policy.gaps(hop(Transport::Tls).source, &[Network::parse("10.2.0.0/16").unwrap()]).is_empty());
+    assert!(policy.gaps(hop(Transport::Tls).source, &[Network::parse("10.2.0.0/16").unwrap()], |_| true).is_empty());
 }
 
 #[test]
@@ -233,4 +233,39 @@ fn addresses_are_read_as_by_the_c_library() {
         assert_eq!(parse::validate("", &line, None), Ok(()), "{line}");
         assert_eq!(rules(&line).unwrap()[0].address, Address::Network(Network::parse(meant).unwrap()), "{line}");
     }
+}
+
+#[test]
+fn a_fallback_to_clear_text_is_reported_with_rules_that_end_it() {
+    let lines = "INIT; host replication rep 10.0.0.0/29 md5; host all all 10.0.0.0/8 md5";
+    let advice = |lines: &str, unlisted| {
+        let gaps = policy(lines, unlisted).differences(unlisted, hop(Transport::Tls).source, &[]);
+        gaps.into_iter().find(|gap| gap.text.ends_with(Gap::UNENCRYPTED))?.advice
+    };
+    assert_eq!(advice(lines, Unlisted::Auto), None);
+    for rule in ["hostssl replication rep 10.0.0.0/8 md5", "hostnossl all all 10.0.0.0/8 reject"] {
+        assert!(advice(lines, Unlisted::Strict).unwrap().contains(rule));
+        assert_eq!(advice(&format!("{rule};{lines}"), Unlisted::Strict), None);
+    }
+    assert!(advice(&format!("hostssl all a all md5; host all a all reject;{lines}"), Unlisted::Strict).is_some());
+}
+
+#[test]
+fn a_stricter_setting_names_who_loses_access() {
+    let lines = "hostssl all app CLIENT md5; hostssl all all 10.0.0.0/29 md5";
+    let policies = [Unlisted::Auto, Unlisted::Strict].map(|unlisted| policy(lines, unlisted));
+    let effects = effects_of_setting(policies.each_ref(), &[hop(Transport::Tls).source].into(), &[]);
+    assert_eq!(Vec::from_iter(effects), ["pg_hba: all users from 10.1.0.9/32 will lose access through the proxy"]);
+}
+
+#[tokio::test]
+async fn a_long_file_is_reviewed_without_pairing_all_names() {
+    let lines = (0..100).map(|n| format!("host d{n} all 10.0.0.0/8 md5; host all u{n} 10.0.0.0/8 md5;"));
+    let lines: String = lines.collect();
+    assert!(logins::logins(policy(&lines, Unlisted::Auto).rules.iter(), |_| Some(())).len() < 500);
+    let rules = ["host d1 all all reject", "host all u1 all md5"];
+    let [before, after] = [rules, [rules[1], rules[0]]].map(|first| format!("{};{lines}", first.join(";")));
+    let text = review(&before, &after, Unlisted::Auto).await.unwrap();
+    assert!(text.contains("pg_hba: u1 (database d1) from 10.0.0.0/8 will gain access"), "{text}");
+    assert!(review(&lines, "host all all 10.0.0.1/32 md5", Unlisted::Auto).await.is_err());
 }

@@ -2,11 +2,11 @@
 
 use super::address::save_config;
 use super::host::Host;
-use crate::config::hba::Unlisted;
-use crate::config::yaml;
+use crate::config::hba::{Gap, Review, Unlisted};
+use crate::config::{Config, yaml};
 use crate::membership;
 use crate::setup::host::service::Service;
-use crate::setup::host::{say, text};
+use crate::setup::host::{block_on, say, text};
 use crate::types::address::join;
 use serde_json::json;
 
@@ -32,16 +32,38 @@ pub(super) fn session_port(host: &Host<'_>, port: Option<u16>) -> Result<(), Str
 }
 
 pub(super) fn unlisted_clients(host: &Host<'_>, mode: Unlisted) -> Result<(), String> {
-    if set(
-        host,
-        &read(host)?,
-        "unlisted_clients",
-        Some(mode.name()),
-        format!("apply `{}` to new connections", mode.name()),
-    )? {
+    let before = read(host)?;
+    match host.machine.as_user(|| review(host, mode)) {
+        Ok(review) => consequences(review, mode)?.iter().for_each(say),
+        Err(error) => say(format!("WARNING: it is not known who gains or loses access: {error}")),
+    }
+    if set(host, &before, "unlisted_clients", Some(mode.name()), format!("apply `{}` to new connections", mode.name()))?
+    {
         say("Check with `patronictl doctor` whom the proxy refuses. Then run the same command on the other members.");
     }
     Ok(())
+}
+
+/// Uses the agent's copy of the dynamic configuration, so it needs neither the agent nor the DCS.
+fn review(host: &Host<'_>, mode: Unlisted) -> Result<Review, String> {
+    let (mut config, _) = Config::load(Some(&host.options.config), [], crate::dcs::STORES).map_err(text)?;
+    config.load_cache().map_err(text)?;
+    let hosts = host.state.membership.servers().map(|(_, server)| server.address.clone()).collect();
+    block_on(crate::clients::review_unlisted(config.settings(), &hosts, mode))
+}
+
+/// The lines for the operator. Fails if clients would lose their encryption, which none of them would notice.
+fn consequences(review: Review, mode: Unlisted) -> Result<Vec<String>, String> {
+    let line =
+        |gap: &Gap| format!("with `{}`, {}. {}", mode.name(), gap.text, gap.advice.as_deref().unwrap_or_default());
+    let unencrypted: Vec<_> = review.gaps.iter().filter(|gap| gap.text.ends_with(Gap::UNENCRYPTED)).map(line).collect();
+    if !unencrypted.is_empty() {
+        return Err(format!(
+            "{}\nNothing was changed. Change pg_hba with `patronictl edit-config`, and run this command again",
+            unencrypted.join("\n")
+        ));
+    }
+    Ok(review.effects.into_iter().chain(review.gaps.iter().map(|gap| format!("WARNING: {}", line(gap)))).collect())
 }
 
 fn read(host: &Host<'_>) -> Result<String, String> {
