@@ -3,9 +3,15 @@
 use super::Snapshot;
 use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, ReplicationFault, Role};
 use crate::config::settings::SynchronousMode;
+use crate::ha::JobPhase;
 use crate::types::{Lsn, Mono, Timeline};
 use serde_json::{Map, Value};
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// New clients wait through a shorter checkpoint, because the stop would end their sessions at once.
+const LONG_CHECKPOINT: Duration = Duration::from_secs(2);
 
 /// The agent's state at one moment.
 #[derive(Clone, Debug)]
@@ -189,4 +195,16 @@ impl Facts {
 #[must_use]
 pub fn may_answer(state: PgState) -> bool {
     matches!(state, PgState::Running | PgState::Restarting | PgState::Starting)
+}
+
+/// When proxies send new clients to a leader that runs the checkpoint before a planned stop.
+#[must_use]
+pub fn serving_period(snapshot: &Snapshot) -> Option<Range<Mono>> {
+    let Snapshot { server, settings, .. } = snapshot;
+    let job = server.job.as_ref().filter(|job| job.phase == JobPhase::Checkpoint && !job.cancelled)?;
+    let (cluster, read_at) = snapshot.cluster.as_ref()?;
+    let has_lock = cluster.leader_name()?.as_str() == settings.name;
+    let is_primary = matches!(server.state, PgState::Running | PgState::Restarting) && !server.facts.recovery_files;
+    let announces_stop = settings.proxy.is_on() || settings.pgbouncer.is_some();
+    (has_lock && is_primary && announces_stop).then(|| job.since + LONG_CHECKPOINT..*read_at + settings.global.ttl)
 }

@@ -47,6 +47,9 @@ pub fn status(facts: &Facts) -> Map<String, Value> {
         entry.extend(restart.data.rest.clone());
         add("scheduled_restart", Value::Object(entry));
     }
+    if super::facts::serving_period(snapshot).is_some_and(|period| period.contains(&facts.now)) {
+        add("checkpoint_before_stop", json!(true));
+    }
     if snapshot.watchdog_failed {
         add("watchdog_failed", json!(true));
     }

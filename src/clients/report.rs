@@ -1,10 +1,12 @@
 //! A member's own report of its state. Its key in the DCS can be one cycle older.
 
 use crate::api::Snapshot;
-use crate::cluster::{MemberData, MemberTags, PgState};
+use crate::api::facts::serving_period;
+use crate::cluster::{MemberData, MemberTags, PgState, Role};
 use crate::types::{Lsn, Mono};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::ops::Range;
 
 pub const STREAMING: &str = "streaming";
 
@@ -12,8 +14,10 @@ pub const STREAMING: &str = "streaming";
 pub struct Report {
     /// When the request was sent.
     pub at: Mono,
-    /// It holds the leader lease, and no demotion has begun.
+    /// It holds the leader lease, and its server is not being stopped for a demotion.
     pub leads: bool,
+    /// It serves clients during the checkpoint before a planned stop.
+    pub is_checkpointing: bool,
     /// Role, state, tags and position.
     pub data: MemberData,
 }
@@ -24,6 +28,7 @@ pub struct Own {
     data: MemberData,
     status_until: Option<Mono>,
     pub lease_until: Option<Mono>,
+    serving_period: Option<Range<Mono>>,
 }
 
 impl Own {
@@ -41,7 +46,7 @@ impl Own {
             replication_fault: snapshot.fault_with(status),
             ..MemberData::default()
         };
-        Self { data, status_until, lease_until: snapshot.lease_until }
+        Self { data, status_until, lease_until: snapshot.lease_until, serving_period: serving_period(snapshot) }
     }
 
     /// Without the times until which it is valid.
@@ -51,6 +56,7 @@ impl Own {
             data: self.data.clone(),
             status_until: undated(self.status_until),
             lease_until: undated(self.lease_until),
+            serving_period: self.serving_period.clone(),
         }
     }
 
@@ -59,7 +65,8 @@ impl Own {
         if self.status_until.is_none_or(|until| until <= now) {
             (data.xlog_location, data.replay_lsn) = (None, None);
         }
-        Report { at: now, leads: self.lease_until.is_some_and(|until| until > now), data }
+        let is_checkpointing = self.serving_period.as_ref().is_some_and(|period| period.contains(&now));
+        Report { at: now, leads: self.lease_until > Some(now), is_checkpointing, data }.for_clients()
     }
 }
 
@@ -82,6 +89,15 @@ impl Report {
             replication_fault: body.get("replication_fault").and_then(|fault| Deserialize::deserialize(fault).ok()),
             ..MemberData::default()
         };
-        Some(Self { at, leads: code == 200, data })
+        let is_checkpointing = body.get("checkpoint_before_stop") == Some(&Value::Bool(true));
+        Some(Self { at, leads: code == 200, is_checkpointing, data }.for_clients())
+    }
+
+    /// As in Patroni, the health checks and the state announce a stop before its checkpoint, which can take minutes.
+    fn for_clients(mut self) -> Self {
+        if self.is_checkpointing {
+            (self.leads, self.data.state, self.data.role) = (true, Some(PgState::Running), Some(Role::Primary));
+        }
+        self
     }
 }

@@ -139,8 +139,10 @@ impl Router {
         let mut later = Vec::new();
         for (name, api_url, is_remote) in members.chain(remote).collect::<Vec<_>>() {
             let (asked_at, leads) = (self.asked_at.get(&name).copied(), routes.leader_name() == Some(&name));
-            // No DCS reports a change of the remote primary.
-            if self.awaited.contains(&name) || settled && asked_at >= self.recheck_at && !(is_remote && leads) {
+            let is_checkpointing = self.knowledge.reports.get(&name).is_some_and(|report| report.is_checkpointing);
+            // No DCS reports a change of the remote primary, or the end of a checkpoint.
+            let is_watched = leads && (is_remote || is_checkpointing);
+            if self.awaited.contains(&name) || settled && asked_at >= self.recheck_at && !is_watched {
                 continue;
             }
             let stops = routes.handover.as_ref().is_some_and(|handover| handover.leader == name);
@@ -149,7 +151,8 @@ impl Router {
                 () if routes.is_held => HELD_PAUSE,
                 () => MEMBER_PAUSE,
             };
-            let pause = (now.since(self.changed_at) / 20).clamp(shortest, LONGEST_PAUSE);
+            let longest = if is_checkpointing { MEMBER_PAUSE } else { LONGEST_PAUSE };
+            let pause = (now.since(self.changed_at) / 20).clamp(shortest, longest);
             match asked_at.map(|at| at + pause).filter(|due| *due > now) {
                 Some(due) => later.push(due),
                 None => self.ask(name, &api_url),
@@ -162,7 +165,8 @@ impl Router {
         let Some(api) = UrlParts::of(api_url) else { return };
         let url = format!("{}://{}/leader", api.scheme, api.address);
         let now = self.knowledge.now;
-        let http = Rc::clone(self.http.get_or_insert_with(|| Rc::new(HttpClient::new(self.settings.http.clone()))));
+        let build = || Rc::new(HttpClient::new(self.settings.http.clone()).keeping_connections(self.clock.clone()));
+        let http = Rc::clone(self.http.get_or_insert_with(build));
         self.asked_at.insert(name.clone(), now);
         self.awaited.insert(name.clone());
         self.answers.push(Box::pin(async move {

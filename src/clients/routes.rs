@@ -324,7 +324,7 @@ impl Knowledge {
     /// Whether this primary was reported after the handover began. The stopping member's key may still show `running`.
     fn completes(&self, primary: &Member, handover: &Handover) -> bool {
         match self.reports.get(primary.name.as_str()) {
-            Some(report) => report.at >= handover.since,
+            Some(report) => report.at >= handover.since && !report.is_checkpointing,
             None => primary.name.as_str() != handover.leader && self.read_at() > handover.since,
         }
     }

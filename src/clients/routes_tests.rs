@@ -283,3 +283,14 @@ fn only_later_times_count_as_a_renewal() {
         assert_eq!(View::of(&case.snapshot, None).renews(&former), renews);
     }
 }
+
+#[test]
+fn a_primary_gets_clients_during_its_checkpoint_until_the_stop_is_announced() {
+    let mut case = Case::new();
+    let body = json!({"role": "primary", "state": "restarting", "checkpoint_before_stop": true,
+        "patroni": {"scope": "s", "name": "a"}});
+    case.knowledge.reports.insert("a".to_owned(), Report::parse(503, &body, "s", "a", NOW).unwrap());
+    assert_eq!(case.leader(), "a");
+    case.knowledge.handover = Some(Handover { leader: "a".into(), since: NOW, until: NOW + Duration::from_secs(9) });
+    assert_eq!(case.leader(), "(a)");
+}

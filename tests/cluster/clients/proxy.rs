@@ -54,8 +54,15 @@ fn both_ports_follow_the_cluster() {
     // A stopped backend delays the shutdown. Inside TLS, the proxy would not see the server's refusal.
     let (_delaying, backend) = Background::sleeper(&cluster, primary[2], DB);
     process::kill("STOP", backend);
+    let checkpointer = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let checkpointer: u32 = cluster.nodes[0].sql(checkpointer).unwrap().parse().unwrap();
+    process::kill("STOP", checkpointer);
     std::thread::scope(|scope| {
         scope.spawn(|| cluster.nodes[0].send("POST", "/restart", &json!({})));
+        // Clients do not wait for the checkpoint that precedes the stop.
+        cluster.wait("the checkpoint", 30, || cluster.nodes[0].get("/leader").json()["checkpoint_before_stop"] == true);
+        assert_eq!([0, 2].map(|n| reached(&cluster, primary[n], DB)), [Ok(0), Ok(0)]);
+        process::kill("CONT", checkpointer);
         cluster.wait("the shutdown", 30, || query(cluster.nodes[0].pg_port, DB, "").contains("shutting down"));
         let waiter = Background::start(&cluster, psql(primary[2], DB, "SELECT 'waited'"));
         wait_metric(&cluster, 2, "proxy_waiting_connections", "primary", 1);
