@@ -148,6 +148,7 @@ impl Clients {
                 self.snapshots.clone(),
                 self.access.clone(),
             )),
+            local.spawn_local(self.server_rules.clone().try_logins(self.snapshots.clone())),
             local.spawn_local(local_server::follow(self.snapshots.clone(), self.access.clone())),
             local.spawn_local(process::supervise(name, inputs.subscribe(), self.exit.subscribe())),
             local.spawn_local(self.clone().manage_pools(inputs.subscribe())),

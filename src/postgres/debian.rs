@@ -59,6 +59,17 @@ impl Registration {
     }
 }
 
+/// The path by which other processes reach a configuration file of a server that was released while it ran.
+#[must_use]
+pub fn outside_server(file: &Path) -> PathBuf {
+    let released = || {
+        let target = file.parent()?.read_link().ok()?;
+        let from_root = target.strip_prefix(ONLY_FOR_SERVER).ok()?.iter().skip_while(|part| *part == "..");
+        Some(Path::new("/").join(from_root.collect::<PathBuf>()).join(file.file_name()?))
+    };
+    released().unwrap_or_else(|| file.to_owned())
+}
+
 /// A running server that Debian's tools have started.
 ///
 /// They know a cluster as long as `ROOT/VERSION/NAME/postgresql.conf` exists, but the server reloads that path until it
@@ -160,6 +171,17 @@ pub(super) fn complete_release(config_dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_files_of_a_released_server_are_found() {
+        let root = tempfile::tempdir().unwrap();
+        let (config, data) = (root.path().join("15/main"), root.path().join("data"));
+        [&config, &data.join("pg_twophase")].into_iter().for_each(|it| std::fs::create_dir_all(it).unwrap());
+        let (cluster, file) = (Cluster::below(root.path(), &config, &data).unwrap(), config.join("pg_hba.conf"));
+        assert_eq!(outside_server(&file), file);
+        cluster.release().unwrap();
+        assert_eq!(outside_server(&file), cluster.released.join("pg_hba.conf"));
+    }
 
     #[test]
     fn a_cluster_is_found_by_its_configuration_or_its_data_directory() {

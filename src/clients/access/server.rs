@@ -5,12 +5,13 @@ use super::{Access, REREAD, policy};
 use crate::api::Snapshot;
 use crate::clients::session_options::local_superuser;
 use crate::clock::Clock;
-use crate::cluster::PgState;
+use crate::cluster::{PgState, Role};
 use crate::config::Settings;
 use crate::config::hba::{self, FileState, Gap, History, LoadedRules, Unlisted};
 use crate::net::Names;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
+use crate::postgres::debian;
 use crate::types::{Mono, Wall};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,6 +25,10 @@ use tokio::time::{sleep, timeout};
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 /// Clients wait meanwhile.
 const SQL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A login that waits for a lock keeps its connection slot even after the client has left, so it is not abandoned.
+const LOGIN_TIMEOUT: Duration = Duration::from_hours(24);
+/// The SQLSTATE classes for insufficient resources, system errors and internal errors. Other errors concern one role.
+const SERVER_FAULTS: [&str; 3] = ["53", "58", "XX"];
 
 /// A new backend inherits the postmaster's load time.
 const LOAD: &str = "SELECT pg_catalog.current_setting('hba_file'), extract(epoch FROM pg_catalog.pg_conf_load_time()),
@@ -37,6 +42,7 @@ pub struct ServerRules {
     requests: watch::Sender<u64>,
     /// With the number of requests before the file was read.
     results: watch::Sender<(u64, LoadedRules)>,
+    refuses_logins: watch::Sender<bool>,
 }
 
 impl ServerRules {
@@ -44,7 +50,29 @@ impl ServerRules {
     pub async fn get(&self) -> Option<LoadedRules> {
         self.requests.send_modify(|count| *count += 1);
         let (own, mut results) = (*self.requests.borrow(), self.results.subscribe());
-        results.wait_for(|(count, _)| *count >= own).await.ok().map(|result| result.1.clone())
+        let rules = results.wait_for(|(count, _)| *count >= own).await.ok()?.1.clone();
+        Some(LoadedRules { refuses_logins: *self.refuses_logins.borrow(), ..rules })
+    }
+
+    /// Tries a new login on a standby after a request, because TLS hides from a proxy that its clients are refused.
+    pub async fn try_logins(self, snapshots: watch::Receiver<Arc<Snapshot>>) {
+        let mut requests = self.requests.subscribe();
+        let options = SessionOptions { connect_timeout: LOGIN_TIMEOUT, ..SessionOptions::short("proxy").untracked() };
+        while requests.changed().await.is_ok() {
+            let snapshot = Arc::clone(&snapshots.borrow());
+            let mut code = None;
+            if (snapshot.server.role, snapshot.server.state) == (Role::Replica, PgState::Running) {
+                let login = Session::open(&local_superuser(&snapshot.settings.postgresql), &options).await;
+                code = login.err().and_then(|error| error.code);
+            }
+            let refuses = code.is_some_and(|code| SERVER_FAULTS.iter().any(|class| code.starts_with(class)));
+            if !self.refuses_logins.send_replace(refuses) && refuses {
+                tracing::warn!(
+                    "PostgreSQL refuses new logins, so proxies prefer other standbys; see patronictl doctor"
+                );
+            }
+            sleep(REREAD).await;
+        }
     }
 
     /// Follows the file from the first request on, or as soon as this member has a proxy.
@@ -122,7 +150,7 @@ impl Observer {
 
     async fn content(&self, settings: &Settings) -> Option<Content> {
         let path = self.path.clone().unwrap_or_else(|| files::path(&settings.postgresql));
-        spawn_blocking(move || Content::read(&path)).await.ok()
+        spawn_blocking(move || Content::read(&debian::outside_server(&path))).await.ok()
     }
 
     async fn read_file(&mut self, clock: &Clock, snapshot: &Snapshot, names: &Names) {

@@ -82,6 +82,8 @@ pub struct Usage {
     pub connections: usize,
     pub chosen_at: Mono,
     pub failed_at: Option<Mono>,
+    /// According to its agent.
+    pub refuses_logins: bool,
 }
 
 /// The server for a new connection.
@@ -100,6 +102,6 @@ pub fn choose<'a>(
         let rank = (routes.settings.proxy.balance == Balance::Source)
             .then(|| BuildHasherDefault::<DefaultHasher>::default().hash_one((client.to_canonical(), &server.name)));
         let is_far = routes.settings.proxy.prefer_own_site && server.site != routes.settings.site;
-        (failed, leads, is_far, rank, usage.connections, usage.chosen_at)
+        (failed, leads, usage.refuses_logins, is_far, rank, usage.connections, usage.chosen_at)
     })
 }

@@ -66,7 +66,7 @@ async fn request(shared: &Shared, server: &Server, source: &Source) -> Result<()
     let Some(api) = server.api_url.as_deref().and_then(UrlParts::of) else { return Ok(()) };
     let (url, asked_at) = (format!("{}://{}/pg_hba", api.scheme, api.address), shared.clock.mono());
     let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: REQUEST_TIMEOUT };
-    let result = shared.server_rules.http(&shared.settings().http).send(request).await;
+    let result = shared.server_rules.http(&shared.settings().http, &shared.clock).send(request).await;
     let mut known = source.known.borrow_mut();
     known.asked_at = Some(asked_at);
     let response = match result {
@@ -105,7 +105,11 @@ pub async fn refresh(shared: &Shared) {
         });
         join_all(requests).await;
         let due = shared.clock.mono() + REFRESH;
-        let is_failing = |it: &Server| shared.server_rules.source(it).known.borrow().is_failing;
+        let is_failing = |it: &Server| {
+            let source = shared.server_rules.source(it);
+            let known = source.known.borrow();
+            known.is_failing || known.rules.refuses_logins
+        };
         loop {
             sleep(RETRY).await;
             if shared.clock.mono() >= due || routes.has_changed().unwrap_or(false) || servers.iter().any(is_failing) {

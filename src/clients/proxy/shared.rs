@@ -128,6 +128,10 @@ impl Shared {
     /// Chooses a server. It counts as used from now on, so that clients that arrive together are spread.
     pub fn choose(&self, port: Port, client: IpAddr) -> Option<Choice<'_>> {
         let (mut usage, now) = (self.usage.borrow_mut(), self.clock.mono());
+        for replica in self.routes.borrow().replicas.iter().filter(|_| port == Port::Replica) {
+            let refuses_logins = self.server_rules.source(replica).known.borrow().rules.refuses_logins;
+            usage.entry(replica.name.clone()).or_default().refuses_logins = refuses_logins;
+        }
         let server = balance::choose(port, &self.routes.borrow(), &usage, client, now)?.clone();
         let used = usage.entry(server.name.clone()).or_default();
         (used.connections, used.chosen_at) = (used.connections + 1, now);

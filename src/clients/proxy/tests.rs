@@ -218,6 +218,8 @@ fn replicas_are_chosen_by_failures_connections_and_turn() {
     let least = routes(1, |proxy| proxy.fallback_to_primary = true);
     for (b, c, expected) in [
         (busy, idle, "c"),
+        (Usage { refuses_logins: true, ..idle }, busy, "c"),
+        (Usage { refuses_logins: true, ..idle }, Usage { refuses_logins: true, ..busy }, "b"),
         (Usage { chosen_at: now, ..idle }, idle, "c"),
         (failed, busy, "c"),
         (Usage { failed_at: Some(Mono::default()), ..idle }, busy, "b"),

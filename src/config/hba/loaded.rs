@@ -14,6 +14,9 @@ const KEEP_REPLACED: Duration = Duration::from_mins(2);
 pub struct LoadedRules {
     pub versions: Vec<Version>,
     pub coverage: Coverage,
+    /// The server is a standby that cannot start sessions, whatever the rules say.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_logins: bool,
 }
 
 /// Whether the loaded rules are among the versions that an agent has seen.
@@ -41,6 +44,7 @@ impl LoadedRules {
             *self = later;
             return;
         }
+        self.refuses_logins = later.refuses_logins;
         self.versions.retain(|it| !later.versions.contains(it));
         self.versions.extend(later.versions);
     }
@@ -102,7 +106,11 @@ impl History {
     pub fn report(&self, now: Mono) -> LoadedRules {
         let version =
             |it: &Seen| Version { policy: it.policy.clone(), replaced: it.replaced_at.map(|at| now.since(at)) };
-        LoadedRules { versions: self.seen.iter().map(version).collect(), coverage: self.coverage }
+        LoadedRules {
+            versions: self.seen.iter().map(version).collect(),
+            coverage: self.coverage,
+            refuses_logins: false,
+        }
     }
 }
 
