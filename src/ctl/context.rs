@@ -65,7 +65,7 @@ impl<'a> Context<'a> {
     /// Does not connect yet.
     #[must_use]
     pub fn new(setup: Setup, console: &'a mut Console) -> Self {
-        let http = HttpClient::new(http_options(&setup.ctl));
+        let http = HttpClient::new(http_options(&setup.ctl)).keeping_connections(Clock::system());
         Self { setup, console, clock: Clock::system(), http, stores: HashMap::new() }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::actors::peers::http::options;
 use crate::api::MemberRequest;
+use crate::clock::Clock;
 use crate::config::Settings;
 use crate::net::{HttpClient, HttpOptions, HttpResponse};
 use http_body_util::Full;
@@ -22,7 +23,12 @@ impl MemberClient {
     fn client(&self, settings: &Arc<Settings>) -> Arc<HttpClient> {
         let mut built = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         built.take_if(|(used, _)| !Arc::ptr_eq(used, settings));
-        let build = || Arc::new(HttpClient::new(HttpOptions { basic_auth: None, ..options(settings) }));
+        let build = || {
+            Arc::new(
+                HttpClient::new(HttpOptions { basic_auth: None, ..options(settings) })
+                    .keeping_connections(Clock::system()),
+            )
+        };
         Arc::clone(&built.get_or_insert_with(|| (Arc::clone(settings), build())).1)
     }
 }
