@@ -86,6 +86,9 @@ pub struct ServerCheckup {
     /// `None` without a proxy that applies pg_hba.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_unlisted_clients: Option<crate::config::hba::Unlisted>,
+    /// The REST API requires a client certificate for every request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub api_is_private: bool,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
 }
@@ -104,6 +107,9 @@ pub struct ServiceCheckup {
     pub restart_seconds: Option<u64>,
     /// On a primary, the keys of `postgresql.authentication` whose roles have a password other than the configured one.
     pub changed_passwords: Vec<String>,
+    /// The quoted rewind role and the database, if that role was granted access to `pg_authid` there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authid_grant: Option<(String, String)>,
 }
 
 /// What the databases need from the host, which replication does not copy.

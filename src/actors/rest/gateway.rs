@@ -26,7 +26,7 @@ use crate::cluster::{
 };
 use crate::config::Global;
 use crate::config::hba::LoadedRules;
-use crate::config::settings::WatchdogMode;
+use crate::config::settings::{VerifyClient, WatchdogMode};
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::Note;
@@ -315,6 +315,7 @@ impl Gateway for RestGateway {
             server: ServerCheckup {
                 proxy_hba_gaps: gaps.ok().and_then(Result::ok).flatten(),
                 proxy_unlisted_clients: snapshot.settings.proxy.client_check(),
+                api_is_private: snapshot.settings.restapi.verify_client == VerifyClient::Required,
                 // Behind NAT, a host may be unable to connect to its own address.
                 shown_certificate: shown.filter(|shown| shown.expires.is_some()),
                 ..server

@@ -40,7 +40,26 @@ pub(super) async fn look(session: &Session, postgresql: &Postgresql) -> Result<S
     }
     let restart_seconds = tokio::task::spawn_blocking(|| restart_seconds(Path::new(UNIT))).await.unwrap_or_default();
     let changed_passwords = changed_passwords(session, postgresql).await?;
-    Ok(ServiceCheckup { login_error: None, connections, commits_stall, restart_seconds, changed_passwords })
+    let authid_grant = authid_grant(session, postgresql).await?;
+    Ok(ServiceCheckup {
+        login_error: None,
+        connections,
+        commits_stall,
+        restart_seconds,
+        changed_passwords,
+        authid_grant,
+    })
+}
+
+async fn authid_grant(session: &Session, postgresql: &Postgresql) -> Result<Option<(String, String)>, SqlError> {
+    let Some(role) = postgresql.rewind.as_ref().and_then(|user| user.username.as_deref()) else { return Ok(None) };
+    let sql = format!(
+        "SELECT pg_catalog.quote_ident(rolname) FROM pg_catalog.pg_class c, pg_catalog.aclexplode(relacl), \
+         pg_catalog.pg_roles r WHERE c.oid = 'pg_catalog.pg_authid'::pg_catalog.regclass AND grantee = r.oid \
+         AND privilege_type = 'SELECT' AND NOT rolsuper AND rolname = {}",
+        literal(role)
+    );
+    Ok(session.query(&sql).await?.first().and_then(|row| Some((row.parse(0)?, postgresql.database.clone()))))
 }
 
 /// Open connections and `peer` logins outlast a changed password, so only its hash shows the change.
