@@ -356,6 +356,7 @@ paths:
                       login_error: {type: string, nullable: true, description: Why the server has refused a new connection}
                       connections: {type: array, nullable: true, items: {type: integer}, description: 'Those in use, and the limit for ordinary roles'}
                       changed_passwords: {type: array, items: {type: string}, description: The keys of postgresql.authentication whose roles have another password on this primary}
+                      authid_grant: {type: array, items: {type: string}, description: The rewind role and the database in which it may read pg_authid}
                       restart_seconds: {type: integer, nullable: true, description: RestartSec of the agent's systemd unit}
                       commits_stall: {type: boolean, description: Commits wait for standbys that confirm nothing}
                   host:
@@ -374,6 +375,7 @@ paths:
                       running_agent: {type: string, nullable: true}
                       installed_agent: {type: string, nullable: true, description: Null unless the agent's file has been replaced}
                   proxy_unlisted_clients: {type: string, enum: [Auto, Admit, Refuse, Strict], description: Absent without a proxy}
+                  api_is_private: {type: boolean, description: Every request needs a client certificate}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   vip:
                     type: object
@@ -601,6 +603,7 @@ paths:
                 type: object
                 properties:
                   versions: {type: array, items: {type: object}, description: Each version of the file that can still apply}
+                  refuses_logins: {type: boolean, description: The server is a standby that cannot start sessions}
                   coverage: {enum: [unconfirmed, complete, incomplete], description: Whether the loaded rules are among the versions}
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
@@ -1162,6 +1165,7 @@ components:
             bytes: {type: integer}
             total_bytes: {type: integer, nullable: true}
             percent: {type: integer, nullable: true}
+        checkpoint_before_stop: {type: boolean, description: The leader still serves clients during a long checkpoint before a planned stop}
         disk_full: {type: boolean, description: The disk of the data directory or of its WAL is full}
         replays_own_wal:
           type: boolean
