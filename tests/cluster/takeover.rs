@@ -109,7 +109,14 @@ fn a_standby_that_is_promoted_beside_the_primary_is_rewound() {
     let checkpointer = cluster.nodes[1].sql(checkpointer).unwrap().parse().unwrap();
     super::harness::kill("STOP", checkpointer);
     cluster.nodes[1].sql("SELECT pg_promote(false)").unwrap();
-    cluster.wait("the rewind", 90, || cluster.nodes[1].log().contains("running pg_rewind from"));
+    let has_logged = |text| cluster.nodes[1].log().contains(text);
+    // A cycle in the middle of the promotion finds a standby without `standby.signal`, and restarts it cleanly.
+    let restarts = || has_logged("changing primary_conninfo and restarting") && has_logged("fast shutdown request");
+    cluster.wait("the stop", 90, || restarts() || has_logged("running pg_rewind from"));
+    if restarts() && std::path::Path::new(&format!("/proc/{checkpointer}")).exists() {
+        super::harness::kill("CONT", checkpointer);
+    }
+    cluster.wait("the rewind", 90, || has_logged("running pg_rewind from"));
     cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS i").unwrap();
     cluster.wait("the row", 60, || cluster.nodes[1].sql("TABLE t").as_deref() == Ok("1"));
     // The primary has led throughout, as the notes show once the members have exchanged them.
