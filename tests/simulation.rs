@@ -58,8 +58,8 @@ use patroni::dcs::Dcs;
 use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Round, View, decide};
 use simulation::broken_rules::{
-    credulous, deaf, disorderly, forgetful, frugal, hasty, impatient, newborn, obstinate, possessive, timid, unheeding,
-    unprepared, usurping,
+    credulous, deaf, disorderly, forgetful, frugal, hasty, impatient, newborn, obstinate, possessive, timid, trusting,
+    unheeding, unprepared, usurping,
 };
 use simulation::checked_rules::{check, checked};
 use simulation::life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
@@ -418,6 +418,14 @@ fn story_a_member_that_was_promoted_by_hand_keeps_its_commits() {
     for is_third_ahead in [false, true] {
         play_after_init(Story::PromotionWithoutDcs { is_third_ahead });
     }
+}
+
+#[test]
+fn story_a_twin_without_an_identity_keeps_its_data_and_is_not_elected() {
+    let story = Some(Story::TwinWithoutIdentity);
+    let broken = |seed| Options { story, decide: trusting, ..initialized(seed, Duration::ZERO) };
+    caught_from(4, "a twin without an identity is elected", broken);
+    play_after_init(Story::TwinWithoutIdentity);
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl Snapshot {
         let diverged = known.is_some_and(|(status, (cluster, _))| {
             let end = status.wal_end();
             let timeline = end.timeline().or(self.replica_timeline.max(status.control_timeline));
-            cluster.lineage().locate(WalEnd { timeline, ..end }).is_none()
+            cluster.lineage().locate_server(&self.settings.name, WalEnd { timeline, ..end }).is_none()
         });
         diverged.then_some(ReplicationFault::Diverged).or(self.replication_fault)
     }

@@ -149,10 +149,10 @@ fn limit(gaps: &mut Vec<ArchiveGap>) {
 /// The segment that a server replays or writes. Its earlier files are complete. `None`: it is not known to be on the
 /// cluster's history.
 #[must_use]
-pub fn reached(cluster: &Cluster, status: &NodeStatus, segment_size: u64) -> Option<WalFile> {
+pub fn reached(cluster: &Cluster, member: &str, status: &NodeStatus, segment_size: u64) -> Option<WalFile> {
     let mut end = status.wal_end();
     end.timeline = end.timeline().or(status.control_timeline);
-    if cluster.lineage().locate(end)?.branch != Branch::Published {
+    if cluster.lineage().locate_server(member, end)?.branch != Branch::Published {
         return None;
     }
     Some(WalFile { timeline: end.timeline?, number: end.replayed.0 / segment_size })

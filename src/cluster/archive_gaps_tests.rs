@@ -110,9 +110,9 @@ fn each_file_goes_to_one_member() {
 #[test]
 fn only_replayed_files_of_the_history_are_offered() {
     let cluster = Cluster { history: Some(history(&[(1, 9)], PROMOTED).into()), ..Cluster::default() };
-    assert_eq!(reached(&cluster, &standby(10), SIZE), None);
+    assert_eq!(reached(&cluster, "a", &standby(10), SIZE), None);
     let wal = LocalWal { files: range(1, 2, 12).files().collect(), ..LocalWal::default() };
-    let at = reached(&cluster, &standby(7), SIZE).unwrap();
+    let at = reached(&cluster, "a", &standby(7), SIZE).unwrap();
     assert_eq!(available(&record(file(2, 9), &[range(1, 4, 9)]), &wal, at), [range(1, 4, 7)]);
 }
 

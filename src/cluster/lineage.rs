@@ -98,6 +98,27 @@ impl Branch {
     }
 }
 
+/// Whether a server's timeline is the cluster's timeline of that number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimelineOrigin {
+    /// The identities match.
+    Same,
+    /// The identities differ, so another promotion began it.
+    Twin,
+    /// The server ran as a primary on it and has no identity, while the `timeline` key names another member.
+    Suspect,
+    /// One of the two has no identity.
+    Unknown,
+}
+
+impl TimelineOrigin {
+    /// Whether its WAL must not be taken for the cluster's.
+    #[must_use]
+    pub fn is_foreign(self) -> bool {
+        matches!(self, Self::Twin | Self::Suspect)
+    }
+}
+
 /// A position that has not diverged from the cluster's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalPosition {
@@ -225,24 +246,60 @@ impl<'a> Lineage<'a> {
         })
     }
 
-    /// Like [`Self::locate`]. A timeline with the reserved number is another one if it begins too early.
+    /// Like [`Self::locate_server`]. A timeline with the reserved number is another one if it begins too early.
     #[must_use]
     pub fn locate_member(self, peer: &PeerStatus) -> Option<WalPosition> {
-        let position = self.locate(peer.wal_end())?;
+        let position = self.locate_server(&peer.name, peer.wal_end())?;
         let (Branch::Reserved(crc), Some(key)) = (position.branch, self.key) else { return Some(position) };
         let begins_too_early = peer.ancestors().last().is_some_and(|(_, lsn)| Some(*lsn) < key.reserved_at);
         let branch = if begins_too_early { Branch::Unproven(key.reserved, crc) } else { position.branch };
         Some(WalPosition { branch, ..position })
     }
 
-    /// Whether the server's timeline has a number from the cluster's history but was created by another promotion.
+    /// Whether the DCS names another member as the one that began this timeline.
     #[must_use]
-    pub fn is_twin(self, end: WalEnd) -> bool {
-        let mut starts = self.published.iter().flat_map(|current| &current.starts);
-        starts.any(|start| Some(start.timeline) == end.timeline() && end.crc().is_some_and(|crc| crc != start.crc))
+    pub fn is_begun_by_other(self, timeline: Timeline, member: &str) -> bool {
+        let lines = self.history.map_or(&[][..], |history| &history.lines);
+        let last = (!self.is_history_pending()).then(|| self.timeline());
+        // The line of its parent names that member.
+        let children = lines.iter().skip(1).map(|line| line.timeline).chain(last);
+        let parent = lines.iter().zip(children).find(|(_, child)| *child == timeline);
+        let publisher = self.published.filter(|current| current.timeline == timeline && self.is_history_pending());
+        let name = parent.and_then(|(line, _)| line.new_leader.as_ref()).or(publisher.map(|current| &current.leader));
+        name.is_some_and(|name| name != member)
     }
 
-    /// Locates a server in the history. `None` if it has replayed WAL that is not in the cluster's history.
+    /// Compares a server's timeline with the cluster's. `led` is the member, and the timeline on which it last ran as a
+    /// primary.
+    #[must_use]
+    pub fn origin(self, end: WalEnd, led: Option<(&str, Timeline)>) -> TimelineOrigin {
+        let identity = |timeline| self.published?.starts.iter().find(|start| start.timeline == timeline);
+        let is_of_other = |(member, timeline): (&str, Timeline)| {
+            identity(timeline).is_some() && self.is_begun_by_other(timeline, member)
+                || self.reservation().is_some_and(|(reserved, by)| reserved == timeline && by != member)
+        };
+        let led = led.filter(|(_, timeline)| end.timeline().is_none_or(|own| own == *timeline));
+        match end.start.and_then(|own| Some(*identity(own.timeline)? == own)) {
+            Some(false) => TimelineOrigin::Twin,
+            Some(true) if end.crc().is_some() => TimelineOrigin::Same,
+            _ if end.crc().is_none() && led.is_some_and(is_of_other) => TimelineOrigin::Suspect,
+            _ => TimelineOrigin::Unknown,
+        }
+    }
+
+    /// The same with the member's record in the `timeline` key.
+    #[must_use]
+    pub fn origin_of(self, member: &str, end: WalEnd) -> TimelineOrigin {
+        self.origin(end, Some(member).zip(self.promoted_by_hand(member)))
+    }
+
+    /// Locates a member's server. `None` if it has diverged or is suspect.
+    #[must_use]
+    pub fn locate_server(self, member: &str, end: WalEnd) -> Option<WalPosition> {
+        self.locate(end).filter(|_| self.origin_of(member, end) != TimelineOrigin::Suspect)
+    }
+
+    /// Locates the end of some WAL. `None` if its replayed part is not in the cluster's history.
     #[must_use]
     pub fn locate(self, end: WalEnd) -> Option<WalPosition> {
         let at = |branch, lsn| Some(WalPosition { branch, lsn });
@@ -254,7 +311,7 @@ impl<'a> Lineage<'a> {
         if timeline > self.highest() {
             return at(Branch::Unproven(timeline, end.crc()), lsn);
         }
-        if self.is_twin(end) {
+        if self.origin(end, None) == TimelineOrigin::Twin {
             return None;
         }
         if timeline == self.timeline().max(Timeline(1)) {

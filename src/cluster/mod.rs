@@ -59,7 +59,7 @@ pub use history::{History, HistoryLine};
 pub use json::compact as compact_json;
 pub use json_text::json_text;
 pub use keys::Keys;
-pub use lineage::{Branch, Lineage, SenderWal, WalEnd, WalPosition};
+pub use lineage::{Branch, Lineage, SenderWal, TimelineOrigin, WalEnd, WalPosition};
 pub use load::{Groups, RawKey, groups_from_keys};
 pub use member::{
     Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,

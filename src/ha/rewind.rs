@@ -125,17 +125,6 @@ pub fn compare(local: LocalPoint, leader: LeaderHistory<'_>) -> Option<Verdict> 
     })
 }
 
-/// How the local history differs from the leader's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Divergence {
-    /// It has WAL after a switch point of the leader, or a timeline that the leader lacks.
-    Fork,
-    /// An ancestor of the leader's timeline has the local number and began at another point. pg_rewind finds that.
-    AncestorTwin,
-    /// The leader has a timeline with the local number, and pg_rewind cannot tell them apart.
-    Twin,
-}
-
 /// A position in a timeline history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryPoint {
@@ -163,10 +152,10 @@ pub fn last_common_point(
     local: LocalPoint,
     own: &[(Timeline, Lsn)],
     leader: LeaderHistory<'_>,
-    divergence: Divergence,
+    is_twin: bool,
 ) -> HistoryPoint {
     // The local timeline of a twin is not the leader's, even if it has the same number and start.
-    let own_end = (divergence == Divergence::Fork).then_some((local.timeline, local.lsn));
+    let own_end = (!is_twin).then_some((local.timeline, local.lsn));
     let own = own.iter().copied().chain(own_end);
     let theirs = leader.lines.iter().copied().chain([(leader.timeline, Lsn(u64::MAX))]);
     let mut common = HistoryPoint::default();
@@ -177,13 +166,6 @@ pub fn last_common_point(
         }
     }
     common
-}
-
-/// Whether two timelines with the same number differ, because they started at different points. `false` if either
-/// history is missing.
-#[must_use]
-pub fn are_twins(local: &[(Timeline, Lsn)], leader: &[(Timeline, Lsn)]) -> bool {
-    !local.is_empty() && !leader.is_empty() && local != leader
 }
 
 /// The lines of a leader's history around the local timeline, for the log.

@@ -189,3 +189,14 @@ pub fn impatient(view: &View) -> Round {
     }
     decide(&view)
 }
+
+/// Rules that take a former primary without an identity for any other standby.
+pub fn trusting(view: &View) -> Round {
+    let mut view = view.clone();
+    if let Ok(cluster) = &mut view.cluster
+        && let Some(history) = &mut Arc::make_mut(cluster).history
+    {
+        Arc::make_mut(history).lines.iter_mut().for_each(|line| line.new_leader = Some(view.me.name.clone()));
+    }
+    decide(&view)
+}

@@ -48,6 +48,7 @@ impl Cluster {
             10 | 11 => self.promotion_without_dcs(kind == 11).await,
             12 if has_archive => self.failover_with_slow_archive().await,
             13 if self.options.preset == Preset::Init => self.crash_after_bulk_load().await,
+            2 | 12 => self.twin_without_identity().await,
             _ => self.restart_host_of_primary().await,
         };
         (0..self.nodes()).filter(|node| self.world.lock().nodes[*node].off).for_each(|n| Fault::NodeLost(n).end(self));

@@ -164,6 +164,43 @@ impl Cluster {
         Some(())
     }
 
+    /// All hosts are lost but one standby. It is promoted without its agent, and writes until it has lost the identity of
+    /// its timeline. It returns after the others have taken the same number, and then their primary is lost.
+    pub async fn twin_without_identity(&self) -> Option<()> {
+        let [primary, promoted, third] = self.roles().await?;
+        [primary, third].into_iter().for_each(|node| Fault::NodeLost(node).begin(self));
+        Fault::AgentKilled(promoted).begin(self);
+        let rows = {
+            let mut world = self.world.lock();
+            world.promote_by_hand(promoted, self.world.now());
+            let written = if world.rng.bool() { 4096 } else { 64 << 20 };
+            let data = world.nodes[promoted].server.data.as_mut()?;
+            data.end.lsn = Lsn(data.end.lsn.0 + written);
+            let rows = data.end;
+            world.wal.lose_identity(rows.branch);
+            rows
+        };
+        Fault::NodeLost(promoted).begin(self);
+        sleep(Duration::from_secs(45)).await;
+        [primary, third].into_iter().for_each(|node| Fault::NodeLost(node).end(self));
+        let leader = self.wait_for(HEAL_BOUND * 2, || self.primary()).await?;
+        sleep(Duration::from_secs(60)).await;
+        // The second agent finds the data directory of a standby.
+        for _ in 0..2 {
+            Fault::NodeLost(promoted).begin(self);
+            Fault::NodeLost(promoted).end(self);
+            sleep(Duration::from_secs(45)).await;
+        }
+        Fault::NodeLost(leader).begin(self);
+        if self.wait_for(HEAL_BOUND, || self.primary()).await == Some(promoted) {
+            self.violate("a twin without an identity is elected".to_owned());
+        }
+        if !self.has(promoted, rows) {
+            self.violate("the commits of a member that was promoted by hand are discarded".to_owned());
+        }
+        Some(())
+    }
+
     /// The standbys have replayed far more than the crash recovery of the primary would.
     pub async fn crash_after_bulk_load(&self) -> Option<()> {
         let primary = self.primary()?;

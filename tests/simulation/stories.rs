@@ -53,6 +53,8 @@ pub enum Story {
     SlowArchive,
     /// The primary and the DCS are lost, and a standby is promoted by hand. The other standby may have more WAL.
     PromotionWithoutDcs { is_third_ahead: bool },
+    /// A standby is promoted by hand and loses the identity of its timeline, whose number the others take too.
+    TwinWithoutIdentity,
     /// The primary crashes after a bulk load.
     LongRecovery,
     /// In failsafe mode, a hung disk delays a restart of the primary until its lease has expired in a DCS outage.
@@ -91,6 +93,7 @@ impl Cluster {
             Story::FailoverToCutOffMember => self.failover_to_cut_off_member().await,
             Story::SlowArchive => self.failover_with_slow_archive().await,
             Story::PromotionWithoutDcs { is_third_ahead } => self.promotion_without_dcs(is_third_ahead).await,
+            Story::TwinWithoutIdentity => self.twin_without_identity().await,
             Story::LongRecovery => self.crash_after_bulk_load().await,
             Story::RestartInOutage => self.restart_in_outage().await,
             Story::ArchiveDown => self.failover_without_archive().await,

@@ -11,6 +11,7 @@ pub struct BranchId(pub usize);
 struct Branch {
     timeline: Timeline,
     parent: Option<(BranchId, Lsn)>,
+    has_identity: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,14 +26,14 @@ pub struct WalTree(Vec<Branch>);
 impl WalTree {
     /// The log of a new cluster.
     pub fn root(&mut self) -> BranchId {
-        self.0.push(Branch { timeline: Timeline(1), parent: None });
+        self.0.push(Branch { timeline: Timeline(1), parent: None, has_identity: false });
         BranchId(self.0.len() - 1)
     }
 
     /// The branch that a promotion at this place begins, on a server that knows of no timeline after `newest`.
     pub fn fork(&mut self, at: Position, newest: Timeline) -> BranchId {
         let timeline = Timeline(newest.max(self.timeline(at.branch)).0 + 1);
-        self.0.push(Branch { timeline, parent: Some((at.branch, at.lsn)) });
+        self.0.push(Branch { timeline, parent: Some((at.branch, at.lsn)), has_identity: true });
         BranchId(self.0.len() - 1)
     }
 
@@ -43,7 +44,12 @@ impl WalTree {
     /// The first record of this branch, which no other branch has.
     pub fn start(&self, branch: BranchId) -> Option<TimelineStart> {
         let crc = u32::try_from(branch.0).unwrap();
-        self.0[branch.0].parent.map(|_| TimelineStart { timeline: self.timeline(branch), crc })
+        self.0[branch.0].has_identity.then(|| TimelineStart { timeline: self.timeline(branch), crc })
+    }
+
+    /// The first segment of this branch is recycled before an agent has read it.
+    pub fn lose_identity(&mut self, branch: BranchId) {
+        self.0[branch.0].has_identity = false;
     }
 
     /// Where a server at `at` left this branch, or `at` itself on its own branch. `None` if it was never on it.

@@ -20,6 +20,9 @@ pub struct RepairMemory {
     /// The timeline on which the local server last ran as a primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub primary_timeline: Option<Timeline>,
+    /// The data that the `timeline` key records as promoted by hand has been replaced.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replaced: bool,
     /// A rewind failed, and a setting requires removing the data directory.
     pub remove_data: bool,
     /// When the data directory was last reinitialized because of missing WAL.

@@ -4,9 +4,9 @@
 //! that timeline forks earlier. So it gets no history file above the cluster's timeline. PostgreSQL also waits for
 //! `restore_command` before it streams and before it ends recovery, so an archive that delivers nothing is skipped.
 
-use super::{last_copy, sync};
+use super::{ancestry, by_hand, last_copy, sync};
 use crate::cluster::{ArchiveAccess, NodeStatus, PgState};
-use crate::ha::cycle::{Cycle, Maybe, describe};
+use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
 use crate::ha::takeover::{ArchiveStall, Stage, Takeover};
 use crate::ha::{Command, Outcome};
 use crate::types::{Mono, Timeline};
@@ -31,7 +31,7 @@ pub(super) fn limit(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     watch_progress(cycle);
-    let access = if is_closed(cycle) { ArchiveAccess::Closed } else { by_timeline(cycle) };
+    let access = if is_closed(cycle) || has_own_segments(cycle)? { ArchiveAccess::Closed } else { by_timeline(cycle) };
     if cycle.memory.archive.access == Some(access) {
         return Ok(None);
     }
@@ -40,6 +40,11 @@ pub(super) fn limit(cycle: &mut Cycle<'_>) -> Maybe {
         failure => cycle.warn(format!("Could not set the limits of restore_command: {}", describe(&failure))),
     }
     Ok(None)
+}
+
+/// Whether the archive can have other segments under the names of this member's. Recovery would replace the local ones.
+fn has_own_segments(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    Ok(by_hand::timeline(cycle).is_some() && !by_hand::is_replacing(cycle) && ancestry::origin(cycle)?.is_foreign())
 }
 
 fn is_closed(cycle: &Cycle<'_>) -> bool {

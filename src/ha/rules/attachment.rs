@@ -4,7 +4,7 @@
 //! confirmation. That is also its vote. It attaches when the holder's server has all of its WAL: PostgreSQL takes the
 //! position of a standby that connects as a confirmation, even if that WAL is of another history.
 
-use super::{diverged, last_copy, sync};
+use super::{ancestry, last_copy, sync};
 use crate::cluster::{ControlState, Member, NodeStatus, SenderWal, Upstream, WalEnd};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop, describe};
@@ -30,15 +30,15 @@ fn applies(cycle: &Cycle<'_>) -> bool {
     is_needed && !cycle.facts.paused && !cycle.facts.has_lock
 }
 
-/// Whether the local timeline has a number from the cluster's history and another identity. PostgreSQL would stream in
-/// any mode, overwrite its own WAL with the leader's, and confirm it.
-fn is_twin(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    Ok(!cycle.facts.paused && !cycle.facts.has_lock && diverged::has_other_identity(cycle)?)
+/// Whether the local timeline is a twin, or suspect. PostgreSQL would stream in any mode, overwrite its own WAL with the
+/// leader's, and confirm it.
+fn is_foreign(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    Ok(!cycle.facts.paused && !cycle.facts.has_lock && ancestry::origin(cycle)?.is_foreign())
 }
 
 /// A twin can have connected before the leader published its timeline.
 pub(super) fn must_disconnect(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    Ok(cycle.view.status.as_ref().is_some_and(|status| status.receiver.is_some()) && is_twin(cycle)?)
+    Ok(cycle.view.status.as_ref().is_some_and(|status| status.receiver.is_some()) && is_foreign(cycle)?)
 }
 
 /// Before PostgreSQL 13, `primary_conninfo` changes only with a restart.
@@ -161,7 +161,7 @@ fn verdict(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<Verdict, Stop> {
     if cycle.view.server.facts.backup_label {
         return Ok(Verdict::Attach);
     }
-    if is_twin(cycle)? {
+    if is_foreign(cycle)? {
         return Ok(Verdict::Diverged);
     }
     if !applies(cycle) {
@@ -248,7 +248,7 @@ fn check_files(cycle: &mut Cycle<'_>, sender: &SenderWal, timeline: Timeline, li
 /// replayed its local WAL.
 fn own_wal(cycle: &Cycle<'_>, status: Option<&NodeStatus>) -> (Option<Timeline>, Option<WalEnd>) {
     if let Some(status) = status {
-        let end = diverged::own_end(cycle, status);
+        let end = ancestry::own_end(cycle, status);
         return (end.timeline(), Some(end).filter(|_| !status.replays_own_wal));
     }
     let Some(control) = &cycle.view.server.facts.control else { return (None, None) };

@@ -1,17 +1,13 @@
-//! Runs the divergence check of `rewind.rs` and repairs a diverged data directory. A repair discards the WAL that
-//! the leader lacks, so it begins only after the histories were compared and `last_copy.rs` has found no reason against it.
+//! Repairs a diverged data directory. A repair discards the WAL that the leader lacks, so it begins only after
+//! `ancestry.rs` has compared the histories and `last_copy.rs` has allowed it.
 
+use super::ancestry::{self, Doubt, Evidence, Relation, is_off_lineage};
 use super::last_copy;
-use crate::cluster::{
-    ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream, WalEnd,
-};
+use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
-use crate::ha::rewind::{
-    Divergence, LeaderHistory, LocalPoint, RewindState, Verdict, are_twins, compare, history_excerpt,
-};
+use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState};
 use crate::ha::{Command, Job, Level, Outcome, Rule, upstream};
-use crate::types::{Lsn, Timeline};
 
 /// Runs a pending check if possible. Repairs a diverged data directory with crash recovery and pg_rewind, or by
 /// reinitializing it. `None`: there is nothing to do, or nothing can be done yet.
@@ -65,22 +61,6 @@ pub(super) fn is_superseded(cycle: &Cycle<'_>) -> bool {
         control.state == ControlState::InProduction && control.timeline < newest
     };
     may_rewind(cycle) && !facts.paused && !facts.has_lock && server.facts.control.as_ref().is_some_and(is_behind)
-}
-
-/// The end of this standby's WAL, with its last known timeline if it does not stream.
-pub(super) fn own_end(cycle: &Cycle<'_>, status: &NodeStatus) -> WalEnd {
-    let end = status.wal_end();
-    WalEnd {
-        timeline: end.timeline().or(cycle.memory.last_timeline.max(super::poll::checkpoint_timeline(cycle))),
-        ..end
-    }
-}
-
-/// Whether the DCS shows that this running standby has left the cluster's history.
-fn is_off_lineage(cycle: &Cycle<'_>) -> bool {
-    let is_off =
-        |status: &NodeStatus| status.in_recovery && cycle.cluster.lineage().locate(own_end(cycle, status)).is_none();
-    !cycle.in_standby_cluster() && !cycle.facts.has_lock && cycle.view.status.as_ref().is_some_and(is_off)
 }
 
 /// A standby on a different timeline with the leader's number can stream, so nothing else would start the check.
@@ -150,38 +130,19 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
         },
     };
     cycle.info(format!("primary_timeline={timeline}"));
-    let leader_history = LeaderHistory { timeline, lines: &history };
-    let (divergence, twin_error) = match compare_histories(cycle, local, leader_history)? {
-        Comparison::Undecided => return Ok(()),
-        Comparison::Contained => {
-            cycle.memory.rewind = RewindState::NotNeed;
-            return Ok(());
-        }
-        Comparison::Diverged(divergence) => (divergence, None),
-        Comparison::Twin(difference) => (Divergence::Twin, Some(difference)),
-    };
-    cycle.memory.rewind = match (last_copy::reason_to_keep(cycle, local, leader_history, divergence)?, twin_error) {
-        (Some(reason), _) => keep(cycle, &to_leader.name, reason),
-        (None, None) => RewindState::Need,
-        (None, Some(difference)) => {
+    let evidence = Evidence::Histories(local, LeaderHistory { timeline, lines: &history });
+    let Some(relation) = ancestry::compare(cycle, evidence)? else { return Ok(()) };
+    cycle.memory.rewind = match relation {
+        Relation::Contained | Relation::Unknown(Doubt::SeemsContained) => RewindState::NotNeed,
+        _ if !last_copy::may_discard(cycle, &to_leader.name, relation, evidence)? => RewindState::Kept,
+        Relation::Twin { difference } => {
             let own = local.timeline;
-            let text = format!("Timeline {own} {difference} This member must be reinitialized");
-            cycle.log(Level::Error, text);
+            cycle.log(Level::Error, format!("Timeline {own} {difference} This member must be reinitialized"));
             RewindState::Twin
         }
+        _ => RewindState::Need,
     };
     Ok(())
-}
-
-fn keep(cycle: &mut Cycle<'_>, leader: &str, reason: last_copy::Reason) -> RewindState {
-    let (me, reason) = (cycle.me(), reason.text());
-    let text = format!(
-        "This member has WAL that {leader} lacks. {reason}, so the WAL can hold acknowledged commits, and the data \
-         directory is kept. Decide before you reinitialize it: `patronictl failover --candidate {me}` continues from its \
-         data, and `patronictl reinit` discards that"
-    );
-    cycle.log(Level::Error, text);
-    RewindState::Kept
 }
 
 /// The history of a leader that admits no SQL connection. A copy needs none, unlike pg_rewind. A replication connection
@@ -205,76 +166,6 @@ fn ask_by_replication(
 /// Whether pg_rewind is enabled and not known to be unusable.
 fn may_rewind(cycle: &Cycle<'_>) -> bool {
     cycle.view.global.use_pg_rewind && cycle.facts.rewindable && cycle.view.server.pg_rewind_works != Some(false)
-}
-
-enum Comparison {
-    /// The leader's history is not available yet.
-    Undecided,
-    /// The leader has all local WAL.
-    Contained,
-    /// pg_rewind can repair it.
-    Diverged(Divergence),
-    /// How the leader's timeline of the same number differs.
-    Twin(&'static str),
-}
-
-fn compare_histories(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>) -> Result<Comparison, Stop> {
-    if local.timeline < leader.timeline && !leader.lines.is_empty() {
-        cycle.info(format!("primary: history={}", history_excerpt(local.timeline, leader.lines)));
-    }
-    if let Some(twin) = find_twin(cycle, local.timeline, leader)? {
-        return Ok(twin);
-    }
-    let is_contained = match compare(local, leader) {
-        None => return Ok(Comparison::Undecided),
-        Some(Verdict::Need) => false,
-        Some(Verdict::NotNeed) => true,
-        Some(Verdict::IfCheckpointEndsAt(end)) => {
-            cycle.ask(Command::QueryCheckpointEnd { timeline: local.timeline, lsn: local.lsn })? == Outcome::Lsn(end)
-        }
-    };
-    Ok(if is_contained { Comparison::Contained } else { Comparison::Diverged(Divergence::Fork) })
-}
-
-/// Numbers and LSNs do not tell twins apart. Their history files or their identities do.
-fn find_twin(cycle: &mut Cycle<'_>, own: Timeline, leader: LeaderHistory<'_>) -> Result<Option<Comparison>, Stop> {
-    let has_number = own == leader.timeline || leader.lines.iter().any(|(timeline, _)| *timeline == own);
-    let starts_elsewhere = has_number && own.0 > 1 && has_other_start(cycle, own, leader.lines)?;
-    if starts_elsewhere && own < leader.timeline {
-        cycle
-            .info(format!("Timeline {own} in the leader's history started at another point in WAL than the local one"));
-        return Ok(Some(Comparison::Diverged(Divergence::AncestorTwin)));
-    }
-    if starts_elsewhere {
-        return Ok(Some(Comparison::Twin("of the leader started at another point in WAL than the local one.")));
-    }
-    Ok(has_other_identity(cycle)?
-        .then_some(Comparison::Twin("of the leader comes from a different promotion than the local one.")))
-}
-
-/// Whether the local timeline has a number from the cluster's history and was begun by another promotion.
-pub(super) fn has_other_identity(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    let has_identities = cycle.cluster.lineage().published().is_some_and(|current| !current.starts.is_empty());
-    if !has_identities || cycle.in_standby_cluster() {
-        return Ok(false);
-    }
-    let start = match &cycle.view.status {
-        Some(status) => status.timeline_start,
-        None => match cycle.ask(Command::ReadIdentity)? {
-            Outcome::Identity(start) => start,
-            _ => None,
-        },
-    };
-    Ok(cycle.cluster.lineage().is_twin(WalEnd { start, ..WalEnd::default() }))
-}
-
-/// Whether the local timeline differs from the leader's timeline with the same number. That happens when a member is
-/// promoted without having seen another member's promotion.
-fn has_other_start(cycle: &mut Cycle<'_>, timeline: Timeline, leader: &[(Timeline, Lsn)]) -> Result<bool, Stop> {
-    let Outcome::History(mine) = cycle.ask(Command::ReadHistory(timeline))? else { return Ok(false) };
-    let mine: Vec<(Timeline, Lsn)> = mine.lines.iter().map(|line| (line.timeline, line.lsn)).collect();
-    let before: Vec<(Timeline, Lsn)> = leader.iter().copied().filter(|(earlier, _)| *earlier < timeline).collect();
-    Ok(are_twins(&mine, &before))
 }
 
 fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -> Maybe {

@@ -10,7 +10,8 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(),
     let (stored, timeline) = (cycle.cluster.history.clone().unwrap_or_default(), status.timeline);
     let lineage = cycle.cluster.lineage();
     let published = lineage.published().filter(|_| !lineage.is_history_pending());
-    let is_mine = published.map(|current| current.timeline == timeline && !lineage.is_twin(status.wal_end()));
+    let is_mine =
+        published.map(|current| current.timeline == timeline && !lineage.origin(status.wal_end(), None).is_foreign());
     let is_complete = stored.lines.last().is_some_and(|line| line.timestamp.is_some() && line.new_leader.is_some());
     let changed = match timeline.0 {
         0 => return Ok(()),

@@ -37,7 +37,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
     super::takeover::bookkeeping(cycle);
     super::attachment::bookkeeping(cycle);
     super::restored::bookkeeping(cycle);
-    super::last_copy::bookkeeping(cycle);
+    super::by_hand::bookkeeping(cycle)?;
     requests::settle(cycle);
     Ok(None)
 }

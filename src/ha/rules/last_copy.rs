@@ -4,75 +4,111 @@
 //! A divergence is repaired automatically because an election has accepted the loss. That is not so if the election
 //! used a DCS that was empty or out of date, or if the member was promoted outside an election.
 
-use crate::cluster::ControlState;
+use super::ancestry::{self, Doubt, Evidence, Relation};
+use super::by_hand;
+use crate::ha::Level;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::rewind::{Divergence, HistoryPoint, LeaderHistory, LocalPoint, last_common_point};
-use crate::ha::{Command, Outcome};
-use crate::types::{Lsn, Timeline};
+use crate::ha::rewind::{HistoryPoint, LeaderHistory, LocalPoint, last_common_point};
+use crate::types::Timeline;
 
+/// Why the data must be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reason {
+enum Reason {
     /// The leader was chosen in a DCS that had lost its keys.
     LostKeys,
     PromotedByHand,
+    UnknownOrigin,
 }
 
 impl Reason {
-    pub fn text(self) -> &'static str {
+    fn text(self) -> &'static str {
         match self {
             Self::LostKeys => "The DCS was empty when that history was chosen, or out of date",
             Self::PromotedByHand => "It was promoted outside an election while the cluster may have had no primary",
+            Self::UnknownOrigin => "It was a primary on a timeline that the DCS attributes to another member",
         }
     }
 }
 
-/// Why this diverged member must keep its data, if it must.
-pub(super) fn reason_to_keep(
+type Check = Result<(), Reason>;
+
+/// Every automatic rewind or removal of a member's data passes here. If the data must be kept, the operator is told.
+pub(super) fn may_discard(
     cycle: &mut Cycle<'_>,
+    leader: &str,
+    relation: Relation,
+    evidence: Evidence<'_>,
+) -> Result<bool, Stop> {
+    let check = match (relation, evidence) {
+        _ if cycle.in_standby_cluster() => Ok(()),
+        (Relation::Contained, _) => Ok(()),
+        (Relation::Unknown(Doubt::Suspect), _) | (_, Evidence::Continues) => Err(Reason::UnknownOrigin),
+        (_, Evidence::Histories(local, history)) => is_loss_accepted(cycle, relation, local, history)?,
+    };
+    let Err(reason) = check else { return Ok(true) };
+    let finding = match reason {
+        Reason::UnknownOrigin => format!("This member may have WAL that {leader} lacks."),
+        _ => format!("This member has WAL that {leader} lacks."),
+    };
+    let (me, reason) = (cycle.me(), reason.text());
+    let text = format!(
+        "{finding} {reason}, so the WAL can hold acknowledged commits, and the data \
+         directory is kept. Decide before you reinitialize it: `patronictl failover --candidate {me}` continues from its \
+         data, and `patronictl reinit` discards that"
+    );
+    cycle.log(Level::Error, text);
+    Ok(false)
+}
+
+/// Whether an election or the operator has accepted the loss of the local WAL after the fork.
+fn is_loss_accepted(
+    cycle: &mut Cycle<'_>,
+    relation: Relation,
     local: LocalPoint,
     leader: LeaderHistory<'_>,
-    divergence: Divergence,
-) -> Result<Option<Reason>, Stop> {
-    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until).map(HistoryPoint::from);
-    let restored = cycle.view.restored(&cycle.cluster).map(|it| it.timeline).filter(|it| local.timeline >= *it);
-    let has_led = cycle.memory.repair.primary_timeline == Some(local.timeline);
-    // The identity of a twin is lost with the first segment of its timeline.
-    let divergence = if has_led && is_begun_by_other(cycle, local.timeline) { Divergence::Twin } else { divergence };
-    // Promotions that reserve their numbers create no twins.
-    let has_led_twin = has_led && divergence != Divergence::Fork;
-    let is_by_hand = has_led_twin || by_hand_timeline(cycle) == Some(local.timeline);
-    if cycle.in_standby_cluster() || unverified_until.is_none() && restored.is_none() && !is_by_hand {
-        return Ok(None);
-    }
-    let Outcome::History(file) = cycle.ask(Command::ReadHistory(local.timeline))? else {
-        // Without the local history, nothing shows that the data may be discarded.
-        return Ok(Some(if is_by_hand { Reason::PromotedByHand } else { Reason::LostKeys }));
+) -> Result<Check, Stop> {
+    let check = |cycle: &Cycle<'_>, fork| {
+        was_dcs_complete(cycle, local, fork)?;
+        was_elected(cycle, relation, local, leader, fork)
     };
-    let own: Vec<(Timeline, Lsn)> = file.lines.iter().map(|line| (line.timeline, line.lsn)).collect();
-    let fork = last_common_point(local, &own, leader, divergence);
-    let has_own_timeline = fork.timeline != local.timeline;
-    if !has_own_timeline && local.lsn <= fork.lsn || is_chosen_by_operator(cycle, fork) {
-        return Ok(None);
+    // Until the local history is read, the fork can be at its very start.
+    let worst_case = check(cycle, HistoryPoint::default());
+    if worst_case.is_ok() {
+        return Ok(worst_case);
     }
-    // A leader without the restored timeline was elected while the DCS was older than the restore.
-    let lacks_restore = restored.is_some_and(|restored| fork.timeline < restored);
-    if lacks_restore || unverified_until.is_some_and(|limit| fork.is_at_or_before(limit)) {
-        return Ok(Some(Reason::LostKeys));
-    }
-    // A primary that is still on the timeline which this member left has served the clients all along.
-    let was_beside_primary = leader.timeline == fork.timeline;
-    Ok((is_by_hand && has_own_timeline && !was_beside_primary).then_some(Reason::PromotedByHand))
+    let Some(own) = ancestry::ancestors(cycle, local.timeline)? else { return Ok(worst_case) };
+    let fork = last_common_point(local, &own, leader, relation != Relation::Forked);
+    let ends_at_fork = fork.timeline == local.timeline && local.lsn <= fork.lsn;
+    Ok(if ends_at_fork || is_chosen_by_operator(cycle, fork) { Ok(()) } else { check(cycle, fork) })
 }
 
-pub(super) fn is_begun_by_other(cycle: &Cycle<'_>, timeline: Timeline) -> bool {
-    first_leader(cycle, timeline).is_some_and(|name| name != cycle.me())
+/// The election at the fork must have known the earlier leaders, and the last restore.
+fn was_dcs_complete(cycle: &Cycle<'_>, local: LocalPoint, fork: HistoryPoint) -> Check {
+    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
+    keep(unverified_until.is_some_and(|limit| fork.is_at_or_before(limit.into())), Reason::LostKeys)?;
+    let restored = cycle.view.restored(&cycle.cluster).map(|it| it.timeline);
+    keep(restored.is_some_and(|restored| fork.timeline < restored && restored <= local.timeline), Reason::LostKeys)
 }
 
-/// The member that began this timeline of the cluster's history. The line of its parent names it.
-fn first_leader<'c>(cycle: &'c Cycle<'_>, timeline: Timeline) -> Option<&'c str> {
-    let lines = &cycle.cluster.history.as_ref()?.lines;
-    let children = lines.iter().skip(1).map(|line| line.timeline).chain([cycle.cluster.timeline()]);
-    lines.iter().zip(children).find(|(_, child)| *child == timeline)?.0.new_leader.as_deref()
+/// A timeline that only this member has must come from an election, unless the primary has stayed on the timeline that
+/// this member left, and so has served the clients all along.
+fn was_elected(
+    cycle: &Cycle<'_>,
+    relation: Relation,
+    local: LocalPoint,
+    leader: LeaderHistory<'_>,
+    fork: HistoryPoint,
+) -> Check {
+    let is_by_hand = match relation {
+        Relation::Forked => by_hand::timeline(cycle) == Some(local.timeline),
+        // Promotions that reserve their numbers create no twins.
+        _ => ancestry::has_led(cycle, local.timeline),
+    };
+    keep(is_by_hand && fork.timeline != local.timeline && fork.timeline != leader.timeline, Reason::PromotedByHand)
+}
+
+fn keep(condition: bool, reason: Reason) -> Check {
+    if condition { Err(reason) } else { Ok(()) }
 }
 
 /// Whether the cluster's history has a point-in-time recovery here, which was meant to discard what followed.
@@ -92,7 +128,7 @@ pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
     let is_unverified = unverified_until.is_some_and(|(limit, _)| own <= limit)
         || forgotten_restore(cycle).is_some_and(|restored| own >= restored)
-        || by_hand_timeline(cycle) == Some(own);
+        || by_hand::timeline(cycle) == Some(own);
     is_unverified.then_some(own)
 }
 
@@ -102,42 +138,4 @@ fn forgotten_restore(cycle: &Cycle<'_>) -> Option<Timeline> {
     let mut lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
     let is_in_history = lines.any(|line| restored.history.last() == Some(&(line.timeline, line.lsn)));
     (cycle.cluster.timeline() > restored.timeline && !is_in_history).then_some(restored.timeline)
-}
-
-/// In each cycle: remembers the timeline of the local primary. After its start as a standby, the data directory no
-/// longer shows that it was one.
-pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    use ControlState::{InCrashRecovery, InProduction, ShutDown, ShuttingDown};
-    let (facts, known) = (&cycle.view.server.facts, &mut cycle.memory.repair.primary_timeline);
-    let stopped =
-        facts.control.as_ref().filter(|_| !cycle.facts.running && !facts.recovery_files && !facts.backup_label);
-    match (&cycle.view.status, stopped) {
-        (Some(status), _) if !status.in_recovery => *known = Some(status.timeline),
-        (Some(status), _) if status.is_streaming() && status.wal_end().timeline() != *known => *known = None,
-        (None, Some(control)) if control.state == ShutDown => *known = Some(control.timeline),
-        // The control file shows a new timeline only after a checkpoint.
-        (None, Some(control)) if matches!(control.state, InProduction | InCrashRecovery | ShuttingDown) => {
-            *known = Some(facts.newest_timeline.map_or(control.timeline, |newest| newest.max(control.timeline)));
-        }
-        _ => {}
-    }
-}
-
-/// The timeline on which this member ran as a primary after a promotion outside an election.
-fn by_hand_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
-    unrecorded_promotion(cycle).or_else(|| cycle.cluster.lineage().promoted_by_hand(cycle.me()))
-}
-
-/// The same, unless the `timeline` key shows it already. An empty DCS and an operation have their own records.
-pub(super) fn unrecorded_promotion(cycle: &Cycle<'_>) -> Option<Timeline> {
-    let (timeline, cluster) = (cycle.memory.repair.primary_timeline?, &cycle.cluster);
-    let is_this_cluster = cluster.system_id().is_some() && cluster.system_id() == cycle.facts.system_id;
-    let has_other_record = cluster.is_without_past() || cluster.running_operation().is_some();
-    if !is_this_cluster || has_other_record || cycle.in_standby_cluster() {
-        return None;
-    }
-    let lineage = cluster.lineage();
-    let end = cycle.view.status.as_ref().map(|status| status.wal_end()).filter(|end| end.timeline() == Some(timeline));
-    let is_outside = lineage.is_unreserved(timeline) || end.is_some_and(|end| lineage.is_twin(end));
-    (is_outside && lineage.promoted_by_hand(cycle.me()) != Some(timeline)).then_some(timeline)
 }

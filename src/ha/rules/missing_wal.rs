@@ -1,6 +1,7 @@
 //! A standby whose next WAL segment has been removed from its upstream server.
 
-use super::{archive, diverged};
+use super::ancestry::{self, Evidence};
+use super::{archive, diverged, last_copy};
 use crate::cluster::{DataDir, PgState, ReplicationFault, Role, Upstream};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::{Stall, StartEvent};
@@ -87,10 +88,9 @@ fn waiting_position(cycle: &Cycle<'_>) -> Option<Lsn> {
 }
 
 fn is_diverged(cycle: &Cycle<'_>) -> bool {
-    let status = cycle.view.status.as_ref().filter(|_| !cycle.in_standby_cluster());
     cycle.memory.repair.replication_fault == Some(ReplicationFault::Diverged)
         || matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin | RewindState::Kept)
-        || status.is_some_and(|status| cycle.cluster.lineage().locate(status.wal_end()).is_none())
+        || ancestry::is_off_lineage(cycle)
 }
 
 /// `None`: it is not known, or the server has another history.
@@ -120,6 +120,10 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
     let Some((leader, to_leader)) = upstream::to_leader(view, &cluster) else { return Ok(None) };
     let is_primary = (leader.data.role, leader.data.state) == (Some(Role::Primary), Some(PgState::Running));
     if !is_primary || asked.name != to_leader.name && probe(cycle, &to_leader, position)?.is_none() {
+        return Ok(None);
+    }
+    let Some(relation) = ancestry::compare(cycle, Evidence::Continues)? else { return Ok(None) };
+    if !last_copy::may_discard(cycle, &to_leader.name, relation, Evidence::Continues)? {
         return Ok(None);
     }
     let Some((_, source)) = upstream::to_clone(view, &cluster, false) else { return Ok(None) };

@@ -1,9 +1,11 @@
 //! The rules, by topic, and their order.
 
 mod abandoned;
+mod ancestry;
 mod archive;
 mod attachment;
 mod bootstrap;
+mod by_hand;
 mod candidates;
 mod cut_off;
 mod data_dir;
@@ -152,7 +154,7 @@ pub(super) fn walk(view: &View) -> Round {
     lock::record(&mut cycle, &rule);
     requests::refuse_rest(&mut cycle);
     diverged::note_fault(&mut cycle);
-    timelines::record_promotion_by_hand(&mut cycle);
+    by_hand::record(&mut cycle);
     let member_key = member_key::command(&mut cycle, &rule);
     cycle.into_finish(rule, member_key)
 }

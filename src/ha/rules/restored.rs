@@ -1,6 +1,6 @@
 //! A data directory can have been restored to an older state while its server was down.
 
-use super::{last_copy, poll, sync};
+use super::{poll, sync};
 use crate::cluster::PeerStatus;
 use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
 use crate::ha::{Command, Outcome, Rule};
@@ -28,7 +28,8 @@ pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, Sto
     let Some(control) = facts.control.as_ref().filter(|_| !cycle.in_standby_cluster()) else { return Ok(None) };
     // Until the next checkpoint, only the minimum recovery point and the history file show a promotion. But a failed
     // start as a standby can leave the history file of another member's promotion.
-    let promoted_to = facts.newest_timeline.filter(|newest| !last_copy::is_begun_by_other(cycle, *newest));
+    let promoted_to =
+        facts.newest_timeline.filter(|newest| !cycle.cluster.lineage().is_begun_by_other(*newest, cycle.me()));
     let timeline = control.timeline.max(control.min_recovery_timeline).max(promoted_to.unwrap_or_default());
     // WAL before the checkpoint may have been recycled.
     let Some(lsn) = replicated_until(cycle, timeline)?.filter(|lsn| *lsn > control.checkpoint_lsn) else {

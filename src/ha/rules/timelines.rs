@@ -1,6 +1,6 @@
 //! The `timeline` key: a promotion reserves its number there, and the primary publishes the identity of its timeline.
 
-use crate::cluster::{Branch, History, NodeStatus, PublishedTimeline, TimelineState};
+use crate::cluster::{History, NodeStatus, PublishedTimeline, TimelineOrigin, TimelineStart, TimelineState};
 use crate::ha::cycle::{Cycle, Stop, describe};
 use crate::ha::{Command, Outcome};
 use crate::types::{Lsn, Timeline};
@@ -11,11 +11,13 @@ use std::time::Duration;
 const MAX_SKIPPED: u32 = 1000;
 /// Identities that are kept, the primary's own included.
 const KEPT_IDENTITIES: usize = 8;
+/// Published for a timeline whose identity is lost, so that the members on its twin do not stream from its successor.
+const LOST_IDENTITY: u32 = 0;
 /// How soon a reservation is tried again.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The key as the next write must find it.
-fn stored(cycle: &Cycle<'_>) -> TimelineState {
+pub(super) fn stored(cycle: &Cycle<'_>) -> TimelineState {
     let system_id = cycle.facts.system_id.map(|id| id.to_string()).unwrap_or_default();
     let state = &cycle.cluster.timeline_state;
     match state.system_id == system_id {
@@ -62,9 +64,14 @@ pub(super) fn reserve(
     } else if cycle.cluster.is_without_past() {
         state.unverified_until = Some((number, Lsn(0)));
     }
-    if let Some(current) = state.current.as_mut().filter(|_| lineage.locate(status.wal_end()).is_none()) {
+    if let Some(current) = state.current.as_mut() {
         // An operator promotes a diverged member: its ancestors are not those of the last primary.
-        current.starts = status.timeline_start.into_iter().collect();
+        if lineage.origin_of(me, super::ancestry::own_end(cycle, status)) == TimelineOrigin::Suspect {
+            let lost = |timeline| TimelineStart { timeline, crc: LOST_IDENTITY };
+            current.starts = lineage.promoted_by_hand(me).map(lost).into_iter().collect();
+        } else if lineage.locate(status.wal_end()).is_none() {
+            current.starts = status.timeline_start.into_iter().collect();
+        }
     }
     let outcome = cycle.ask(Command::WriteTimeline(Box::new(state.clone())))?;
     if let Outcome::Written(revision) = outcome {
@@ -188,27 +195,4 @@ pub(super) fn withdraw_outdated(cycle: &mut Cycle<'_>) {
     if is_settled && leader.name != current.leader.as_str() {
         cycle.tail(Command::WriteTimeline(Box::new(TimelineState { current: None, ..stored(cycle) })));
     }
-}
-
-/// At the end of a cycle, records that this member was promoted outside an election. The other members then vote for
-/// it, and a restart of its agent does not make its data look disposable.
-pub(super) fn record_promotion_by_hand(cycle: &mut Cycle<'_>) {
-    let writes_key = cycle.facts.is_leader || cycle.will(|command| matches!(command, Command::WriteTimeline(_)));
-    if writes_key {
-        return;
-    }
-    // The record ends when the member streams on another timeline, or on the cluster's own one of that number.
-    let is_repaired = cycle.view.status.as_ref().is_some_and(|status| {
-        let position = cycle.cluster.lineage().locate(status.wal_end());
-        status.is_streaming() && position.is_some_and(|at| at.branch == Branch::Published)
-    }) && cycle.memory.repair.replication_fault.is_none();
-    let wanted = match super::last_copy::unrecorded_promotion(cycle) {
-        Some(timeline) => Some(timeline),
-        None if is_repaired && cycle.cluster.lineage().promoted_by_hand(cycle.me()).is_some() => None,
-        None => return,
-    };
-    let mut state = stored(cycle);
-    state.promoted_by_hand.remove(cycle.me());
-    state.promoted_by_hand.extend(wanted.map(|timeline| (cycle.me().to_owned(), timeline)));
-    cycle.tail(Command::WriteTimeline(Box::new(state)));
 }

@@ -5,7 +5,7 @@ use crate::cluster::*;
 use crate::config::settings::SynchronousMode::Quorum;
 use crate::ha::rewind::RewindState;
 use crate::ha::testing::*;
-use crate::ha::{Command, JobKind, Outcome, View};
+use crate::ha::{Command, Job, JobKind, JobResult, Outcome, View};
 use crate::types::{Lsn, Timeline};
 
 /// This member is on timeline 2, which began at 900.
@@ -65,9 +65,13 @@ fn it_keeps_its_data_unless_the_primary_ran_beside_it() {
 #[test]
 fn a_stopped_twin_with_the_same_start_keeps_its_data() {
     let lines = [(1, 900), (2, 950)];
-    for (crc, first_leader, is_kept) in
-        [(Some(9), "a", true), (None, "c", true), (Some(7), "a", false), (None, "a", false)]
-    {
+    for (crc, first_leader, is_kept) in [
+        (Some(9), "a", true),
+        (None, "c", true),
+        (Some(7), "a", false),
+        (Some(7), "renamed", false),
+        (None, "a", false),
+    ] {
         let view =
             published(cluster(), 900).history(&lines).leader("b").down(ControlState::ShutDown).cluster_with(|c| {
                 let current = c.timeline_state.current.as_mut().unwrap();
@@ -110,4 +114,71 @@ fn a_manual_failover_to_a_member_that_keeps_its_data_is_not_refused_for_its_lag(
 fn the_record_ends_when_the_member_streams_again() {
     let course = run(&recorded(reserved(cluster(), 2, None), 2).leader("b"), &world());
     assert!(written(&course).is_some_and(|key| key.promoted_by_hand.is_empty()));
+}
+
+/// `b` began timeline 2 and published its identity. This member runs as a standby on a timeline 2 without one.
+pub(super) fn without_identity(view: View) -> View {
+    let view = on(published(view, 900), 2, 0).cluster_with(|c| {
+        std::sync::Arc::make_mut(c.history.as_mut().unwrap()).lines[0].new_leader = Some("b".to_owned());
+    });
+    view.change(|v| {
+        let status = v.status.as_mut().unwrap();
+        (status.timeline_start, status.receiver, status.control_timeline) = (None, None, Some(Timeline(2)));
+        v.server.facts.control.as_mut().unwrap().timeline = Timeline(2);
+    })
+}
+
+#[test]
+fn a_suspect_is_recorded_before_it_starts_and_gets_no_wal_of_the_cluster() {
+    for (crc, is_suspect) in [(None, true), (Some(7), false)] {
+        let view = without_identity(cluster()).leader("b").down(ControlState::ShutDown).change(|v| {
+            v.server.facts.control.as_mut().unwrap().timeline = Timeline(2);
+            (v.server.facts.recovery_files, v.me.has_restore_command) = (false, true);
+        });
+        let identity = crc.map(|crc| TimelineStart { timeline: Timeline(2), crc });
+        let course = run(&view, &world().change(|w| w.identity = identity));
+        let is_record =
+            |it: &Command| matches!(it, Command::WriteTimeline(key) if key.promoted_by_hand.contains_key("a"));
+        assert_eq!(course.asked.iter().any(is_record), is_suspect);
+        assert_eq!(course.asked.contains(&Command::LimitArchive(ArchiveAccess::Closed)), is_suspect);
+        assert!(matches!(course.job(), Some(Job::Follow { upstream, .. }) if upstream.is_none() == is_suspect));
+    }
+}
+
+#[test]
+fn a_suspect_is_elected_only_by_a_manual_failover() {
+    let fresh_copy = || without_identity(cluster());
+    let former_primary = fresh_copy().change(|v| v.memory.repair.primary_timeline = Some(Timeline(2)));
+    let refusing = world().change(|w| w.write_timeline = Some(Outcome::Conflict));
+    for (case, view, wins) in [
+        ("a fresh copy", fresh_copy(), true),
+        ("the record cannot be written", former_primary, false),
+        ("after a restart of the agent", recorded(fresh_copy(), 2), false),
+        ("a manual failover", recorded(fresh_copy(), 2).failover(None, Some("a")), true),
+    ] {
+        assert_eq!(run(&view, &refusing).asked.contains(&Command::AcquireLeader), wins, "{case}");
+    }
+    let course = run(&recorded(fresh_copy(), 2).failover(None, Some("a")), &world());
+    let starts = &written(&course).unwrap().current.as_ref().unwrap().starts;
+    assert!(matches!(starts[..], [TimelineStart { timeline: Timeline(2), crc }] if crc != 7), "the others are twins");
+}
+
+#[test]
+fn the_position_of_a_suspect_does_not_count() {
+    let ahead = world().peer(PeerStatus { timeline: Some(Timeline(2)), ..peer("c", 5000) });
+    for (name, wins) in [("c", true), ("d", false)] {
+        let view = without_identity(cluster())
+            .cluster_with(|c| c.timeline_state.promoted_by_hand = [(name.to_owned(), Timeline(2))].into());
+        assert_eq!(run(&view, &ahead).asked.contains(&Command::AcquireLeader), wins, "{name}");
+    }
+}
+
+#[test]
+fn only_a_completed_copy_ends_the_suspicion() {
+    for (result, fault) in [(JobResult::Done, None), (JobResult::Cancelled, Some(ReplicationFault::Diverged))] {
+        let copy = Job::Reinitialize { source: None, upstream: None, basebackup_only: false };
+        let course = run(&recorded(without_identity(cluster()), 2).leader("b").ended(copy, result), &world());
+        assert_eq!(course.member_key().unwrap().replication_fault, fault);
+        assert_eq!(written(&course).is_some_and(|key| key.promoted_by_hand.is_empty()), fault.is_none());
+    }
 }

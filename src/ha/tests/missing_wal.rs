@@ -6,7 +6,7 @@ use crate::cluster::{PgState, ReplicationFault, Role};
 use crate::ha::invariant::{Invariant, check_round};
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobKind, Round, View};
-use crate::types::Lsn;
+use crate::types::{Lsn, Timeline};
 use serde_json::json;
 
 /// `a` does not stream, and its leader `b` is ahead.
@@ -101,8 +101,12 @@ fn the_fault_lasts_until_the_standby_can_go_on() {
 fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
     let cascading = || allowed().member("c", 9000).tagged(json!({"replicatefrom": "c"}));
     let copied = |ago| allowed().change(|v| v.memory.repair.copied_for_wal_at = Some(v.now - secs(ago)));
+    let unpublished = || super::by_hand::without_identity(allowed()).cluster_with(|c| c.timeline_state.current = None);
+    let has_led = unpublished().change(|v| v.memory.repair.primary_timeline = Some(Timeline(2)));
     for (what, view, world, copies) in [
         ("allowed", allowed(), &[("b", true)][..], true),
+        ("no identities", unpublished(), &[("b", true)], true),
+        ("no identities, and it was a primary on the timeline of another member", has_led, &[("b", true)], false),
         ("not allowed", stalled(), &[("b", true)], false),
         ("in pause", allowed().paused(), &[("b", true)], false),
         ("in a standby cluster", allowed().standby_cluster(), &[("b", true)], false),

@@ -161,7 +161,7 @@ impl ArchiveKeeper {
         };
         let limit = archive_gaps::retention_limit(&record, &wal, status, archiving.max_wal_size);
         self.set_retention(archive_gaps::wanted_retention(&record, &wal, status), limit, size);
-        let reached = archive_gaps::reached(cluster, status, size);
+        let reached = archive_gaps::reached(cluster, &self.instance().settings().name, status, size);
         let has = reached.filter(|_| archiving.command.is_some()).map(|at| archive_gaps::available(&record, &wal, at));
         self.report(&record, leads, has.unwrap_or_default());
         if reached.is_some() {

@@ -13,6 +13,7 @@ pub(super) fn forget_files(cycle: &mut Cycle<'_>) {
     let memory = &mut cycle.memory;
     (memory.last_timeline, memory.position, memory.repair.restarted_for) = (None, None, None);
     (memory.race.newest_seen, memory.repair.replication_fault, memory.repair.stall) = (None, None, None);
+    memory.repair.primary_timeline = None;
     (memory.rewind, memory.start.recovering) = (RewindState::Initial, false);
 }
 
