@@ -22,10 +22,23 @@ pub(super) fn is_deferred(core: &Core) -> bool {
     core.options.vote_after.is_some() && !core.options.partners.is_empty() && !core.is_initialized()
 }
 
+/// Whether the store would depend on this node, although its host may never get the data.
 async fn awaits_copy(core: &Core, store: &NodeStatus) -> bool {
     let Some(file) = core.options.vote_after.as_ref().filter(|_| is_deferred(core)) else { return false };
-    let voters = store.members.iter().filter(|member| member.voter).count();
-    voters == 1 && matches!(tokio::fs::try_exists(file).await, Ok(false))
+    if !matches!(tokio::fs::try_exists(file).await, Ok(false)) {
+        return false;
+    }
+    // A voter with this node's address is replaced.
+    let others = store.members.iter().filter(|member| member.voter && member.address != core.options.address);
+    let responds = async |voter: &StoreMember| {
+        core.status_of(&voter.address, ROUND).await.is_some_and(|status| status.node == voter.node)
+    };
+    needs_new_voter(&join_all(others.map(responds)).await)
+}
+
+/// Whether the voters that respond are no majority once there is one more.
+fn needs_new_voter(responses: &[bool]) -> bool {
+    responses.iter().filter(|responds| **responds).count() * 2 <= responses.len() + 1
 }
 
 /// Ensures once, at startup, that this node belongs to a store under its current address. A node that is removed while
@@ -140,6 +153,21 @@ async fn name_silent(core: &Core, members: &[StoreMember]) {
                 "The Raft voter {address} does not respond. If this node had that address before, remove it \
                  before another node is moved: patronictl raft remove {address}"
             );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::needs_new_voter;
+
+    #[test]
+    fn a_vote_waits_for_the_copy_if_the_store_would_depend_on_it() {
+        for (responding, lost, waits) in
+            [(1, 0, true), (2, 0, false), (2, 1, true), (3, 0, false), (3, 1, false), (3, 2, true)]
+        {
+            let responses = [vec![true; responding], vec![false; lost]].concat();
+            assert_eq!(needs_new_voter(&responses), waits, "{responses:?}");
         }
     }
 }

@@ -19,8 +19,8 @@ pub struct NodeOptions {
     pub slack: Duration,
     /// The number of log entries between snapshots.
     pub snapshot_every: u64,
-    /// A file that exists once this host's server has its data. Until then, a new node does not become the second voter:
-    /// its loss would stop the only server.
+    /// A file that exists once this host's server has its data. Until then, a new node does not become a voter whose
+    /// loss would cost the majority.
     pub vote_after: Option<PathBuf>,
 }
 
