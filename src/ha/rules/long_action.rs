@@ -1,7 +1,7 @@
 //! The cycle while a job is running. It never waits for the job.
 
 use super::senders::{self, UnsentWal};
-use super::{candidates, demote, diverged, leader, promotion};
+use super::{candidates, demote, diverged, leader, postmaster, promotion};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::DemoteMode;
 use crate::ha::{Cause, Command, Job, JobKind, JobPhase, JobReport, Rule};
@@ -71,6 +71,10 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
         }
     }
     if job.job.kind() == JobKind::Restart {
+        if postmaster::hangs_in_stop(cycle)? {
+            demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
+            return Ok(Rule::DemotedMute);
+        }
         senders::end_stalled(cycle, UnsentWal::SentLater)?;
     }
     if let Some(rule) = promotion::supervise(cycle)? {

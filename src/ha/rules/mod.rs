@@ -27,6 +27,7 @@ mod missing_wal;
 mod operation;
 mod pause;
 mod poll;
+mod postmaster;
 mod promotion;
 mod race;
 mod recover;

@@ -1,7 +1,7 @@
 //! Shutdown of the agent.
 
 use super::senders::{self, UnsentWal};
-use super::{bootstrap, candidates, demote, sync};
+use super::{bootstrap, candidates, demote, postmaster, sync};
 use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::ProcessEnd;
@@ -151,6 +151,9 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     let adopted = end.stop.is_none();
     if adopted && let Some(now) = cycle.memory.process_end.as_mut() {
         now.stop = cycle.job;
+    }
+    if held && !end.escalated && postmaster::hangs_in_stop(cycle)? {
+        return escalate(cycle);
     }
     if end.released {
         senders::end_stalled(cycle, UnsentWal::SentLater)?;

@@ -1,6 +1,6 @@
 //! Fails over when the leader does not respond, because its postmaster, the whole server or its host is frozen.
 
-use super::{candidates, demote};
+use super::{candidates, demote, postmaster};
 use crate::cluster::Readiness;
 use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::memory::DemoteMode;
@@ -47,12 +47,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
 
 /// For a primary whose existing sessions work. The demotion ends all of them before it releases the lock.
 pub(super) fn hung_postmaster(cycle: &mut Cycle<'_>) -> Maybe {
-    if !demote::accepts_no_connection(cycle) {
-        return Ok(None);
-    }
-    let seconds = cycle.view.server.connection_wait.as_secs();
-    cycle.warn(format!("PostgreSQL has accepted no new connection for {seconds} s. Check the postmaster process"));
-    if cycle.facts.paused || !candidates::exists(cycle, None)? {
+    if !postmaster::is_hung_and_replaceable(cycle)? {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;

@@ -102,3 +102,26 @@ fn a_candidate_that_is_lost_while_the_primary_archives_is_replaced() {
         assert_eq!((named, course.release()), (expected, None), "{case}");
     }
 }
+
+#[test]
+fn a_planned_stop_does_not_wait_for_a_hung_postmaster() {
+    let exits = || leading().change(|v| v.stopping = true);
+    let shut_down = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1100) };
+    for (phase, seconds, has_successor, kills) in [
+        (JobPhase::Stopping, 30, true, true),
+        (JobPhase::Stopping, 29, true, false),
+        (JobPhase::Stopping, 30, false, false),
+        (shut_down, 30, true, false),
+    ] {
+        for (case, view) in [
+            ("switchover", running(requested(), switchover(), phase.clone())),
+            ("stop", running(exits(), after(&exits(), &world()), phase.clone())),
+            ("restart", leading().job(Job::Restart { timeout: None }, phase.clone())),
+        ] {
+            let view = view.change(|v| v.server.connection_wait = secs(seconds));
+            let course = run(&view, &if has_successor { world().peer(peer("b", 1000)) } else { world() });
+            let is_killed = matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. }));
+            assert_eq!((is_killed, course.release()), (kills, None), "{case} {phase:?} {seconds}");
+        }
+    }
+}

@@ -238,6 +238,10 @@ async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
             context.server.note_shutdown_checkpoint(point.checkpoint);
             context.phase(JobPhase::ShutDown { checkpoint: point.checkpoint, release: point.release });
         }
+        // No status query succeeds during a stop, so nothing else would notice a hung postmaster.
+        if clean && !told && pause == SLOWEST_LOOK {
+            context.server.probe_connections();
+        }
         pause = (pause * 3 / 2).min(SLOWEST_LOOK);
     }
 }

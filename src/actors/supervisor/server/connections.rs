@@ -32,8 +32,11 @@ impl Server {
 
     /// Opens a connection in the background, unless that was done recently. The postmaster accepts connections in
     /// order, so no later one is served while this one waits.
-    pub(super) fn probe_connections(self: &Rc<Self>) {
-        let Some(postmaster) = self.postmaster().filter(|_| self.role() == Role::Primary) else { return };
+    pub fn probe_connections(self: &Rc<Self>) {
+        let Some(postmaster) = self.postmaster().filter(|_| matches!(self.role(), Role::Primary | Role::Demoted))
+        else {
+            return;
+        };
         if self.probing_connections.replace(true) {
             return;
         }

@@ -9,7 +9,7 @@ mod cluster;
 pub(super) mod switchover;
 
 use super::senders::{self, UnsentWal};
-use super::{candidates, diverged, sync};
+use super::{candidates, diverged, postmaster, sync};
 use crate::cluster::{CallbackEvent, Readiness, Role, StopMode};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
@@ -105,7 +105,9 @@ pub(super) fn proceed(cycle: &mut Cycle<'_>) -> Step {
         return Ok(during_stop(cycle));
     }
     let stop_runs = cycle.job.is_some() && cycle.job == demotion.stop;
-    if stop_runs {
+    if stop_runs && demotion.mode == DemoteMode::Graceful && postmaster::hangs_in_stop(cycle)? {
+        escalate(cycle, DemoteMode::Immediate);
+    } else if stop_runs {
         at_safe_point(cycle);
         release_early(cycle)?;
         end_stalled_senders(cycle)?;
@@ -167,7 +169,7 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         checkpoint: demotion.mode == DemoteMode::Graceful && !cycle.facts.starting,
         timeout: match immediate {
             true if gives_no_answer(cycle)
-                || accepts_no_connection(cycle)
+                || postmaster::accepts_no_connection(cycle)
                 || cycle.memory.health.wal_stall.as_ref().is_some_and(|stall| stall.is_overdue) =>
             {
                 Some(lease::scaled(SILENT_STOP_TIMEOUT, cycle.view.global.ttl))
@@ -200,12 +202,6 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 /// Whether neither the status query nor the port probe got a response.
 pub(super) fn gives_no_answer(cycle: &Cycle<'_>) -> bool {
     cycle.view.status.is_none() && cycle.view.server.readiness == Readiness::NoResponse
-}
-
-/// Whether the postmaster has accepted no connection for `ttl`. An overloaded one is not replaced sooner than after
-/// 20 s, even with a short lease.
-pub(super) fn accepts_no_connection(cycle: &Cycle<'_>) -> bool {
-    cycle.view.server.connection_wait >= cycle.view.global.usual_ttl()
 }
 
 fn failover_action(cycle: &Cycle<'_>) -> String {

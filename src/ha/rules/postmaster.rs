@@ -1,0 +1,27 @@
+//! Whether the leader's postmaster hangs. Existing sessions keep working then.
+
+use super::candidates;
+use crate::ha::JobPhase;
+use crate::ha::cycle::{Cycle, Stop};
+
+/// Whether the postmaster has accepted no connection for `ttl`. An overloaded one is not replaced sooner than after
+/// 20 s, even with a short lease.
+pub(super) fn accepts_no_connection(cycle: &Cycle<'_>) -> bool {
+    cycle.view.server.connection_wait >= cycle.view.global.usual_ttl()
+}
+
+/// For a planned stop. After the shutdown checkpoint, a healthy postmaster accepts no connections.
+pub(super) fn hangs_in_stop(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    let phase = cycle.view.server.job.as_ref().map(|job| &job.phase);
+    let is_stopping = cycle.facts.has_lock && matches!(phase, Some(JobPhase::Checkpoint | JobPhase::Stopping));
+    Ok(is_stopping && is_hung_and_replaceable(cycle)?)
+}
+
+pub(super) fn is_hung_and_replaceable(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    if !accepts_no_connection(cycle) {
+        return Ok(false);
+    }
+    let seconds = cycle.view.server.connection_wait.as_secs();
+    cycle.warn(format!("PostgreSQL has accepted no new connection for {seconds} s. Check the postmaster process"));
+    Ok(!cycle.facts.paused && candidates::exists(cycle, None)?)
+}
