@@ -167,6 +167,9 @@ pub enum Command {
     /// Check whether another member's server accepts writes. [`Outcome::Writable`], or [`Outcome::Unknown`] if it has
     /// not responded within [`Command::PROBE_TIMEOUT`].
     ProbeServer(Box<Upstream>),
+    /// Open a new connection to another member's server, or continue to wait for it. [`Outcome::Unknown`]: there is no
+    /// response yet. [`Outcome::Failed`]: there has been none for [`Command::CONNECTION_TIMEOUT`].
+    AwaitConnection(Box<Upstream>),
     /// Request the WAL that the local standby needs from a server with the same history. [`Outcome::WalRemoved`].
     ProbeWal {
         upstream: Box<Upstream>,
@@ -222,6 +225,8 @@ pub enum Command {
 impl Command {
     /// The timeout of a login, which the probe of a frozen server uses up.
     pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+    /// How long a switchover waits for its candidate to accept a connection. The primary serves meanwhile.
+    pub const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 }
 
 /// The result of a [`Command`].

@@ -176,6 +176,10 @@ impl PostgresControl for Server {
         readiness::await_new_connection(&self.connection).await;
     }
 
+    async fn await_response_of(&self, server: &Upstream) {
+        readiness::await_response_of(&server.conn).await;
+    }
+
     async fn write_config(&self, start: &StartAs) -> Result<(), PgError> {
         config_writer::write(&self.configuration, start).await
     }

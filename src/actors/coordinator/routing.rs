@@ -75,6 +75,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::QueryOwnTimeline
         | Command::QueryLeader(_)
         | Command::ProbeServer(_)
+        | Command::AwaitConnection(_)
         | Command::ProbeWal { .. }
         | Command::QueryCheckpointEnd { .. }
         | Command::CheckOwnWal { .. }
@@ -135,6 +136,7 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::EnforceFeedback(_)
         | Command::QueryOwnTimeline
         | Command::ProbeServer(_)
+        | Command::AwaitConnection(_)
         | Command::ProbeWal { .. }
         | Command::ReadHistory(_)
         | Command::RunTask(_)

@@ -78,6 +78,10 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             history: p.history,
         }),
         Command::ProbeServer(other) => probe(server, &other).await,
+        Command::AwaitConnection(other) => {
+            let (control, name) = (Rc::clone(control), other.name.clone());
+            server.candidates.check(&server.clock, name, async move { control.await_response_of(&other).await }).await
+        }
         Command::ProbeWal { upstream, from } => {
             answer(control.wal_is_removed(&upstream, from).await, Outcome::WalRemoved)
         }

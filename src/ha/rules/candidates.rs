@@ -1,7 +1,7 @@
 //! The lock holder's use of the election: whether another member can take over.
 
 use super::{election_log, poll};
-use crate::cluster::{Member, PeerStatus};
+use crate::cluster::{Failover, Member, PeerStatus};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::election::{Election, Occasion, Request, elect};
 use crate::types::Lsn;
@@ -43,4 +43,12 @@ pub(super) fn survey_among(
     election_log::handover(cycle, &election, &result);
     let successors = answers.iter().filter(|peer| result.winners().contains(&peer.name)).cloned().collect();
     Ok(Survey { answers, successors })
+}
+
+/// Whether this member could take over if the request named it.
+pub(super) fn may_be_named(cycle: &Cycle<'_>, key: &Failover, peer: &PeerStatus, reached: Option<Lsn>) -> bool {
+    let request = Some(Request { candidate: Some(&peer.name), ..Request::of(key) });
+    let (answers, occasion) = (std::slice::from_ref(peer), Occasion::Handover { reached });
+    let election = Election { cluster: &cycle.cluster, global: &cycle.view.global, answers, request, occasion };
+    (key.site.is_none() || key.site == peer.site) && !elect(&election).winners().is_empty()
 }

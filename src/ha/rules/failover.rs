@@ -1,17 +1,27 @@
 //! Manual failover and switchover.
 
 use super::{candidates, demote, election_log, restart};
-use crate::cluster::{Failover, MemberData};
+use crate::cluster::{Failover, MemberData, PeerStatus};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::election::Request;
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
-use crate::ha::{Cause, Command, Rule};
+use crate::ha::{Cause, Command, Outcome, Rule, upstream};
+use crate::types::Lsn;
 use std::time::Duration;
 
 /// Standbys connect to a restarted primary within `wal_retrieve_retry_interval`, which is 5 s by default.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 const RECONNECT_LOOK: Duration = Duration::from_millis(250);
+
+enum Verdict {
+    StepDown,
+    /// A candidate has not accepted a connection yet.
+    Wait,
+    /// The request must name this member, or one that hangs could win the election.
+    Name(String),
+    Refuse,
+}
 
 /// The leader's part, after its lock was renewed: begins a demotion, or clears a request that cannot be met.
 pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
@@ -36,17 +46,29 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.wake_within(RECONNECT_LOOK);
         return Ok(None);
     }
-    if begin(cycle, &key, action, bare)? {
-        if key.scheduled_at.is_some() {
-            // A member whose clock is behind the leader's must also see the request as due.
-            let (leader, candidate, site, expect) = (key.leader, key.candidate, key.site, Some(key.revision));
-            cycle.tail(Command::WriteFailover { leader, candidate, site, scheduled_at: None, expect });
+    let (rule, candidate) = match verdict(cycle, &key, action, bare)? {
+        Verdict::StepDown => {
+            let cause = if key.leader.is_some() { Cause::Switchover } else { Cause::ManualFailover };
+            demote::begin(cycle, DemoteMode::Graceful, cause)?;
+            (Some(Rule::DemotingFor(action.to_owned())), key.candidate.clone())
         }
-        return Ok(Some(Rule::DemotingFor(action.to_owned())));
+        Verdict::Wait => (None, key.candidate.clone()),
+        Verdict::Name(member) => (None, Some(member)),
+        Verdict::Refuse => {
+            cycle.info("Cleaning up failover key");
+            clear(cycle, &key);
+            return Ok(None);
+        }
+    };
+    if rule.is_none() {
+        cycle.wake_within(RECONNECT_LOOK);
     }
-    cycle.info("Cleaning up failover key");
-    clear(cycle, &key);
-    Ok(None)
+    // A member whose clock is behind the leader's must also see the request as due.
+    if key.scheduled_at.is_some() || candidate != key.candidate {
+        let (leader, site, expect) = (key.leader, key.site.filter(|_| candidate == key.candidate), Some(key.revision));
+        cycle.tail(Command::WriteFailover { leader, candidate, site, scheduled_at: None, expect });
+    }
+    Ok(rule)
 }
 
 /// Whether the primary has just been started and the successor does not stream from it yet. A standby that is not
@@ -65,7 +87,7 @@ fn awaits_reconnection(cycle: &Cycle<'_>, key: &Failover) -> bool {
         && !streaming.any(|row| is_successor(renamed.member(&row.application_name)))
 }
 
-fn begin(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Result<bool, Stop> {
+fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Result<Verdict, Stop> {
     let me = cycle.me();
     let title = election_log::title(action);
     let candidate = key.candidate.as_deref();
@@ -81,14 +103,40 @@ fn begin(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Res
         cycle.warn(format!("{action}: I am already the leader, no need to {bare}"));
     } else if candidate.is_none() && cycle.facts.paused {
         cycle.warn(format!("{title} is possible only to a specific candidate in a paused state"));
-    } else if candidates::exists(cycle, reached)? {
-        let cause = if key.leader.is_some() { Cause::Switchover } else { Cause::ManualFailover };
-        demote::begin(cycle, DemoteMode::Graceful, cause)?;
-        return Ok(true);
+    } else if let Some(verdict) = check_candidates(cycle, key, reached)? {
+        return Ok(verdict);
     } else {
         cycle.warn(format!("{action}: no healthy members found, {bare} is not possible"));
     }
-    Ok(false)
+    Ok(Verdict::Refuse)
+}
+
+/// A standby with a hung postmaster streams and reports its status, but cannot be promoted. `None`: there is no candidate.
+fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>) -> Result<Option<Verdict>, Stop> {
+    let survey = candidates::survey(cycle, reached)?;
+    if survey.successors.is_empty() {
+        return Ok(None);
+    }
+    let probe = |peer: &PeerStatus| {
+        let server = upstream::to_member(cycle.cluster.member(&peer.name)?, cycle.view)?;
+        Some(Command::AwaitConnection(Box::new(server)))
+    };
+    let eligible = survey.answers.iter().filter(|peer| candidates::may_be_named(cycle, key, peer, reached));
+    let (peers, probes): (Vec<_>, Vec<_>) = eligible.filter_map(|peer| Some((peer, probe(peer)?))).unzip();
+    let outcomes = if probes.is_empty() { Vec::new() } else { cycle.ask_all(probes)? };
+    if outcomes.iter().all(|outcome| *outcome == Outcome::Ok) {
+        return Ok(Some(Verdict::StepDown));
+    }
+    let mut remaining = Vec::new();
+    for (peer, outcome) in peers.into_iter().zip(outcomes) {
+        match outcome {
+            Outcome::Failed(reason) => cycle.warn(format!("Member {reason}. Check its postmaster process")),
+            outcome => remaining.push((peer, outcome == Outcome::Ok)),
+        }
+    }
+    let is_local = |peer: &PeerStatus| peer.site == cycle.view.me.site;
+    remaining.sort_by_key(|(peer, responds)| (is_local(peer), peer.tags.failover_priority(), *responds, peer.replayed));
+    Ok(remaining.pop().map(|(best, responds)| if responds { Verdict::Name(best.name.clone()) } else { Verdict::Wait }))
 }
 
 fn clear(cycle: &mut Cycle<'_>, key: &Failover) {

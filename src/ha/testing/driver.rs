@@ -46,6 +46,8 @@ pub(in crate::ha) struct World {
     /// The server of the former leader accepts writes.
     pub(in crate::ha) writable: bool,
     pub(in crate::ha) probe_times_out: bool,
+    /// The members that do not accept a connection at once.
+    pub(in crate::ha) connections: std::collections::BTreeMap<&'static str, Outcome>,
     pub(in crate::ha) set_names: Option<Outcome>,
     /// The standbys after a change of the list (name, `sync_state`, position). `None`: unchanged.
     pub(in crate::ha) standbys: Option<Vec<(String, String, u64)>>,
@@ -208,6 +210,7 @@ impl World {
             Command::RunTask(_) => Outcome::Task(self.task.clone().unwrap_or(operation::TaskState::Running)),
             Command::ProbeServer(_) if self.probe_times_out => Outcome::Unknown("timed out".to_owned()),
             Command::ProbeServer(_) => Outcome::Writable(self.writable),
+            Command::AwaitConnection(to) => self.connections.get(to.name.as_str()).cloned().unwrap_or(Outcome::Ok),
             Command::DeleteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Ok),
             Command::SetSyncNames(names) => self.set_names.clone().unwrap_or_else(|| self.listed(view, names)),
             Command::WatchdogActivate => self.watchdog.clone().unwrap_or(Outcome::Ok),

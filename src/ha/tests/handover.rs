@@ -3,7 +3,7 @@
 use super::demotion::{after, leading, over, running, stopped, switchover};
 use crate::cluster::*;
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, View};
+use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Outcome, View};
 use crate::types::{Lsn, Timeline};
 
 fn requested() -> View {
@@ -123,5 +123,29 @@ fn a_planned_stop_does_not_wait_for_a_hung_postmaster() {
             let is_killed = matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. }));
             assert_eq!((is_killed, course.release()), (kills, None), "{case} {phase:?} {seconds}");
         }
+    }
+}
+
+#[test]
+fn the_primary_stops_only_for_a_candidate_that_accepts_a_connection() {
+    let (slow, hung) = (|| Outcome::Unknown(String::new()), || Outcome::Failed(String::new()));
+    for (candidate, b, c, stops, rewritten) in [
+        (Some("b"), Outcome::Ok, hung(), true, None),
+        (Some("b"), slow(), Outcome::Ok, false, None),
+        (Some("b"), hung(), Outcome::Ok, false, Some(None)),
+        (None, Outcome::Ok, Outcome::Ok, true, None),
+        (None, slow(), Outcome::Ok, false, Some(Some("c"))),
+        (None, hung(), slow(), false, None),
+        (None, hung(), hung(), false, Some(None)),
+    ] {
+        let case = format!("{candidate:?} {b:?} {c:?}");
+        let world =
+            world().peer(peer("b", 1000)).peer(peer("c", 1000)).change(|w| w.connections = [("b", b), ("c", c)].into());
+        let course = run(&requested().failover(Some("a"), candidate), &world);
+        let key = course.all().find_map(|command| match command {
+            Command::WriteFailover { candidate, .. } => Some(candidate.as_deref()),
+            _ => None,
+        });
+        assert_eq!((course.job().is_some(), key), (stops, rewritten), "{case}");
     }
 }

@@ -16,6 +16,8 @@ use tracing::debug;
 
 /// pg_isready's default.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for a TCP handshake with another member, and for its first response.
+const REMOTE_STEP: Duration = Duration::from_millis(700);
 /// SQLSTATE cannot_connect_now: starting up, shutting down, in recovery without hot standby.
 const CANNOT_CONNECT_NOW: &str = "57P03";
 
@@ -73,6 +75,24 @@ pub async fn await_new_connection(connection: &local::LocalConnection) {
     // These errors mean that the queue of waiting connections is full.
     while attempt().await.is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)) {
         tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Returns when another server has responded to a new connection in any way, or if its port cannot be reached.
+pub async fn await_response_of(conn: &Conninfo) {
+    let Some(Endpoint::Tcp { address, port, .. }) = endpoints(conn).unwrap_or_default().into_iter().next() else {
+        return;
+    };
+    let connection = tokio::time::timeout(REMOTE_STEP, crate::net::connect((address.as_str(), port))).await;
+    let Ok(Ok(stream)) = connection else { return };
+    // A proxy in between may ignore a half-closed connection. A startup packet comes second, because it can be logged.
+    let by_startup = async {
+        tokio::time::sleep(REMOTE_STEP).await;
+        probe(conn).await
+    };
+    tokio::select! {
+        _ = await_close(stream) => {}
+        _ = by_startup => {}
     }
 }
 

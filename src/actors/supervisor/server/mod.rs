@@ -1,5 +1,6 @@
 //! The supervisor's knowledge of its server, shared on one thread between the actor and the running job.
 
+mod candidates;
 mod connections;
 mod job;
 mod process;
@@ -57,6 +58,7 @@ pub(super) struct Server {
     pub lease_until: Cell<Option<Mono>>,
     /// The last `EndStalledSenders`. It holds for one check, because a successor can be lost.
     pub sender_timeouts: Cell<std::collections::BTreeMap<String, Duration>>,
+    pub candidates: candidates::Probes,
     inner: RefCell<Inner>,
     looking: Cell<bool>,
     looked: Notify,
@@ -151,6 +153,7 @@ impl Server {
             pools: RefCell::new(None),
             lease_until: Cell::default(),
             sender_timeouts: Cell::default(),
+            candidates: candidates::Probes::default(),
             inner: RefCell::new(inner),
             looking: Cell::new(false),
             looked: Notify::new(),

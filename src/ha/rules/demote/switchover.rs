@@ -3,7 +3,6 @@
 use super::{RETRY, announce_stop, follow};
 use crate::cluster::{PeerStatus, SwitchoverState};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
-use crate::ha::election::{Election, Occasion, Request, elect};
 use crate::ha::memory::{DemoteMode, Demotion};
 use crate::ha::rules::{archive, candidates, poll};
 use crate::ha::{Command, Rule};
@@ -53,13 +52,7 @@ pub(super) fn replace_lost_candidate(cycle: &mut Cycle<'_>, asked: &[PeerStatus]
     let mut others = poll::members(cycle);
     others.retain(|member| key.candidate.as_deref() != Some(member.name.as_str()));
     let answers = poll::ask(cycle, &others)?;
-    let can_take_over = |peer: &&PeerStatus| {
-        let request = Some(Request { candidate: Some(&peer.name), ..Request::of(&key) });
-        let occasion = Occasion::Handover { reached: Some(checkpoint) };
-        let election =
-            Election { cluster: &cycle.cluster, global: &cycle.view.global, answers: &answers, request, occasion };
-        !elect(&election).winners().is_empty()
-    };
+    let can_take_over = |peer: &&PeerStatus| candidates::may_be_named(cycle, &key, peer, Some(checkpoint));
     let Some(best) = answers.iter().filter(can_take_over).max_by_key(|peer| peer.tags.failover_priority()) else {
         return Ok(());
     };
