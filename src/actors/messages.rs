@@ -200,6 +200,11 @@ pub struct SettingsChanged(pub Arc<Settings>);
 #[rtype(result = "Vec<crate::cluster::ServerProbe>")]
 pub struct ProbeServers(pub Vec<(String, u16)>);
 
+/// Runs CHECKPOINT while the server still serves clients, and waits at most this long for it.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Checkpoint(pub std::time::Duration);
+
 /// An entry for the DCS's event log.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]

@@ -13,11 +13,12 @@ pub use start::{Blueprint, LocalChange, StartError, run};
 use super::client_manager::ReleaseClients;
 use super::config_store::{Flush, ReloadLocal};
 use super::coordinator::{AgentDone, CheckActors, StopAgent};
-use super::messages::{ConfirmReload, LocalReread, SettingsChanged};
+use super::messages::{Checkpoint, ConfirmReload, LocalReread, SettingsChanged};
 use super::rest::server::StopRest;
 use crate::api::Snapshot;
 use crate::clients::Exit;
 use crate::clock::Clock;
+use crate::cluster::{PgState, Role};
 use crate::config::Settings;
 use crate::sys::notify;
 use crate::types::Mono;
@@ -31,6 +32,8 @@ use tokio::sync::{oneshot, watch};
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A cycle that runs longer than this is hung, because each of its steps has a deadline.
 const LONGEST_CYCLE: Duration = Duration::from_secs(300);
+/// Maximum wait for the primary's CHECKPOINT before the agent begins to stop.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum wait for the REST server to stop.
 const REST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for the cache file of the dynamic configuration. An empty DCS is filled from it, including `pause`.
@@ -90,6 +93,13 @@ impl Lifecycle {
         }
     }
 
+    fn stop_agent(&self) {
+        // Stop the REST API first, so that health checks stop routing clients to this member.
+        let (done, _gone) = oneshot::channel();
+        self.addresses.rest.do_send(StopRest { done });
+        self.addresses.coordinator.do_send(StopAgent);
+    }
+
     fn end(&mut self, code: i32) {
         if let Some(end) = self.end.take()
             && end.send(code).is_err()
@@ -140,6 +150,16 @@ impl Lifecycle {
     }
 }
 
+/// Whether a CHECKPOINT shortens the outage of this stop. Other units than that of `patroni init`, and pods, may allow
+/// only 30 s for the whole stop.
+fn checkpoints_first(snapshot: &Snapshot, now: Mono) -> bool {
+    let server = &snapshot.server;
+    let is_from_init = snapshot.cluster.as_ref().is_some_and(|(cluster, _)| cluster.enrolled().is_some());
+    let leads = snapshot.lease_until > Some(now) && (server.role, server.state) == (Role::Primary, PgState::Running);
+    let responds = server.job.is_none() && server.connection_wait.is_zero() && !server.facts.disk_full;
+    is_from_init && leads && responds && !snapshot.settings.global.pause
+}
+
 /// How long the cycles have been stalled, if that exceeds the limit: none started in that time, and none ended during
 /// `waited`.
 fn hung_for(snapshot: &Snapshot, now: Mono, waited: Duration) -> Option<Duration> {
@@ -185,7 +205,7 @@ impl Handler<CheckActors> for Lifecycle {
 impl Handler<Signal> for Lifecycle {
     type Result = ();
 
-    fn handle(&mut self, msg: Signal, _ctx: &mut Self::Context) {
+    fn handle(&mut self, msg: Signal, ctx: &mut Self::Context) {
         if msg == Signal::StopAll {
             self.exit = Exit::Final;
         }
@@ -198,10 +218,12 @@ impl Handler<Signal> for Lifecycle {
             Signal::Stop | Signal::StopAll => {
                 self.stopping = true;
                 notify::stopping();
-                // Stop the REST API first, so that health checks stop routing clients to this member.
-                let (done, _gone) = oneshot::channel();
-                self.addresses.rest.do_send(StopRest { done });
-                self.addresses.coordinator.do_send(StopAgent);
+                if !checkpoints_first(&self.snapshots.borrow(), self.clock.mono()) {
+                    return self.stop_agent();
+                }
+                tracing::info!("Running CHECKPOINT before the stop, while the primary still serves clients");
+                let checkpoint = self.addresses.supervisor.send(Checkpoint(CHECKPOINT_TIMEOUT));
+                ctx.spawn(checkpoint.into_actor(self).map(|_, act, _ctx| act.stop_agent()));
             }
         }
     }
