@@ -25,7 +25,7 @@ test-full: ## Also run 5,000 simulated hours, all faults, and PostgreSQL 13, 17 
 	@scripts/install-deps drivers
 	@scripts/test-full $(PART)
 
-compare: ## Compare the outcomes of slow and dead parts with Python Patroni and the release in PREVIOUS; takes ONLY, AGENT and JOBS
+compare: ## Compare the outcomes of slow and dead parts with Python Patroni and the release in PREVIOUS; takes ONLY, AGENT, JOBS and QUICK
 	@scripts/install-deps
 	@scripts/compare
 

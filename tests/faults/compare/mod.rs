@@ -6,7 +6,7 @@ mod rows;
 mod trial;
 
 use crate::common::{installed, process, scratch};
-use outcome::Outcome;
+use outcome::{Harm, Outcome};
 use rows::Row;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -166,7 +166,15 @@ fn all_rows() {
         }
         agents.push(tested);
     }
-    run_all(&rows, &agents);
+    if let (Some(_), [_, _, tested]) = (option("QUICK"), &agents[..]) {
+        run_all(&rows, std::slice::from_ref(tested));
+        // No outcome of a reference can fail these rows.
+        let is_accepted = |row: &Row, harm: &Harm| row.trade.as_ref().is_some_and(|it| it.accepts.contains(harm));
+        let all = rows.len();
+        rows.retain(|row| !tested.outcome(row).is_some_and(|it| it.harms.keys().all(|harm| is_accepted(row, harm))));
+        println!("{} of {all} rows pass without the references", all - rows.len());
+    }
+    run_all(&rows, &agents[..if option("QUICK").is_some() { 2 } else { agents.len() }]);
     let (table, failures) = judge(&rows, &agents);
     let file = results().join("table.md");
     fs::write(&file, &table).unwrap();
