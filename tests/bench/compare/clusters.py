@@ -2,6 +2,8 @@
 
 import json
 import re
+import signal
+import subprocess
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import Any
@@ -9,6 +11,7 @@ from typing import Any
 import yaml
 
 from hosts import DEADLINE, SUBNET, Host, wait_for
+from repository import BUCKET, PATH, Repository
 
 PASSWORD = 'bench'
 LOWEST_PYTHON_TTL = 20
@@ -33,7 +36,7 @@ class Cluster(ABC):
     def __init__(self, agent: Path, venv: Path) -> None:
         self.agent, self.venv = agent, venv
         self.members = [Host(number) for number in (1, 2, 3)]
-        # For etcd or the monitor. It never fails.
+        # For the monitor or the S3 server. It never fails.
         self.arbiter = Host(4)
         scratch = Host(5)
         scratch.run(agent, 'init', '--name=bench', '--no-start', *host_options(scratch))
@@ -87,6 +90,17 @@ class Cluster(ABC):
 class Patroni(Cluster):
     """What both implementations share."""
 
+    # What its systemd unit sends.
+    STOP_SIGNAL: signal.Signals
+
+    def __init__(self, agent: Path, venv: Path) -> None:
+        super().__init__(agent, venv)
+        self.services: dict[Host, subprocess.Popen[bytes]] = {}
+
+    @abstractmethod
+    def enable_backups(self, repository: Repository) -> None:
+        """Turns WAL archiving on, and takes the first backup."""
+
     @abstractmethod
     def program(self) -> Path: ...
 
@@ -94,7 +108,21 @@ class Patroni(Cluster):
         return host.run(self.program().with_name('patronictl'), '-c', host.config, *arguments)
 
     def start(self, host: Host) -> None:
-        host.spawn(self.program(), host.config)
+        self.services[host] = host.spawn(self.program(), host.config)
+
+    def stop(self, host: Host) -> None:
+        self.services[host].send_signal(self.STOP_SIGNAL)
+        self.services[host].wait(DEADLINE)
+
+    def allow_connections(self, count: int) -> None:
+        first = self.members[0]
+        if int(query(first, 'SHOW max_connections')) >= count:
+            return
+        self.control(first, 'edit-config', '--force', '-p', f'max_connections={count}')
+        wait_for('the pending restarts', lambda: self.control(first, 'list').count('max_connections') == 3, 0.5)
+        for host in reversed(self.members):
+            self.control(first, 'restart', '--force', 'bench', host.name)
+        self.wait_healthy(first)
 
     def switch_over(self, primary: Host) -> None:
         candidate = self.members[self.members.index(primary) - 1]
@@ -116,6 +144,8 @@ class Patroni(Cluster):
 
 
 class Rust(Patroni):
+    STOP_SIGNAL = signal.SIGINT
+
     def program(self) -> Path:
         return self.agent
 
@@ -124,6 +154,12 @@ class Rust(Patroni):
         token = re.findall(r'patroni join \S+ (\S+)', self.enrol(first, 'init', '--name=bench'))[0]
         for host in others:
             self.enrol(host, 'join', first.address, token)
+
+    def enable_backups(self, repository: Repository) -> None:
+        first = self.members[0]
+        (first.home / 'keys').write_text('\n'.join(repository.secrets))
+        options = [word for option in repository.options for word in ('-o', option)]
+        self.control(first, 'backup', 'enable', f'--repo=s3://{BUCKET}{PATH}', '--secrets-file=keys', *options)
 
     def uris(self) -> dict[str, str]:
         host = self.members[0]
@@ -145,19 +181,46 @@ class Rust(Patroni):
 
 
 class Python(Patroni):
+    STOP_SIGNAL = signal.SIGTERM
+
     def program(self) -> Path:
         return self.venv / 'bin/patroni'
 
     def set_up(self) -> None:
-        url = f'http://{self.arbiter.address}:2379'
-        self.arbiter.spawn('etcd', '--data-dir=etcd', f'--listen-client-urls={url}', f'--advertise-client-urls={url}')
-        health = ['env', 'ETCDCTL_API=3', 'etcdctl', f'--endpoints={url}', '-w', 'json', 'get', 'any']
-        wait_for('etcd', lambda: self.arbiter.ask(*health))
+        for host in self.members:
+            self.start_etcd(host)
+        health = ['env', 'ETCDCTL_API=3', 'etcdctl', f'--endpoints={self.members[0].address}:2379', '-w', 'json']
+        wait_for('etcd', lambda: self.arbiter.ask(*health, 'get', 'any'))
         for count, host in enumerate(self.members):
             create_certificate(host)
             host.config.write_text(yaml.safe_dump(self.configuration(host)))
             self.start(host)
             self.wait_streaming(count)
+
+    def start_etcd(self, host: Host) -> None:
+        clients, peers = (f'http://{host.address}:{port}' for port in (2379, 2380))
+        cluster = ','.join(f'{it.name}=http://{it.address}:2380' for it in self.members)
+        options = [f'--listen-client-urls={clients}', f'--advertise-client-urls={clients}']
+        options += [f'--listen-peer-urls={peers}', f'--initial-advertise-peer-urls={peers}']
+        host.spawn('etcd', f'--name={host.name}', f'--initial-cluster={cluster}', *options, log=f'{host.name}-etcd.log')
+
+    def start(self, host: Host) -> None:
+        # etcd is a service of its own, which only the loss of the host ends.
+        if not host.processes():
+            self.start_etcd(host)
+        super().start(host)
+
+    def enable_backups(self, repository: Repository) -> None:
+        first = self.members[0]
+        for host in self.members:
+            (host.home / 'pgbackrest.conf').write_text(repository.configuration(host))
+        start = 'pgbackrest --config=$HOME/pgbackrest.conf --stanza=bench'
+        first.run('sh', '-c', f'{start} stanza-create')
+        changes = ['-p', f'archive_command={start} archive-push %p', '-p', 'archive_timeout=60']
+        changes += ['-s', f'postgresql.recovery_conf.restore_command={start} archive-get %f "%p"']
+        self.control(first, 'edit-config', '--force', *changes)
+        wait_for('archive_command', lambda: start in query(first, 'SHOW archive_command'))
+        first.run('sh', '-c', f'{start} backup')
 
     def configuration(self, host: Host) -> dict[str, Any]:
         dynamic = {key: value for key, value in self.bootstrap['dcs'].items() if key not in UNKNOWN_TO_PYTHON}
@@ -167,7 +230,7 @@ class Python(Patroni):
         return {
             'scope': 'bench',
             'name': host.name,
-            'etcd3': {'host': f'{self.arbiter.address}:2379'},
+            'etcd3': {'hosts': [f'{it.address}:2379' for it in self.members]},
             'restapi': {'listen': api, 'connect_address': api},
             'bootstrap': {**self.bootstrap, 'dcs': dynamic},
             'postgresql': {

@@ -42,8 +42,12 @@ NUMBERS = [
 ]
 EPILOG = """words for --only, such as --only rust,switchover,pgbench:
   contenders    rust, python, pg_auto_failover, by_hand (only the switchover)
-  measurements  setup, resources (idle CPU and memory), switchover, crash (postmaster killed), host (host lost)
+  measurements  setup, resources (idle CPU and memory), switchover, stop (the primary's service stops),
+                crash (postmaster killed), host (host lost)
   loads         idle, pgbench
+
+--profile production compares rust and python with WAL archiving by pgBackRest to a local S3 server (minio),
+--scale 50 and --clients 100.
 
 The output marks an agent that is not in a directory named release.
 Progress goes to standard error. The clusters' logs are kept beside the JSON file, in FILE.logs.
@@ -65,9 +69,11 @@ def parse() -> argparse.Namespace:
     ]:
         parser.add_argument(f'--{name}', metavar=kind, type=lambda it: Path(it).resolve(), default=path, help=text)
     parser.add_argument('--only', metavar='WORD,...', action='append', default=[], help='measure a part; see below')
+    parser.add_argument('--profile', choices=plan.PROFILES, default='small', help='see below (default: small)')
     for name, default, text in NUMBERS:
         option = '--' + name.replace('_', '-')
         parser.add_argument(option, metavar='N', type=int, default=default, help=f'{text} (default: {default})')
+    parser.set_defaults(**plan.PROFILES[parser.parse_args().profile])
     args = parser.parse_args()
     for name, _, _ in NUMBERS:
         if getattr(args, name) < (least := 0 if name == 'rate' else 1):
@@ -76,6 +82,10 @@ def parse() -> argparse.Namespace:
         args.contenders, args.steps = plan.select([word for words in args.only for word in words.split(',')])
     except ValueError as error:
         parser.error(str(error))
+    if args.profile == 'production':
+        args.contenders = [name for name in args.contenders if name in plan.AGENTS]
+    if not args.contenders:
+        parser.error('--profile production compares only rust and python')
     return args
 
 
@@ -89,7 +99,8 @@ def file_system(directory: Path) -> str:
 
 def install(args: argparse.Namespace) -> None:
     """Installs and builds as the caller, and then becomes root."""
-    subprocess.run([ROOT / 'scripts/install-deps', 'postgres', 'etcd', 'bench'], stdout=sys.stderr, check=True)
+    groups = ['postgres', 'etcd', 'bench', *(['s3'] if args.profile == 'production' else [])]
+    subprocess.run([ROOT / 'scripts/install-deps', *groups], stdout=sys.stderr, check=True)
     # The script would replace an existing directory.
     if not args.venv.exists():
         subprocess.run([ROOT / 'scripts/python-patroni', args.venv], stdout=sys.stderr, check=True)
@@ -127,6 +138,7 @@ def describe(args: argparse.Namespace) -> Record:
     programs: list[str | Path] = ['postgres']
     programs += [args.venv / 'bin/patroni', 'etcd'] if 'python' in contenders else []
     programs += ['pg_autoctl'] if 'pg_auto_failover' in contenders else []
+    programs += ['minio'] if args.profile == 'production' else []
     models = re.findall(r'model name\s*: (.*)', Path('/proc/cpuinfo').read_text())
     return {
         'processor': models[0] if models else platform.machine(),
@@ -138,7 +150,7 @@ def describe(args: argparse.Namespace) -> Record:
         'agent': run(args.agent, '--build-version').strip(),
         'versions': [run(program, '--version').splitlines()[0] for program in programs],
         'is_release': args.agent.parent.name == 'release',
-        'options': {name: getattr(args, name) for name, _, _ in NUMBERS},
+        'options': {'profile': args.profile, **{name: getattr(args, name) for name, _, _ in NUMBERS}},
         'contenders': contenders,
         'skipped': skipped,
         'steps': args.steps,
@@ -151,7 +163,7 @@ def trial(job: Record, directory: Path) -> Generator[Record, None, None]:
     """Runs trial.py and yields its results. Its processes end with it, even if this one is killed."""
     command = ['setpriv', '--pdeathsig=KILL', 'unshare', '--net', '--ipc', '--pid', '--mount-proc', '--kill-child']
     command += [f'{job["venv"]}/bin/python', '-B', str(HERE / 'trial.py'), json.dumps(job)]
-    step, limit = 'setup', 2 * DEADLINE + job['window'] + job['warm_up']
+    step, limit = 'setup', 4 * DEADLINE + job['window'] + job['warm_up']
     with open(directory / 'trial.log', 'wb') as log:
         child = subprocess.Popen(
             command,
@@ -211,6 +223,8 @@ class Benchmark:
         steps = self.args.steps
         if contender == 'pg_auto_failover' and rep > self.args.slow_reps:
             steps = [step for step in steps if not step.startswith('host')]
+        if contender not in plan.AGENTS:
+            steps = [step for step in steps if not step.startswith('stop')]
         if contender == 'by_hand':
             steps = [step for step in steps if step.startswith('switchover')]
         while steps:

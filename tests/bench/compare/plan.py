@@ -10,12 +10,16 @@ CONTENDERS = {
     'pg_auto_failover': 'pg_auto_failover',
     'rust': 'this agent',
 }
-EVENTS = {'switchover': 'switchover', 'crash': 'postmaster killed', 'host': 'host lost'}
+EVENTS = {'switchover': 'switchover', 'stop': 'service stopped', 'crash': 'postmaster killed', 'host': 'host lost'}
 # The strings that patronictl prints.
 PATHS = {'direct': 'direct URI', 'proxy': 'proxy URI'}
 LOADS = ['idle', 'pgbench']
 # The loss of a host comes last, so that its return need not be awaited.
 STEPS = ['setup', 'resources', *[f'{event}/{load}' for load in LOADS for event in EVENTS]]
+
+# The options that a profile changes. Only the two agents are compared with a WAL archive.
+PROFILES: dict[str, dict[str, int]] = {'small': {}, 'production': {'scale': 50, 'clients': 100}}
+AGENTS = ['python', 'rust']
 
 PROBE_INTERVAL = 0.01
 RECONNECT_INTERVAL = 0.05

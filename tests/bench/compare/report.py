@@ -10,8 +10,8 @@ SETUPS = {
     'a standby and reloads the other one, without any check.',
     'rust': '`patroni init` and `join` with their defaults. The embedded store runs on the members, so a lost host '
     'takes one of its nodes with it. The store, the REST API and replication use TLS.',
-    'python': 'the `bootstrap` section from `patroni init`, with the lowest `ttl` that Patroni allows. One etcd runs '
-    'on a fourth host that never fails. Replication uses TLS and a password; etcd and the REST API use no TLS.',
+    'python': 'the `bootstrap` section from `patroni init`, with the lowest `ttl` that Patroni allows. Each host runs '
+    'an etcd member. Replication uses TLS and a password; etcd and the REST API use no TLS.',
     'pg_auto_failover': 'the initdb options and PostgreSQL parameters from `patroni init`, and the highest rate for '
     'base backups. Its timeouts are the defaults, and can be lowered. The monitor runs on a fourth host that never '
     'fails. The nodes use TLS and `trust`.',
@@ -88,6 +88,8 @@ def conditions(results: Record) -> Iterator[str]:
         f'- Repetitions: {results["options"]["reps"]}, in turns, each on a new cluster of three members. '
         'Figures are the median and the range.'
     )
+    if results['options'].get('profile') == 'production':
+        yield 'pgBackRest archives the WAL, compressed and encrypted, to an S3 server on a fourth host.'
     for name in results['skipped']:
         yield f'{CONTENDERS[name]} was skipped: it is not installed for this version of PostgreSQL.'
 
@@ -119,6 +121,7 @@ def downtime(results: Record) -> Iterator[str]:
         f'pgbench runs its default script at scale {options["scale"]} with {options["clients"]} clients at {rate}. '
         f'It starts after a checkpoint, {options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. '
         'Crash recovery takes longer if the last checkpoint is older.\n'
+        'A stopped service gets the signal of its systemd unit. '
         'A lost host is cut off from the network, and then all its processes are killed.'
     )
 
@@ -127,8 +130,10 @@ def costs(results: Record) -> Iterator[str]:
     wanted = [
         ('three empty hosts, set up in turn, until both standbys stream, s', 'setup', 'seconds'),
         ('idle CPU time per minute, ms', 'resources', 'cpu'),
-        ("the same for the agent's lasting sessions in PostgreSQL", 'resources', 'queries'),
+        ('of which etcd, ms', 'resources', 'etcd_cpu'),
+        ("idle CPU time of the agent's lasting sessions in PostgreSQL", 'resources', 'queries'),
         ('idle private memory (USS), MiB', 'resources', 'memory'),
+        ('of which etcd, MiB', 'resources', 'etcd_memory'),
     ]
     if not (rows := figures(results, wanted)):
         return
@@ -142,7 +147,7 @@ def costs(results: Record) -> Iterator[str]:
     yield (
         "The setup includes etcd or the monitor. The idle cost is that of all processes on the primary's host except "
         f"PostgreSQL's, over {results['options']['window']} s that begin {REST} s after the setup. "
-        "It includes this agent's embedded store, but neither etcd nor the monitor. "
+        "It includes this agent's embedded store and that host's etcd member, but not the monitor. "
         'Private memory excludes the code that the three members share.'
     )
 

@@ -13,10 +13,13 @@ import traceback
 from pathlib import Path
 
 from clients import Clients, Commit, address, execute
-from clusters import CLUSTERS, PASSWORD
+from clusters import CLUSTERS, PASSWORD, Patroni
 from hosts import Host, make_network, run, usage, wait_for
 from plan import AFTERMATH, JITTER, REST, Record
+from repository import Repository
 
+# For the probe, the agent, backups, and sessions of pgbench that have not ended yet.
+SPARE_CONNECTIONS = 50
 # Without those that name a host or a file.
 PARAMETERS = """SELECT name, current_setting(name) FROM pg_settings WHERE name !~
     '_file$|_director|^(cluster_name|listen_addresses|primary_conninfo|primary_slot_name|shared_memory_size.*)$'"""
@@ -42,6 +45,10 @@ class Trial:
         self.cluster.wait_streaming(2)
         seconds = time.monotonic() - began
         self.cluster.wait_healthy(self.primary)
+        if isinstance(self.cluster, Patroni):
+            self.cluster.allow_connections(self.job['clients'] + SPARE_CONNECTIONS)
+            if self.job['profile'] == 'production':
+                self.cluster.enable_backups(Repository(self.cluster.arbiter))
         self.primary.run('psql', '-Xc', f"CREATE USER bench SUPERUSER PASSWORD '{PASSWORD}'")
         parameters = {name: value for name, value in execute(self.primary, PARAMETERS)}
         parameters['synchronous_standby_names'] = parameters['synchronous_standby_names'].partition(' (')[0]
@@ -57,7 +64,12 @@ class Trial:
         lasting -= sessions
         if not lasting:
             raise RuntimeError('the agent has ended')
+        etcd = {}
+        for pid in (pid for pid in lasting if after[pid].name == 'etcd'):
+            etcd['etcd_cpu'] = (after[pid].seconds - before[pid].seconds) * 1000 / minutes
+            etcd['etcd_memory'] = after[pid].mebibytes
         return {
+            **etcd,
             'cpu': sum(after[pid].seconds - before[pid].seconds for pid in lasting) * 1000 / minutes,
             'queries': sum(after[pid].seconds - before[pid].seconds for pid in sessions) * 1000 / minutes,
             'memory': sum(after[pid].mebibytes for pid in lasting),
@@ -77,17 +89,22 @@ class Trial:
         self.cluster.wait_healthy(self.primary)
         for host in self.cluster.members:
             execute(host, 'CHECKPOINT')
+        if self.job['profile'] == 'production':
+            backlog = "SELECT 1 FROM pg_ls_archive_statusdir() WHERE name ~ 'ready$'"
+            wait_for('the archiver', lambda: not execute(self.primary, backlog), 0.5)
 
     def warm_up(self, clients: Clients) -> float:
         """Starts pgbench, and returns its transactions per second."""
         execute(self.primary, 'TRUNCATE pgbench_history')
-        began = time.monotonic()
         clients.start_load(self.job['clients'], self.job['rate'])
+
+        def count() -> int:
+            return int(execute(self.primary, 'SELECT count(*) FROM pgbench_history')[0][0])
+
+        # pgbench opens all of its connections first.
+        before, began = wait_for('a commit of pgbench', count, 0.3), time.monotonic()
         time.sleep(self.job['warm_up'])
-        count: int = execute(self.primary, 'SELECT count(*) FROM pgbench_history')[0][0]
-        if not count:
-            raise RuntimeError('pgbench committed nothing')
-        return count / (time.monotonic() - began)
+        return (count() - before) / (time.monotonic() - began)
 
     def event(self, event: str, load: str) -> Record:
         old, clients = self.primary, Clients(self.cluster.members, self.cluster.uris())
@@ -99,6 +116,10 @@ class Trial:
             raise RuntimeError('the primary changed before the event')
         if event == 'switchover':
             self.cluster.switch_over(old)
+        elif event == 'stop':
+            assert isinstance(self.cluster, Patroni)
+            self.cluster.stop(old)
+            self.lost_host = old
         elif event == 'crash':
             old.kill_postmaster()
         else:
