@@ -298,7 +298,7 @@ fn the_version_of_the_store_is_named() {
     let found = sick(|w| {
         w.dcs.server = Some(StoreServer { name: "etcd 3.4.23".into(), fault: Some("it forgets") });
         let findings = examine(w);
-        let version = findings.iter().find(|f| f.check == "store version").unwrap();
+        let version = findings.iter().find(|f| f.check == Check::StoreVersion).unwrap();
         assert_eq!((version.grade, version.text.as_str()), (Grade::Ok, "etcd 3.4.23: it forgets"));
     });
     assert!(found.is_empty());
@@ -358,7 +358,7 @@ fn settings_must_not_contradict_each_other() {
 fn the_worst_finding_gives_the_exit_code_and_the_first_line() {
     let finding = |grade, advice: &str| Finding {
         subject: None,
-        check: "disk",
+        check: Check::Disk,
         member: Some("a".into()),
         grade,
         text: "full".into(),
@@ -407,7 +407,7 @@ fn short_leases_are_checked_against_members_and_store() {
 fn a_long_series_of_like_findings_is_grouped() {
     let finding = |number: usize| Finding {
         subject: None,
-        check: "slot",
+        check: Check::Slot,
         member: Some(format!("m{}", number % 30)),
         grade: if number == 0 { Grade::Critical } else { Grade::Ok },
         text: format!("slot {number}"),

@@ -9,7 +9,7 @@ use crate::cluster::{
 use crate::config::Global;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::backups::BackupStatus;
-use crate::diagnosis::doctor::{self, ClusterReport, DcsReport, Grade, MemberReport};
+use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, Grade, MemberReport};
 use crate::diagnosis::sites;
 use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Succession, succession};
@@ -60,10 +60,11 @@ pub fn group(
     };
     let mut findings = doctor::examine(&report);
     // This check concerns the connection of patronictl to the DCS.
-    findings.retain(|finding| finding.check != "store" || finding.member.is_some());
+    findings.retain(|finding| finding.check != Check::Store || finding.member.is_some());
     for (member, _) in members.iter().zip(checkups).filter(|(_, c)| !c.as_ref().is_some_and(Answer::is_there)) {
-        let own =
-            findings.iter_mut().filter(|f| f.check == "machine" && f.member.as_deref() == Some(member.name.as_str()));
+        let own = findings
+            .iter_mut()
+            .filter(|f| f.check == Check::Machine && f.member.as_deref() == Some(member.name.as_str()));
         own.for_each(|finding| (finding.grade, finding.text) = (Grade::Unknown, "not checked yet".to_owned()));
     }
     let view = ClusterView::of(cluster);

@@ -1,6 +1,6 @@
 //! Checks that WAL is archived, and that the archive has no gap.
 
-use super::{ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Grade};
 use crate::cluster::ServerCheckup;
 use crate::cluster::archive::ArchiveGap;
 use crate::cluster::archive_gaps;
@@ -36,7 +36,7 @@ fn archiver(member: &str, server: &ServerCheckup, out: &mut Findings) {
     };
     out.add(
         grade,
-        "archiving",
+        Check::Archiving,
         Some(member),
         text,
         "Test archive_command manually, and remove a partial copy from the archive. WAL accumulates until it succeeds.",
@@ -51,22 +51,22 @@ fn interrupted(member: &str, files: &[String], out: &mut Findings) {
         format!("archive_command was terminated during {}: the archive can have a partial copy", files.join(", "));
     let advice = "Check the archived file. If it is truncated, replace it from a member's pg_wal or take a new base \
                   backup. Then remove pg_wal/patroni.interrupted on this member.";
-    out.add(Grade::Warning, "archive", Some(member), text, advice);
+    out.add(Grade::Warning, Check::Archive, Some(member), text, advice);
 }
 
 fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings) {
     let names = gap.files.names(segment_size);
     if gap.is_superseded {
-        return out.ok("archive", None, format!("the archive lacks {names}, which the last backup does not need"));
+        return out.ok(Check::Archive, None, format!("the archive lacks {names}, which the last backup does not need"));
     }
     if !is_overdue {
-        return out.ok("archive", None, format!("the members are archiving {names} of a former primary"));
+        return out.ok(Check::Archive, None, format!("the members are archiving {names} of a former primary"));
     }
     let text =
         format!("{names} of a former primary cannot be found in the archive: a restore can end there without an error");
     let advice = "Take a new base backup on the primary. To close the gap, check archive_command and restore_command \
                   in the agents' logs, or start the former primary.";
-    out.add(Grade::Critical, "archive", None, text, advice);
+    out.add(Grade::Critical, Check::Archive, None, text, advice);
 }
 
 #[cfg(test)]

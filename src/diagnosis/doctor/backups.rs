@@ -1,7 +1,7 @@
 //! Checks the backups, and a restore that is under way.
 
 use super::members::WAL_STREAMERS;
-use super::{ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Grade};
 use crate::cluster::Operation;
 use crate::cluster::backup::{Job, utc};
 use crate::cluster::operation::RestoreStep;
@@ -16,12 +16,12 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let status = BackupStatus::of(report.cluster, report.now);
     match (status.enabled, report.global.standby_cluster.is_some()) {
         (true, false) => enabled(&status, report.cluster.leader_name().map(|name| name.as_str()), out),
-        (true, true) => out.ok("backup", None, "none is taken while this is a standby cluster"),
-        (false, false) if status.stopped => out.add(Grade::Critical, "backup", None, STOPPED, STOPPED_ADVICE),
+        (true, true) => out.ok(Check::Backup, None, "none is taken while this is a standby cluster"),
+        (false, false) if status.stopped => out.add(Grade::Critical, Check::Backup, None, STOPPED, STOPPED_ADVICE),
         (false, false) if keeps_no_wal(report) => {
             let advice = "Enable them with patronictl backup enable --repo URL. If you need no WAL archive, set \
                           archive_mode to off.";
-            out.add(Grade::Warning, "backup", None, "this cluster has no backups", advice);
+            out.add(Grade::Warning, Check::Backup, None, "this cluster has no backups", advice);
         }
         (false, _) => {}
     }
@@ -54,7 +54,7 @@ fn restore(operation: &Operation, out: &mut Findings) {
         ),
         _ => (Grade::Ok, ""),
     };
-    out.add(grade, "restore", None, operation.summary(), advice);
+    out.add(grade, Check::Restore, None, operation.summary(), advice);
 }
 
 /// The webhook tells findings apart by their check and advice, so no advice has a variable part.
@@ -62,7 +62,7 @@ fn enabled(status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
     for (member, problem) in &status.problems {
         let grade = if Some(member.as_str()) == leader { Grade::Critical } else { Grade::Warning };
         let advice = "Repair its access to the repository. A leader without it takes no backups.";
-        out.add(grade, "repository", Some(member.as_str()), problem.as_str(), advice);
+        out.add(grade, Check::Repository, Some(member.as_str()), problem.as_str(), advice);
     }
     backup(status, out);
     window(status, out);
@@ -83,32 +83,32 @@ fn lag(status: &BackupStatus, out: &mut Findings) {
         Some(_) if status.archive_is_late() => (Grade::Warning, repair),
         Some(_) => (Grade::Ok, ""),
     };
-    out.add(grade, "archive lag", None, status.describe_lag(), advice);
+    out.add(grade, Check::ArchiveLag, None, status.describe_lag(), advice);
 }
 
 fn backup(status: &BackupStatus, out: &mut Findings) {
     if let Some(error) = &status.backup_error {
         let advice = "Remove the cause, and run `patronictl backup now`.";
-        out.add(Grade::Critical, "backup", None, format!("the last attempt has failed: {error}"), advice);
+        out.add(Grade::Critical, Check::Backup, None, format!("the last attempt has failed: {error}"), advice);
     }
     let Some(last) = &status.last_backup else { return };
     let text = format!("{} ended at {}", last.label, utc(last.ended_at));
     if status.backup_overdue {
         let advice = "Run `patronictl backup now`, and check the log of the leader's agent.";
-        out.add(Grade::Critical, "backup", None, format!("{text}, and the next one is overdue"), advice);
+        out.add(Grade::Critical, Check::Backup, None, format!("{text}, and the next one is overdue"), advice);
     } else {
-        out.ok("backup", None, text);
+        out.ok(Check::Backup, None, text);
     }
     if last.has_bad_pages {
         let text = format!("{} has pages with a wrong checksum: the data that it copied is damaged", last.label);
         let advice = "Check the primary's storage, and switch over to an intact standby. Then run \
                       `patronictl backup now --full`; no backup expires meanwhile.";
-        out.add(Grade::Critical, "backup", None, text, advice);
+        out.add(Grade::Critical, Check::Backup, None, text, advice);
     }
 }
 
 fn window(status: &BackupStatus, out: &mut Findings) {
-    const CHECK: &str = "restore window";
+    const CHECK: Check = Check::RestoreWindow;
     let text = match (status.windows.last(), &status.running) {
         (Some(window), _) => {
             let range = format!("from {} to {}", utc(window.from), utc(window.to));
@@ -124,7 +124,7 @@ fn window(status: &BackupStatus, out: &mut Findings) {
 }
 
 fn verification(status: &BackupStatus, out: &mut Findings) {
-    const CHECK: &str = "verification";
+    const CHECK: Check = Check::Verification;
     let text = match status.last_verification.as_ref().map(|end| (end, &end.error)) {
         None => "no test restore has run; see `patronictl backup verify`".to_owned(),
         Some((end, None)) => format!("the test restore at {} took {:.1} s", utc(end.at), end.seconds),
@@ -199,7 +199,10 @@ mod tests {
                 }
                 let status = report.members[0].status.as_mut().unwrap();
                 status.insert("replication".to_owned(), json!([{"application_name": client}]));
-                assert_eq!(super::super::examine(report).iter().any(|finding| finding.check == "backup"), is_mentioned);
+                assert_eq!(
+                    super::super::examine(report).iter().any(|finding| finding.check == Check::Backup),
+                    is_mentioned
+                );
             });
             assert_eq!(problems.len(), usize::from(is_mentioned), "{problems:?}");
         }

@@ -1,6 +1,6 @@
 //! The DCS itself: its version, whether it is one cluster and accepts writes, and the voters of the embedded store.
 
-use super::{Findings, Grade};
+use super::{Check, Findings, Grade};
 use crate::dcs::raft::quorum::Quorum;
 use crate::dcs::{DcsError, ServerClusters, StoreServer};
 
@@ -19,12 +19,12 @@ pub struct DcsReport {
 pub(super) fn examine(report: &DcsReport, out: &mut Findings) {
     if let Some(StoreServer { name, fault }) = &report.server {
         // This agent is not affected by the fault, so it is not a reason for an alert.
-        out.ok("store version", None, fault.map_or_else(|| name.clone(), |fault| format!("{name}: {fault}")));
+        out.ok(Check::StoreVersion, None, fault.map_or_else(|| name.clone(), |fault| format!("{name}: {fault}")));
     }
     if report.clusters.is_split() {
-        out.add(Grade::Critical, "store servers", None, report.clusters.to_string(), ServerClusters::REMEDY);
+        out.add(Grade::Critical, Check::StoreServers, None, report.clusters.to_string(), ServerClusters::REMEDY);
     } else if report.clusters.0.len() > 1 {
-        out.ok("store servers", None, report.clusters.to_string());
+        out.ok(Check::StoreServers, None, report.clusters.to_string());
     }
     if let Some(write) = &report.write {
         writes(write, out);
@@ -35,7 +35,7 @@ pub(super) fn examine(report: &DcsReport, out: &mut Findings) {
 }
 
 fn writes(write: &Result<(), DcsError>, out: &mut Findings) {
-    let check = "store writes";
+    let check = Check::StoreWrites;
     match write {
         Ok(()) => out.ok(check, None, "the DCS accepts writes"),
         // Monitoring often has read-only credentials.
@@ -54,11 +54,11 @@ fn voters(quorum: &Quorum, out: &mut Findings) {
     let (working, tolerance) = (quorum.working(), quorum.failure_tolerance());
     let mut text = format!("{working} of {} voters are up; the DCS can lose {tolerance} more", quorum.voters);
     if quorum.down.is_empty() {
-        return out.ok("store voters", None, text);
+        return out.ok(Check::StoreVoters, None, text);
     }
     for (address, reason) in &quorum.down {
         text += &format!("; {address}: {reason}");
     }
     let advice = "Start the voters that are down. Remove a permanently lost voter with `patronictl raft remove`.";
-    out.add(Grade::Warning, "store voters", None, text, advice);
+    out.add(Grade::Warning, Check::StoreVoters, None, text, advice);
 }

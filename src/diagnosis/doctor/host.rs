@@ -1,6 +1,6 @@
 //! Checks whether each host can serve the databases as the leader's does, and runs the versions that are installed.
 
-use super::{ClusterReport, Findings, Grade, MemberReport};
+use super::{Check, ClusterReport, Findings, Grade, MemberReport};
 use crate::cluster::{HostCheckup, HostProblemKind as Kind};
 use crate::diagnosis::units::server_version;
 use serde_json::Value;
@@ -53,7 +53,7 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
             }
             Kind::Other => (Grade::Warning, "Run `patronictl doctor` on that host."),
         };
-        out.about(&problem.text, |out| out.add(grade, "host", name, &problem.text, advice));
+        out.about(&problem.text, |out| out.add(grade, Check::Host, name, &problem.text, advice));
     }
     if let Some(leader) = leader.filter(|leader| leader.altered != host.altered) {
         let mut names: BTreeSet<&str> = host.altered.keys().chain(leader.altered.keys()).map(String::as_str).collect();
@@ -61,16 +61,16 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
         let text = format!("settings of ALTER SYSTEM differ from the leader's: {}", Vec::from_iter(names).join(", "));
         let advice = "They are not replicated. Set them with `patronictl edit-config`, and run ALTER SYSTEM RESET on \
                       each member.";
-        out.add(Grade::Warning, "host", name, text, advice);
+        out.add(Grade::Warning, Check::Host, name, text, advice);
     }
     if host.unchecked_databases > 0 {
         let text = format!("{} databases are not checked yet", host.unchecked_databases);
-        out.add(Grade::Unknown, "host", name, text, "Run `patronictl doctor`: each run continues with them.");
+        out.add(Grade::Unknown, Check::Host, name, text, "Run `patronictl doctor`: each run continues with them.");
     }
     match host.forbidden_databases {
         _ if out.0.len() > before => {}
-        0 => out.ok("host", name, "it has the locales, collation versions and libraries that the databases need"),
-        count => out.ok("host", name, format!("not checked: pg_hba denies the agent {count} of the databases")),
+        0 => out.ok(Check::Host, name, "it has the locales, collation versions and libraries that the databases need"),
+        count => out.ok(Check::Host, name, format!("not checked: pg_hba denies the agent {count} of the databases")),
     }
 }
 
@@ -91,7 +91,7 @@ fn installed(member: &MemberReport<'_>, out: &mut Findings) {
             && running != installed
         {
             let text = format!("{program} {running} is running, and {installed} is installed");
-            out.add(Grade::Warning, "installed version", Some(member.name()), text, advice);
+            out.add(Grade::Warning, Check::InstalledVersion, Some(member.name()), text, advice);
         }
     }
 }

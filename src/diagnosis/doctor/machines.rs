@@ -1,6 +1,6 @@
 //! Checks clocks, DCS latency, disks, slots, certificates and watchdogs.
 
-use super::{ClusterReport, Findings, Grade, MemberReport};
+use super::{Check, ClusterReport, Findings, Grade, MemberReport};
 use crate::cluster::{CertificateFile, Checkup, Disk, SlotUse};
 use crate::diagnosis::units::{bytes, span};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             None if member_report.status.is_ok() => {
                 let text =
                     "the agent (Python Patroni or an older version) does not report disks, slots and certificates";
-                out.ok("machine", name, format!("not checked: {text}"));
+                out.ok(Check::Machine, name, format!("not checked: {text}"));
             }
             None => {}
         }
@@ -46,7 +46,7 @@ fn machine(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, checkup
     let is_kept = report.cluster.kept_version(member_report.name()).is_some();
     for missing in checkup.server.missing.iter().filter(|_| !is_kept) {
         let advice = "Check the log of its agent, and retry.";
-        out.add(Grade::Unknown, "machine", name, format!("not checked: {missing}"), advice);
+        out.add(Grade::Unknown, Check::Machine, name, format!("not checked: {missing}"), advice);
     }
     for each in &checkup.server.disks {
         out.about(&each.path, |out| disk(name, each, checkup, out));
@@ -61,13 +61,13 @@ fn machine(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, checkup
     if checkup.watchdog_failed {
         let text = "a watchdog is required and cannot be used: this member cannot become the leader";
         let advice = "Load the kernel's watchdog module and give the agent's user access to the device.";
-        out.add(Grade::Critical, "watchdog", name, text, advice);
+        out.add(Grade::Critical, Check::Watchdog, name, text, advice);
     } else if checkup.watchdog_unstoppable {
         let text = "the watchdog cannot be disabled (nowayout): once this member has been the leader, the machine is \
                     reset if the agent exits and is not restarted in time";
-        out.ok("watchdog", name, text);
+        out.ok(Check::Watchdog, name, text);
     } else if checkup.watchdog_required {
-        out.ok("watchdog", name, "required and usable");
+        out.ok(Check::Watchdog, name, "required and usable");
     }
 }
 
@@ -88,9 +88,9 @@ fn clocks(report: &ClusterReport<'_>, out: &mut Findings) {
     let text = format!("{a} and {b} differ by {seconds:.1} s");
     let advice = "Synchronize all clocks with NTP. Schedules, certificates and logs depend on it.";
     match seconds {
-        s if s >= CLOCK_CRITICAL => out.add(Grade::Critical, "clocks", None, text, advice),
-        s if s >= CLOCK_WARNING => out.add(Grade::Warning, "clocks", None, text, advice),
-        _ => out.ok("clocks", None, format!("all clocks agree within {CLOCK_WARNING:.0} s")),
+        s if s >= CLOCK_CRITICAL => out.add(Grade::Critical, Check::Clocks, None, text, advice),
+        s if s >= CLOCK_WARNING => out.add(Grade::Warning, Check::Clocks, None, text, advice),
+        _ => out.ok(Check::Clocks, None, format!("all clocks agree within {CLOCK_WARNING:.0} s")),
     }
 }
 
@@ -98,13 +98,13 @@ fn store(report: &ClusterReport<'_>, member: Option<&str>, seconds: Option<f64>,
     let advice = "Check the disks and network of the DCS. A leader that cannot renew its lock in time is demoted.";
     let budget = report.global.retry_timeout.as_secs_f64();
     let Some(seconds) = seconds else {
-        return out.add(Grade::Critical, "store", member, "the DCS does not respond", advice);
+        return out.add(Grade::Critical, Check::Store, member, "the DCS does not respond", advice);
     };
     let text = format!("a DCS read takes {seconds:.3} s");
     match seconds {
-        s if s > budget / 2.0 => out.add(Grade::Critical, "store", member, text, advice),
-        s if s > budget / 10.0 => out.add(Grade::Warning, "store", member, text, advice),
-        _ => out.ok("store", member, text),
+        s if s > budget / 2.0 => out.add(Grade::Critical, Check::Store, member, text, advice),
+        s if s > budget / 10.0 => out.add(Grade::Warning, Check::Store, member, text, advice),
+        _ => out.ok(Check::Store, member, text),
     }
 }
 
@@ -117,14 +117,14 @@ fn disk(member: Option<&str>, disk: &Disk, checkup: &Checkup, out: &mut Findings
     let growth = wal.max_wal_size.unwrap_or(0).saturating_sub(wal.wal_bytes.unwrap_or(0));
     let tight = disk.holds.contains("WAL") && disk.free < growth;
     if share < DISK_CRITICAL {
-        out.add(Grade::Critical, "disk", member, text, advice);
+        out.add(Grade::Critical, Check::Disk, member, text, advice);
     } else if share < DISK_WARNING {
-        out.add(Grade::Warning, "disk", member, text, advice);
+        out.add(Grade::Warning, Check::Disk, member, text, advice);
     } else if tight {
         let text = format!("{text}; WAL may grow by {} (max_wal_size)", bytes(growth));
-        out.add(Grade::Warning, "disk", member, text, advice);
+        out.add(Grade::Warning, Check::Disk, member, text, advice);
     } else {
-        out.ok("disk", member, text);
+        out.ok(Check::Disk, member, text);
     }
 }
 
@@ -140,7 +140,7 @@ fn slot(member: Option<&str>, slot: &SlotUse, free: Option<u64>, out: &mut Findi
             let text = format!("{kind} slot {name} has lost WAL that its consumer needs");
             out.add(
                 Grade::Critical,
-                "slot",
+                Check::Slot,
                 member,
                 text,
                 "Reinitialize its consumer (`patronictl reinit` for a member), or drop the slot.",
@@ -148,19 +148,19 @@ fn slot(member: Option<&str>, slot: &SlotUse, free: Option<u64>, out: &mut Findi
         }
         Some("unreserved") => {
             let text = format!("{text}, more than max_slot_wal_keep_size: the slot may be invalidated soon");
-            out.add(Grade::Critical, "slot", member, text, advice);
+            out.add(Grade::Critical, Check::Slot, member, text, advice);
         }
         _ if free.is_some_and(|free| held > free) => {
             let text = format!("{text}, more than the free disk space{inactive}");
-            out.add(Grade::Critical, "slot", member, text, advice);
+            out.add(Grade::Critical, Check::Slot, member, text, advice);
         }
         _ if let Some(reason) = doubt => {
             let text = format!("{kind} slot {name} may be unsafe to use after a failover to this member: {reason}");
             let advice = "Wait, or reconnect its consumer. Until then, it could miss changes after such a failover.";
-            out.add(Grade::Warning, "slot", member, text, advice);
+            out.add(Grade::Warning, Check::Slot, member, text, advice);
         }
-        _ if held > SLOT_WARNING => out.add(Grade::Warning, "slot", member, format!("{text}{inactive}"), advice),
-        _ => out.ok("slot", member, text),
+        _ if held > SLOT_WARNING => out.add(Grade::Warning, Check::Slot, member, format!("{text}{inactive}"), advice),
+        _ => out.ok(Check::Slot, member, text),
     }
 }
 
@@ -171,7 +171,7 @@ fn certificate(report: &ClusterReport<'_>, member: Option<&str>, file: &Certific
         let text = format!("{setting}: {}", error.as_deref().unwrap_or("the expiry date is unknown"));
         return out.add(
             Grade::Critical,
-            "certificate",
+            Check::Certificate,
             member,
             text,
             "Install a valid, readable certificate at that path.",
@@ -180,12 +180,12 @@ fn certificate(report: &ClusterReport<'_>, member: Option<&str>, file: &Certific
     let left = expires.duration_since(report.now);
     let days = left.as_hours() / 24;
     if left.is_negative() {
-        return out.add(Grade::Critical, "certificate", member, format!("{setting} ({path}) has expired"), advice);
+        return out.add(Grade::Critical, Check::Certificate, member, format!("{setting} ({path}) has expired"), advice);
     }
     let text = format!("{setting} ({path}) expires in {}", span(Duration::try_from(left).unwrap_or_default()));
     match days {
-        days if days < CERTIFICATE_CRITICAL => out.add(Grade::Critical, "certificate", member, text, advice),
-        days if days < CERTIFICATE_WARNING => out.add(Grade::Warning, "certificate", member, text, advice),
-        _ => out.ok("certificate", member, text),
+        days if days < CERTIFICATE_CRITICAL => out.add(Grade::Critical, Check::Certificate, member, text, advice),
+        days if days < CERTIFICATE_WARNING => out.add(Grade::Warning, Check::Certificate, member, text, advice),
+        _ => out.ok(Check::Certificate, member, text),
     }
 }

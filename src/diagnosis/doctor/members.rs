@@ -1,6 +1,6 @@
 //! Checks the leader, the members, replication, failover readiness and versions.
 
-use super::{ClusterReport, Findings, Grade, MemberReport};
+use super::{Check, ClusterReport, Findings, Grade, MemberReport};
 use crate::cluster::{HistoryLine, ReplicationFault};
 use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::{bytes, server_version};
@@ -36,16 +36,16 @@ fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
     match report.cluster.leader_name() {
         None => out.add(
             Grade::Critical,
-            "leader",
+            Check::Leader,
             None,
             "no member holds the leader lock",
             "Run `patronictl explain` to see what each member is waiting for.",
         ),
         Some(name) => match report.cluster.member(name.as_str()) {
-            Some(_) => out.ok("leader", None, format!("{name} holds the leader lock")),
+            Some(_) => out.ok(Check::Leader, None, format!("{name} holds the leader lock")),
             None => out.add(
                 Grade::Critical,
-                "leader",
+                Check::Leader,
                 None,
                 format!("{name} holds the leader lock but has no member key"),
                 "Check the log of its agent. It has exited or cannot write to the DCS.",
@@ -54,7 +54,7 @@ fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
     }
     if report.global.pause {
         let text = "the cluster is paused: automatic failover is disabled";
-        out.add(Grade::Warning, "pause", None, text, "End maintenance mode with `patronictl resume`.");
+        out.add(Grade::Warning, Check::Pause, None, text, "End maintenance mode with `patronictl resume`.");
     }
 }
 
@@ -65,12 +65,12 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
     if let Err(reason) = &member_report.status {
         let advice =
             "Check that the agent is running and that its REST API is reachable from here and from all members.";
-        return out.add(grade, "member", name, format!("its REST API does not respond: {reason}"), advice);
+        return out.add(grade, Check::Member, name, format!("its REST API does not respond: {reason}"), advice);
     }
     if let Some(version) = report.cluster.kept_version(member_report.name()) {
         let text = format!("it stays stopped on PostgreSQL {version} for a rollback, and cannot take over");
         let advice = "Run `patronictl upgrade --finish` when the new version has been tested.";
-        return out.add(Grade::Warning, "member", name, text, advice);
+        return out.add(Grade::Warning, Check::Member, name, text, advice);
     }
     let can_copy = !leads && report.cluster.leader_name().is_some();
     let is_rewinding = member_report.checkup.as_ref().is_some_and(|checkup| checkup.server.rewind_unfinished);
@@ -81,13 +81,13 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
                  replaces its data.",
                 member_report.name()
             );
-            out.add(grade, "member", name, "pg_rewind was interrupted, so PostgreSQL cannot start", &advice);
+            out.add(grade, Check::Member, name, "pg_rewind was interrupted, so PostgreSQL cannot start", &advice);
         }
-        Some("running") => out.ok("member", name, "the agent responds and PostgreSQL is running"),
+        Some("running") => out.ok(Check::Member, name, "the agent responds and PostgreSQL is running"),
         Some("creating replica") => {
             out.add(
                 Grade::Warning,
-                "member",
+                Check::Member,
                 name,
                 "its data directory is being cloned",
                 "Wait until the clone has finished.",
@@ -97,7 +97,7 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
             let text = format!("its PostgreSQL is not ready (state: {})", state.unwrap_or("unknown"));
             out.add(
                 grade,
-                "member",
+                Check::Member,
                 name,
                 text,
                 "Run `patronictl explain`, and check the logs of the agent and of PostgreSQL.",
@@ -110,7 +110,7 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
 fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
     if let Some((text, advice)) = replication_fault(report, member_report) {
-        return out.add(Grade::Critical, "replication", name, text, advice);
+        return out.add(Grade::Critical, Check::Replication, name, text, advice);
     }
     if member_report.told("state").and_then(Value::as_str) != Some("running") {
         return;
@@ -121,7 +121,7 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
     if state.is_none() && tells {
         let text = "the standby is running but receives no WAL";
         let advice = "Check its PostgreSQL log for the cause. Its slot may be missing, or it may have diverged.";
-        return out.add(Grade::Critical, "replication", name, text, advice);
+        return out.add(Grade::Critical, Check::Replication, name, text, advice);
     }
     let position = |key: &str| member_report.told("xlog")?.get(key)?.as_u64();
     let leader = report.cluster.last_lsn().0;
@@ -131,14 +131,14 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         if behind > report.global.maximum_lag_on_failover {
             let text = format!("the standby has not {what} the last {} of WAL", bytes(behind));
             let advice = "Check for a slow network or disk, and for long queries that block replay.";
-            return out.add(Grade::Warning, "replication", name, text, advice);
+            return out.add(Grade::Warning, Check::Replication, name, text, advice);
         }
     }
     if member_report.told("xlog").and_then(|x| x.get("paused")) == Some(&Value::Bool(true)) {
         let advice = "Resume it with `SELECT pg_wal_replay_resume()`, or raise the parameters that its log names.";
-        return out.add(Grade::Warning, "replication", name, "WAL replay is paused", advice);
+        return out.add(Grade::Warning, Check::Replication, name, "WAL replay is paused", advice);
     }
-    out.ok("replication", name, format!("{}, no significant lag", state.unwrap_or_default()));
+    out.ok(Check::Replication, name, format!("{}, no significant lag", state.unwrap_or_default()));
 }
 
 /// The finding and its advice, from the member's status or else from its key.
@@ -176,7 +176,7 @@ fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {
             format!("another standby is connected to {} under its name, so it cannot be synchronous", primary.name());
         let advice =
             "Find the connection in pg_stat_replication and give that standby another name (application_name).";
-        out.add(Grade::Critical, "standby name", Some(name), text, advice);
+        out.add(Grade::Critical, Check::StandbyName, Some(name), text, advice);
     }
 }
 
@@ -189,7 +189,7 @@ fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
     let text = format!("changed parameters require a restart: {}", names.join(", "));
     out.add(
         Grade::Warning,
-        "pending restart",
+        Check::PendingRestart,
         Some(member_report.name()),
         text,
         "Run `patronictl restart CLUSTER --pending --rolling`. With Python members, omit --rolling.",
@@ -203,43 +203,49 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
             let wins = |name: &String| found.next.as_ref() == Some(name) || found.tied.contains(name);
             let fit =
                 found.candidates.iter().filter(|c| c.obstacle.is_none() || wins(&c.name)).map(|c| c.name.as_str());
-            out.ok("failover", None, format!("eligible candidates: {}", fit.collect::<Vec<_>>().join(", ")));
+            out.ok(Check::Failover, None, format!("eligible candidates: {}", fit.collect::<Vec<_>>().join(", ")));
         }
         Some(Standstill::Alone) => {
             let text = "there is no other member: a failure of the leader causes an outage";
-            out.add(Grade::Warning, "failover", None, text, "Add a member.");
+            out.add(Grade::Warning, Check::Failover, None, text, "Add a member.");
         }
         Some(Standstill::NoQuorum { votes, quorum }) => {
             let needed = u64::from(*quorum) + 1;
             let text = format!(
                 "no member can take over: the best candidate has {votes} of the {needed} required quorum votes"
             );
-            out.add(Grade::Critical, "failover", None, text, "Start the missing synchronous members.");
+            out.add(Grade::Critical, Check::Failover, None, text, "Start the missing synchronous members.");
         }
         Some(Standstill::PrimaryAlive { member }) => {
             let text =
                 format!("no member can take over: PostgreSQL on {member} accepts writes without the leader lock");
-            out.add(Grade::Critical, "failover", None, text, "Start the agent of that member, or stop its PostgreSQL.");
+            out.add(
+                Grade::Critical,
+                Check::Failover,
+                None,
+                text,
+                "Start the agent of that member, or stop its PostgreSQL.",
+            );
         }
         Some(Standstill::MemberStarting { member }) => {
             let text = format!("a failover would wait for {member}, which has a newer timeline and is starting");
-            out.add(Grade::Warning, "failover", None, text, "Check its PostgreSQL log.");
+            out.add(Grade::Warning, Check::Failover, None, text, "Check its PostgreSQL log.");
         }
         Some(Standstill::DcsLosesMajority { left, total }) => {
             let text = format!(
                 "no member can take over if the leader's host is lost: {left} of {total} voters of the embedded store \
                  would be up"
             );
-            out.add(Grade::Warning, "failover", None, text, "Start the voters that are down, or add a witness.");
+            out.add(Grade::Warning, Check::Failover, None, text, "Start the voters that are down, or add a witness.");
         }
         Some(Standstill::NobodyFit) if are_all_being_cloned(report) => {
             let text = "no member can take over until a clone has finished";
-            out.add(Grade::Warning, "failover", None, text, "Wait; `patronictl list` shows the progress.");
+            out.add(Grade::Warning, Check::Failover, None, text, "Wait; `patronictl list` shows the progress.");
         }
         Some(Standstill::NobodyFit) => {
             let why = found.candidates.iter().filter_map(|c| Some(format!("{}: {}", c.name, reason(c.obstacle?))));
             let text = format!("no member can take over ({})", why.collect::<Vec<_>>().join("; "));
-            out.add(Grade::Critical, "failover", None, text, "Fix the listed cause on at least one member.");
+            out.add(Grade::Critical, Check::Failover, None, text, "Fix the listed cause on at least one member.");
         }
     }
 }
@@ -271,7 +277,7 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
         line.timeline
     );
     let advice = format!("Take a new backup, or restore with recovery_target_timeline = {current}.");
-    out.add(Grade::Warning, "archive", None, text, &advice);
+    out.add(Grade::Warning, Check::Archive, None, text, &advice);
 }
 
 fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -285,9 +291,9 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
     };
     let server = |p: &MemberReport<'_>| p.told("server_version")?.as_u64().map(server_version);
     for (what, check, of) in [
-        ("agent", "agent versions", &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),
-        ("agent", "agent builds", &build),
-        ("PostgreSQL", "PostgreSQL versions", &server),
+        ("agent", Check::AgentVersions, &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),
+        ("agent", Check::AgentBuilds, &build),
+        ("PostgreSQL", Check::PostgresVersions, &server),
     ] {
         let mut by_version: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for member_report in &report.members {

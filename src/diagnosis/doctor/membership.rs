@@ -1,6 +1,6 @@
 //! The `membership` key of a cluster that `patroni init` created.
 
-use super::{ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Grade};
 use crate::cluster::membership::Membership;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -8,15 +8,21 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     super::defaults::examine(report, membership, out);
     voters(report, membership, out);
     if let Some(advice) = membership.witness_advice(report.dcs.quorum.as_ref().map(|quorum| quorum.voters)) {
-        out.add(Grade::Warning, "membership", None, "the embedded store has two voters", advice);
+        out.add(Grade::Warning, Check::Membership, None, "the embedded store has two voters", advice);
     }
     if let Some(rotation) = membership.rotation.as_ref().filter(|_| report.cluster.running_operation().is_none()) {
         let advice = format!("Run `patronictl rotate {}`.", rotation.what.arguments());
-        out.add(Grade::Warning, "membership", None, "a rotation is unfinished, so old secrets may still work", &advice);
+        out.add(
+            Grade::Warning,
+            Check::Membership,
+            None,
+            "a rotation is unfinished, so old secrets may still work",
+            &advice,
+        );
     }
     for (name, _) in membership.servers().filter(|(name, _)| report.cluster.member(name).is_none()) {
         let advice = format!("Start its agent. If the host is lost, run `patronictl member remove {name}`.");
-        out.add(Grade::Warning, "membership", Some(name), "it has joined, but its agent is not running", &advice);
+        out.add(Grade::Warning, Check::Membership, Some(name), "it has joined, but its agent is not running", &advice);
     }
 }
 
@@ -31,7 +37,7 @@ fn voters(report: &ClusterReport<'_>, membership: &Membership, out: &mut Finding
         None => format!("No member has the address {address}: run `patronictl raft remove {address}`."),
     };
     let remedies: Vec<String> = report.dcs.quorum.iter().flat_map(|quorum| &quorum.down).map(remedy).collect();
-    if let Some(finding) = out.0.iter_mut().find(|finding| finding.check == "store voters") {
+    if let Some(finding) = out.0.iter_mut().find(|finding| finding.check == Check::StoreVoters) {
         finding.advice = remedies.join(" ");
     }
 }

@@ -3,6 +3,7 @@
 mod absent;
 mod archive;
 mod backups;
+mod check;
 mod dcs;
 mod defaults;
 mod hba;
@@ -16,6 +17,7 @@ mod settings;
 mod sites;
 mod vip;
 
+pub use check::Check;
 pub use dcs::DcsReport;
 pub use host::takeover_warnings;
 pub use service::Commits;
@@ -69,8 +71,7 @@ impl Grade {
 /// The result of one check.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
-    /// The name of the check.
-    pub check: &'static str,
+    pub check: Check,
     /// `None`: the finding concerns the whole cluster.
     pub member: Option<String>,
     pub grade: Grade,
@@ -86,7 +87,7 @@ pub struct Finding {
 pub struct Findings(Vec<Finding>);
 
 impl Findings {
-    fn add(&mut self, grade: Grade, check: &'static str, member: Option<&str>, text: impl Into<String>, advice: &str) {
+    fn add(&mut self, grade: Grade, check: Check, member: Option<&str>, text: impl Into<String>, advice: &str) {
         let (text, advice) = (text.into(), advice.to_owned());
         self.0.push(Finding { check, member: member.map(str::to_owned), grade, text, advice, subject: None });
     }
@@ -98,7 +99,7 @@ impl Findings {
         self.0.iter_mut().skip(before).for_each(|finding| finding.subject = Some(subject.to_owned()));
     }
 
-    fn ok(&mut self, check: &'static str, member: Option<&str>, text: impl Into<String>) {
+    fn ok(&mut self, check: Check, member: Option<&str>, text: impl Into<String>) {
         self.add(Grade::Ok, check, member, text, "");
     }
 }
@@ -244,7 +245,7 @@ pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
     for (heading, findings) in parts {
         out += heading;
         for Finding { check, member, grade, text, advice, .. } in &grouped(findings) {
-            let subject = member.as_ref().map_or_else(|| (*check).to_owned(), |name| format!("{check} of {name}"));
+            let subject = member.as_ref().map_or_else(|| check.to_string(), |name| format!("{check} of {name}"));
             let advice = if advice.is_empty() { String::new() } else { format!("\n{:9} {advice}", "") };
             out += &format!("{:<9} {subject}: {text}{advice}\n", grade.name());
         }
@@ -263,7 +264,7 @@ pub fn report(cluster: &str, findings: &[Finding]) -> Value {
 #[must_use]
 pub fn no_report(cluster: Option<&str>, reason: &str) -> Value {
     let mut findings = Findings::default();
-    findings.add(Grade::Unknown, "examination", None, reason, "");
+    findings.add(Grade::Unknown, Check::Examination, None, reason, "");
     json!({"cluster": cluster, "grade": Grade::Unknown, "code": Grade::Unknown.code(), "checks": findings.0})
 }
 

@@ -1,6 +1,6 @@
 //! Checks whether applications can log in and commit.
 
-use super::{ClusterReport, Findings, Grade, MemberReport};
+use super::{Check, ClusterReport, Findings, Grade, MemberReport};
 use crate::ha::sync::names;
 use serde::Serialize;
 use serde_json::Value;
@@ -76,15 +76,15 @@ fn logins(member: &MemberReport<'_>, grade: Grade, out: &mut Findings) {
     if let Some(error) = &service.login_error {
         let advice =
             "Read its PostgreSQL log. If all connections are in use, end idle sessions or raise max_connections.";
-        return out.add(grade, "logins", name, format!("PostgreSQL refuses a new connection: {error}"), advice);
+        return out.add(grade, Check::Logins, name, format!("PostgreSQL refuses a new connection: {error}"), advice);
     }
     let Some((used, limit)) = service.connections else { return };
     let text = format!("{used} of {limit} connections are in use");
     if used < limit {
-        return out.ok("logins", name, text);
+        return out.ok(Check::Logins, name, text);
     }
     let advice = "End idle sessions (see pg_stat_activity), make the pools smaller, or raise max_connections.";
-    out.add(grade, "logins", name, format!("{text}, so applications cannot log in"), advice);
+    out.add(grade, Check::Logins, name, format!("{text}, so applications cannot log in"), advice);
 }
 
 fn passwords(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Findings) {
@@ -103,7 +103,7 @@ fn passwords(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Fi
                 "Run `\\password ROLE` in psql on the primary, and enter postgresql.authentication.{key}.password."
             ),
         };
-        out.add(Grade::Warning, "passwords", Some(leader.name()), text, &advice);
+        out.add(Grade::Warning, Check::Passwords, Some(leader.name()), text, &advice);
     }
 }
 
@@ -122,12 +122,12 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
         "Start or repair the synchronous standbys. `patronictl explain` shows why the leader still waits for them."
     };
     match commits.grade {
-        Grade::Critical => out.add(Grade::Critical, "commits", None, commits.text, advice),
+        Grade::Critical => out.add(Grade::Critical, Check::Commits, None, commits.text, advice),
         _ if leader.checkup.as_ref().is_some_and(|checkup| checkup.server.service.commits_stall) => {
             let text = "Commits hang. The synchronous standbys are connected, but confirm nothing.";
-            out.add(Grade::Critical, "commits", None, text, advice);
+            out.add(Grade::Critical, Check::Commits, None, text, advice);
         }
-        Grade::Ok => out.ok("commits", None, commits.text),
+        Grade::Ok => out.ok(Check::Commits, None, commits.text),
         // The checks `settings` and `machine` report these.
         Grade::Warning | Grade::Unknown => {}
     }

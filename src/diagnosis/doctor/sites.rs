@@ -1,6 +1,6 @@
 //! Whether the cluster survives the loss of a site.
 
-use super::{ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Grade};
 use crate::config::settings::CrossSite;
 use crate::ha::site_loss::commits_are_protected;
 
@@ -10,7 +10,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     if !report.cluster.sites().is_empty() || report.global.synchronous_cross_site != CrossSite::Any {
         for member in report.members.iter().filter(|member| member.member.data.site.is_none()) {
             let advice = "Set `site` in its configuration and restart its agent.";
-            out.add(Grade::Warning, "site", Some(member.name()), "it has no site", advice);
+            out.add(Grade::Warning, Check::Site, Some(member.name()), "it has no site", advice);
         }
     }
 }
@@ -20,15 +20,15 @@ fn votes(report: &ClusterReport<'_>, out: &mut Findings) {
     for (site, votes) in counted().filter(|(_, votes)| votes.depend_on_site()) {
         let text = format!("site {site} has {} of {} voters, so its loss stops the cluster", votes.own, votes.total);
         let advice = "Give each site less than half of the voters. Two sites need a voter in a third.";
-        out.add(Grade::Warning, "site votes", None, text, advice);
+        out.add(Grade::Warning, Check::SiteVotes, None, text, advice);
     }
     if counted().next().is_some() && counted().all(|(_, votes)| !votes.depend_on_site()) {
-        out.ok("site votes", None, "each site has less than half of the voters");
+        out.ok(Check::SiteVotes, None, "each site has less than half of the voters");
     }
 }
 
 fn commits(report: &ClusterReport<'_>, out: &mut Findings) {
-    let check = "site commits";
+    let check = Check::SiteCommits;
     match commits_are_protected(report.cluster, &report.global) {
         None => {}
         Some(true) => out.ok(check, None, "every acknowledged commit is in a second site"),

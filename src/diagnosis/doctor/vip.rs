@@ -1,9 +1,9 @@
 //! The virtual IP address: one member has it, and another can take it.
 
-use super::{ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Grade};
 use crate::cluster::VipCheckup;
 
-const CHECK: &str = "virtual IP";
+const CHECK: Check = Check::VirtualIp;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let hosts: Vec<(&str, VipCheckup)> = report
