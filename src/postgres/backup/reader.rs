@@ -10,7 +10,7 @@ use crate::postgres::upgrade::layout::remove;
 use crate::types::Lsn;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Segments for one run of `pg_waldump`.
@@ -36,6 +36,18 @@ pub(super) struct Damage {
 }
 
 impl Reader<'_> {
+    /// pgBackRest delivers an empty file without an error. None may remain, because `pg_waldump` takes the segment size
+    /// from any file in the directory.
+    async fn fetch(&self, name: &str, path: PathBuf) -> Result<(), PgError> {
+        let fetched = self.repository.fetch_segment(name, &path, self.dir).await;
+        let size = path.metadata().map_or(0, |file| file.len());
+        if fetched.is_ok() && size == self.archive.segment_size {
+            return Ok(());
+        }
+        on_disk("remove a damaged segment", move || remove(&path)).await?;
+        fetched.and(failure(format!("it has {size} bytes")))
+    }
+
     /// The records in this range for whose description `select` returns a value.
     pub async fn scan<T: Send + 'static>(
         &self,
@@ -69,7 +81,7 @@ impl Reader<'_> {
                 // pg_waldump reads files of one timeline only.
                 let path = dir.join(segment_name(archive.timeline, number, archive.segment_size));
                 let name = archive.name(number);
-                match self.repository.fetch_segment(&name, &path, self.dir).await {
+                match self.fetch(&name, path).await {
                     Err(PgError::Program(reason)) => {
                         let reason = format!("the segment {name} cannot be read: {reason}");
                         damage = Some(Damage { lsn: archive.start_of(number), reason });

@@ -10,7 +10,7 @@ use crate::postgres::configuration::{conf_file, guc};
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
-use crate::postgres::data_dir::controldata;
+use crate::postgres::data_dir::{controldata, directory};
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::{Program, clean_environment, pause};
 use crate::postgres::process::{activity, postmaster};
@@ -180,7 +180,13 @@ impl Launch<'_> {
         raise_limits(&mut settings, &control);
         loop {
             let result = self.attempt(&settings, activity, cancel).await;
-            let Err(PgError::Program(_)) = result else { return result };
+            let Err(PgError::Program(reason)) = &result else { return result };
+            // From 15 on, recovery reads ahead, and fails on a truncated segment that the target does not need.
+            let may_have_read_ahead =
+                reason.contains("has wrong size") && directory::look(self.dir).major() >= Some(15);
+            if may_have_read_ahead && settings.insert("recovery_prefetch".to_owned(), "off".to_owned()).is_none() {
+                continue;
+            }
             // Recovery writes a higher limit of the primary to the control file before it fails for the lack of it.
             let control = self.installation.control_data(self.dir, cancel).await;
             if !control.is_ok_and(|control| raise_limits(&mut settings, &control)) {
