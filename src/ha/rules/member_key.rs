@@ -89,5 +89,7 @@ fn replication_state(cycle: &Cycle<'_>, status: &NodeStatus) -> Option<&'static 
     if status.is_streaming() {
         return Some("streaming");
     }
-    status.restore_command.as_ref().filter(|c| !c.is_empty()).map(|_| "in archive recovery")
+    // Before PostgreSQL 12, `restore_command` is not a parameter that the server can show.
+    let restores = status.restore_command.as_ref().map_or(cycle.view.me.has_restore_command, |it| !it.is_empty());
+    restores.then_some("in archive recovery")
 }

@@ -150,6 +150,10 @@ fn the_member_key() {
         status.restore_command = Some("cp".to_owned());
     });
     assert_eq!(key(archive.clone()).replication_state.as_deref(), Some("in archive recovery"));
+    let before_12 = archive.clone().change(|v| {
+        (v.status.as_mut().unwrap().restore_command, v.me.has_restore_command) = (None, true);
+    });
+    assert_eq!(key(before_12).replication_state.as_deref(), Some("in archive recovery"));
     // the timeline comes from a replication connection when the leader's differs
     let course = run(&archive, &world().change(|w| w.own_timeline = Some(3)));
     assert_eq!(course.member_key().unwrap().timeline, Some(Timeline(3)));
