@@ -101,6 +101,8 @@ impl HistoryLine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::arbitrary;
+    use proptest::collection::vec;
 
     const PYTHON: &str = concat!(
         r#"[[1,50331744,"no recovery target specified","2026-11-20T10:00:00.123456+00:00","b"],"#,
@@ -138,12 +140,15 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_bytes_break_the_reader(bytes: Vec<u8>) {
-            let _ = History::parse(&bytes);
+        fn any_key_reads_the_same_once_it_is_rewritten(rows in vec(vec(arbitrary::scalar(), 0..7), 0..4)) {
+            let last = rows.last().and_then(|row| u32::try_from(row.first()?.as_u64()?).ok());
+            let history = History::parse(Value::from(rows).to_string().as_bytes()).unwrap_or_default();
+            proptest::prop_assert!(last.is_none() || history.end().map(|(timeline, _)| timeline.0) == last);
+            proptest::prop_assert_eq!(History::parse(history.to_json().as_bytes()), Some(history));
         }
 
         #[test]
-        fn what_is_written_reads_the_same(rows in proptest::collection::vec((0u32..9, proptest::prelude::any::<u64>(), ".{0,9}", proptest::option::of("[a-z]{1,5}")), 0..5)) {
+        fn what_is_written_reads_the_same(rows in vec((0u32..9, proptest::prelude::any::<u64>(), ".{0,9}", proptest::option::of("[a-z]{1,5}")), 0..5)) {
             let lines = rows.into_iter().map(|(timeline, lsn, reason, new_leader)| HistoryLine {
                 timeline: Timeline(timeline), lsn: Lsn(lsn), reason, timestamp: None, new_leader,
             });

@@ -1,4 +1,5 @@
 use super::*;
+use crate::cluster::arbitrary;
 use crate::cluster::{GuardState, PendingRestartValue, PgState, ScheduledRestartData};
 use crate::types::Lsn;
 use serde_json::json;
@@ -96,10 +97,42 @@ fn odd_fields_count_as_absent_and_the_rest_is_kept() {
     assert_eq!(remote.conn_url.as_deref(), Some("postgresql://[::1]:5433"));
 }
 
+const KEYS: &[&str] = &[
+    "conn_url",
+    "conn_kwargs",
+    "api_url",
+    "state",
+    "role",
+    "version",
+    "proxy_url",
+    "checkpoint_after_promote",
+    "tags",
+    "pending_restart",
+    "pending_restart_reason",
+    "xlog_location",
+    "replay_lsn",
+    "receive_lsn",
+    "replication_state",
+    "timeline",
+    "scheduled_restart",
+    "pause",
+    "guard",
+    "short_leases",
+    "replication_fault",
+    "site",
+    "raft_address",
+    "reserves_timelines",
+    "ballot",
+    "archive",
+];
+
 proptest::proptest! {
     #[test]
-    fn no_bytes_break_the_reader(bytes: Vec<u8>) {
-        let data = MemberData::parse(&bytes);
+    fn any_key_reads_the_same_once_it_is_rewritten(key in arbitrary::object(KEYS, arbitrary::value())) {
+        let mut data = MemberData::parse(key.to_string().as_bytes());
+        // Empty objects are not written.
+        data.pending_restart_reason.take_if(|reasons| reasons.is_empty());
+        data.archive.take_if(|offer| serde_json::json!(offer) == serde_json::json!({}));
         proptest::prop_assert_eq!(MemberData::parse(data.to_json().as_bytes()), data);
     }
 

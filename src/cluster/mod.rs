@@ -2,6 +2,8 @@
 //!
 //! Parsers are lenient. As in Patroni, an invalid value is treated as absent.
 
+#[cfg(test)]
+mod arbitrary;
 pub mod archive;
 pub mod archive_gaps;
 pub mod backup;

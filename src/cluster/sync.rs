@@ -76,6 +76,7 @@ impl SyncState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::arbitrary;
 
     fn parse(text: &str) -> SyncState {
         SyncState::parse(Some(Revision(3)), text.as_bytes())
@@ -112,8 +113,11 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_bytes_break_the_reader(bytes: Vec<u8>) {
-            let _ = SyncState::parse(None, &bytes);
+        fn any_key_reads_the_same_once_it_is_rewritten(key in arbitrary::object(&["leader", "quorum", "sync_standby"], arbitrary::value())) {
+            let mut state = parse(&key.to_string());
+            proptest::prop_assert!(state.quorum == 0 || !state.is_empty());
+            state.sync_standby.sort();
+            proptest::prop_assert_eq!(parse(&state.to_json()), state);
         }
     }
 }
