@@ -2,7 +2,7 @@
 
 CARGO ?= cargo
 
-.PHONY: help demo check test test-full compare endurance test-image test-kubernetes lint deny fuzz bench docs build release package clean
+.PHONY: help demo check test test-full compare endurance test-image test-kubernetes lint deny fuzz bench docs build release package dist clean
 
 help: ## Show this list
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -70,6 +70,10 @@ release: ## Build optimised binaries in target/release
 package: ## Build a Debian package in target/debian
 	@scripts/install-deps build package
 	@scripts/package
+
+dist: ## Build a .deb, an .rpm and a tarball with checksums in target/dist
+	@scripts/install-deps build package rpm
+	@scripts/dist
 
 clean: ## Remove build output
 	$(CARGO) clean

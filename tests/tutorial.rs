@@ -12,6 +12,7 @@ pub mod lab;
 mod lease;
 mod membership;
 mod page;
+mod red_hat;
 mod sessions;
 mod vip;
 

@@ -91,10 +91,15 @@ impl Lab {
 
     /// Hosts that have the result of `make package`, can install it, and admit each other's root by SSH.
     pub fn with_package() -> Self {
+        Self::with_result_of("package")
+    }
+
+    /// The same with the packages that another script builds.
+    pub fn with_result_of(script: &str) -> Self {
         let lab = Self::new();
         let (dir, built) = (lab.dir.path().display(), Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap());
         lab.on_switch(&format!(
-            "PATRONI_BUILT='{}' '{ROOT}/scripts/package' {dir}/package/; mkdir {dir}/ssh; cd {dir}/ssh
+            "PATRONI_BUILT='{}' '{ROOT}/scripts/{script}' {dir}/package/; mkdir {dir}/ssh; cd {dir}/ssh
             dropbearkey -t ed25519 -f host_key | grep ^ssh- >authorized_keys
             dropbearconvert dropbear openssh host_key id_ed25519; sed 's/^/* /' authorized_keys >known_hosts",
             built.display()
@@ -113,7 +118,8 @@ impl Lab {
     }
 
     fn on_switch(&self, script: &str) {
-        let (succeeded, output) = Running::start(self.switch.enter(), script, TIMEOUT).wait();
+        // Packing the debug binaries takes minutes beside other tests.
+        let (succeeded, output) = Running::start(self.switch.enter(), script, TIMEOUT * 3).wait();
         assert!(succeeded, "{script}\n{output}");
     }
 

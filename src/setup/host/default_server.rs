@@ -89,6 +89,19 @@ pub fn select(machine: &Machine<'_>, state: &State) -> bool {
     fs::read(MAP).ok() != before
 }
 
+/// The units of PostgreSQL's RPM packages would take the port at boot, or start an adopted server as a primary.
+pub fn warn_of_red_hat_units() {
+    for link in below("/etc/systemd/system/multi-user.target.wants") {
+        let unit = link.file_stem().unwrap_or_default().to_string_lossy();
+        if unit.strip_prefix("postgresql-").is_some_and(|major| major.parse::<u32>().is_ok()) {
+            say(format!(
+                "WARNING: {unit}.service starts a server at boot. Unless that server has another port and data \
+                 directory than this member, run `systemctl disable {unit}`"
+            ));
+        }
+    }
+}
+
 /// Undoes [`select`].
 pub fn restore(machine: &Machine<'_>) -> Result<(), String> {
     let Some(map) = fs::read_to_string(MAP).ok().filter(|map| may_change(machine) && map.contains(MARK)) else {
