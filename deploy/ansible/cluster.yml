@@ -21,21 +21,37 @@
       run_once: true
       register: configurations
 
-    - name: Install the packages on new hosts
+    - name: Require a passphrase for the backups
+      ansible.builtin.assert:
+        that: "'repo1-cipher-pass=' in patroni_backup_secrets | default('') or '--no-encryption' in patroni_backup_options"
+        fail_msg: Put repo1-cipher-pass=PASSPHRASE into patroni_backup_secrets, and keep it outside the cluster.
+      when: patroni_backup_options is defined
+      run_once: true
+
+    - name: Keep Debian from creating a cluster on port 5432
+      ansible.builtin.lineinfile:
+        path: /etc/postgresql-common/createcluster.d/patroni.conf
+        line: create_main_cluster = false
+        create: true
+        mode: "0644"
+      when: inventory_hostname not in members
+
+    - name: Install PostgreSQL and its extensions
+      ansible.builtin.apt:
+        name: "{{ patroni_postgresql_packages | default('postgresql') }}"
+        cache_valid_time: 86400
+      # On an existing member, the default could install another major version.
+      when: inventory_hostname not in members or patroni_postgresql_packages is defined
+
+    - name: Install pgBackRest
+      ansible.builtin.apt:
+        name: pgbackrest
+        cache_valid_time: 86400
+      when: patroni_backup_options is defined
+
+    - name: Install the agent on new hosts
       when: inventory_hostname not in members
       block:
-        - name: Keep Debian from creating a cluster on port 5432
-          ansible.builtin.lineinfile:
-            path: /etc/postgresql-common/createcluster.d/patroni.conf
-            line: create_main_cluster = false
-            create: true
-            mode: "0644"
-
-        - name: Install PostgreSQL
-          ansible.builtin.apt:
-            name: "{{ patroni_postgresql_packages | default('postgresql') }}"
-            cache_valid_time: 86400
-
         - name: Copy the agent's package
           ansible.builtin.copy:
             src: "{{ patroni_package | default(lookup('fileglob', playbook_dir ~ '/../../target/debian/*.deb')) }}"
@@ -48,7 +64,11 @@
 
     # no_log also hides errors, so separate tasks report them.
     - name: Create the cluster
-      ansible.builtin.command: patroni init --name {{ patroni_cluster }} --format json {{ patroni_init_options | default('') }}
+      ansible.builtin.command: patroni init --name {{ patroni_cluster }} --format json {{ repeated if members else options }}
+      vars:
+        options: "{{ patroni_init_options | default('') }}"
+        # The ttl of an existing cluster may have been edited.
+        repeated: "{{ options | regex_replace('--ttl[ =]+[^ ]+', '') }}"
       when: inventory_hostname == first_host
       register: init
       changed_when: init.rc == 0 and (init.stdout | from_json).changed
@@ -80,3 +100,40 @@
       ansible.builtin.fail:
         msg: "{{ join.stderr or join.msg }}"
       when: join.rc | default(0) != 0
+
+    - name: Configure the webhook
+      ansible.builtin.blockinfile:
+        path: /etc/patroni/patroni.yml
+        marker: "# {mark} webhook, managed by Ansible"
+        block: "webhook: {{ patroni_webhook | to_json }}"
+      when: patroni_webhook is defined
+      register: webhook
+      no_log: true
+
+    - name: Reload the agent
+      ansible.builtin.command: systemctl reload patroni
+      when: webhook is changed
+
+    - name: Enable backups
+      when: patroni_backup_options is defined and inventory_hostname == first_host
+      block:
+        - name: Read the dynamic configuration
+          ansible.builtin.command: patronictl show-config
+          register: dynamic
+          changed_when: false
+
+        - name: Take the first backup
+          ansible.builtin.command:
+            cmd: patronictl backup enable --strict {{ '--secrets-file -' if secrets else '' }} {{ patroni_backup_options }}
+            stdin: "{{ secrets }}"
+          vars:
+            secrets: "{{ patroni_backup_secrets | default('') }}"
+          when: "'backup' not in dynamic.stdout | from_yaml"
+          register: backup
+          failed_when: false
+          no_log: true
+
+        - name: Report an error of backup enable
+          ansible.builtin.fail:
+            msg: "{{ backup.stderr or backup.msg }}"
+          when: backup.rc | default(0) != 0

@@ -99,7 +99,7 @@ fn benchmark() {
 }
 
 /// Inserts rows from db5 through the proxies, and notes which were acknowledged.
-fn start_load(lab: &mut Lab) {
+pub(super) fn start_load(lab: &mut Lab) {
     lab.sql("db1", "CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE TABLE t (n int); GRANT ALL ON t TO app");
     lab.copy("db1", &format!("{DIR}/ca.crt"), "db5", "ca.crt");
     let uri = lab.ok("db1", "patronictl dsn --uri");
@@ -119,7 +119,7 @@ fn start_load(lab: &mut Lab) {
 }
 
 /// Waits for further acknowledged rows, and returns the number of failures so far.
-fn writes(lab: &Lab) -> String {
+pub(super) fn writes(lab: &Lab) -> String {
     let before: usize = lab.until("db5", "wc -l <written").trim().parse().unwrap();
     lab.until("db5", &format!("test $(wc -l <written) -gt {}; wc -l <failed", before + 2))
 }
