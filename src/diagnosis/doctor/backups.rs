@@ -15,7 +15,10 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     }
     let status = BackupStatus::of(report.cluster, report.now);
     match (status.enabled, report.global.standby_cluster.is_some()) {
-        (true, false) => enabled(&status, report.cluster.leader_name().map(|name| name.as_str()), out),
+        (true, false) => {
+            enabled(&status, report.cluster.leader_name().map(|name| name.as_str()), out);
+            overrides(report, out);
+        }
         (true, true) => out.ok(Check::Backup, None, "none is taken while this is a standby cluster"),
         (false, false) if status.stopped => out.add(Grade::Critical, Check::Backup, None, STOPPED, STOPPED_ADVICE),
         (false, false) if keeps_no_wal(report) => {
@@ -38,6 +41,20 @@ fn keeps_no_wal(report: &ClusterReport<'_>) -> bool {
         && !known().any(|(_, archives)| archives)
         && report.members.iter().any(|it| it.setting("archive_mode").is_some_and(|mode| mode != "off"))
         && !clients.any(|name| WAL_STREAMERS.contains(&name))
+}
+
+/// The archive lag shows the effect only after a minute, and for a standby only after its promotion.
+fn overrides(report: &ClusterReport<'_>, out: &mut Findings) {
+    for member in &report.members {
+        let Some(server) = member.checkup.as_ref().map(|checkup| &checkup.server) else { continue };
+        let is_altered = |name: &&str| server.host.as_ref().is_some_and(|host| host.altered.contains_key(*name));
+        let Some(name) = ["archive_command", "archive_library"].into_iter().find(is_altered) else { continue };
+        let loses_wal = server.archives == Some(false) && report.cluster.leader_name() == Some(&member.member.name);
+        let grade = if loses_wal { Grade::Critical } else { Grade::Warning };
+        let text = format!("ALTER SYSTEM has set {name}, so WAL may not reach the backup repository");
+        let advice = "Run ALTER SYSTEM RESET for it on that member, and reload. Then run `patronictl backup now`.";
+        out.add(grade, Check::Archiving, Some(member.name()), text, advice);
+    }
 }
 
 fn restore(operation: &Operation, out: &mut Findings) {

@@ -120,6 +120,7 @@ fn damage(cluster: &Cluster) {
     cluster.wait("the lag", 40, || status(cluster)["archive_lag_seconds"].as_u64() > Some(0));
     assert_eq!(status(cluster)["archive_lacks"], lost);
     assert_eq!(cluster.nodes[0].send("POST", "/backup", &json!({"action": "archive"})).json()["archived"], false);
+    assert!(ctl(cluster, &["doctor"], 2).contains("ALTER SYSTEM has set archive_command"));
 
     // An empty directory is what remains of a lost mount.
     run(cluster, "mv repo unmounted && mkdir repo");
