@@ -115,7 +115,8 @@ impl Observer {
         let (store, scope, clock) = (config.store.map_err(text)?, config.scope.unwrap_or_default(), Clock::system());
         let dcs = dcs::connect_for_ctl(&store, &config.namespace, &scope, None, clock.clone()).map_err(text)?;
         let tls = ClientTls { ca_file: config.ctl.cacert, ..ClientTls::default() };
-        Ok(Self { dcs, store, http: HttpClient::new(HttpOptions { tls, basic_auth: None }), clock })
+        let http = HttpClient::new(HttpOptions { tls, basic_auth: None }).keeping_connections(clock.clone());
+        Ok(Self { dcs, store, http, clock })
     }
 
     /// Returns the cluster once this member is in service and the others have accepted it.
