@@ -102,5 +102,12 @@ fn the_uri_of_a_new_cluster_has_its_address() {
     lab.copy("db1", "/var/lib/postgresql/patroni/ca.crt", "db5", "ca.crt");
     connects(lab, "10.0.0.100");
     lab.ok("db5", "curl -s --cacert ca.crt https://db1:8008/metrics | grep '^patroni_vip_held.* 1$'");
+
+    // What doctor says about exposed passwords.
+    lab.sql("db1", "GRANT SELECT ON pg_authid TO patroni_rewind");
+    lab.ok("db1", "patronictl edit-config --force -p app.jwt_secret=sesame");
+    for text in ["REVOKE SELECT ON pg_catalog.pg_authid FROM patroni_rewind", "app.jwt_secret at GET /config"] {
+        lab.until("db1", &format!("(patronictl doctor || true) | grep '{text}'"));
+    }
     lab.ok("db1", "patroni leave --force; ! ip -o address | grep 10.0.0.100");
 }

@@ -1,17 +1,45 @@
-//! Checks that the pg_hba rules also hold for clients of the proxy.
+//! Checks that the pg_hba rules also hold for clients of the proxy, and that no password is exposed.
 
 use super::{Check, ClusterReport, Findings, Grade};
 use crate::config::hba::Gap;
+use crate::config::published;
 
 const ADVICE: &str = "Give the members' addresses no more than every client of the proxy may have, or set \
                       `proxy.unlisted_clients: strict` and use `patronictl dsn --direct`.";
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
+    published_secrets(report, out);
+    unused_grant(report, out);
     for member in &report.members {
         let gaps = member.checkup.iter().flat_map(|checkup| &checkup.server.proxy_hba_gaps).flatten();
         for gap in gaps.filter(|gap| !gap.needs_tls || member.setting("ssl") != Some("off")) {
             let grade = if gap.text.starts_with(Gap::INVALID_FILE) { Grade::Critical } else { Grade::Warning };
             out.add(grade, Check::PgHba, Some(member.name()), &gap.text, gap.advice.as_deref().unwrap_or(ADVICE));
         }
+    }
+}
+
+fn published_secrets(report: &ClusterReport<'_>, out: &mut Findings) {
+    if report.members.iter().filter_map(|member| member.checkup.as_ref()).all(|it| it.server.api_is_private) {
+        return;
+    }
+    let postgresql = report.cluster.config.as_ref().and_then(|config| config.data.get("postgresql"));
+    for text in postgresql.map(published::secrets).unwrap_or_default() {
+        out.add(Grade::Warning, Check::Passwords, None, text, published::REMEDY);
+    }
+}
+
+/// The agent grants this only in a cluster from `patroni init`.
+fn unused_grant(report: &ClusterReport<'_>, out: &mut Findings) {
+    let Some(membership) = report.cluster.enrolled() else { return };
+    if membership.servers().any(|(_, server)| server.ports.proxy_session.is_some()) {
+        return;
+    }
+    let leader = report.members.iter().find(|it| report.cluster.leader_name() == Some(&it.member.name));
+    if let Some((role, database)) = leader.and_then(|it| it.checkup.as_ref()?.server.service.authid_grant.as_ref()) {
+        let text = format!("{role} may read pg_authid, which only a session port needs, and no member has one");
+        let advice =
+            format!("Run `REVOKE SELECT ON pg_catalog.pg_authid FROM {role}` in database {database} on the primary.");
+        out.add(Grade::Warning, Check::Passwords, None, text, &advice);
     }
 }
