@@ -20,6 +20,9 @@ pub async fn review(
     let refusal = |reason| CtlError::message(format!("The configuration was not changed: {reason}"));
     let mut all = Review::default();
     let Some(mut change) = Change::between(before, after, version).map_err(refusal)? else { return Ok(all) };
+    if let Some(membership) = cluster.enrolled().filter(|membership| membership.adopted) {
+        all.gaps.extend(Change::agent_lockout(before, after, &membership.superuser));
+    }
     let answers = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
     let servers: Vec<_> = answers.iter().filter_map(|answer| Some(answer.read::<Checkup>()?.server)).collect();
     // Version 0.2.0 does not report the setting.

@@ -27,7 +27,25 @@ pub struct Review {
     pub gaps: BTreeSet<Gap>,
 }
 
+fn given(data: &Map<String, Value>, key: &str) -> Option<String> {
+    Some(Lines::deserialize(data.get("postgresql")?.get(key)?).ok()?.0.join("\n"))
+}
+
 impl Change {
+    /// The warning for an edit that begins to ask the agent of an adopted server for a password.
+    #[must_use]
+    pub fn agent_lockout(before: &Map<String, Value>, after: &Map<String, Value>, superuser: &str) -> Option<Gap> {
+        let asks = |data: &Map<String, Value>, key: &str| {
+            let text = given(data, key).or_else(|| given(data, "pg_hba"));
+            text.is_some_and(|text| parse::asks_password_locally(&text, superuser))
+        };
+        KEYS.into_iter().any(|key| asks(after, key) && !asks(before, key)).then(|| Gap {
+            text: format!("the agent would be locked out, unless you have given it the password of {superuser}"),
+            needs_tls: false,
+            advice: Some(format!("Add \"local all {superuser} peer\" as the first rule.")),
+        })
+    }
+
     /// Whether an edit concerns the rules.
     #[must_use]
     pub fn is_in(before: &Map<String, Value>, after: &Map<String, Value>) -> bool {
@@ -43,11 +61,8 @@ impl Change {
         after: &Map<String, Value>,
         version: Option<PgVersion>,
     ) -> Result<Option<Self>, String> {
-        let given = |data: &Map<String, Value>, key| {
-            Some(Lines::deserialize(data.get("postgresql")?.get(key)?).ok()?.0.join("\n"))
-        };
         let mut edits = Vec::new();
-        for key in KEYS.into_iter().filter(|key| given(before, *key) != given(after, *key)) {
+        for key in KEYS.into_iter().filter(|key| given(before, key) != given(after, key)) {
             let [old, new] = [before, after].map(|data| given(data, key).or_else(|| given(data, "pg_hba")));
             let Some(new) = new else { continue };
             parse::validate(old.as_deref().unwrap_or_default(), &new, version)

@@ -160,19 +160,22 @@ pub fn rejects_locally(line: &str, role: &str) -> bool {
     word(kind) == Some("local") && word(method) == Some("reject") && names_role
 }
 
-/// Whether the line requires a password for this login on the Unix socket.
+/// Whether the rules require a password of this user for the database `postgres` on the Unix socket.
 #[must_use]
-pub fn asks_password_locally(line: &str, role: &str, dbname: &str) -> bool {
-    let fields = fields(line);
-    let [kind, databases, users, method, ..] = fields.as_slice() else { return false };
-    let names_role = users.iter().any(|token| token.text == role || user(token) == Name::All);
-    let names_database = databases.iter().any(|token| match database(token) {
-        Name::All => true,
-        Name::SameUser => role == dbname,
-        _ => token.text == dbname,
-    });
-    let asks = matches!(word(method), Some("scram-sha-256" | "md5" | "password" | "ldap" | "pam" | "radius"));
-    word(kind) == Some("local") && asks && names_role && names_database
+pub fn asks_password_locally(text: &str, role: &str) -> bool {
+    for (_, fields) in lines(text) {
+        let [kind, databases, users, method, ..] = fields.as_slice() else { continue };
+        let names_role = users.iter().any(|token| token.text == role || user(token) == Name::All);
+        let names_database = databases.iter().any(|token| match database(token) {
+            Name::All => true,
+            Name::SameUser => role == "postgres",
+            _ => token.text == "postgres",
+        });
+        if word(kind) == Some("local") && names_role && names_database {
+            return matches!(word(method), Some("scram-sha-256" | "md5" | "password" | "ldap" | "pam" | "radius"));
+        }
+    }
+    false
 }
 
 /// Parses the content of a pg_hba.conf. Included files are not read.

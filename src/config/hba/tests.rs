@@ -269,3 +269,18 @@ async fn a_long_file_is_reviewed_without_pairing_all_names() {
     assert!(text.contains("pg_hba: u1 (database d1) from 10.0.0.0/8 will gain access"), "{text}");
     assert!(review(&lines, "host all all 10.0.0.1/32 md5", Unlisted::Auto).await.is_err());
 }
+
+#[test]
+fn a_new_password_for_the_agents_login_is_a_warning() {
+    for (before, after, warns) in [
+        ("local all all peer", "local all app peer; local all all md5", true),
+        ("local all all peer", "local postgres postgres peer; local all all md5", false),
+        ("local all all peer", "local shop all md5; host all all all md5", false),
+        ("local all all md5", "local all all scram-sha-256", false),
+    ] {
+        let [old, new] =
+            [before, after].map(|it| serde_json::json!({"postgresql": {"pg_hba": Vec::from_iter(it.split(';'))}}));
+        let warning = Change::agent_lockout(old.as_object().unwrap(), new.as_object().unwrap(), "postgres");
+        assert_eq!(warning.is_some(), warns, "{after}");
+    }
+}
