@@ -1,7 +1,7 @@
 //! The notes of one incident, and the conclusions from them.
 
 use super::note::{ANY_TIMELINE, Fact, Note, Resumed, Vacancy};
-use super::terms::Term;
+use super::terms::{Term, takes_notes};
 use super::{Cause, Incident, Other, Report, seconds_between};
 use crate::types::Wall;
 use jiff::SignedDuration;
@@ -63,15 +63,23 @@ impl<'n> Draft<'_, 'n> {
         self.resumed().is_some_and(|resumed| resumed.cause == Some(Cause::Restore))
     }
 
-    pub fn finish(&self) -> Option<Incident> {
-        let (resumed, ended_at) = (self.resumed(), self.new.map(|new| new.since));
-        let new_leader = self.new.map(|new| new.leader);
+    fn cause(&self) -> Cause {
         // Blocked commits do not stop a leader, but a crash recovery that takes too long does.
         let crash = self.blocked().map(|(_, cause)| cause).filter(|cause| *cause == Cause::BackendCrash);
         let reported = crash.or(self.stop().map(|(_, cause, _)| cause));
         // At the stop, it is not known yet whether the restore takes place.
         let reported = reported.filter(|cause| *cause != Cause::Operation || !self.ends_with_restore());
-        let cause = reported.or(resumed.and_then(|it| it.cause)).unwrap_or(Cause::LeaderLost);
+        // This leader would have reported stepping down, so the request has only ended the outage.
+        let would_report = self.old_leader().is_some_and(|leader| takes_notes(leader, self.all));
+        let ended_by = self.resumed().and_then(|resumed| resumed.cause);
+        let requested = ended_by.filter(|cause| *cause != Cause::ManualFailover || !would_report);
+        reported.or(requested).unwrap_or(Cause::LeaderLost)
+    }
+
+    pub fn finish(&self) -> Option<Incident> {
+        let (resumed, ended_at) = (self.resumed(), self.new.map(|new| new.since));
+        let new_leader = self.new.map(|new| new.leader);
+        let cause = self.cause();
         let has_writes = !self.new.is_some_and(Term::is_standby);
         let stopped = self.writes_stopped(ended_at);
         let writes_resumed_at = self.new.and_then(Term::began_at).filter(|_| has_writes);
@@ -90,6 +98,13 @@ impl<'n> Draft<'_, 'n> {
         };
         let subject =
             self.old_leader().or(new_leader.filter(|_| cause == Cause::Promotion)).unwrap_or("The last leader");
+        let what = match (cause, new_leader) {
+            (Cause::Switchover, None) => format!("{subject} stopped PostgreSQL for a switchover."),
+            (Cause::Switchover, Some(name)) if name == subject => {
+                format!("{subject} stopped PostgreSQL for a switchover, which did not take place.")
+            }
+            _ => cause.sentence(subject),
+        };
         let others =
             resumed.iter().flat_map(|it| &it.others).filter(|(member, _)| Some(member.as_str()) != self.old_leader());
         Some(Incident {
@@ -97,7 +112,7 @@ impl<'n> Draft<'_, 'n> {
             ended_at,
             planned: cause.is_planned(),
             cause,
-            summary: format!("{} {}{next}", cause.sentence(subject), interim.unwrap_or_default()),
+            summary: format!("{what} {}{next}", interim.unwrap_or_default()),
             requested_by: self.requested_by(cause),
             old_leader: self.old_leader().map(str::to_owned),
             new_leader: new_leader.map(str::to_owned),

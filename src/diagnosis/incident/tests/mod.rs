@@ -82,6 +82,28 @@ fn a_switchover_is_one_incident_even_if_the_clocks_differ() {
 }
 
 #[test]
+fn a_cancelled_switchover_hands_nothing_over() {
+    let restart = Fact::Resumed(Box::new(Resumed { timeline: Timeline(1), ..Resumed::default() }));
+    let incident = one(vec![stopped(101, Cause::Switchover), note(103, "a", restart)]);
+    assert_eq!(incident.summary, "a stopped PostgreSQL for a switchover, which did not take place. a is the primary.");
+}
+
+#[test]
+fn a_manual_failover_after_the_loss_of_the_leader_is_not_planned() {
+    let start = Resumed { timeline: Timeline(2), cause: Some(Cause::ManualFailover), ..Resumed::default() };
+    let leads = Note { member: "a".to_owned(), ..observed(1, "a", 1) };
+    for (mut notes, cause) in [
+        (vec![leads.clone()], Cause::LeaderLost),
+        (vec![leads, stopped(101, Cause::ManualFailover)], Cause::ManualFailover),
+        // A Python leader reports no stop.
+        (vec![observed(1, "a", 1)], Cause::ManualFailover),
+    ] {
+        notes.push(note(103, "b", Fact::Resumed(Box::new(start.clone()))));
+        assert_eq!(one(notes).cause, cause);
+    }
+}
+
+#[test]
 fn a_restore_discards_commits_whatever_has_stopped_the_leader() {
     let start =
         Resumed { timeline: Timeline(3), cause: Some(Cause::Restore), is_synchronous: true, ..Resumed::default() };
