@@ -1,11 +1,13 @@
 //! Keeps the notes from which incidents are put together, and exchanges them with the other members. The DCS is not
 //! involved, and no cycle waits for any of this.
 
+mod isolation;
 mod log;
 mod reports;
 mod webhook;
 mod webhook_command;
 
+pub use isolation::isolated_until;
 pub use log::IncidentLog;
 pub use webhook_command::WebhookTest;
 
@@ -49,6 +51,7 @@ impl IncidentService {
         actix::spawn(self.clone().keep_exchanging());
         actix::spawn(reports::report_incidents(self.clone(), self.gateway.clock().wall()));
         actix::spawn(reports::report_findings(self.clone()));
+        actix::spawn(isolation::report_isolation(Arc::clone(&self.gateway)));
         self
     }
 

@@ -4,9 +4,12 @@ use super::IncidentService;
 use super::webhook::{post, send};
 use crate::api::own_metrics;
 use crate::api::ui::collect::Collector;
+use crate::config::Settings;
 use crate::config::settings::WebhookFormat;
 use crate::diagnosis::incident::post::Content;
-use crate::diagnosis::incident::{Duty, Fact, FindingReports, Incident, Note, Report, Reporter, incidents, unposted};
+use crate::diagnosis::incident::{
+    Absences, Duty, Fact, FindingReports, Incident, Note, Report, Reporter, incidents, unposted,
+};
 use crate::types::digest::sha256;
 use crate::types::{Mono, Wall};
 use serde_json::{Value, json};
@@ -119,10 +122,14 @@ async fn later_incident(service: &IncidentService, after: Wall) {
 }
 
 /// The text is left out, because it has figures that change.
-fn hash(finding: &Value) -> u32 {
+pub(super) fn hash(finding: &Value) -> u32 {
     let identity = json!(["check", "member", "subject", "advice"].map(|key| finding.get(key)));
     let [a, b, c, d, ..] = sha256(identity.to_string().as_bytes());
     u32::from_be_bytes([a, b, c, d])
+}
+
+pub(super) fn check_period(settings: &Settings) -> Duration {
+    (settings.global.loop_wait * 3).clamp(Duration::from_secs(5), Duration::from_mins(1))
 }
 
 fn runs_checks(service: &IncidentService) -> bool {
@@ -136,8 +143,7 @@ fn runs_checks(service: &IncidentService) -> bool {
 pub(super) async fn report_findings(service: IncidentService) {
     let (gateway, mut state) = (&service.gateway, None);
     loop {
-        let period = gateway.snapshot().settings.global.loop_wait * 3;
-        sleep(period.clamp(Duration::from_secs(5), Duration::from_mins(1))).await;
+        sleep(check_period(&gateway.snapshot().settings)).await;
         if !runs_checks(&service) {
             state = None;
             continue;
@@ -146,6 +152,9 @@ pub(super) async fn report_findings(service: IncidentService) {
         let is_complete = !gateway.latest().store_failed;
         let Some(mut found) = collector.findings().await else { continue };
         found.retain(|finding| finding["grade"] == "critical");
+        if is_complete {
+            found.extend(sender.absent_standbys(&service));
+        }
         sender.run(&service, found.into_iter().map(|finding| (hash(&finding), finding)).collect(), is_complete).await;
     }
 }
@@ -154,11 +163,20 @@ pub(super) async fn report_findings(service: IncidentService) {
 #[derive(Default)]
 struct Sender {
     reports: FindingReports,
+    absences: Absences,
     /// When it first knew of each finding, for the IDs, and its content then.
     seen: BTreeMap<u32, (Wall, Value)>,
 }
 
 impl Sender {
+    fn absent_standbys(&mut self, service: &IncidentService) -> Vec<Value> {
+        let (snapshot, now) = (service.gateway.snapshot(), service.gateway.clock().mono());
+        let Some((cluster, _)) = &snapshot.cluster else { return Vec::new() };
+        let is_paused = snapshot.settings.global.pause;
+        let found = self.absences.findings(cluster, is_paused, now, |it| self.reports.is_accepted(hash(&json!(it))));
+        found.iter().map(|finding| json!(finding)).collect()
+    }
+
     async fn run(&mut self, service: &IncidentService, found: BTreeMap<u32, Value>, is_complete: bool) {
         let (settings, now) = (&Arc::clone(&service.gateway.snapshot().settings), service.gateway.clock().wall());
         let ended = self.reports.ended();

@@ -7,7 +7,7 @@ use crate::actors::client_manager::ClientManager;
 use crate::actors::config_store::{ConfigSource, ConfigStore};
 use crate::actors::coordinator::{Coordinator, Parts};
 use crate::actors::dcs_session::{AwaitStore, DcsSession};
-use crate::actors::incidents::IncidentService;
+use crate::actors::incidents::{IncidentService, isolated_until};
 use crate::actors::journal::Journal;
 use crate::actors::peers::PeerTransport;
 use crate::actors::rest::gateway::RestGateway;
@@ -113,6 +113,9 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
         find_site(blueprint.config.as_mut(), &blueprint.clock).await?;
         let settings = blueprint.config.settings();
         let session = build_session(&blueprint.store, &settings, &blueprint.clock).map_err(StartError::Store)?;
+        if settings.webhook.url.is_some() {
+            isolated_until(first_cluster(&session, &settings), settings.clone(), blueprint.clock.clone()).await?;
+        }
         let cluster = await_unique_name((blueprint.transport)(&settings).as_ref(), &session, &settings).await?;
         let waited = await_data_dir(blueprint.control.as_ref()).await;
         let cluster = if waited { first_cluster(&session, &settings).await? } else { cluster };

@@ -1,7 +1,7 @@
 //! Finds missing members: their keys have expired, but other keys in the DCS still refer to them.
 
 use super::{Check, ClusterReport, Findings, Grade};
-use crate::cluster::slot_name;
+use crate::cluster::{Cluster, slot_name};
 use crate::diagnosis::units::span;
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     // The `membership` check reports these, with their own remedy.
     let enrolled = report.cluster.enrolled().into_iter().flat_map(|membership| membership.members.keys());
     let enrolled: Vec<String> = enrolled.map(|name| slot_name(name)).collect();
-    for (name, trace) in absent(report).into_iter().filter(|(name, _)| !enrolled.contains(&slot_name(name))) {
+    for (name, trace) in absent(report.cluster).into_iter().filter(|(name, _)| !enrolled.contains(&slot_name(name))) {
         let text = format!("its key has expired, but {trace}: its agent has exited or cannot reach the DCS");
         let ttl = span(report.global.member_slots_ttl);
         let advice = format!(
@@ -31,9 +31,15 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     }
 }
 
+/// The servers without a member key. Only the `membership` key tells them from those that were removed.
+#[must_use]
+pub fn absent_standbys(cluster: &Cluster) -> Vec<String> {
+    let Some(membership) = cluster.enrolled() else { return absent(cluster).into_keys().collect() };
+    membership.servers().filter(|(name, _)| cluster.member(name).is_none()).map(|(name, _)| name.to_owned()).collect()
+}
+
 /// The missing members, each with the evidence for it. A missing leader is reported by the `leader` check.
-fn absent(report: &ClusterReport<'_>) -> BTreeMap<String, &'static str> {
-    let cluster = report.cluster;
+fn absent(cluster: &Cluster) -> BTreeMap<String, &'static str> {
     let leader = cluster.leader_name().map(|name| name.as_str());
     let is_there = |name: &str| cluster.member(name).is_some() || leader == Some(name);
     let synchronous: Vec<&str> = cluster

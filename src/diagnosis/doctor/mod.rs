@@ -17,6 +17,7 @@ mod settings;
 mod sites;
 mod vip;
 
+pub use absent::absent_standbys;
 pub use check::Check;
 pub use dcs::DcsReport;
 pub use host::takeover_warnings;

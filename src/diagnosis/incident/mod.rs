@@ -3,6 +3,7 @@
 mod continuity;
 mod draft;
 mod findings;
+mod lasting;
 mod loss;
 mod note;
 mod observer;
@@ -17,6 +18,7 @@ mod tests;
 
 pub use crate::ha::Cause;
 pub use findings::FindingReports;
+pub use lasting::{Absences, Isolation};
 pub use note::{Fact, Gap, Note, Resumed, Vacancy, merge, parse_notes};
 pub use observer::Observer;
 pub use report::{Duty, Report, Reporter, unposted};

@@ -109,6 +109,23 @@ fn alertmanager_gets_a_test_an_incident_a_finding_and_its_end() {
     cluster.wait("the end of the finding", 60, || has("full_page_writes is off") == Some(false));
 }
 
+#[apply(system_test)]
+#[needs(Full, Etcd)]
+fn a_running_and_a_starting_standby_post_an_outage_and_its_end() {
+    let receiver = Receiver::start();
+    let mut cluster = start("incidents-isolation", 3, &json!({"webhook": {"url": receiver.url}}));
+    assert_eq!(cluster.nodes[2].stop(), 0);
+    cluster.freeze_store();
+    cluster.nodes[2].start();
+    let count = |kind: &str| {
+        receiver.received(kind).iter().filter(|it| it["text"].to_string().contains("nor a primary")).count()
+    };
+    cluster.wait("a post of each member", 180, || count("finding") == 3);
+    cluster.thaw_store();
+    cluster.wait("their ends", 90, || count("resolved") == 3);
+    assert_eq!(count("finding"), 3);
+}
+
 /// Two agents, and Python Patroni as the third member.
 fn with_python(test: &str, receiver: &Receiver) -> Cluster {
     let bin = crate::common::installed::python_bin();
