@@ -358,6 +358,8 @@ paths:
                       changed_passwords: {type: array, items: {type: string}, description: The keys of postgresql.authentication whose roles have another password on this primary}
                       authid_grant: {type: array, items: {type: string}, description: The rewind role and the database in which it may read pg_authid}
                       restart_seconds: {type: integer, nullable: true, description: RestartSec of the agent's systemd unit}
+                      reached_limits: {type: array, items: {type: string}, description: The roles and databases that have reached their CONNECTION LIMIT}
+                      primary_only_rule: {type: string, nullable: true, description: A pg_hba rule of the primary that admits logins which a replica rejects}
                       commits_stall: {type: boolean, description: Commits wait for standbys that confirm nothing}
                   host:
                     type: object
@@ -376,6 +378,15 @@ paths:
                       installed_agent: {type: string, nullable: true, description: Null unless the agent's file has been replaced}
                   proxy_unlisted_clients: {type: string, enum: [Auto, Admit, Refuse, Strict], description: Absent without a proxy}
                   api_is_private: {type: boolean, description: Every request needs a client certificate}
+                  startup:
+                    type: object
+                    description: What would keep the member from starting again
+                    properties:
+                      config_error: {type: string, nullable: true, description: Where the configuration files have an error}
+                      missing_programs: {type: array, items: {type: string}}
+                      disabled_unit: {type: string, nullable: true, description: The systemd unit that is not started at boot}
+                      removable_package: {type: string, nullable: true, description: The package that apt autoremove may delete}
+                  has_webhook: {type: boolean}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   vip:
                     type: object

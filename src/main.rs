@@ -340,7 +340,8 @@ fn blueprint(mut config: Config, configfile: Option<&Path>, log: &Logging) -> an
         None => Journal::in_memory(),
     };
     let (queue, follower) = (log.clone(), log.clone());
-    let server = postgres::Server::new(settings.clone(), clock.clone());
+    let mut server = postgres::Server::new(settings.clone(), clock.clone());
+    server.check_files_of(config.clone());
     let guard = internal::guard_line(&settings, configfile, &server.instance.bin("postgres"), clock.clone())?;
     Ok(Blueprint {
         clock: clock.clone(),

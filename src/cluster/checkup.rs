@@ -1,5 +1,6 @@
 //! The response to `GET /doctor`: facts about the host and the server that only the local agent can collect.
 
+use super::host::StartupCheckup;
 use crate::types::{PgVersion, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,11 @@ pub struct ServerCheckup {
     pub host: Option<HostCheckup>,
     #[serde(default)]
     pub versions: Versions,
+    #[serde(default)]
+    pub startup: StartupCheckup,
+    /// Whether `webhook.url` is set; `None` from an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_webhook: Option<bool>,
     /// `None` without a proxy that applies pg_hba.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_unlisted_clients: Option<crate::config::hba::Unlisted>,
@@ -107,6 +113,10 @@ pub struct ServiceCheckup {
     pub restart_seconds: Option<u64>,
     /// On a primary, the keys of `postgresql.authentication` whose roles have a password other than the configured one.
     pub changed_passwords: Vec<String>,
+    /// What has reached its `CONNECTION LIMIT`, such as "role app".
+    pub reached_limits: Vec<String>,
+    /// A pg_hba rule of the primary that admits logins which a replica rejects.
+    pub primary_only_rule: Option<String>,
     /// The quoted rewind role and the database, if that role was granted access to `pg_authid` there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub authid_grant: Option<(String, String)>,

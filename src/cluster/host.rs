@@ -1,4 +1,4 @@
-//! A host of a cluster that `patroni init` created: what its membership directory holds, and the work on it.
+//! A member's host: whether it would start again and, after `patroni init`, its membership directory and the work on it.
 
 use super::membership::{Certificate, Membership, Ports, Rotated};
 use serde::{Deserialize, Serialize};
@@ -63,4 +63,17 @@ pub struct Order {
     pub member: String,
     /// It is for the member's new key.
     pub is_next: bool,
+}
+
+/// What would keep the member from starting again.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StartupCheckup {
+    /// Where the configuration files, as they are now, have an error.
+    pub config_error: Option<String>,
+    pub missing_programs: Vec<String>,
+    /// The agent's systemd unit, if it is not started at boot.
+    pub disabled_unit: Option<String>,
+    /// The server's package, if `apt autoremove` may delete it.
+    pub removable_package: Option<String>,
 }

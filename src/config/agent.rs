@@ -132,6 +132,21 @@ impl Config {
         Ok(true)
     }
 
+    /// The file or directory; `None`: environment only.
+    #[must_use]
+    pub fn path(&self) -> Option<&Path> {
+        self.path.as_deref()
+    }
+
+    /// Rereads the local layers as a start would, and changes nothing.
+    ///
+    /// # Errors
+    /// The layers are unreadable or invalid.
+    pub fn check_files(&self) -> Result<(), ConfigError> {
+        let Some(path) = &self.path else { return Ok(()) };
+        build::settings(&Local::from_path(path, &self.environment)?, &Map::new(), self.stores).map(drop)
+    }
+
     /// Applies a dynamic configuration and returns whether anything changed. An invalid value is replaced by its
     /// default or the nearest bound, with a warning.
     ///

@@ -17,6 +17,16 @@ pub fn directory(config: &Path) -> Option<PathBuf> {
     Local::default().with_files(config).ok()?.membership_dir()
 }
 
+/// Whether a configuration has this section, even if it can no longer be parsed.
+#[must_use]
+pub fn is_in(config: &Path) -> bool {
+    let has_line = |text: String| text.lines().any(|line| line.trim_start().starts_with("membership"));
+    match Local::default().with_files(config) {
+        Ok(local) => local.membership_dir().is_some(),
+        Err(_) => std::fs::read_to_string(config).is_ok_and(has_line),
+    }
+}
+
 /// Reads the section, and puts its rules before those of the operator.
 pub(super) fn read(section: &Section<'_>, postgresql: &mut Postgresql) -> MembershipSettings {
     let lines = |key: &str| section.get::<Lines>(key).map(|lines| lines.0).unwrap_or_default();
@@ -55,6 +65,15 @@ mod tests {
             let mut lines = vec!["local all app reject".to_owned(), last.to_owned()];
             super::admit_agent(&mut lines, "postgres");
             assert_eq!(lines[position], "local all \"postgres\" peer");
+        }
+    }
+
+    #[test]
+    fn a_members_file_is_recognized_despite_a_syntax_error() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, is_in) in [("membership: {dir: /d}", true), ("membership:\n dir: [", true), ("scope: [", false)] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(super::is_in(file.path()), is_in, "{text}");
         }
     }
 }

@@ -29,8 +29,8 @@ pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
         || variable(environment::CONFIGURATION).is_some()
         || CtlConfig::default_path(|name| std::env::var(name).ok()).is_some_and(|path| path.exists());
     // Only a file from `init` or `join` is used unasked. Any other could change the meaning of existing scripts.
-    let of_member = || (!is_configured).then(|| membership::directory(Path::new(CONFIG_FILE))).flatten();
-    let file = file.or_else(|| of_member().map(|_| CONFIG_FILE.into()));
+    let file =
+        file.or_else(|| (!is_configured && membership::is_in(Path::new(CONFIG_FILE))).then(|| CONFIG_FILE.into()));
     let config = CtlConfig::load(file.as_deref().map(Path::new), text_variables(), url.as_deref(), dcs::STORES);
     let config = config.map_err(|e| CtlError::message(e.to_string()))?;
     let extent = extent(cli, config.citus.as_ref().map(|citus| citus.group));

@@ -92,6 +92,11 @@ impl Server {
         }
     }
 
+    /// Makes each checkup verify that the files of this configuration can still be loaded.
+    pub fn check_files_of(&mut self, config: crate::config::Config) {
+        self.checkups.config = Some(Arc::new(config));
+    }
+
     /// Call this before a server or `pg_rewind` runs on the data directory.
     async fn prepare_directory(&self) {
         directory::repair_mode(&self.instance);

@@ -62,6 +62,13 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
     let unit = "/etc/systemd/system/patroni.service";
     lab.ok("db2", &format!("mkdir {unit}.d; printf '[Service]\\nRestartSec=15s\\n' >{unit}.d/slow.conf"));
     assert_eq!(lab.until("db1", "(patronictl doctor || true) | grep -o 'unit of db.'"), "unit of db2\n");
+
+    lab.ok("db2", "systemctl disable patroni; echo 'tags: a: b' >>/etc/patroni/patroni.yml");
+    lab.refused("db2", "patronictl list", "/etc/patroni/patroni.yml, line");
+    lab.sql("db1", "ALTER DATABASE postgres CONNECTION LIMIT 1");
+    for finding in ["unit of db2.*disabled", "configuration of db2.*patroni.yml", "logins of db2.*CONNECTION LIMIT"] {
+        lab.until("db1", &format!("(patronictl doctor || true) | grep '{finding}'"));
+    }
 }
 
 #[apply(system_test)]

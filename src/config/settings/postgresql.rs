@@ -145,7 +145,11 @@ impl Settings {
             return Arc::clone(self);
         };
         let RoleSettings { parameters, recovery_conf, pg_hba, pg_ident } = own;
-        let postgresql = Postgresql { parameters, recovery_conf, pg_hba, pg_ident, ..self.postgresql.clone() };
+        let common = self.postgresql.clone();
+        let mut postgresql = Postgresql { parameters, recovery_conf, pg_hba, pg_ident, ..common };
+        // The checkup of a standby compares its rules with those of a primary.
+        let Postgresql { parameters, recovery_conf, pg_hba, pg_ident, .. } = common;
+        postgresql.by_role.primary.get_or_insert(RoleSettings { parameters, recovery_conf, pg_hba, pg_ident });
         Arc::new(Self { postgresql, ..Self::clone(self) })
     }
 }

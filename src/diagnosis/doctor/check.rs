@@ -34,6 +34,7 @@ checks! {
     Certificate = "certificate",
     Clocks = "clocks",
     Commits = "commits",
+    Configuration = "configuration",
     Disk = "disk",
     Examination = "examination",
     Failover = "failover",
@@ -72,6 +73,7 @@ checks! {
     Verification = "verification",
     VirtualIp = "virtual IP",
     Watchdog = "watchdog",
+    Webhook = "webhook",
 }
 
 impl fmt::Display for Check {

@@ -35,7 +35,8 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
         let if_needed = if is_everywhere { Grade::Warning } else { Grade::Critical };
         let (grade, advice) = match problem.kind {
             Kind::Database => {
-                (Grade::Critical, "Install the locale or library on that host, and restart its PostgreSQL.")
+                let install = "Install the locale or library on that host, and restart its PostgreSQL.";
+                (Grade::Critical, super::service::disk_advice(&problem.text).unwrap_or(install))
             }
             Kind::Collation => (if_needed, "Install the locale on that host, and restart its PostgreSQL."),
             Kind::Library => (
@@ -65,7 +66,13 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
     }
     if host.unchecked_databases > 0 {
         let text = format!("{} databases are not checked yet", host.unchecked_databases);
-        out.add(Grade::Unknown, Check::Host, name, text, "Run `patronictl doctor`: each run continues with them.");
+        out.add(
+            Grade::Unknown,
+            Check::Host,
+            name,
+            text,
+            "Run `patronictl doctor`. If they remain, look for a waiting login in pg_locks.",
+        );
     }
     match host.forbidden_databases {
         _ if out.0.len() > before => {}
@@ -136,5 +143,15 @@ mod tests {
             "WARNING installed version b: agent 1.0 is running, and 1.1 is installed",
         ];
         assert_eq!(sick(|report| server(report, 1).versions = versions), wanted);
+    }
+
+    #[test]
+    fn a_full_disk_needs_no_locale() {
+        for (text, advice) in [("FATAL: could not write init file", "Free up"), ("incompatible locale", "Install")] {
+            let problems = vec![HostProblem { kind: Kind::Database, text: text.into() }];
+            assert!(
+                takeover_warnings("a", &HostCheckup { problems, ..HostCheckup::default() }, None)[0].contains(advice)
+            );
+        }
     }
 }

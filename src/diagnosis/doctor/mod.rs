@@ -15,6 +15,7 @@ mod membership;
 mod service;
 mod settings;
 mod sites;
+mod startup;
 mod vip;
 
 pub use absent::absent_standbys;
@@ -179,6 +180,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
     host::examine(report, &mut findings);
+    startup::examine(report, &mut findings);
     archive::examine(report, &mut findings);
     backups::examine(report, &mut findings);
     dcs::examine(&report.dcs, &mut findings);

@@ -5,6 +5,9 @@ use crate::ha::sync::names;
 use serde::Serialize;
 use serde_json::Value;
 
+const BLOCKS_DIRECT_CLIENTS: &str =
+    "; with the direct URI, libpq and asyncpg stop at this standby if it is listed before the primary";
+
 /// What commits wait for, according to the primary's PostgreSQL. The `sync` key may differ during a change.
 #[derive(Debug, Serialize)]
 pub struct Commits {
@@ -62,7 +65,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     // The check `member` reports the others.
     for member in report.members.iter().filter(|member| member.told("state").is_some_and(|state| state == "running")) {
         let leads = report.cluster.leader_name() == Some(&member.member.name);
-        logins(member, if leads { Grade::Critical } else { Grade::Warning }, out);
+        logins(member, leads, out);
         if leads {
             commits(report, member, out);
             passwords(report, member, out);
@@ -70,21 +73,42 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     }
 }
 
-fn logins(member: &MemberReport<'_>, grade: Grade, out: &mut Findings) {
+/// The advice if a login has failed for want of disk space. PostgreSQL does not translate this message.
+pub(super) fn disk_advice(login_error: &str) -> Option<&'static str> {
+    login_error
+        .contains("could not write init file")
+        .then_some("Free up space on its data disk, or enlarge the volume.")
+}
+
+fn logins(member: &MemberReport<'_>, leads: bool, out: &mut Findings) {
     let Some(checkup) = &member.checkup else { return };
-    let (service, name) = (&checkup.server.service, Some(member.name()));
+    let (service, name, before) = (&checkup.server.service, Some(member.name()), out.0.len());
+    let (grade, effect) = if leads { (Grade::Critical, "") } else { (Grade::Warning, BLOCKS_DIRECT_CLIENTS) };
+    let mut refuses =
+        |cause: &str, advice: &str| out.add(grade, Check::Logins, name, format!("{cause}{effect}"), advice);
     if let Some(error) = &service.login_error {
         let advice =
             "Read its PostgreSQL log. If all connections are in use, end idle sessions or raise max_connections.";
-        return out.add(grade, Check::Logins, name, format!("PostgreSQL refuses a new connection: {error}"), advice);
+        return refuses(&format!("PostgreSQL refuses a new connection: {error}"), disk_advice(error).unwrap_or(advice));
+    }
+    if !leads {
+        for limited in &service.reached_limits {
+            let advice = "Raise the limit, give the readers a role of their own, or connect through the proxy.";
+            refuses(&format!("{limited} has reached its CONNECTION LIMIT"), advice);
+        }
+        if let Some(rule) = &service.primary_only_rule {
+            let advice = "Admit them in postgresql.pg_hba_replica too, or connect through the proxy.";
+            refuses(&format!("its pg_hba rejects logins that the primary admits by \"{rule}\""), advice);
+        }
     }
     let Some((used, limit)) = service.connections else { return };
     let text = format!("{used} of {limit} connections are in use");
-    if used < limit {
-        return out.ok(Check::Logins, name, text);
+    if used >= limit {
+        let advice = "End idle sessions (see pg_stat_activity), make the pools smaller, or raise max_connections.";
+        refuses(&format!("{text}, so applications cannot log in"), advice);
+    } else if out.0.len() == before {
+        out.ok(Check::Logins, name, text);
     }
-    let advice = "End idle sessions (see pg_stat_activity), make the pools smaller, or raise max_connections.";
-    out.add(grade, Check::Logins, name, format!("{text}, so applications cannot log in"), advice);
 }
 
 fn passwords(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Findings) {
@@ -169,5 +193,17 @@ mod tests {
         assert!(using(0, 97).starts_with("CRITICAL logins a") && using(1, 98).starts_with("WARNING logins b"));
         let refused = sick(|report| server(report, 0).service.login_error = Some("too many".into()));
         assert_eq!(refused, ["CRITICAL logins a: PostgreSQL refuses a new connection: too many"]);
+    }
+
+    #[test]
+    fn a_standby_that_rejects_some_logins_is_named_with_the_effect() {
+        let found = sick(|report| {
+            for member in 0..2 {
+                let service = &mut server(report, member).service;
+                (service.reached_limits, service.primary_only_rule) = (vec!["role app".into()], Some("x".into()));
+            }
+        });
+        assert!(found.len() == 2 && found[0].contains("role app") && found[1].contains("pg_hba"), "{found:?}");
+        assert!(found.iter().all(|it| it.starts_with("WARNING logins b") && it.contains("libpq")));
     }
 }

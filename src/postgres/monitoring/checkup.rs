@@ -1,10 +1,11 @@
 //! Checks disks, certificates, slots and settings for `patronictl doctor`. Runs only on request, with timeouts.
 
 use super::logins::Logins;
-use super::{host, service};
+use super::{host, service, startup};
 use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse, VipCheckup};
-use crate::config::Settings;
 use crate::config::backup::discards;
+use crate::config::settings::RoleSettings;
+use crate::config::{Config, Settings, hba};
 use crate::net::tls::{Holds, expiry};
 use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::{SqlError, Stage};
@@ -95,6 +96,8 @@ struct Slot {
 /// What one checkup leaves for the next.
 #[derive(Default)]
 pub struct Memory {
+    /// Its files are checked again.
+    pub config: Option<Arc<Config>>,
     reading_files: Arc<AtomicBool>,
     logins: Logins,
     visits: host::Visits,
@@ -113,6 +116,7 @@ pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, mem
     let debian_warning = registration.filter(|it| major.is_some_and(|major| major != it.major)).map(|it| it.warning());
     let mut found =
         ServerCheckup { dropped_parameters, debian_warning, memory: crate::sys::memory(), ..ServerCheckup::default() };
+    found.has_webhook = Some(instance.settings().webhook.url.is_some());
     let address = instance.settings().vip.address;
     found.vip =
         address.map(|address| VipCheckup { address, held: vip::is_local(address), managed: vip::is_claimed(address) });
@@ -158,13 +162,24 @@ async fn read_files(instance: &Instance, control: &ControlFile, memory: &Memory,
         Ok(None) | Err(_) => found.missing.push("control data: the control file cannot be read".to_owned()),
     }
     let places = Places::of(instance, &found.settings);
-    match files(places, Arc::clone(&memory.reading_files)).await {
-        Ok((disks, certificates, missing)) => {
+    let (config, settings) = (memory.config.clone(), instance.settings());
+    let programs = startup::PROGRAMS.map(|program| instance.bin(program));
+    let look = move || (look_at(&places), startup::look(config.as_deref(), &programs), primary_only_rule(&settings));
+    match files(look, Arc::clone(&memory.reading_files)).await {
+        Ok(((disks, certificates, missing), startup, rule)) => {
+            (found.startup, found.service.primary_only_rule) = (startup, rule);
             (found.disks, found.certificates) = (disks, certificates);
             found.missing.extend(missing);
         }
         Err(reason) => found.missing.push(format!("disks and certificates: {reason}")),
     }
+}
+
+fn primary_only_rule(settings: &Settings) -> Option<String> {
+    let postgresql = &settings.postgresql;
+    let text =
+        |role: Option<&RoleSettings>| Some(role.map_or(&postgresql.pg_hba, |it| &it.pg_hba).as_ref()?.join("\n"));
+    hba::primary_only_rule(&text(postgresql.by_role.primary.as_ref())?, &text(postgresql.by_role.replica.as_ref())?)
 }
 
 async fn ask(instance: &Instance, logins: &Logins, found: &mut ServerCheckup) -> Result<Session, SqlError> {
@@ -249,12 +264,15 @@ fn configured(settings: &Settings) -> Vec<(String, PathBuf)> {
 type Seen = (Vec<Disk>, Vec<CertificateFile>, Vec<String>);
 
 /// Checks the files on another thread, since a disk may hang. No second thread is started while one is blocked.
-async fn files(places: Places, busy: Arc<AtomicBool>) -> Result<Seen, String> {
+async fn files<T: Send + 'static>(
+    look: impl FnOnce() -> T + Send + 'static,
+    busy: Arc<AtomicBool>,
+) -> Result<T, String> {
     if busy.swap(true, Ordering::SeqCst) {
         return Err("an earlier disk check has not finished".to_owned());
     }
     let look = tokio::task::spawn_blocking(move || {
-        let seen = look_at(&places);
+        let seen = look();
         busy.store(false, Ordering::SeqCst);
         seen
     });
@@ -315,17 +333,17 @@ mod tests {
     #[tokio::test]
     async fn a_hung_disk_gets_no_second_check() {
         let dir = tempfile::tempdir().unwrap();
-        let places = || Places {
+        let places = Places {
             data: dir.path().to_owned(),
             wal: dir.path().to_owned(),
             certificates: vec![("restapi.certfile".to_owned(), dir.path().join("none.pem"))],
         };
         let busy = Arc::new(AtomicBool::new(false));
-        let (disks, certificates, missing) = files(places(), Arc::clone(&busy)).await.unwrap();
+        let (disks, certificates, missing) = files(move || look_at(&places), Arc::clone(&busy)).await.unwrap();
         assert!(missing.is_empty() && disks.len() == 1 && disks[0].total >= disks[0].free && disks[0].total > 0);
         assert!(certificates[0].error.as_ref().is_some_and(|e| e.contains("none.pem")), "{certificates:?}");
         busy.store(true, Ordering::SeqCst);
-        assert!(files(places(), Arc::clone(&busy)).await.unwrap_err().contains("has not finished"));
+        assert!(files(|| (), Arc::clone(&busy)).await.unwrap_err().contains("has not finished"));
         let gone = Places { wal: dir.path().join("no"), data: dir.path().join("no"), certificates: Vec::new() };
         assert_eq!(look_at(&gone).2.len(), 1);
     }

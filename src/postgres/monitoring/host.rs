@@ -134,9 +134,9 @@ impl Visits {
     }
 }
 
-/// Whether the SQLSTATE is one that a missing locale or library causes, and not load or a concurrent change.
+/// Whether the SQLSTATE is one that a missing locale, library or disk space causes, and not load or a concurrent change.
 fn is_caused_by_host(error: &SqlError) -> bool {
-    ["22023", "58P01", "0A000", "XX000"].iter().any(|code| error.is(code))
+    ["22023", "58P01", "0A000", "XX000", "53100"].iter().any(|code| error.is(code))
 }
 
 async fn visit(instance: &Instance, logins: &Logins, database: &str) -> Result<Visit, SqlError> {

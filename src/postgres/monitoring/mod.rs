@@ -6,6 +6,7 @@ mod last_record;
 mod logins;
 mod outage_probe;
 mod service;
+mod startup;
 pub mod status;
 pub(super) mod sync_wait_probe;
 mod timeline_start;

@@ -21,6 +21,13 @@ const CONNECTIONS: &str = "SELECT pg_catalog.count(*) - 1, \
         WHERE name IN ('max_connections', 'superuser_reserved_connections', 'reserved_connections')) \
     FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' \
         OR backend_type = 'walsender' AND pg_catalog.current_setting('server_version_num')::int < 120000";
+/// A limit of 0 forbids logins on purpose, and on the primary too.
+const REACHED_LIMITS: &str = "WITH clients AS (SELECT usesysid, datid FROM pg_catalog.pg_stat_activity \
+        WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid()) \
+    SELECT pg_catalog.concat('role ', rolname) FROM pg_catalog.pg_roles r WHERE rolconnlimit > 0 AND NOT rolsuper \
+        AND rolconnlimit <= (SELECT pg_catalog.count(*) FROM clients WHERE usesysid = r.oid) \
+    UNION SELECT pg_catalog.concat('database ', datname) FROM pg_catalog.pg_database d WHERE datconnlimit > 0 \
+        AND datconnlimit <= (SELECT pg_catalog.count(*) FROM clients WHERE datid = d.oid) ORDER BY 1";
 /// The oldest statement that waits for a standby, with the standbys' positions; null if there is none.
 const WAITING: &str = "SELECT pg_catalog.min(query_start)::text || \
         (SELECT COALESCE(pg_catalog.sum((write_lsn - '0/0') + (replay_lsn - '0/0')), 0)::text \
@@ -41,13 +48,15 @@ pub(super) async fn look(session: &Session, postgresql: &Postgresql) -> Result<S
     let restart_seconds = tokio::task::spawn_blocking(|| restart_seconds(Path::new(UNIT))).await.unwrap_or_default();
     let changed_passwords = changed_passwords(session, postgresql).await?;
     let authid_grant = authid_grant(session, postgresql).await?;
+    let reached_limits = session.query(REACHED_LIMITS).await?.iter().filter_map(|row| row.parse(0)).collect();
     Ok(ServiceCheckup {
-        login_error: None,
         connections,
         commits_stall,
         restart_seconds,
         changed_passwords,
         authid_grant,
+        reached_limits,
+        ..ServiceCheckup::default()
     })
 }
 

@@ -1,0 +1,67 @@
+//! Checks whether each member would start again, and would post to the webhook as the leader.
+
+use super::{Check, ClusterReport, Findings, Grade};
+use crate::cluster::host::StartupCheckup;
+
+pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
+    let servers = || report.members.iter().filter_map(|it| Some((it.name(), &it.checkup.as_ref()?.server)));
+    let with_webhook = servers().find(|(_, server)| server.has_webhook == Some(true));
+    for (name, server) in servers() {
+        startup(Some(name), &server.startup, out);
+        if let (Some((other, _)), Some(false)) = (with_webhook, server.has_webhook) {
+            let advice =
+                format!("Copy the section webhook from the file of {other}, and run `patronictl reload CLUSTER`.");
+            let text = "it has no webhook, so nothing is posted while it is the leader";
+            out.add(Grade::Warning, Check::Webhook, Some(name), text, &advice);
+        }
+    }
+}
+
+fn startup(name: Option<&str>, found: &StartupCheckup, out: &mut Findings) {
+    if let Some(error) = &found.config_error {
+        let text = format!("its agent can neither reload nor start again: {error}");
+        let advice = "Correct the file. `patroni --validate-config -i FILE` on that host shows the error.";
+        out.add(Grade::Warning, Check::Configuration, name, text, advice);
+    }
+    if !found.missing_programs.is_empty() {
+        let text = format!("PostgreSQL cannot start without these programs: {}", found.missing_programs.join(", "));
+        let advice = "Install the server's package again, or correct postgresql.bin_dir.";
+        out.add(Grade::Critical, Check::Packages, name, text, advice);
+    }
+    if let Some(package) = &found.removable_package {
+        let text = format!("apt autoremove will delete {package} as soon as no other package depends on it");
+        out.add(Grade::Warning, Check::Packages, name, text, &format!("Run `sudo apt-mark manual {package}` there."));
+    }
+    if let Some(unit) = &found.disabled_unit {
+        let text = format!("{unit} is disabled, so the agent does not start after a reboot");
+        out.add(Grade::Warning, Check::Unit, name, text, &format!("Run `sudo systemctl enable {unit}` there."));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{server, sick};
+    use super::*;
+
+    #[test]
+    fn what_prevents_a_start_is_reported() {
+        let some = || Some("x".to_owned());
+        let startup = StartupCheckup {
+            config_error: some(),
+            missing_programs: Vec::from_iter(some()),
+            disabled_unit: some(),
+            removable_package: some(),
+        };
+        let found = sick(|report| server(report, 1).startup = startup);
+        let heads = Vec::from_iter(found.iter().filter_map(|line| line.split(" b:").next()));
+        assert_eq!(heads, ["CRITICAL packages", "WARNING configuration", "WARNING packages", "WARNING unit"]);
+    }
+
+    #[test]
+    fn a_webhook_is_missed_only_if_another_member_has_one() {
+        for (a, b, count) in [(true, Some(false), 1), (true, Some(true), 0), (true, None, 0), (false, Some(false), 0)] {
+            let found = sick(|report| (server(report, 0).has_webhook, server(report, 1).has_webhook) = (Some(a), b));
+            assert!(found.len() == count && found.iter().all(|it| it.starts_with("WARNING webhook b")), "{found:?}");
+        }
+    }
+}
