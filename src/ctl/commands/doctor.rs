@@ -1,6 +1,6 @@
 //! `patronictl doctor`.
 
-use crate::cluster::{CertificateFile, Cluster};
+use crate::cluster::{CertificateFile, Checkup, Cluster, HostCheckup};
 use crate::config::Global;
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
@@ -18,6 +18,9 @@ use crate::net::tls::{Holds, expiry};
 use futures_util::future::join_all;
 use serde_json::Map;
 use std::time::Duration;
+
+/// A busy member can miss its deadline once.
+const MAX_IDLE_ROUNDS: u32 = 2;
 
 /// Examines a cluster. The exit code is that of the worst finding, or 3 if the cluster could not be examined.
 pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlError> {
@@ -39,7 +42,8 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     let dcs = check_dcs(context, &name).await?;
     let mut examined = Vec::new();
     for (group, cluster) in clusters.iter() {
-        let report = ClusterReport { expected: args.expect, ..gather(context, cluster, store, &dcs).await };
+        let mut report = ClusterReport { expected: args.expect, ..gather(context, cluster, store, &dcs).await };
+        check_remaining_databases(context, &mut report.members).await;
         examined.push((group, examine(&report)));
     }
     let grade = worst(examined.iter().flat_map(|(_, findings)| findings));
@@ -112,6 +116,43 @@ async fn gather<'c>(
     }
 }
 
+/// An agent visits only some databases for each request, so it is asked again as long as that makes progress.
+async fn check_remaining_databases(context: &mut Context<'_>, reports: &mut [MemberReport<'_>]) {
+    let hosts = reports.iter_mut().filter_map(|it| Some((it.member, it.checkup.as_mut()?.server.host.as_mut()?)));
+    let mut open: Vec<_> = hosts.map(|(member, host)| (member, Visits { host, idle_rounds: 0 })).collect();
+    loop {
+        open.retain(|(_, visits)| visits.continues());
+        let Some(left) = open.iter().map(|(_, visits)| visits.host.unchecked_databases).max() else { return };
+        // Monitoring expects the summary in the first line.
+        if context.console.is_terminal() {
+            context.console.complain(&format!("Checking the databases: {left} left"));
+        }
+        let members: Vec<_> = open.iter().map(|(member, _)| *member).collect();
+        for ((_, visits), answer) in open.iter_mut().zip(ask::all(context, &members, "doctor", LOOK_TIMEOUT).await) {
+            visits.update(answer.read::<Checkup>().and_then(|checkup| checkup.server.host));
+        }
+    }
+}
+
+/// The most complete result of one member.
+struct Visits<'r> {
+    host: &'r mut HostCheckup,
+    idle_rounds: u32,
+}
+
+impl Visits<'_> {
+    fn continues(&self) -> bool {
+        self.host.unchecked_databases > 0 && self.idle_rounds < MAX_IDLE_ROUNDS
+    }
+
+    fn update(&mut self, next: Option<HostCheckup>) {
+        match next.filter(|next| next.unchecked_databases < self.host.unchecked_databases) {
+            Some(next) => (*self.host, self.idle_rounds) = (next, 0),
+            None => self.idle_rounds += 1,
+        }
+    }
+}
+
 /// The certificates that patronictl itself uses.
 fn own_certificates(context: &Context<'_>) -> Vec<CertificateFile> {
     let file = |(setting, path): (&str, &std::path::PathBuf)| {
@@ -124,4 +165,22 @@ fn own_certificates(context: &Context<'_>) -> Vec<CertificateFile> {
     let ctl = context.ctl();
     let files = [("ctl.certfile", &ctl.certfile), ("ctl.cacert", &ctl.cacert)];
     files.into_iter().filter_map(|(setting, path)| Some(file((setting, path.as_ref()?)))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_are_checked_while_that_makes_progress() {
+        let with = |unchecked_databases| HostCheckup { unchecked_databases, ..HostCheckup::default() };
+        for (rounds, left) in [(&[Some(87), None, Some(1), Some(1), Some(0)][..], 0), (&[Some(1), Some(99), None], 1)] {
+            let mut visits = Visits { host: &mut with(88), idle_rounds: 0 };
+            for round in rounds {
+                assert!(visits.continues());
+                visits.update(round.map(with));
+            }
+            assert!(!visits.continues() && visits.host.unchecked_databases == left);
+        }
+    }
 }
