@@ -38,6 +38,7 @@ pub use node::{Node, NodeError};
 pub use options::NodeOptions;
 pub use security::{REMOVED, Security};
 pub use settings::{KIND, RaftPace, RaftSettings};
+pub use store::TOO_LARGE;
 pub use wire::Wire;
 
 use super::key_value::KeyValueStore;

@@ -18,6 +18,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// The limit of etcd. Much larger entries delay heartbeats and reads until the store stops responding.
+const MAX_VALUE_BYTES: usize = 1536 << 10;
+/// How much one write may add to a value that an earlier version has stored above the limit.
+const MAX_GROWTH_BYTES: usize = 64 << 10;
+/// The end of the error message for such a value.
+pub const TOO_LARGE: &str = "the embedded store accepts at most 1.5 MiB; make it smaller";
+
 pub(super) struct RaftStore {
     keys: Keys,
     client: Client,
@@ -123,6 +130,18 @@ impl RaftStore {
         Ok(items.into_iter().find(|item| item.key == key))
     }
 
+    /// Refuses an oversized value before it is sent to a node.
+    async fn check_size(&self, name: &str, size: usize, budget: Duration) -> Result<(), DcsError> {
+        if size <= MAX_VALUE_BYTES {
+            return Ok(());
+        }
+        let stored = self.find(name, budget).await?.map_or(0, |item| item.value.len());
+        if stored > MAX_VALUE_BYTES && size <= stored + MAX_GROWTH_BYTES {
+            return Ok(());
+        }
+        Err(DcsError::Refused(format!("the value of the key {name} has {size} bytes, but {TOO_LARGE}")))
+    }
+
     /// Whether the session was just renewed, in the same cycle.
     fn is_fresh(&self) -> bool {
         let moment = Duration::from_millis(self.ttl.load(Ordering::Acquire)) / 15;
@@ -155,13 +174,15 @@ impl KeyValueStore for RaftStore {
         retries: Retries,
         budget: Duration,
     ) -> Result<Revision, DcsError> {
+        let left = countdown(&self.clock, budget);
+        self.check_size(name, value.len(), budget).await?;
         let expect = match expect {
             Expect::Anything => protocol::Expect::Anything,
             Expect::Absent => protocol::Expect::Absent,
             Expect::Version(Revision(version)) => protocol::Expect::Version(version),
         };
         let action = Action::Put { key: self.keys.key(name), value: value.to_owned(), expect, bound: false };
-        let (applied, _) = self.change(action, Renewal::No, retries, budget).await?;
+        let (applied, _) = self.change(action, Renewal::No, retries, left()).await?;
         applied.map(Revision).map_err(|_| changed_by_other(name))
     }
 

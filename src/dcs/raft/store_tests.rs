@@ -78,3 +78,20 @@ async fn a_release_that_arrives_late_does_not_take_a_reacquired_lock() {
     assert_eq!(slow.carry_out(&late), Err(Refusal::Changed));
     assert!(store.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
+
+#[tokio::test]
+async fn an_oversized_value_is_refused_unless_it_edits_a_stored_one() {
+    let (slow, store) = member(30);
+    let config = |size: usize| serde_json::json!({"x": "x".repeat(size)});
+    let write = async |size| store.write_config(config(size).as_object().unwrap(), None, BUDGET).await;
+    write(MAX_VALUE_BYTES - 100).await.unwrap();
+    assert!(matches!(write(MAX_VALUE_BYTES).await, Err(DcsError::Refused(text)) if text.ends_with(TOO_LARGE)));
+    assert_eq!(slow.index.load(Ordering::Relaxed), 1, "it was not proposed");
+
+    let (key, value) = (Keys::new("service", "late").key("config"), config(2 << 20).to_string());
+    let action = Action::Put { key, value, expect: protocol::Expect::Anything, bound: false };
+    slow.carry_out(&Command { id: 1, writer: 0, session: None, action }).unwrap();
+    assert!(store.load(BUDGET).await.unwrap().config.is_some());
+    write((2 << 20) + 100).await.unwrap();
+    assert!(write(3 << 20).await.is_err());
+}
