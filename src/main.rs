@@ -311,6 +311,8 @@ fn say_without_waiting(text: String) {
 fn run_system(config: Config, configfile: Option<&Path>, log: &Logging) -> anyhow::Result<i32> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().max_blocking_threads(BLOCKING_THREADS).thread_keep_alive(sys::BLOCKING_KEPT);
+    sys::raise_priority();
+    builder.on_thread_start(sys::raise_priority);
     // Never dropped: dropping would wait for threads that a name lookup or a dead disk may block forever.
     let runtime: &'static tokio::runtime::Runtime = Box::leak(Box::new(builder.build()?));
     // Start one blocking thread now: see `BLOCKING_KEPT`.

@@ -72,6 +72,8 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
     let thread = std::thread::Builder::new()
         .name("restapi".to_owned())
         .spawn(move || {
+            // A primary in failsafe mode depends on its responses.
+            crate::sys::raise_priority();
             let connections = Connections::new(app, tls_in_force);
             let served = tokio::task::LocalSet::new().block_on(&runtime, serve(listeners, connections, stopping));
             if let Err(error) = served {

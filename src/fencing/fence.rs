@@ -81,6 +81,7 @@ impl Fence {
         });
         let watched = state.clone();
         std::thread::Builder::new().name("fence".to_owned()).stack_size(256 * 1024).spawn(move || {
+            crate::sys::raise_priority();
             Watch { state: watched, target: None }.run();
         })?;
         Ok(Self { state })

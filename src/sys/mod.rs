@@ -13,6 +13,7 @@ mod memory;
 pub mod notify;
 mod owner;
 mod pidfd;
+mod priority;
 mod process;
 mod run;
 pub mod terminal;
@@ -25,6 +26,7 @@ pub use file_mask::start_with_umask;
 pub use interfaces::interfaces;
 pub use memory::memory;
 pub use pidfd::{Process, readable};
+pub use priority::raise_priority;
 pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,
     has_as_input, is_suspended, kernel_name, process_stats, sees_other_directory, sees_same_directory,

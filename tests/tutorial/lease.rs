@@ -59,6 +59,11 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
     lab.ok("db2", &format!("patroni join db1 {token}"));
     lab.until("db1", "(patronictl doctor || true) | grep '2 of 2 voters'");
 
+    // An agent that was started with another priority keeps it.
+    let raised = if lab.ok("db1", "nice") == "0\n" { "patroni\npg-lease-guard\n" } else { "" };
+    lab.ok("db1", "pgrep -x postgres && pgrep -x pg-proxy");
+    assert_eq!(lab.ok("db1", "ps -u postgres -o ni=,comm= | awk -v n=$(nice) '$1 != n {print $2}' | sort"), raised);
+
     let unit = "/etc/systemd/system/patroni.service";
     lab.ok("db2", &format!("mkdir {unit}.d; printf '[Service]\\nRestartSec=15s\\n' >{unit}.d/slow.conf"));
     assert_eq!(lab.until("db1", "(patronictl doctor || true) | grep -o 'unit of db.'"), "unit of db2\n");

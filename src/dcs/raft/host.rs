@@ -174,6 +174,8 @@ impl Work {
     fn run(self) {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_all().max_blocking_threads(BLOCKING_THREADS).thread_keep_alive(BLOCKING_KEPT);
+        crate::sys::raise_priority();
+        builder.on_thread_start(crate::sys::raise_priority);
         match builder.build() {
             Ok(runtime) => {
                 runtime.block_on(self.live());

@@ -75,6 +75,7 @@ pub fn run(words: impl Iterator<Item = OsString>) -> std::io::Result<()> {
         return Err(unfit());
     }
     guarding::ignore_polite_signals();
+    sys::raise_priority();
     // The binary was executed through /proc/self/fd, so the process name would be a descriptor number.
     rustix::thread::set_name(TITLE)?;
     if guarding::lock_memory().is_err() {

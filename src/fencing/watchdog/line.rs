@@ -61,7 +61,10 @@ impl WatchdogLine {
         let (sender, receiver) = sync_channel(LONGEST_QUEUE);
         std::thread::Builder::new()
             .name("watchdog".to_owned())
-            .spawn(move || work(feeder, left_counting, &receiver, &clock))
+            .spawn(move || {
+                crate::sys::raise_priority();
+                work(feeder, left_counting, &receiver, &clock);
+            })
             .map_err(|error| format!("the watchdog thread cannot be started: {error}"))?;
         Ok(Self(Way::Thread(sender)))
     }
