@@ -96,16 +96,22 @@ impl Driver {
     }
 }
 
-/// The URI for libpq.
+/// The URI for libpq, through the proxies if they are known.
 #[must_use]
 pub fn client_uri(cluster: &Cluster, target: Target) -> Option<String> {
-    connection_string(cluster, target, Driver::Libpq)
+    default_string(cluster, target, Driver::Libpq, Via::Proxy)
 }
 
-/// The string for the database `postgres`, through the proxies if they are known.
+/// The recommended string for the primary: the direct one, unless the driver or a virtual IP address needs the proxy.
 #[must_use]
-pub fn connection_string(cluster: &Cluster, target: Target, driver: Driver) -> Option<String> {
-    Application { target, driver, via: Via::Proxy, database: None, user: None }.string(cluster)
+pub fn connection_string(cluster: &Cluster, driver: Driver) -> Option<String> {
+    let needs_proxy = driver == Driver::NodePg || cluster.enrolled().is_some_and(|membership| membership.vip.is_some());
+    default_string(cluster, Target::Primary, driver, if needs_proxy { Via::Proxy } else { Via::Direct })
+}
+
+/// The string for the database `postgres`.
+fn default_string(cluster: &Cluster, target: Target, driver: Driver, via: Via) -> Option<String> {
+    Application { target, driver, via, database: None, user: None }.string(cluster)
 }
 
 impl Application<'_> {
@@ -243,13 +249,16 @@ mod tests {
         let raw =
             keys.map(|(key, url)| RawKey { key, value: url.as_bytes(), revision: Revision(1), own_session: false });
         let cluster = Cluster::from_keys(&Keys::new("", "s"), raw);
-        let of = |driver| connection_string(&cluster, Target::Standby, driver).unwrap();
+        let of = |driver| default_string(&cluster, Target::Standby, driver, Via::Proxy).unwrap();
         let both = "postgresql://db1:5433,[fd00::2]:5432/postgres";
         assert_eq!(of(Driver::Asyncpg), format!("{both}?target_session_attrs=prefer-standby"));
         assert_eq!(of(Driver::Pgx), format!("{}&connect_timeout=5", of(Driver::Asyncpg)));
         assert_eq!(of(Driver::Libpq), format!("{}&{KEEPALIVES}", of(Driver::Pgx)));
         assert!(of(Driver::Jdbc).starts_with(&format!("jdbc:{both}?targetServerType=preferSecondary&")));
         assert_eq!(of(Driver::NodePg), "postgresql://[fd00::2]:5432/postgres?query_timeout=15000");
+        for (driver, via) in [(Driver::Libpq, Via::Direct), (Driver::NodePg, Via::Proxy)] {
+            assert_eq!(connection_string(&cluster, driver), default_string(&cluster, Target::Primary, driver, via));
+        }
         assert_eq!(client_uri(&Cluster::default(), Target::Primary), None);
 
         let (database, user) = (Some("a/b?"), Some("c@d"));

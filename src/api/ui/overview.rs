@@ -3,9 +3,7 @@
 //! Fields are picked one by one: connection strings and the values of parameters may hold passwords.
 
 use super::origin;
-use crate::cluster::{
-    Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, Target, client_uri, connection_string,
-};
+use crate::cluster::{Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, connection_string};
 use crate::config::Global;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::backups::BackupStatus;
@@ -70,14 +68,14 @@ pub fn group(
     let view = ClusterView::of(cluster);
     let shown = |view| member(view, cluster, &statuses, &report.succession, position, now);
     let for_driver = |driver: &Driver| {
-        let string = connection_string(cluster, Target::Primary, *driver)?;
+        let string = connection_string(cluster, *driver)?;
         Some(json!({"name": driver.to_possible_value()?.get_name(), "string": string, "note": driver.note()}))
     };
     json!({
         "group": number,
         "leader": cluster.leader_name(),
         "position": position.0,
-        "uri": client_uri(cluster, Target::Primary),
+        "uri": connection_string(cluster, Driver::Libpq),
         "drivers": Driver::value_variants().iter().filter_map(for_driver).collect::<Vec<_>>(),
         "paused": view.pause,
         "ttl": crate::ha::short_leases::ttl_in_force(report.cluster, &report.global).as_secs(),

@@ -71,6 +71,9 @@ async fn remove(
     complete(context, scope, json!({"kind": "remove", "member": name})).await?;
     context.console.line(&format!("{name} was removed."));
     if entry.is_some_and(|entry| !entry.is_witness()) {
+        context
+            .console
+            .line("Connection strings may still name it. Print them again with `patronictl dsn --uri --direct`.");
         let authority = if rest.authority.is_some() { " and `patronictl rotate certificates --authority`" } else { "" };
         context.console.line(&format!(
             "Its disk has the cluster's secrets. Unless you erase it, run `patronictl rotate passwords`{authority}."
