@@ -22,7 +22,8 @@ use page::Step;
 use std::time::{Duration, Instant};
 
 /// The only commands that are not run. A host boots with their results: the packages and the built binaries.
-const SKIPPED: [&str; 5] = [
+const SKIPPED: [&str; 6] = [
+    "apt-mark manual postgresql-15",
     "apt-get install -y postgresql",
     "apt-get install -y pgbackrest",
     "apt-get update && apt-get upgrade -y --with-new-pkgs",
