@@ -20,6 +20,7 @@ use crate::clients::Exit;
 use crate::clock::Clock;
 use crate::cluster::{PgState, Role};
 use crate::config::Settings;
+use crate::config::settings::SynchronousMode;
 use crate::sys::notify;
 use crate::types::Mono;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, SpawnHandle, WrapFuture};
@@ -157,7 +158,10 @@ fn checkpoints_first(snapshot: &Snapshot, now: Mono) -> bool {
     let is_from_init = snapshot.cluster.as_ref().is_some_and(|(cluster, _)| cluster.enrolled().is_some());
     let leads = snapshot.lease_until > Some(now) && (server.role, server.state) == (Role::Primary, PgState::Running);
     let responds = server.job.is_none() && server.connection_wait.is_zero() && !server.facts.disk_full;
-    is_from_init && leads && responds && !snapshot.settings.global.pause
+    // If all hosts stop together, the standbys miss the commits during the checkpoint. Only the `sync` key keeps them
+    // from winning the next election.
+    let global = &snapshot.settings.global;
+    is_from_init && leads && responds && !global.pause && global.synchronous_mode != SynchronousMode::Off
 }
 
 /// How long the cycles have been stalled, if that exceeds the limit: none started in that time, and none ended during
@@ -295,7 +299,30 @@ impl Handler<AgentDone> for Lifecycle {
 mod tests {
     use super::*;
     use crate::actors::rest::snapshot_publisher::SnapshotPublisher;
+    use crate::cluster::Cluster;
+    use crate::cluster::membership::Membership;
     use crate::test_settings::settings;
+
+    #[test]
+    fn only_a_healthy_synchronous_leader_from_init_checkpoints_before_its_stop() {
+        let now = Mono(Duration::from_secs(1000));
+        let checkpoints = |mode, change: fn(&mut Snapshot)| {
+            let settings = Arc::new(settings(|it| it.global.synchronous_mode = mode));
+            let (_, snapshots) = SnapshotPublisher::new(settings, now, Arc::new(|| (0, 0)));
+            let mut snapshot = Snapshot::clone(&snapshots.borrow());
+            let membership = Some(Arc::new(Membership { id: "1".to_owned(), ..Membership::default() }));
+            snapshot.cluster = Some((Arc::new(Cluster { membership, ..Cluster::default() }), now));
+            snapshot.lease_until = Some(now + LOOK_EVERY);
+            (snapshot.server.role, snapshot.server.state) = (Role::Primary, PgState::Running);
+            change(&mut snapshot);
+            checkpoints_first(&snapshot, now)
+        };
+        assert!(checkpoints(SynchronousMode::Quorum, |_| ()));
+        assert!(!checkpoints(SynchronousMode::Off, |_| ()));
+        assert!(!checkpoints(SynchronousMode::Quorum, |it| it.cluster.as_mut().unwrap().0 = Arc::default()));
+        assert!(!checkpoints(SynchronousMode::Quorum, |it| it.lease_until = None));
+        assert!(!checkpoints(SynchronousMode::Quorum, |it| it.server.connection_wait = LOOK_EVERY));
+    }
 
     #[test]
     fn a_suspended_machine_does_not_count_as_a_hung_cycle() {
