@@ -200,7 +200,7 @@ pub struct SettingsChanged(pub Arc<Settings>);
 #[rtype(result = "Vec<crate::cluster::ServerProbe>")]
 pub struct ProbeServers(pub Vec<(String, u16)>);
 
-/// Runs CHECKPOINT while the server still serves clients, and waits at most this long for it.
+/// Runs CHECKPOINT before the agent stops, and waits at most this long for it.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Checkpoint(pub std::time::Duration);

@@ -179,6 +179,7 @@ impl Handler<Checkpoint> for PostgresSupervisor {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, Checkpoint(time_limit): Checkpoint, _: &mut Self::Context) -> Self::Result {
+        self.server.prepare_stop();
         let control = Rc::clone(&self.server.control);
         Box::pin(async move {
             if let Err(error) = bounded(time_limit, "CHECKPOINT", control.checkpoint(time_limit)).await {

@@ -121,6 +121,7 @@ impl Server {
             last_stop: None,
             recovered_until: None,
             shutdown_checkpoint: None,
+            prepares_stop: false,
             connection_wait: Duration::ZERO,
             status_error: None,
         };
