@@ -77,6 +77,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "ha",
             "dcs",
             "postgres",
+            "clients",
             "diagnosis",
             "membership",
         ],
