@@ -31,13 +31,6 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     }
 }
 
-/// The servers without a member key. Only the `membership` key tells them from those that were removed.
-#[must_use]
-pub fn absent_standbys(cluster: &Cluster) -> Vec<String> {
-    let Some(membership) = cluster.enrolled() else { return absent(cluster).into_keys().collect() };
-    membership.servers().filter(|(name, _)| cluster.member(name).is_none()).map(|(name, _)| name.to_owned()).collect()
-}
-
 /// The missing members, each with the evidence for it. A missing leader is reported by the `leader` check.
 fn absent(cluster: &Cluster) -> BTreeMap<String, &'static str> {
     let leader = cluster.leader_name().map(|name| name.as_str());

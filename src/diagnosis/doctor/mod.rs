@@ -18,7 +18,6 @@ mod sites;
 mod startup;
 mod vip;
 
-pub use absent::absent_standbys;
 pub use check::Check;
 pub use dcs::DcsReport;
 pub use host::takeover_warnings;

@@ -1,7 +1,7 @@
 //! The conditions that the webhook gets only once they have lasted. No I/O.
 
 use crate::cluster::Cluster;
-use crate::diagnosis::doctor::{Check, Finding, Grade, absent_standbys};
+use crate::diagnosis::doctor::{Check, Finding, Grade};
 use crate::types::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,15 +49,13 @@ impl Absences {
         now: Mono,
         is_posted: impl Fn(&Finding) -> bool,
     ) -> Vec<Finding> {
-        let absent = absent_standbys(cluster);
+        // Only the `membership` key tells an absent member from one that was removed.
+        let servers = cluster.enrolled().into_iter().flat_map(|membership| membership.servers());
+        let absent: Vec<String> =
+            servers.map(|(name, _)| name.clone()).filter(|name| cluster.member(name).is_none()).collect();
         self.0.retain(|name, _| absent.contains(name) && !is_paused);
         let text = "it has been absent for 15 minutes: its agent is not running or cannot reach the DCS";
-        let advice = if cluster.enrolled().is_some() {
-            "Start its agent. If the host is lost, run `patronictl member remove`, and add another."
-        } else {
-            "Start its agent, unless you have removed it. This finding ends after member_slots_ttl even if the member \
-             stays absent, so check `patronictl list`."
-        };
+        let advice = "Start its agent. If the host is lost, run `patronictl member remove`, and add another.";
         let mut found = Vec::new();
         for name in absent {
             let finding = critical(Check::Member, &name, text, advice);
@@ -72,6 +70,7 @@ impl Absences {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::membership::Membership;
 
     fn at(seconds: u64) -> Mono {
         Mono(Duration::from_secs(seconds))
@@ -87,15 +86,18 @@ mod tests {
 
     #[test]
     fn an_absence_counts_outside_maintenance_mode_and_stays_posted() {
-        let (mut without, whole) = (Cluster::default(), Cluster::default());
-        without.status.retain_slots = Some(["b".to_owned()].into());
+        let mut membership = Membership { id: "x".to_owned(), ..Membership::default() };
+        membership.members.entry("b".to_owned()).or_default().ports.postgres = Some(5432);
+        let without = Cluster { membership: Some(std::sync::Arc::new(membership)), ..Cluster::default() };
+        let mut removed = Cluster::default();
+        removed.status.retain_slots = Some(vec!["b".to_owned()]);
         let mut absences = Absences::default();
         for (seconds, cluster, is_paused, is_posted, count) in [
             (0, &without, false, false, 0),
             (899, &without, false, false, 0),
             (900, &without, false, false, 1),
             (901, &without, true, true, 1),
-            (902, &whole, false, true, 0),
+            (902, &removed, false, true, 0),
             (2000, &without, false, false, 0),
             (3000, &without, true, false, 0),
             (3001, &without, false, false, 0),
