@@ -28,6 +28,8 @@ pub struct RaftBench {
 impl RaftBench {
     /// Starts the nodes and waits for a leader.
     pub async fn new(nodes: usize) -> Self {
+        // As in an agent. The nodes raise their priority, and would starve their client.
+        patroni::sys::raise_priority();
         let addresses: Vec<String> = free_ports(nodes).iter().map(|port| format!("127.0.0.1:{port}")).collect();
         // Use tmpfs if possible, because a slow disk would stall a node.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
