@@ -69,7 +69,7 @@ fn clients_wait_for_the_new_version_beyond_their_usual_timeouts() {
     assert!(upgrade_under_load(&cluster, &versions, port, through_proxy) > Duration::from_secs(6));
 }
 
-/// Prints the figures of docs/reference/performance.md.
+/// Prints the write downtime of a major upgrade; see docs/reference/performance.md.
 #[apply(system_test)]
 #[needs(Request, TwoMajors)]
 fn benchmark() {
