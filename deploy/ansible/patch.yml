@@ -10,10 +10,19 @@
       ansible.builtin.script: healthy
       register: before
       changed_when: false
+      check_mode: false
+
+    - name: Check that a standby can take over
+      when: before.stdout_lines[-2] == 'leader'
+      ansible.builtin.command: patronictl switchover --force --dry-run
+      changed_when: false
+      check_mode: false
 
     - name: Group the hosts by role
       ansible.builtin.group_by:
         key: patroni_{{ before.stdout_lines[-2] }}
+      # Keeps the order of the inventory.
+      throttle: 1
       changed_when: false
 
 - name: Patch one host at a time
@@ -33,14 +42,19 @@
       retries: "{{ (patroni_heal_timeout | default(600) | int / 5) | round(0, 'ceil') | int }}"
       delay: 5
       changed_when: false
+      check_mode: false
 
-    - name: Move the primary to another host
+    - &switch
+      name: Move the primary to another host
       when: health.stdout_lines[-2] == 'leader'
       ansible.builtin.command: patronictl switchover --force --strict
       register: switchover
 
-    - <<: *wait
+    - &switched
+      <<: *wait
+      name: Wait until this host is a standby
       when: switchover is changed
+      until: health.rc == 0 and health.stdout_lines[-2] == 'other'
 
     - name: Upgrade the packages with apt
       when: ansible_facts.pkg_mgr == 'apt'
@@ -54,11 +68,14 @@
         name: '*'
         state: latest
 
-    # Another host can have failed during the upgrade.
+    # Another host can have failed during the upgrade, and this one can have been promoted.
     - *wait
+    - *switch
+    - *switched
 
     - name: Reboot
       ansible.builtin.reboot:
         reboot_command: "{{ patroni_reboot_command | default(omit) }}"
+        reboot_timeout: "{{ [patroni_heal_timeout | default(0) | int, 1800] | max }}"
 
     - *wait
