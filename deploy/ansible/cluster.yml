@@ -40,8 +40,27 @@
       ansible.builtin.apt:
         name: "{{ patroni_postgresql_packages | default('postgresql') }}"
         cache_valid_time: 86400
-      # On an existing member, the default could install another major version.
-      when: inventory_hostname not in members or patroni_postgresql_packages is defined
+      when: inventory_hostname not in members
+
+    # The default could install another major version, and a package given as NAME=VERSION may have been patched since.
+    - name: Add packages to existing members
+      when: inventory_hostname in members and patroni_postgresql_packages is defined
+      block:
+        - name: List the installed packages
+          ansible.builtin.package_facts:
+            manager: apt
+
+        - name: Install those that are missing
+          ansible.builtin.apt:
+            name: "{{ item }}"
+            cache_valid_time: 86400
+          loop: "{{ ([patroni_postgresql_packages] | flatten | join(',')).split(',') | map('trim') | list }}"
+          when: item | regex_replace('>?=.*', '') not in ansible_facts.packages
+
+    - name: Keep apt autoremove from deleting the server
+      ansible.builtin.shell: apt-mark showauto | grep -E '^postgresql-[0-9.]+$' | xargs -r apt-mark manual
+      register: marked
+      changed_when: marked.stdout != ''
 
     - name: Install pgBackRest
       ansible.builtin.apt:
@@ -137,3 +156,8 @@
           ansible.builtin.fail:
             msg: "{{ backup.stderr or backup.msg }}"
           when: backup.rc | default(0) != 0
+
+        - name: Report that no backup exists
+          ansible.builtin.debug:
+            msg: The first backup begins after `patronictl restart {{ patroni_cluster }} --rolling --pending`.
+          when: "'No backup exists yet' in backup.stdout | default('')"
