@@ -382,7 +382,7 @@ impl PostgresControl for Server {
 
     async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
         self.prepare_directory().await;
-        rewind::run(&self.instance, &self.control, &self.progress, leader, &cancel).await
+        rewind::run(&self.configuration, &self.progress, leader, &cancel).await
     }
 
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {

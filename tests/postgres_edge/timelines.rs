@@ -163,6 +163,39 @@ fn a_reserved_number_is_reached_and_pg_rewind_repairs_the_others() {
     });
 }
 
+#[apply(system_test)]
+fn a_standby_without_a_checkpoint_on_its_timeline_is_rewound() {
+    as_postgres(async {
+        let (old, old_postmaster) = primary(keep_wal).await;
+        let (mut hung, postmaster, _) = standby(&old, |settings| {
+            keep_wal(settings);
+            settings.postgresql.recovery_conf.insert("recovery_end_command".into(), "touch ended; sleep 600".into());
+        })
+        .await;
+        old.sql("CREATE TABLE public.first AS SELECT 1").await;
+        hung.has_table("first").await;
+        old.stop(old_postmaster, StopMode::Fast).await;
+        hung.server.promote(Some(Timeline(2))).await.unwrap();
+        eventually("the end of recovery", async || hung.data().join("ended").exists(), |ended| *ended).await;
+        hung.stop(postmaster, StopMode::Immediate).await;
+        let postmaster = hung.start(&ALONE).await;
+
+        old.start(&ALONE).await;
+        assert_eq!(old.promote(Some(3)).await, 3);
+        hung.stop(postmaster, StopMode::Fast).await;
+        let (_owner, cancel) = watch::channel(false);
+        hung.reconfigure(|settings| settings.postgresql.rewind_options.push(("no-such-option".into(), None)));
+        assert!(matches!(hung.server.rewind(&old.upstream(), cancel.clone()).await, RewindEnd::Failed(_)));
+        assert!(hung.server.look().await.recovery_files, "another failure leaves it a standby");
+
+        hung.reconfigure(|settings| settings.postgresql.rewind_options.clear());
+        assert_eq!(hung.server.rewind(&old.upstream(), cancel).await, RewindEnd::Done);
+        hung.start(&following(&old)).await;
+        old.sql("CREATE TABLE public.later AS SELECT 1").await;
+        hung.has_table("later").await;
+    });
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum RealFile {
     ArrivesFirst,

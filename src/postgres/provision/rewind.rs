@@ -1,11 +1,12 @@
 //! pg_rewind: its preconditions, its invocation and its result.
 
 use super::archive::{archive_ready, missing_segment, restore_segment};
-use super::{interrupted, rewind_marker};
-use crate::cluster::{Upstream, Work};
+use super::{interrupted, rewind_marker, single_user};
+use crate::cluster::{ControlState, Upstream, Work};
 use crate::postgres::configuration::guc;
 use crate::postgres::configuration::places::postgresql_conf;
 use crate::postgres::configuration::restore_gate;
+use crate::postgres::configuration::state::Configuration;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::{aim_at_primary, is_primary, member_connection};
@@ -56,12 +57,12 @@ pub async fn works(instance: &Instance) -> Option<bool> {
 
 /// Archives ready WAL segments, checks that the leader is ready, and runs pg_rewind. The server must be stopped.
 pub async fn run(
-    instance: &Instance,
-    control: &ControlFile,
+    configuration: &Configuration,
     progress: &ProgressBoard,
     leader: &Upstream,
     cancel: &Cancel,
 ) -> RewindEnd {
+    let (instance, control) = (&*configuration.instance, &*configuration.control);
     let ready = match postmaster::ensure_unused(instance).await {
         Ok(()) => archive_ready(instance, cancel).await,
         Err(reason) => Err(reason),
@@ -76,7 +77,7 @@ pub async fn run(
     }
     // pg_rewind replaces this list with that of the leader.
     let interrupted = interrupted::list(instance).await;
-    let result = pg_rewind(instance, progress, &conn, cancel).await;
+    let result = pg_rewind(configuration, progress, &conn, cancel).await;
     interrupted::write(instance, interrupted).await;
     match result {
         Ok(true) => {
@@ -166,11 +167,12 @@ async fn checkpoint_was_run(conn: &Conninfo) -> Result<Option<bool>, SqlError> {
 
 /// Runs pg_rewind, and repeats it after fetching each WAL segment that it reports as missing.
 async fn pg_rewind(
-    instance: &Instance,
+    configuration: &Configuration,
     progress: &ProgressBoard,
     conn: &Conninfo,
     cancel: &Cancel,
 ) -> Result<bool, PgError> {
+    let instance = &*configuration.instance;
     let version = instance.any_version().await;
     let restore = restore_command(instance).await;
     let config_file = postgresql_conf(instance);
@@ -213,6 +215,11 @@ async fn pg_rewind(
             restores_itself = false;
             continue;
         }
+        if !version.at_least(160_000) && needs_checkpoint(configuration, &finished).await {
+            info!("pg_rewind needs a checkpoint on the local timeline, doing crash recovery in a single user mode");
+            single_user::checkpoint_standby(configuration, cancel).await?;
+            continue;
+        }
         let Some(command) = restore.command.as_deref().filter(|_| !restores_itself) else { return Ok(false) };
         let Some(segment) = missing(instance, &finished) else { return Ok(false) };
         // If the same segment is missing again, restore_command reported success without fetching it.
@@ -222,6 +229,17 @@ async fn pg_rewind(
         }
         fetched = Some(segment);
     }
+}
+
+/// Before 16, pg_rewind reads the WAL of the last checkpoint's timeline, even if a standby has replayed a later one.
+/// A recovery cannot be undone, so it follows only that failure, and only if pg_rewind has changed nothing.
+async fn needs_checkpoint(configuration: &Configuration, finished: &Finished) -> bool {
+    let printed = |text| finished.stderr.contains(text) || finished.stdout.contains(text);
+    (printed("could not find previous WAL record") || printed("could not read WAL record"))
+        && !rewind_marker::exists(&configuration.instance)
+        && configuration.control.read().await.is_some_and(|control| {
+            control.state == ControlState::ShutDownInRecovery && control.min_recovery_timeline > control.timeline
+        })
 }
 
 /// One run. The data directory stays marked unless this run has completed its changes, or no run has made any.

@@ -3,8 +3,7 @@
 use super::*;
 use crate::config::Settings;
 use crate::config::settings::{PgUser, Secret};
-use crate::postgres::configuration::state::Configuration;
-use crate::postgres::provision::{archive, single_user};
+use crate::postgres::provision::archive;
 use crate::postgres::test_settings::{configuration, settings};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -69,7 +68,7 @@ impl Fixture {
         let conn = [("host", "leader"), ("user", "rewinder"), ("password", "secret"), ("dbname", "postgres")];
         let conn: Conninfo = conn.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let progress = Arc::new(tokio::sync::watch::channel(None).0);
-        pg_rewind(&self.configuration.instance, &progress, &conn, &self.cancel).await
+        pg_rewind(&self.configuration, &progress, &conn, &self.cancel).await
     }
 
     fn ready(&self, segment: &str) {

@@ -40,6 +40,13 @@ pub async fn crash_recovery(configuration: &Configuration, cancel: &Cancel) -> R
     Err(PgError::Program(format!("Crash recovery finished with code={}", finished.code)))
 }
 
+/// Writes a checkpoint at the end of a diverged standby's WAL, without marking that WAL for archiving.
+pub(super) async fn checkpoint_standby(configuration: &Configuration, cancel: &Cancel) -> Result<(), PgError> {
+    crash_recovery(configuration, cancel).await?;
+    clean_archive_status(&configuration.instance.wal_dir().join("archive_status"));
+    Ok(())
+}
+
 /// The options with which the postmaster was last started, as names and values.
 fn postmaster_options(data_dir: &Path) -> BTreeMap<String, String> {
     match std::fs::read_to_string(data_dir.join("postmaster.opts")) {
