@@ -81,13 +81,8 @@ impl Cluster {
         if self.setup.has("strict") && self.servers.len() == 2 {
             reports.retain(|it| !it.to_string().contains("no spare standby"));
         }
-        // Version 0.2.0 does not measure the archive lag.
         if self.servers.iter().any(|host| self.run(host, "is_old_agent").is_ok()) {
-            let is_unknown_lag = |it: &Value| it["check"] == "archive lag" && it["grade"] == "unknown";
-            let is_about_versions = |it: &Value| it["check"] == "agent versions" || it["check"] == "agent builds";
-            reports.retain(|it| {
-                !is_about_versions(it) && !is_unknown_lag(it) && it["alertname"] != "PatroniArchiveLagUnknown"
-            });
+            reports.retain(|it| it["check"] != "agent versions" && it["check"] != "agent builds");
         }
         reports.is_empty().then_some(()).ok_or(format!("a healed cluster reports {}", Value::from(reports)))
     }

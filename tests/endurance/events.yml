@@ -20,7 +20,7 @@ commands:
   - {name: restore-rollback, at: [primary], alone: true, effect: replacement, discards: interim, run: restore --rollback}
   - {name: upgrade, at: [primary], when: is_old_major, alone: true, effect: replacement, run: upgrade --finish}
   - {name: upgrade-rollback, at: [primary], when: can_roll_back, alone: true, effect: replacement, discards: interim, run: upgrade --rollback}
-  - {name: upgrade-agent, at: [primary, standby, standby2, witness], when: is_old_agent || needs_strict, local: true, alone: true, run: upgrade_agent}
+  - {name: upgrade-agent, at: [primary, standby, standby2, witness], when: is_old_agent, local: true, alone: true, run: upgrade_agent}
 
 faults:
   - {name: reboot, weight: 3, at: [primary, standby, standby2, witness], effect: loss, power: true, seconds: 10, run: shut_down}

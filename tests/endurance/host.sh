@@ -169,24 +169,14 @@ upgrade() {
 
 is_old_agent() { grep -qx previous "/mnt/release-$HOST"; }
 
-# The changelog's last step for a server, when no member has the previous release.
-needs_strict() { [ -e "/mnt/upgraded-$HOST" ] && ! grep -qx previous /mnt/release-*; }
-
 upgrade_agent() {
-    if needs_strict; then
-        patroni set-unlisted-clients strict --force
-        rm "/mnt/upgraded-$HOST"
-        return
-    fi
     install_release current
-    sed -i s/^RestartSec=.*/RestartSec=1/ /etc/systemd/system/patroni.service
     # A witness has no PostgreSQL to keep running.
     if [ ! -e $DISK/prod ]; then systemctl restart patroni && return; fi
     ctl pause --wait
     systemctl restart patroni
     within 30 patroni health /etc/patroni/patroni.yml
     resume
-    touch "/mnt/upgraded-$HOST"
 }
 
 # ---- Faults
