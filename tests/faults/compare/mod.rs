@@ -2,11 +2,12 @@
 //! See docs/internals/fault-tests.md.
 
 mod outcome;
+mod planned;
 mod rows;
 mod trial;
 
 use crate::common::{installed, process, scratch};
-use outcome::{Harm, Outcome};
+use outcome::{Harm, MAX_EXTRA_DOWNTIME, Outcome};
 use rows::Row;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -136,9 +137,13 @@ fn judge(rows: &[Row], agents: &[Agent]) -> (String, Vec<String>) {
                 remarks.push("slower".to_owned());
             }
             let worse = ours.worse_than([python, previous], row.trade.as_ref().map_or(&[][..], |trade| &trade.accepts));
-            if !worse.is_empty() {
+            let mut reasons: Vec<String> = worse.iter().map(|harm| format!("{harm:?}")).collect();
+            if row.trade.is_none() && ours.is_much_slower_than(python) {
+                reasons.push(format!("no writes for {:.0} s, with Python for {:.0} s", ours.downtime, python.downtime));
+            }
+            if !reasons.is_empty() {
                 remarks.push("**fails**".to_owned());
-                fail(&agents[2], &format!("{worse:?}"));
+                fail(&agents[2], &reasons.join(", "));
             }
         }
         let members = format!("{}, {:?}", row.members, row.mode).to_lowercase().replace("hronous", "");
@@ -148,13 +153,19 @@ fn judge(rows: &[Row], agents: &[Agent]) -> (String, Vec<String>) {
     (table, failures)
 }
 
+/// Whether no outcome of a reference can fail the row.
+fn passes_alone(row: &Row, outcome: &Outcome) -> bool {
+    let is_accepted = |harm: &Harm| row.trade.as_ref().is_some_and(|trade| trade.accepts.contains(harm));
+    outcome.harms.keys().all(is_accepted) && (row.trade.is_some() || outcome.downtime <= MAX_EXTRA_DOWNTIME)
+}
+
 #[apply(system_test)]
 #[needs(Request, Etcd3, Python, Network, LoopDevices)]
 fn all_rows() {
     let only = regex_lite::Regex::new(&option("ONLY").unwrap_or_default()).expect("ONLY must be a regular expression");
     let mut rows = Row::all();
     rows.retain(|row| only.is_match(&row.name));
-    assert!(!rows.is_empty(), "ONLY matches no row of rows.yml");
+    assert!(!rows.is_empty(), "ONLY matches no row of rows.yml or planned.yml");
     let previous = accessible_copy(Path::new(&option("PREVIOUS").expect("set PREVIOUS")));
     let mut agents = vec![Agent::reference(&installed::python_bin()), Agent::reference(&previous)];
     let built = Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap();
@@ -168,10 +179,8 @@ fn all_rows() {
     }
     if let (Some(_), [_, _, tested]) = (option("QUICK"), &agents[..]) {
         run_all(&rows, std::slice::from_ref(tested));
-        // No outcome of a reference can fail these rows.
-        let is_accepted = |row: &Row, harm: &Harm| row.trade.as_ref().is_some_and(|it| it.accepts.contains(harm));
         let all = rows.len();
-        rows.retain(|row| !tested.outcome(row).is_some_and(|it| it.harms.keys().all(|harm| is_accepted(row, harm))));
+        rows.retain(|row| !tested.outcome(row).is_some_and(|outcome| passes_alone(row, &outcome)));
         println!("{} of {all} rows pass without the references", all - rows.len());
     }
     run_all(&rows, &agents[..if option("QUICK").is_some() { 2 } else { agents.len() }]);
@@ -193,17 +202,17 @@ fn does_no_harm(name: &str) {
 #[apply(system_test)]
 #[needs(Etcd3, Network)]
 fn a_switchover_over_a_stalled_link_loses_no_commit() {
-    does_no_harm("switchover-link-stalls");
+    does_no_harm("switchover-link-stalls-in-stop");
 }
 
 #[apply(system_test)]
 #[needs(Etcd3, Network)]
 fn a_service_stop_over_a_stalled_link_loses_no_commit() {
-    does_no_harm("stop-link-stalls");
+    does_no_harm("stop-link-stalls-briefly");
 }
 
 #[apply(system_test)]
 #[needs(Etcd3, Network)]
 fn a_restart_during_a_slow_copy_leaves_the_archive_intact() {
-    does_no_harm("restart-archive-stalls");
+    does_no_harm("restart-archive-stalls-briefly");
 }

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// Seconds by which the downtime may exceed that of Python Patroni.
+pub const MAX_EXTRA_DOWNTIME: f64 = 15.0;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Harm {
@@ -53,6 +56,11 @@ impl Outcome {
         let is_avoidable = |harm: &Harm| references.iter().any(|other| !other.harms.contains_key(harm));
         self.harms.keys().copied().filter(|harm| is_avoidable(harm) && !accepted.contains(harm)).collect()
     }
+
+    /// A shorter downtime does not count if it came with harm.
+    pub fn is_much_slower_than(&self, python: &Self) -> bool {
+        python.harms.is_empty() && self.downtime > python.downtime + MAX_EXTRA_DOWNTIME
+    }
 }
 
 /// A cell of the table.
@@ -79,4 +87,12 @@ fn a_harm_fails_a_row_if_either_reference_avoids_it() {
     assert_eq!(split.worse_than([&clean, &clean], &[Harm::LostRows]), [Harm::Overlap]);
     let slow = Outcome { downtime: 60.0, moves: 2, ..Outcome::default() };
     assert_eq!(slow.worse_than([&clean, &clean], &[]), []);
+}
+
+#[apply(system_test)]
+fn downtime_fails_a_row_if_python_is_much_faster_without_harm() {
+    let down = |downtime| Outcome { downtime, ..Outcome::default() };
+    assert!(down(46.0).is_much_slower_than(&down(30.0)));
+    assert!(!down(45.0).is_much_slower_than(&down(30.0)));
+    assert!(!down(100.0).is_much_slower_than(&Outcome { harms: [(Harm::LostRows, 1)].into(), ..down(30.0) }));
 }

@@ -31,8 +31,8 @@ pub struct Row {
     pub trade: Option<Trade>,
 }
 
-/// A deliberate difference, which docs/reference/differences.md must name.
-#[derive(Debug, Deserialize)]
+/// A deliberate difference, which docs/reference/differences.md must name. Every trade accepts a longer downtime.
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Trade {
     pub name: String,
@@ -40,7 +40,7 @@ pub struct Trade {
     pub accepts: Vec<Harm>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
     /// A script with the functions of `stage.sh`. If it fails, the row was not staged.
@@ -63,12 +63,26 @@ pub fn source(file: &str) -> String {
 impl Row {
     pub fn all() -> Vec<Self> {
         let mut table = patroni::config::yaml::load(&source("rows.yml"), "rows.yml").unwrap();
-        serde_json::from_value(table["rows"].take()).unwrap()
+        let mut rows: Vec<Self> = serde_json::from_value(table["rows"].take()).unwrap();
+        rows.extend(super::planned::rows());
+        rows
     }
 
     /// What a stored outcome depends on.
     pub fn definition(&self) -> String {
         let row = (self.mode, self.members, &self.settings, &self.prepare, &self.steps, self.only_staged_commits);
         format!("{row:?}\n{}\n{}", crate::common::installed::pg_bin().display(), source("patroni.yml"))
+    }
+}
+
+#[apply(system_test)]
+fn every_row_has_its_own_name_and_the_manual_names_its_trade() {
+    let manual = include_str!("../../../docs/reference/differences.md");
+    let mut names = std::collections::BTreeSet::new();
+    for row in Row::all() {
+        assert!(names.insert(row.name.clone()), "two rows are named {}", row.name);
+        if let Some(trade) = row.trade {
+            assert!(manual.contains(&format!("\n| {} |", trade.name)), "differences.md lacks the trade {}", trade.name);
+        }
     }
 }

@@ -1,4 +1,4 @@
-# The rows of `make compare`. `Row` in rows.rs describes the fields, and stage.sh has the functions.
+# The rows of `make compare` that planned.yml does not generate. `Row` in rows.rs describes the fields, and stage.sh has the functions.
 # Each row must fail in a script unless its condition took effect. The longest rows are first, so that they start first.
 
 rows:
@@ -44,19 +44,19 @@ rows:
       - run: stall 1 recovery_end; switchover; reached 1 recovery_end; expect_primary 360; release 1 recovery_end
 
   # ---- The replication link
-  - name: switchover-link-stalls
+  - name: switchover-link-stalls-in-stop
     action: switchover
-    condition: the standby gets no WAL for 23 s, by streaming or from the archive
+    condition: from `before_stop` on, the standby gets no WAL for 15 s, by streaming or from the archive
     members: 2
     steps:
-      - run: withhold_rows; switchover; await_shutdown 0; sleep 23; release_rows
-  - name: switchover-link-dead
+      - run: withhold_rows_in_switchover; sleep 15; release_rows
+  - name: switchover-link-dead-in-stop
     action: switchover
-    condition: the standby gets no WAL any more
+    condition: from `before_stop` on, the standby gets no WAL any more
     members: 2
     steps:
-      - run: withhold_rows; switchover; await_shutdown 0; expect_primary 120; release_rows
-  - name: stop-link-stalls
+      - run: withhold_rows_in_switchover; expect_primary 120; release_rows
+  - name: stop-link-stalls-briefly
     action: service stop
     condition: the standby gets no WAL for 8 s
     members: 2
@@ -66,7 +66,7 @@ rows:
       - run: await_shutdown 0; sleep 8; release_rows; expect_primary 90
       - await_exit: 0
       - start: 0
-  - name: restart-link-stalls
+  - name: restart-sync-link-stalls
     action: restart
     condition: replication to the synchronous standby stalls for 25 s
     mode: synchronous
@@ -183,18 +183,12 @@ rows:
       - start: 1
 
   # ---- archive_command
-  - name: restart-archive-stalls
+  - name: restart-archive-stalls-briefly
     action: restart
     condition: "`archive_command` stalls for 20 s within a file"
     members: 1
     steps:
       - run: stall 0 copy; restart 0; await_shutdown 0; reached 0 copy; sleep 20; release 0 copy
-  - name: switchover-archive-stalls
-    action: switchover
-    condition: "`archive_command` stalls for 20 s within a file"
-    members: 2
-    steps:
-      - run: stall 0 copy; switchover; await_shutdown 0; reached 0 copy; sleep 20; release 0 copy
   - name: rejoin-archive-stalls
     action: start after a power loss
     condition: "`archive_command` stalls for 20 s within a file"
@@ -303,16 +297,6 @@ rows:
       - inject: PostgreSQL frozen and thawed
       - run: fails commits 0; expect_primary 90
       - repair: PostgreSQL frozen and thawed
-  - name: stop-checkpointer-stalls
-    action: service stop
-    condition: the checkpointer stalls for 20 s
-    members: 2
-    steps:
-      - run: suspend_process 0 checkpointer; commit 0
-      - stop: 0
-      - run: sleep 20; fails logged 0 'checkpoint starting. shutdown'; resume_processes; expect_primary 90
-      - await_exit: 0
-      - start: 0
 
   # ---- Hooks and logical clients
   - name: switchover-hooks-slow
@@ -322,25 +306,16 @@ rows:
     steps:
       - run: stall 0 before_stop 12; stall 1 pre_promote 12; stall 0 callback 12; stall 1 callback 12; switchover
       - run: reached 0 before_stop; reached 1 pre_promote; reached 0 callback; reached 1 callback
-  - name: switchover-subscriber-slow
-    action: switchover
-    condition: a logical client is 40 s behind, and its slot is in `ignore_slots`
-    members: 2
-    settings: &logical
-      ignore_slots: [{name: client}]
-      postgresql: {parameters: {wal_level: logical, wal_sender_timeout: 0}}
-    steps:
-      - run: subscribe; publish 4600; sleep 6
-      - run: holds 0 "pg_current_wal_lsn() - sent_lsn > 2e6 FROM pg_stat_replication WHERE application_name = 'pg_recvlogical'"
-      - run: switchover; await_shutdown 0; within 120 test -s received; harm lost_rows $((4600 - $(<received)))
-  - name: switchover-subscriber-dead
+  - name: switchover-subscriber-dead-no-timeout
     action: switchover
     condition: a logical client hangs, with `wal_sender_timeout` 0
     members: 2
-    settings: *logical
+    settings:
+      ignore_slots: [{name: client}]
+      postgresql: {parameters: {wal_level: logical, wal_sender_timeout: 0}}
     trade: {name: stalled subscriber}
     steps:
-      - run: subscribe; kill -STOP $(<subscriber); publish 500; switchover; await_shutdown 0; expect_primary 75; kill -KILL $(<subscriber)
+      - run: subscribe; suspend_client; publish 500; switchover; await_shutdown 0; expect_primary 75; kill -KILL $(<client)
 
   # ---- The DCS
   - name: dcs-stalls

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The functions of rows.yml. They run as root in the cluster's directory. A first argument of 0, 1 or 2 is a member.
+# The functions of rows.yml and planned.yml. They run as root in the cluster's directory. A first argument of 0, 1 or 2 is a member.
 # NETWORKS has the members' network namespaces, and LOGS the directory for the logs.
 
 set -eE
@@ -65,17 +65,32 @@ begin() {
 
 request() {
     note "request $*"
-    curl -sS --noproxy '*' -m 600 -w '\n' -d "$3" "http://10.77.0.$(($1 + 1)):8008/$2" >response 2>&1 || true
+    curl -sS --noproxy '*' -m 600 -w ' [%{http_code}]\n' -d "$3" "http://10.77.0.$(($1 + 1)):8008/$2" >response 2>&1 || true
     note "response: $(<response)"
 }
 
 # On a busy machine, a candidate can miss the two seconds in which it has to respond.
 is_accepted() { request "$@" && ! grep -q 'no good candidates' response; }
-switchover() { within 30 is_accepted 0 switchover '{"leader": "postgres-0", "candidate": "postgres-1"}' & }
+# A request that fails later has still been tried, and a script may go on.
+was_tried() { grep -qE '\[(200|503)\]$' response; }
+request_switchover() { within 30 is_accepted 0 switchover '{"leader": "postgres-0", "candidate": "postgres-1"}' && was_tried; }
+request_restart() { request 0 restart '{}' && was_tried; }
+switchover() { request_switchover & }
 restart() { request "$1" restart '{}' & }
 reinit() { request "$1" reinitialize '{"force": true}'; }
 
 # ---- Conditions
+
+# Usage: recovers_after SECONDS REPAIR...
+recovers_after() { { sleep "$1" && "${@:2}" && touch repaired; } & }
+
+# Usage: stays_dead REPAIR... The repair follows `wal_sender_timeout` and `ttl`, and must not hide a missing primary.
+stays_dead() { { sleep 90 && { all_have_stopped || expect_primary 10; } && "$@" && touch repaired; } & }
+all_have_stopped() { ! compgen -G 'postgres-?/disk/data/postmaster.pid' >/dev/null; }
+await_repair() { within 150 test -e repaired; }
+
+# Lets a stalled link recover within 2 s of its repair, on Linux 6.15 and later. The retries keep TCP from giving up.
+retransmit_often() { on "$1" sysctl -qew net.ipv4.tcp_rto_max_ms=2000 net.ipv4.tcp_retries2=255; }
 
 # Usage: stall MEMBER PART [HOW]. HOW is the seconds that each call of hook.sh takes, `fail`, or `once` for one call that
 # never returns. Without it, all calls wait for `release`.
@@ -108,9 +123,23 @@ withhold_rows() {
     commit 0
     lacks_rows 1
 }
-release_rows() {
-    release_link 1
-    release 1 restore
+release_rows() { release_link 1 && release 1 restore; }
+
+# The link is lost after the leader has checked its candidate.
+withhold_rows_in_switchover() {
+    stall 0 before_stop
+    switchover
+    reached 0 before_stop
+    withhold_rows
+    release 0 before_stop
+    await_shutdown 0
+}
+
+# Usage: fill_socket APPLICATION_NAME. Writes more WAL than the socket of this stalled client holds.
+fill_socket() {
+    sql 0 "SELECT pg_walfile_name(pg_logical_emit_message(false, '', repeat('x', 30000000)))" >filled
+    switch_wal 0
+    holds 0 "pg_current_wal_lsn() - sent_lsn > 1e7 FROM pg_stat_replication WHERE application_name = '$1'"
 }
 
 postmaster() { head -1 "postgres-$1/disk/data/postmaster.pid"; }
@@ -168,20 +197,35 @@ lock_catalog() {
     within 20 process 0 'VACUUM waiting'
 }
 
-# A logical client that takes 100 rows a second. Small socket buffers keep the backlog on the server.
+has_client() { holds 0 "active FROM pg_replication_slots WHERE slot_name = 'client'"; }
+suspend_client() { note suspend_client && cat client >>suspended && kill -STOP "$(<client)"; }
+
+# A logical client that takes 100 rows a second, and reconnects. Small socket buffers keep the backlog on the server.
 subscribe() {
     on 0 sysctl -qw net.ipv4.tcp_wmem='4096 16384 65536'
-    sql 0 'CREATE TABLE published (pad text)'
+    sql 0 'CREATE TABLE published (id serial, pad text)'
     sql 0 "SELECT FROM pg_create_logical_replication_slot('client', 'test_decoding')"
     on 1 sysctl -qw net.ipv4.tcp_rmem='4096 65536 131072'
-    nsenter "--net=${networks[1]}" pg_recvlogical -h 10.77.0.1 -d postgres -S client --start --no-loop -F 1 -s 1 -f - \
-        > >(perl -ne '/public.published/ or next; $rows++; select undef, undef, undef, 0.01; END { print $rows + 0 }' >received) &
-    echo $! >subscriber
-    within 30 holds 0 "active FROM pg_replication_slots WHERE slot_name = 'client'"
+    nsenter "--net=${networks[1]}" pg_recvlogical -h 10.77.0.1 -d postgres -S client --start -F 1 -s 1 -f - \
+        > >(perl -MTime::HiRes=time,sleep -ne 'BEGIN { $| = 1 } /public.published.*?:(\d+)/ or next; print "$1\n";
+            $due = time if $due < time - 1; $due += 0.01; $wait = $due - time; sleep $wait if $wait > 0.1' >received) &
+    echo $! >client
+    within 30 has_client
 }
 publish() {
     sql 0 "DO \$\$ BEGIN FOR n IN 1..$1 / 50 LOOP
-        INSERT INTO published SELECT repeat('x', 1000) FROM generate_series(1, 50); COMMIT; END LOOP; END \$\$"
+        INSERT INTO published (pad) SELECT repeat('x', 1000) FROM generate_series(1, 50); COMMIT; END LOOP; END \$\$"
+}
+is_backlog_unsent() {
+    holds 0 "pg_current_wal_lsn() - sent_lsn > 2e6 FROM pg_stat_replication WHERE application_name = 'pg_recvlogical'"
+}
+
+receive_wal() {
+    mkdir wal
+    sql 0 "SELECT FROM pg_create_physical_replication_slot('client', true)"
+    nsenter "--net=${networks[1]}" pg_receivewal -h 10.77.0.1 -S client -D wal --no-sync &
+    echo $! >client
+    within 30 holds 0 "state = 'streaming' FROM pg_stat_replication WHERE application_name = 'pg_receivewal'"
 }
 
 # Gives member 0 WAL that no other member will get. The last common checkpoint is in the archived `segment`.
@@ -208,6 +252,17 @@ is_promoted() { logged "$1" 'database system is ready to accept connections'; }
 
 # For a part that stays dead: its repair must not hide that the cluster had no primary.
 expect_primary() { POLL=3 within "$1" has_primary || harm no_primary; }
+# Usage: expect_published ROWS. Waits as long as the logical client gets more.
+expect_published() {
+    local count=0 since=$SECONDS before
+    while [ "$count" -lt "$1" ] && [ $((SECONDS - since)) -lt 20 ]; do
+        sleep 2
+        before=$count count=$(sort -u received | wc -l)
+        [ "$count" = "$before" ] || since=$SECONDS
+    done
+    harm lost_rows $(($1 - count))
+}
+expect_received_wal() { within 30 test -e "wal/$(<filled)" || harm missing_files; }
 expect_data_kept() { [ postgres-0/disk/data/base/1/1259 -ef postgres-0/disk/witness ] || harm deleted_data; }
 
 # Usage: needed_files MEMBER SEGMENT. The files that a recovery from `begin` to this one reads.

@@ -111,7 +111,7 @@ impl<'a> Trial<'a> {
             Step::Inject(name) => *victim = fault(name).inject(cluster, 0),
             Step::Repair(name) => fault(name).mend(cluster, *victim),
             Step::Stop(node) => cluster.signal_agent(*node, "TERM"),
-            Step::AwaitExit(node) => cluster.wait("the agent to exit", 60, || !cluster.agent_runs(*node)),
+            Step::AwaitExit(node) => cluster.wait("the agent to exit", 240, || !cluster.agent_runs(*node)),
             Step::Start(node) => cluster.start_agent(*node),
             Step::PowerOff(node) => {
                 cluster.network.cut(*node, Cut::Nodes);

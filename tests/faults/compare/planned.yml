@@ -1,0 +1,94 @@
+# Every action under every condition is a row of `make compare`, named ACTION-CONDITION-COURSE. `Planned` in planned.rs
+# describes the fields, and stage.sh has the functions. The clusters have two members and asynchronous replication.
+
+settings:
+  # Otherwise a standby that has stalled is never elected, and nothing can be lost.
+  maximum_lag_on_failover: 1000000000
+  ignore_slots: [{name: client}]
+  postgresql: {parameters: {wal_level: logical}}
+prepare: retransmit_often 0
+
+# A course runs beside the action. Its argument is the condition's `repair`.
+courses:
+  - {name: dead, text: hangs, script: stays_dead}
+  - {name: stalls, text: stalls for 35 s, script: recovers_after 35}
+  - {name: slow, text: is 100 s behind, script: recovers_after 0}
+
+conditions:
+  - name: subscriber
+    text: a logical client
+    courses: [slow]
+    stage: subscribe; publish 10500; is_backlog_unsent
+    repair: "true"
+    check: expect_published 10500
+  - name: subscriber
+    text: a logical client
+    courses: [dead, stalls]
+    stage: subscribe; suspend_client; publish 500; commit 0
+    repair: resume_processes
+    check: "[ $(<course) = dead ] || expect_published 500"
+  - name: link
+    text: the replication link
+    courses: [dead, stalls]
+    stage: withhold_rows; fill_socket postgres-1
+    repair: release_rows
+  - name: receivewal
+    text: pg_receivewal
+    courses: [dead, stalls]
+    stage: receive_wal; suspend_client; fill_socket pg_receivewal; commit 0; within 30 has_all_rows 1
+    repair: resume_processes
+    check: "[ $(<course) = dead ] || expect_received_wal"
+  - name: checkpointer
+    text: the checkpointer
+    courses: [dead, stalls]
+    stage: suspend_process 0 checkpointer; commit 0
+    repair: resume_processes
+  - name: archive
+    text: "`archive_command`"
+    courses: [dead, stalls]
+    stage: stall 0 copy; switch_wal 0; reached 0 copy; commit 0
+    repair: release 0 copy
+
+actions:
+  - name: switchover
+    text: switchover
+    steps:
+      - run: request_switchover
+  - name: stop
+    text: service stop
+    steps:
+      - &stop {stop: 0}
+      - &await_exit {await_exit: 0}
+      # A reboot takes longer than the election.
+      - &await_primary {run: expect_primary 120}
+      - &start {start: 0}
+  - name: restart
+    text: restart
+    steps:
+      - run: request_restart
+  - name: switchover-stop
+    text: switchover, then service stop
+    # Here and below, a standby that is not connected misses the client's last commits by chance.
+    only_staged_commits: true
+    steps: [{run: request_switchover}, *stop, *await_exit, *await_primary, *start]
+  - name: restart-stop
+    text: restart, then service stop
+    only_staged_commits: true
+    steps: [{run: request_restart}, *stop, *await_exit, *await_primary, *start]
+  - name: stop-all
+    text: all services stop, and the standby starts first
+    only_staged_commits: true
+    steps:
+      - *stop
+      - stop: 1
+      - *await_exit
+      - await_exit: 1
+      - run: await_repair
+      - start: 1
+      - *await_primary
+      - *start
+
+# The keys are regular expressions for the names of rows.
+trades:
+  (switchover|stop|switchover-stop|restart-stop|stop-all)-subscriber-stalls: {name: stalled subscriber, accepts: [lost_rows]}
+  stop-checkpointer-dead: {name: long shutdown checkpoint, accepts: [no_primary]}
