@@ -200,11 +200,6 @@ pub struct SettingsChanged(pub Arc<Settings>);
 #[rtype(result = "Vec<crate::cluster::ServerProbe>")]
 pub struct ProbeServers(pub Vec<(String, u16)>);
 
-/// Runs CHECKPOINT before the agent stops, and waits at most this long for it.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Checkpoint(pub std::time::Duration);
-
 /// An entry for the DCS's event log.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]

@@ -148,9 +148,6 @@ pub struct ServerReport {
     /// How long a new connection to the primary has been waiting for the postmaster.
     #[serde(default, skip_serializing_if = "std::time::Duration::is_zero")]
     pub connection_wait: std::time::Duration,
-    /// The agent will stop after the CHECKPOINT that the primary is running.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub prepares_stop: bool,
     /// Set while the primary rejects the status query, for example because a catalog is locked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status_error: Option<StatusError>,

@@ -74,6 +74,11 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
     for finding in ["unit of db2.*disabled", "configuration of db2.*patroni.yml", "logins of db2.*CONNECTION LIMIT"] {
         lab.until("db1", &format!("(patronictl doctor || true) | grep '{finding}'"));
     }
+
+    // During a checkpoint before its stop, the primary would acknowledge commits that stopping standbys never get.
+    lab.ok("db1", "pkill -STOP -f '[c]heckpointer'; systemctl stop patroni >/dev/null 2>&1 &");
+    assert_eq!(lab.until("db1", "pgrep -af '[C]HECKPOINT' || ! pgrep -f '[w]alwriter' >/dev/null"), "");
+    lab.ok("db1", "pkill -CONT -f '[c]heckpointer'");
 }
 
 #[apply(system_test)]

@@ -74,7 +74,6 @@ mod tests {
             last_stop: None,
             recovered_until: None,
             shutdown_checkpoint: None,
-            prepares_stop: false,
             connection_wait: std::time::Duration::ZERO,
             status_error: None,
         }

@@ -13,14 +13,12 @@ pub use start::{Blueprint, LocalChange, StartError, run};
 use super::client_manager::ReleaseClients;
 use super::config_store::{Flush, ReloadLocal};
 use super::coordinator::{AgentDone, CheckActors, StopAgent};
-use super::messages::{Checkpoint, ConfirmReload, LocalReread, SettingsChanged};
+use super::messages::{ConfirmReload, LocalReread, SettingsChanged};
 use super::rest::server::StopRest;
 use crate::api::Snapshot;
 use crate::clients::Exit;
 use crate::clock::Clock;
-use crate::cluster::{PgState, Role};
 use crate::config::Settings;
-use crate::config::settings::SynchronousMode;
 use crate::sys::notify;
 use crate::types::Mono;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, SpawnHandle, WrapFuture};
@@ -33,8 +31,6 @@ use tokio::sync::{oneshot, watch};
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A cycle that runs longer than this is hung, because each of its steps has a deadline.
 const LONGEST_CYCLE: Duration = Duration::from_secs(300);
-/// Maximum wait for the primary's CHECKPOINT before the agent begins to stop.
-const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum wait for the REST server to stop.
 const REST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for the cache file of the dynamic configuration. An empty DCS is filled from it, including `pause`.
@@ -94,13 +90,6 @@ impl Lifecycle {
         }
     }
 
-    fn stop_agent(&self) {
-        // Stop the REST API first, so that health checks stop routing clients to this member.
-        let (done, _gone) = oneshot::channel();
-        self.addresses.rest.do_send(StopRest { done });
-        self.addresses.coordinator.do_send(StopAgent);
-    }
-
     fn end(&mut self, code: i32) {
         if let Some(end) = self.end.take()
             && end.send(code).is_err()
@@ -151,19 +140,6 @@ impl Lifecycle {
     }
 }
 
-/// Whether a CHECKPOINT shortens the outage of this stop. Other units than that of `patroni init`, and pods, may allow
-/// only 30 s for the whole stop.
-fn checkpoints_first(snapshot: &Snapshot, now: Mono) -> bool {
-    let server = &snapshot.server;
-    let is_from_init = snapshot.cluster.as_ref().is_some_and(|(cluster, _)| cluster.enrolled().is_some());
-    let leads = snapshot.lease_until > Some(now) && (server.role, server.state) == (Role::Primary, PgState::Running);
-    let responds = server.job.is_none() && server.connection_wait.is_zero() && !server.facts.disk_full;
-    // If all hosts stop together, the standbys miss the commits during the checkpoint. Only the `sync` key keeps them
-    // from winning the next election.
-    let global = &snapshot.settings.global;
-    is_from_init && leads && responds && !global.pause && global.synchronous_mode != SynchronousMode::Off
-}
-
 /// How long the cycles have been stalled, if that exceeds the limit: none started in that time, and none ended during
 /// `waited`.
 fn hung_for(snapshot: &Snapshot, now: Mono, waited: Duration) -> Option<Duration> {
@@ -209,7 +185,7 @@ impl Handler<CheckActors> for Lifecycle {
 impl Handler<Signal> for Lifecycle {
     type Result = ();
 
-    fn handle(&mut self, msg: Signal, ctx: &mut Self::Context) {
+    fn handle(&mut self, msg: Signal, _ctx: &mut Self::Context) {
         if msg == Signal::StopAll {
             self.exit = Exit::Final;
         }
@@ -222,12 +198,10 @@ impl Handler<Signal> for Lifecycle {
             Signal::Stop | Signal::StopAll => {
                 self.stopping = true;
                 notify::stopping();
-                if !checkpoints_first(&self.snapshots.borrow(), self.clock.mono()) {
-                    return self.stop_agent();
-                }
-                tracing::info!("Running CHECKPOINT before the stop, while the primary still serves clients");
-                let checkpoint = self.addresses.supervisor.send(Checkpoint(CHECKPOINT_TIMEOUT));
-                ctx.spawn(checkpoint.into_actor(self).map(|_, act, _ctx| act.stop_agent()));
+                // Stop the REST API first, so that health checks stop routing clients to this member.
+                let (done, _gone) = oneshot::channel();
+                self.addresses.rest.do_send(StopRest { done });
+                self.addresses.coordinator.do_send(StopAgent);
             }
         }
     }
@@ -299,30 +273,7 @@ impl Handler<AgentDone> for Lifecycle {
 mod tests {
     use super::*;
     use crate::actors::rest::snapshot_publisher::SnapshotPublisher;
-    use crate::cluster::Cluster;
-    use crate::cluster::membership::Membership;
     use crate::test_settings::settings;
-
-    #[test]
-    fn only_a_healthy_synchronous_leader_from_init_checkpoints_before_its_stop() {
-        let now = Mono(Duration::from_secs(1000));
-        let checkpoints = |mode, change: fn(&mut Snapshot)| {
-            let settings = Arc::new(settings(|it| it.global.synchronous_mode = mode));
-            let (_, snapshots) = SnapshotPublisher::new(settings, now, Arc::new(|| (0, 0)));
-            let mut snapshot = Snapshot::clone(&snapshots.borrow());
-            let membership = Some(Arc::new(Membership { id: "1".to_owned(), ..Membership::default() }));
-            snapshot.cluster = Some((Arc::new(Cluster { membership, ..Cluster::default() }), now));
-            snapshot.lease_until = Some(now + LOOK_EVERY);
-            (snapshot.server.role, snapshot.server.state) = (Role::Primary, PgState::Running);
-            change(&mut snapshot);
-            checkpoints_first(&snapshot, now)
-        };
-        assert!(checkpoints(SynchronousMode::Quorum, |_| ()));
-        assert!(!checkpoints(SynchronousMode::Off, |_| ()));
-        assert!(!checkpoints(SynchronousMode::Quorum, |it| it.cluster.as_mut().unwrap().0 = Arc::default()));
-        assert!(!checkpoints(SynchronousMode::Quorum, |it| it.lease_until = None));
-        assert!(!checkpoints(SynchronousMode::Quorum, |it| it.server.connection_wait = LOOK_EVERY));
-    }
 
     #[test]
     fn a_suspended_machine_does_not_count_as_a_hung_cycle() {

@@ -180,7 +180,6 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
         last_stop: None,
         recovered_until: None,
         shutdown_checkpoint: None,
-        prepares_stop: false,
         connection_wait: std::time::Duration::ZERO,
         status_error: None,
     }

@@ -14,8 +14,8 @@ mod tests;
 use super::citus::AnnounceTo;
 use super::client_manager::PausePoolsBy;
 use super::messages::{
-    Checkpoint, ConfirmReload, Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged,
-    ServerMoved, SettingsChanged, StatusSeen, Wake, WalRetentionChanged,
+    ConfirmReload, Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged, ServerMoved,
+    SettingsChanged, StatusSeen, Wake, WalRetentionChanged,
 };
 use super::supervisor::commands::{apply_settings, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
@@ -172,20 +172,6 @@ impl Handler<ProbeServers> for PostgresSupervisor {
     fn handle(&mut self, message: ProbeServers, _: &mut Self::Context) -> Self::Result {
         let control = Rc::clone(&self.server.control);
         Box::pin(async move { join_all(message.0.iter().map(|(host, port)| control.probe_remote(host, *port))).await })
-    }
-}
-
-impl Handler<Checkpoint> for PostgresSupervisor {
-    type Result = ResponseFuture<()>;
-
-    fn handle(&mut self, Checkpoint(time_limit): Checkpoint, _: &mut Self::Context) -> Self::Result {
-        self.server.prepare_stop();
-        let control = Rc::clone(&self.server.control);
-        Box::pin(async move {
-            if let Err(error) = bounded(time_limit, "CHECKPOINT", control.checkpoint(time_limit)).await {
-                warn!("Exception during CHECKPOINT: {error}");
-            }
-        })
     }
 }
 

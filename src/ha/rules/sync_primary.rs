@@ -16,8 +16,7 @@ use std::sync::Arc;
 
 /// Runs on a primary after it has renewed the lock.
 pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
-    // Standbys that stop together with the primary stay in the key, so that they can elect a leader without it.
-    if !settle(cycle)? || cycle.view.server.prepares_stop {
+    if !settle(cycle)? {
         return Ok(());
     }
     match mode(cycle) {

@@ -126,7 +126,6 @@ fn server() -> ServerReport {
         last_stop: None,
         recovered_until: None,
         shutdown_checkpoint: None,
-        prepares_stop: false,
         connection_wait: std::time::Duration::ZERO,
         status_error: None,
     }

@@ -149,15 +149,3 @@ fn the_primary_stops_only_for_a_candidate_that_accepts_a_connection() {
         assert_eq!((course.job().is_some(), key), (stops, rewritten), "{case}");
     }
 }
-
-#[test]
-fn a_primary_that_prepares_its_stop_keeps_its_standbys_in_the_sync_key() {
-    for prepares_stop in [false, true] {
-        let view = super::sync::key(view().primary().leader("a"), "a", 0, &["b"]).change(|v| {
-            v.global.synchronous_mode = crate::config::settings::SynchronousMode::On;
-            v.status.as_mut().unwrap().synchronous_standby_names = "b".to_owned();
-            v.server.prepares_stop = prepares_stop;
-        });
-        assert_eq!(run(&view, &world()).all().any(|it| matches!(it, Command::WriteSync(_))), !prepares_stop);
-    }
-}

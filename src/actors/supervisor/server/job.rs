@@ -8,10 +8,6 @@ use std::rc::Rc;
 use tokio::sync::watch;
 
 impl Server {
-    pub fn prepare_stop(&self) {
-        self.inner_mut().report.prepares_stop = true;
-    }
-
     /// Registers a new job and returns its ID and cancel flag. `None` if another job is running.
     pub fn begin_job(&self, job: &Job) -> Option<(JobId, Cancel)> {
         let since = self.clock.mono();

@@ -121,7 +121,6 @@ impl Server {
             last_stop: None,
             recovered_until: None,
             shutdown_checkpoint: None,
-            prepares_stop: false,
             connection_wait: Duration::ZERO,
             status_error: None,
         };
