@@ -13,7 +13,7 @@ use serde_json::Value;
 pub enum SwitchoverState {
     /// The primary stops, and keeps the lock until a successor has all WAL.
     Stopping,
-    /// No successor had all WAL, so this member leads again.
+    /// No candidate received WAL before the stop, or had all WAL after it, so this member remains the leader.
     Cancelled,
     /// The primary did not stop cleanly or lost the lock, so the guarantees of a failover apply.
     Interrupted,

@@ -103,41 +103,43 @@ fn a_primary_whose_postmaster_hangs_ends_its_sessions_and_fails_over() {
     assert!(command.is_none_or(|it| !it.starts_with("postgres")), "a session of the former primary is left");
 }
 
-/// Freezes the agent and the server of `lost` while the primary fills its socket, and switches over to member 1.
-/// `next` is the member that must lead afterwards.
-fn switch_over_and_lose(test: &str, lost: usize, next: usize) {
+/// Freezes the WAL receiver and the agent of `lost`, and fills its socket, when the switchover to member 1 has passed
+/// its checks. `next` is the member that must lead afterwards.
+fn switch_over_and_lose(test: &str, lost: usize, next: usize, wal_sender_timeout: &str) {
     let cluster = quorum_cluster(test, 3);
     let (primary, other) = (&cluster.nodes[0], &cluster.nodes[next]);
-    let config = json!({"postgresql": {"parameters": {"wal_sender_timeout": 0}}});
+    let config = json!({"postgresql": {"parameters": {"wal_sender_timeout": wal_sender_timeout}}});
     assert_eq!(primary.send("PATCH", "/config", &config).code, 200);
-    cluster.wait("the setting", 30, || primary.sql("SHOW wal_sender_timeout").as_deref() == Ok("0"));
-    kill("STOP", pid(&cluster.nodes[lost], "SELECT pid FROM pg_stat_wal_receiver"));
-    primary.sql("CREATE TABLE heavy AS SELECT repeat('x', 1000) FROM generate_series(1, 30000)").unwrap();
-    // A candidate that lags would be refused.
-    let config = json!({"maximum_lag_on_failover": 1_u64 << 30});
-    assert_eq!(primary.send("PATCH", "/config", &config).code, 200);
-    (0..3).for_each(|node| cluster.wait_cycles(node, 1));
+    cluster.wait("the setting", 30, || primary.sql("SHOW wal_sender_timeout").as_deref() == Ok(wal_sender_timeout));
+    // The primary serves clients until its checkpoint has ended.
+    let checkpointer = pid(primary, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'");
+    kill("STOP", checkpointer);
     let request = json!({"leader": primary.name, "candidate": cluster.nodes[1].name});
     std::thread::scope(|scope| {
         let port = primary.api_port;
         scope.spawn(move || super::harness::http::request(port, "POST", "/switchover", Some(&request)));
-        cluster.wait("the shutdown", 30, || primary.log().contains("received fast shutdown request"));
+        cluster.wait("the demotion", 30, || primary.log().contains("Demoting self"));
+        kill("STOP", pid(&cluster.nodes[lost], "SELECT pid FROM pg_stat_wal_receiver"));
         cluster.nodes[lost].agent.signal("STOP");
-        cluster.wait("a new primary", 60, || other.is_writable());
+        primary.sql("CREATE TABLE heavy AS SELECT repeat('x', 1000) FROM generate_series(1, 30000)").unwrap();
+        kill("CONT", checkpointer);
+        cluster.wait("the shutdown", 30, || primary.log().contains("received fast shutdown request"));
+        cluster.wait("a new primary", 90, || other.is_writable());
     });
-    assert!(primary.log().contains("Terminating WAL sender"), "{}", cluster.logs());
+    // Only a sender that no commit depends on is terminated.
+    assert_eq!(primary.log().contains("Terminating WAL sender"), next != 0, "{}", cluster.logs());
     assert_eq!(other.sql("SELECT count(*) FROM heavy").as_deref(), Ok("30000"));
 }
 
 #[apply(system_test)]
 fn a_lost_standby_does_not_hold_up_a_switchover_under_heavy_writes() {
-    switch_over_and_lose("third-lost", 2, 1);
+    switch_over_and_lose("third-lost", 2, 1, "0");
 }
 
 #[apply(system_test)]
 #[needs(Full)]
 fn the_primary_leads_again_if_the_candidate_is_lost_under_heavy_writes() {
-    switch_over_and_lose("candidate-lost", 1, 0);
+    switch_over_and_lose("candidate-lost", 1, 0, "25s");
 }
 
 #[apply(system_test)]
@@ -157,7 +159,7 @@ fn a_switchover_to_a_standby_that_receives_nothing_is_cancelled() {
     primary.sql("CREATE TABLE t AS SELECT 1 AS i").unwrap();
     let output = switchover();
     assert!(output.contains("No candidate had received all WAL"), "{output}\n{}", cluster.logs());
-    cluster.wait("the same primary", 60, || primary.is_writable());
+    assert!(!primary.log().contains("received fast shutdown request"), "{}", cluster.logs());
     kill("CONT", receiver);
     primary.sql("INSERT INTO t VALUES (2)").unwrap();
     cluster.wait("both rows", 60, || standby.sql("SELECT count(*) FROM t").as_deref() == Ok("2"));

@@ -503,7 +503,9 @@ impl PostgresControl for ModelPostgres {
     }
 
     async fn produce_wal(&self) -> Result<(), PgError> {
-        self.connect().await
+        self.connect().await?;
+        self.world.lock().write_when_idle(self.node);
+        Ok(())
     }
 
     async fn upgrade(&self, task: &UpgradeTask, _: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {

@@ -16,7 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const FOREIGN_REACTION: Duration = Duration::from_secs(15);
 
 /// `wal_sender_timeout`.
-const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The WAL sender of a standby. It outlasts a standby that is lost without closing its connection.
 #[derive(Clone, Copy)]

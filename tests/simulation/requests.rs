@@ -2,6 +2,7 @@
 
 use super::faults::Fault;
 use super::life::{Cluster, HEAL_BOUND};
+use super::replication::SENDER_TIMEOUT;
 use super::wal::Position;
 use patroni::types::Lsn;
 use std::time::Duration;
@@ -10,8 +11,9 @@ use tokio::time::sleep;
 /// The outage of a switchover beside a lost standby: the shutdown, the stalled WAL sender, two requests that time out,
 /// and the promotion.
 const SWITCHOVER_BOUND: Duration = Duration::from_secs(20);
-/// The same if the candidate is lost: a slow archiver and the restart of the former leader add to it.
-const RETURN_BOUND: Duration = Duration::from_secs(50);
+/// The outage if the candidate is lost during the stop: its WAL sender, a slow archiver, and the restart of the former
+/// leader.
+const RETURN_BOUND: Duration = Duration::from_secs(SENDER_TIMEOUT.as_secs() + 40);
 /// More than `maximum_wal_on_crash_recovery` in a cluster from `patroni init`.
 const LONG_RECOVERY: u64 = 300 << 20;
 
@@ -63,10 +65,29 @@ impl Cluster {
         Some(())
     }
 
-    /// No WAL reaches the standbys from just before a switchover, for less and for more than each of its timeouts.
+    /// No WAL reaches the standbys from just before a switchover, so the primary must not stop.
+    async fn switchover_over_stalled_links(&self) -> Option<()> {
+        let [primary, candidate, third] = self.roles().await?;
+        let postmaster =
+            || self.world.lock().process(primary).filter(|it| it.stopping.is_none()).map(|it| it.postmaster);
+        let (before, name) = (postmaster(), self.world.lock().name(candidate));
+        let stalls = [candidate, third].map(Fault::StreamStalled);
+        stalls.iter().for_each(|stall| stall.begin(self));
+        self.request_switchover(primary, Some(name), None).await;
+        sleep(SWITCHOVER_BOUND).await;
+        stalls.iter().for_each(|stall| stall.end(self));
+        self.catch_up().await;
+        if postmaster() != before {
+            self.violate("a primary has stopped for a candidate that receives no WAL".to_owned());
+        }
+        Some(())
+    }
+
+    /// The links also stall during the stop, for less and for more than `wal_sender_timeout`.
     pub async fn switchovers_with_stalled_replication(&self) -> Option<()> {
         self.world.lock().is_primary_healthy = true;
-        for seconds in [8, 16, 50] {
+        self.switchover_over_stalled_links().await?;
+        for seconds in [8, 50, RETURN_BOUND.as_secs()] {
             let [primary, candidate, third] = self.roles().await?;
             let name = {
                 let mut world = self.world.lock();
@@ -74,9 +95,9 @@ impl Cluster {
                 world.rng.bool().then(|| world.name(candidate))
             };
             let stalls = [candidate, third].map(Fault::StreamStalled);
-            stalls.iter().for_each(|stall| stall.begin(self));
             self.request_switchover(primary, name, None).await;
             self.wait_for(HEAL_BOUND, || (self.primary() != Some(primary)).then_some(())).await?;
+            stalls.iter().for_each(|stall| stall.begin(self));
             sleep(Duration::from_secs(seconds)).await;
             if seconds >= RETURN_BOUND.as_secs() && self.primary().is_none() {
                 self.violate("a switchover leaves no primary while replication stalls".to_owned());

@@ -523,6 +523,16 @@ impl Inner {
         }
     }
 
+    /// Writes a record that is no client's commit. A busy primary writes enough without it.
+    pub fn write_when_idle(&mut self, node: usize) {
+        let server = &mut self.nodes[node].server;
+        let is_primary = server.process.as_ref().is_some_and(|it| !it.in_recovery && it.stopping.is_none());
+        if let Some(data) = server.data.as_mut().filter(|_| self.idle && is_primary) {
+            data.end.lsn = Lsn(data.end.lsn.0 + COMMIT_RECORD);
+            data.replayed = data.end.lsn;
+        }
+    }
+
     /// The server process of a node.
     pub fn process(&mut self, node: usize) -> Option<&mut Process> {
         self.nodes[node].server.process.as_mut()

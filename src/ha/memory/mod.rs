@@ -14,7 +14,7 @@ pub use replication::{RepairMemory, SlotMemory, Stall};
 pub use server::{
     BootstrapMemory, CallbackMemory, JobMemory, PauseMemory, ScheduledRestart, StartEvent, StartMemory, StopEvent,
 };
-pub use stop::{Archiving, DemoteMode, Demotion, ProcessEnd};
+pub use stop::{Archiving, DemoteMode, Demotion, LinkCheck, ProcessEnd};
 
 use super::Outcome;
 use super::rewind::RewindState;
@@ -47,6 +47,8 @@ pub struct Memory {
     pub demotion: Option<Demotion>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverState>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link_check: Option<LinkCheck>,
     #[serde(default)]
     pub race: RaceMemory,
     #[serde(default, skip_serializing_if = "Option::is_none")]

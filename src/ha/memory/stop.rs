@@ -2,8 +2,9 @@
 
 use crate::cluster::Role;
 use crate::ha::{Exit, JobId, JobResult};
-use crate::types::{Mono, UnchangedLsn};
+use crate::types::{Lsn, Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// How a primary is taken out of service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +64,14 @@ pub enum Archiving {
     Due,
     /// The job has been started.
     Begun(JobId),
+}
+
+/// The leader's wait for a candidate to receive WAL, before a switchover.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LinkCheck {
+    pub since: Mono,
+    /// The position of each candidate when it was first checked.
+    pub received: BTreeMap<String, Lsn>,
 }
 
 /// A demotion in progress: stop, release the lock, wait for a new leader, start as a standby.

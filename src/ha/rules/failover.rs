@@ -1,7 +1,8 @@
 //! Manual failover and switchover.
 
+use super::link_check::{self, Links};
 use super::{candidates, demote, election_log, restart};
-use crate::cluster::{Failover, MemberData, PeerStatus};
+use crate::cluster::{Failover, MemberData, PeerStatus, SwitchoverState};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::election::Request;
 use crate::ha::memory::DemoteMode;
@@ -16,7 +17,7 @@ const RECONNECT_LOOK: Duration = Duration::from_millis(250);
 
 enum Verdict {
     StepDown,
-    /// A candidate has not accepted a connection yet.
+    /// A candidate has not received WAL or accepted a connection yet.
     Wait,
     /// The request must name this member, or one that hangs could win the election.
     Name(String),
@@ -25,7 +26,10 @@ enum Verdict {
 
 /// The leader's part, after its lock was renewed: begins a demotion, or clears a request that cannot be met.
 pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
-    let Some(key) = cycle.cluster.failover.clone().filter(|key| !key.is_empty()) else { return Ok(None) };
+    let Some(key) = cycle.cluster.failover.clone().filter(|key| !key.is_empty()) else {
+        cycle.memory.link_check = None;
+        return Ok(None);
+    };
     if cycle.facts.paused && !cycle.facts.is_primary {
         return Ok(None);
     }
@@ -49,6 +53,7 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
     let (rule, candidate) = match verdict(cycle, &key, action, bare)? {
         Verdict::StepDown => {
             let cause = if key.leader.is_some() { Cause::Switchover } else { Cause::ManualFailover };
+            cycle.memory.link_check = None;
             demote::begin(cycle, DemoteMode::Graceful, cause)?;
             (Some(Rule::DemotingFor(action.to_owned())), key.candidate.clone())
         }
@@ -117,12 +122,23 @@ fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>)
     if survey.successors.is_empty() {
         return Ok(None);
     }
+    let may_be_named = |peer: &&PeerStatus| candidates::may_be_named(cycle, key, peer, reached);
+    let eligible: Vec<_> = survey.answers.iter().filter(may_be_named).collect();
+    // A manual failover accepts the loss of what its candidate lacks.
+    let links = if key.leader.is_some() { link_check::check(cycle, &eligible) } else { Links::Usable };
+    match links {
+        Links::Usable => {}
+        Links::Pending => return Ok(Some(Verdict::Wait)),
+        Links::Stalled => {
+            cycle.memory.switchover = Some(SwitchoverState::Cancelled);
+            return Ok(Some(Verdict::Refuse));
+        }
+    }
     let probe = |peer: &PeerStatus| {
         let server = upstream::to_member(cycle.cluster.member(&peer.name)?, cycle.view)?;
         Some(Command::AwaitConnection(Box::new(server)))
     };
-    let eligible = survey.answers.iter().filter(|peer| candidates::may_be_named(cycle, key, peer, reached));
-    let (peers, probes): (Vec<_>, Vec<_>) = eligible.filter_map(|peer| Some((peer, probe(peer)?))).unzip();
+    let (peers, probes): (Vec<_>, Vec<_>) = eligible.into_iter().filter_map(|peer| Some((peer, probe(peer)?))).unzip();
     let outcomes = if probes.is_empty() { Vec::new() } else { cycle.ask_all(probes)? };
     if outcomes.iter().all(|outcome| *outcome == Outcome::Ok) {
         return Ok(Some(Verdict::StepDown));
@@ -140,6 +156,7 @@ fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>)
 }
 
 fn clear(cycle: &mut Cycle<'_>, key: &Failover) {
+    cycle.memory.link_check = None;
     let expect = Some(key.revision);
     cycle.tail(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
 }

@@ -75,7 +75,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
             demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
             return Ok(Rule::DemotedMute);
         }
-        senders::end_stalled(cycle, UnsentWal::SentLater)?;
+        senders::end_stalled(cycle, UnsentWal::Lost)?;
     }
     if let Some(rule) = promotion::supervise(cycle)? {
         return Ok(rule);

@@ -19,6 +19,7 @@ mod history;
 mod jobs;
 mod last_copy;
 mod leader;
+mod link_check;
 mod lock;
 mod long_action;
 mod long_recovery;

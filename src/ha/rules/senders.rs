@@ -1,26 +1,24 @@
 //! Which WAL senders a stopping primary may terminate. PostgreSQL waits for a stalled one until `wal_sender_timeout`,
 //! and a link that recovers in that time still delivers the last commits.
 
-use super::candidates;
+use super::{candidates, demote};
 use crate::cluster::slot_name;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, JobPhase, Outcome};
+use crate::ha::{Command, Outcome};
 use crate::types::Lsn;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a sender may stall if no commit depends on it.
 const SPARE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for any sender in a switchover, which is then cancelled unless a successor has all WAL.
-const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
 const RECHECK: Duration = Duration::from_secs(1);
 
 /// What happens to WAL that the standbys have not received when the server exits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum UnsentWal {
-    /// The restarted server sends it, or a successor that has all WAL.
+    /// The lock was released for a successor that has all WAL, and sends it.
     SentLater,
-    CancelsSwitchover,
+    /// This includes a restart and a switchover that can be cancelled, because the service can be stopped next.
     Lost,
 }
 
@@ -43,8 +41,6 @@ pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<()
         let has_other_successor = successor.as_ref().is_some_and(|name| slot_name(name) != slot);
         if unsent == UnsentWal::SentLater || has_other_successor {
             timeouts.insert(slot, SPARE_TIMEOUT);
-        } else if unsent == UnsentWal::CancelsSwitchover {
-            timeouts.insert(slot, SWITCHOVER_TIMEOUT);
         }
     }
     if !timeouts.is_empty() {
@@ -61,13 +57,12 @@ fn slots_of_members(cycle: &Cycle<'_>) -> Vec<String> {
 }
 
 /// A sender with a full socket prevents the shutdown checkpoint, so the end of WAL is read from the disk. After that
-/// checkpoint, such a successor gets the lock.
+/// checkpoint, such a successor gets the lock instead, except in a restart.
 fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop> {
     let Some(control) = &cycle.view.server.facts.control else { return Ok(None) };
     // Until the first checkpoint after a promotion, the control file names the wrong segments.
     let is_current = control.timeline >= cycle.facts.cluster_timeline;
-    let is_shut_down = cycle.view.server.job.as_ref().is_some_and(|job| matches!(job.phase, JobPhase::ShutDown { .. }));
-    if !is_current || !cycle.view.server.no_clients || is_shut_down {
+    if !is_current || !cycle.view.server.no_clients || demote::shut_down_point(cycle).is_some() {
         return Ok(None);
     }
     let successors = candidates::survey(cycle, Some(control.checkpoint_lsn))?.successors;

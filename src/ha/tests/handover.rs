@@ -32,18 +32,20 @@ fn a_stalled_sender_is_ended_only_if_no_commit_can_be_lost() {
     let stop = |phase| running(exits(), after(&exits(), &world()), phase);
     let switch = |phase| running(requested(), switchover(), phase);
     let shut_down = || JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1100) };
-    let restart = leading().member("c", 1000).job(Job::Restart { timeout: None }, JobPhase::Stopping);
+    let restart = |phase| leading().member("c", 1000).job(Job::Restart { timeout: None }, phase);
     let promoted = stop(JobPhase::Stopping).change(|v| v.server.facts.control.as_mut().unwrap().timeline = Timeline(0));
     for (case, view, received, expected) in [
         ("a stop", stop(JobPhase::Stopping), 1099, [None, None]),
         ("a stop after its checkpoint", stop(shut_down()), 1099, [None, None]),
         ("a stop with a successor", stop(JobPhase::Stopping), 1100, [None, Some(3)]),
         ("the control file has the former timeline", promoted, 1100, [None, None]),
-        ("a switchover", switch(JobPhase::Stopping), 1099, [Some(10), Some(10)]),
-        ("a switchover with a successor", switch(JobPhase::Stopping), 1100, [Some(10), Some(3)]),
+        ("a switchover", switch(JobPhase::Stopping), 1099, [None, None]),
+        ("a switchover with a successor", switch(JobPhase::Stopping), 1100, [None, Some(3)]),
         ("a switchover without the DCS", switch(JobPhase::Stopping).silent(), 1099, [None, None]),
         ("the lock is released", switch(shut_down()), 1100, [Some(3), Some(3)]),
-        ("a restart", restart, 0, [Some(3), Some(3)]),
+        ("a restart", restart(JobPhase::Stopping), 1099, [None, None]),
+        ("a restart with a successor", restart(JobPhase::Stopping), 1100, [None, Some(3)]),
+        ("the same after its checkpoint", restart(shut_down()), 1100, [None, Some(3)]),
     ] {
         assert_eq!(timeouts(view, received), expected, "{case}");
     }
@@ -147,5 +149,50 @@ fn the_primary_stops_only_for_a_candidate_that_accepts_a_connection() {
             _ => None,
         });
         assert_eq!((course.job().is_some(), key), (stops, rewritten), "{case}");
+    }
+}
+
+/// The primary has flushed WAL up to `flushed`, and its senders show these positions.
+fn sending(view: View, flushed: u64, senders: &[(&str, u64)]) -> View {
+    view.change(|v| {
+        let status = v.status.as_mut().unwrap();
+        status.write_lsn = Lsn(flushed);
+        status.replication = senders.iter().map(|(name, lsn)| standby(name, "async", *lsn)).collect();
+    })
+}
+
+#[test]
+fn the_primary_stops_only_for_a_candidate_that_receives_wal() {
+    let peers = |b, c| world().peer(peer("b", b)).peer(peer("c", c));
+    let (stops, waits, cancels) =
+        ((true, Some(SwitchoverState::Stopping)), (false, None), (false, Some(SwitchoverState::Cancelled)));
+    for (case, candidate, seconds, flushed, sent_to_b, [b, c], expected) in [
+        ("too early", Some("b"), 9, 1040, 1000, [1000, 1040], waits),
+        ("stalled", Some("b"), 10, 1040, 1000, [1000, 1040], cancels),
+        ("only the member reports it", Some("b"), 0, 1040, 1000, [1040, 1000], stops),
+        ("slow, within a record", Some("b"), 10, 9000, 1008, [1000, 1000], stops),
+        ("the record is not flushed", Some("b"), 10, 1000, 1000, [1000, 1000], stops),
+        ("another candidate receives", None, 0, 1040, 1000, [1000, 1040], stops),
+        ("all are stalled", None, 10, 1040, 1000, [1000, 1000], cancels),
+    ] {
+        let request = || requested().failover(Some("a"), candidate);
+        let first = run(&sending(request(), 1000, &[("b", 1000), ("c", 1000)]), &peers(1000, 1000));
+        assert!(first.job().is_none() && first.finish.commands.contains(&Command::ProduceWal), "{case}");
+        let view = sending(request(), flushed, &[("b", sent_to_b), ("c", 1000)])
+            .change(|v| (v.memory, v.now) = (first.finish.memory.clone(), v.now + secs(seconds)));
+        let course = run(&view, &peers(b, c));
+        assert_eq!((course.job().is_some(), course.finish.memory.switchover), expected, "{case}");
+        let is_cleared = course.all().any(|it| matches!(it, Command::WriteFailover { leader: None, .. }));
+        let is_remembered = course.finish.memory.link_check.is_some();
+        assert_eq!((is_cleared, is_remembered), (expected == cancels, expected == waits), "{case}");
+    }
+}
+
+#[test]
+fn a_manual_failover_and_a_candidate_without_a_sender_need_no_check_of_the_link() {
+    let world = world().peer(peer("b", 1000)).peer(peer("c", 1000));
+    for (leader, candidate) in [(None, Some("b")), (Some("a"), Some("c")), (Some("a"), None)] {
+        let view = sending(requested().failover(leader, candidate), 1040, &[("b", 1000)]);
+        assert!(run(&view, &world).job().is_some(), "{leader:?} {candidate:?}");
     }
 }

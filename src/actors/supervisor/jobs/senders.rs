@@ -58,7 +58,7 @@ async fn logical_stalls(context: &JobContext, postmaster: Postmaster, sender: &W
 }
 
 /// Disconnects the logical replication clients that lose nothing by it, or have stalled. `hands_over`: a primary stops
-/// in order, and its clients will not find this server again. Never returns.
+/// in order, and its clients may not find it again. After a restart, its service can be stopped next. Never returns.
 pub(super) async fn end_logical(context: &JobContext, postmaster: Postmaster, senders: &[WalSender], hands_over: bool) {
     let began = context.server.clock.mono();
     let end = async |sender: &WalSender| {

@@ -155,7 +155,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
             biased;
             () = context.control().exited(postmaster) => {}
             () = watch(context, postmaster, is_clean) => {}
-            () = senders::end_logical(context, postmaster, &senders, plan.is_announced && !plan.within_restart) => {}
+            () = senders::end_logical(context, postmaster, &senders, plan.is_announced) => {}
             () = senders::end_stalled(context, postmaster, &senders), if plan.is_announced => {}
         }
     };

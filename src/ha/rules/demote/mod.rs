@@ -240,12 +240,7 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 fn end_stalled_senders(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let unsent = match &cycle.memory.demotion {
         Some(Demotion { mode: DemoteMode::Graceful, released: true, .. }) => UnsentWal::SentLater,
-        // Only the holder of the lock can cancel a switchover.
-        _ if !cycle.facts.has_lock => return Ok(()),
-        Some(Demotion { mode: DemoteMode::Graceful, .. }) if switchover::is_pending(cycle) => {
-            UnsentWal::CancelsSwitchover
-        }
-        Some(Demotion { mode: DemoteMode::Graceful, .. }) => UnsentWal::Lost,
+        Some(Demotion { mode: DemoteMode::Graceful, .. }) if cycle.facts.has_lock => UnsentWal::Lost,
         _ => return Ok(()),
     };
     senders::end_stalled(cycle, unsent)

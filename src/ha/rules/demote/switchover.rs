@@ -23,7 +23,7 @@ pub(super) fn begin(cycle: &mut Cycle<'_>) {
 }
 
 /// Whether the lock is kept for a successor that has all WAL.
-pub(super) fn is_pending(cycle: &Cycle<'_>) -> bool {
+fn is_pending(cycle: &Cycle<'_>) -> bool {
     cycle.memory.switchover == Some(SwitchoverState::Stopping)
 }
 
