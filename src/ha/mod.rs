@@ -48,7 +48,9 @@ pub use job::{Job, JobEnd, JobId, JobKind, JobPhase, JobReport, JobResult};
 pub use memory::Memory;
 pub use request::{Answer, AnswerKind, PendingRequest, Request, RequestId};
 pub use rule::Rule;
-pub use view::{FlushState, Me, ServerReport, StatusError, StoreFailure, View, WatchdogReport};
+pub use view::{
+    FlushState, Me, ReplicationClient, ServerReport, StatusError, StoreFailure, View, WatchdogReport, WritesEnded,
+};
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

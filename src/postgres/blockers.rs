@@ -26,12 +26,14 @@ const END_CONFLICTS: &str = "WITH startup AS (SELECT pid, wait_event_type, wait_
     SELECT pid, usename, datname, pg_catalog.pg_terminate_backend(pid) FROM blockers \
     WHERE pg_catalog.pg_is_in_recovery()";
 
+/// A replication connection that has not begun to stream can run SQL, and a fast shutdown ends it.
 const WAL_SENDERS: &str = "SELECT r.pid, r.application_name, s.slot_name, CASE WHEN s.slot_type = 'logical' THEN \
         greatest(pg_catalog.pg_wal_lsn_diff(e.lsn, coalesce(nullif(r.sent_lsn, '0/0'), s.restart_lsn)), 0) END, \
         greatest(pg_catalog.pg_wal_lsn_diff(e.lsn, s.restart_lsn), 0) \
     FROM pg_catalog.pg_stat_replication r LEFT JOIN pg_catalog.pg_replication_slots s ON s.active_pid = r.pid, \
         (SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() \
-            ELSE pg_catalog.pg_current_wal_lsn() END AS lsn) e";
+            ELSE pg_catalog.pg_current_wal_lsn() END AS lsn) e \
+    WHERE r.state <> 'startup'";
 
 /// Both queries need PostgreSQL 10.
 fn is_supported(connection: &LocalConnection) -> bool {

@@ -251,6 +251,11 @@ pub trait PostgresControl {
     /// Whether all client backends have exited. WAL senders do not count.
     async fn no_clients(&self, postmaster: Postmaster) -> bool;
 
+    /// Whether a server that was told to stop fast has no process left that can commit, and will start none.
+    fn writes_have_ended(&self, _postmaster: Postmaster, _senders: &[WalSender]) -> bool {
+        false
+    }
+
     /// Returns when the postmaster has responded to a new connection in any way, or the attempt has failed locally.
     async fn await_new_connection(&self) {}
 

@@ -254,6 +254,11 @@ impl PostgresControl for Server {
         postmaster::no_clients(&self.instance, postmaster)
     }
 
+    fn writes_have_ended(&self, postmaster: Postmaster, senders: &[WalSender]) -> bool {
+        let senders: Vec<_> = senders.iter().map(|sender| sender.process).collect();
+        super::process::stopping::writes_have_ended(&self.instance.data_dir(), postmaster, &senders)
+    }
+
     async fn wal_senders(&self) -> Result<Vec<WalSender>, PgError> {
         blockers::wal_senders(&self.connection).await
     }

@@ -16,6 +16,9 @@ pub(super) fn may_write(report: &ServerReport, in_recovery: Option<bool>) -> boo
         if matches!(job.phase, JobPhase::ShutDown { .. }) {
             return false;
         }
+        if report.writes_ended().is_some() {
+            return false;
+        }
         // An earlier promote signal can still take effect during the stop.
         if job.job.kind() == JobKind::Stop && report.role == Role::Demoted && report.facts.postmaster.is_some() {
             return true;
@@ -72,6 +75,7 @@ mod tests {
             pg_rewind_works: None,
             no_clients: false,
             last_stop: None,
+            writes_ended: None,
             recovered_until: None,
             shutdown_checkpoint: None,
             connection_wait: std::time::Duration::ZERO,
@@ -122,6 +126,19 @@ mod tests {
             ("nothing", report(Role::Demoted, false, false, None), None, false),
         ] {
             assert_eq!(may_write(&report, says), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn the_fence_spares_only_the_postmaster_whose_writes_have_ended() {
+        let stop = Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None };
+        let mut report = report(Role::Primary, true, false, Some((stop, JobPhase::Stopping)));
+        report.no_clients = true;
+        assert!(may_write(&report, None));
+        for (start_ticks, expected) in [(0, true), (1, false)] {
+            let postmaster = Postmaster { pid: 7, start_ticks };
+            report.writes_ended = Some(crate::ha::WritesEnded { postmaster, awaited: Vec::new() });
+            assert_eq!(may_write(&report, None), expected);
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Which WAL senders a stopping primary may terminate. PostgreSQL waits for a stalled one until `wal_sender_timeout`,
-//! and a link that recovers in that time still delivers the last commits.
+//! The WAL senders that delay the stop of a primary, and which of them it may terminate. PostgreSQL waits for a stalled
+//! one until `wal_sender_timeout`, and a link that recovers in that time still delivers the last commits.
 
-use super::{candidates, demote};
-use crate::cluster::slot_name;
+use super::candidates;
+use crate::cluster::{ControlState, slot_name};
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, Outcome};
+use crate::ha::{Command, JobKind, JobPhase, Outcome, ReplicationClient};
 use crate::types::Lsn;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,6 +49,33 @@ pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<()
     Ok(())
 }
 
+/// Whether a service stop may release the lock before the shutdown checkpoint. Patroni's lease expires at this time.
+/// The server then finishes its stop, so the client still gets everything, but the former primary needs a rewind.
+pub(super) fn may_release_early(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+    let server = &cycle.view.server;
+    let (Some(ended), Some((_, signalled_at))) = (server.writes_ended(), server.last_stop) else { return Ok(false) };
+    let waited = cycle.view.now.since(signalled_at);
+    // The control file changes when the shutdown checkpoint begins.
+    let is_before_checkpoint = server.facts.control.as_ref().is_some_and(|it| it.state == ControlState::InProduction);
+    if waited < cycle.view.global.ttl || !is_before_checkpoint {
+        return Ok(false);
+    }
+    let members = slots_of_members(cycle);
+    let is_member = |it: &ReplicationClient| {
+        !it.is_logical && (members.contains(&it.slot) || members.contains(&slot_name(&it.application_name)))
+    };
+    let Some(client) = ended.awaited.iter().find(|client| !is_member(client)) else { return Ok(false) };
+    let Some(successor) = successor_with_all_wal(cycle)? else { return Ok(false) };
+    cycle.warn(format!(
+        "Replication client {:?} (slot {:?}) has delayed the shutdown for {} s, and {successor} has all WAL: releasing \
+         the leader lock. This member will need pg_rewind or a reinit",
+        client.application_name,
+        client.slot,
+        waited.as_secs()
+    ));
+    Ok(true)
+}
+
 /// A sender can outlast the key of its member. Other clients, such as pg_receivewal, may get their WAL nowhere else.
 fn slots_of_members(cycle: &Cycle<'_>) -> Vec<String> {
     let expired = cycle.memory.expired_members.iter().map(|(member, _)| member);
@@ -62,7 +89,9 @@ fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop>
     let Some(control) = &cycle.view.server.facts.control else { return Ok(None) };
     // Until the first checkpoint after a promotion, the control file names the wrong segments.
     let is_current = control.timeline >= cycle.facts.cluster_timeline;
-    if !is_current || !cycle.view.server.no_clients || demote::shut_down_point(cycle).is_some() {
+    let stop = cycle.view.server.job.as_ref().filter(|job| job.job.kind() == JobKind::Stop);
+    let is_shut_down = stop.is_some_and(|job| matches!(job.phase, JobPhase::ShutDown { .. }));
+    if !is_current || !cycle.view.server.no_clients || is_shut_down {
         return Ok(None);
     }
     let successors = candidates::survey(cycle, Some(control.checkpoint_lsn))?.successors;

@@ -6,6 +6,7 @@ use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::ProcessEnd;
 use crate::ha::{Cause, Command, Event, Exit, Job, JobKind, JobPhase, JobResult, Level, Rule};
+use crate::types::Lsn;
 use std::time::Duration;
 
 /// How often to check for a candidate while the postmaster archives after its shutdown checkpoint.
@@ -169,12 +170,14 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
         }
         return Ok(Rule::Stopping);
     }
-    let Some((checkpoint, release)) = demote::shut_down_point(cycle) else { return Ok(Rule::Stopping) };
-    if candidates::exists(cycle, Some(checkpoint))? {
-        cycle.release(Some(release))?;
-        if let Some(now) = cycle.memory.process_end.as_mut() {
-            now.released = true;
+    let Some((checkpoint, release)) = demote::shut_down_point(cycle) else {
+        if senders::may_release_early(cycle)? {
+            release_lock(cycle, None)?;
         }
+        return Ok(Rule::Stopping);
+    };
+    if candidates::exists(cycle, Some(checkpoint))? {
+        release_lock(cycle, Some(release))?;
     } else {
         let status = Status { optime: Some(release), ..cycle.cluster.status.clone() };
         if status != cycle.cluster.status {
@@ -183,6 +186,14 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
         cycle.wake_within(RETRY);
     }
     Ok(Rule::Stopping)
+}
+
+fn release_lock(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), Stop> {
+    cycle.release(optime)?;
+    if let Some(end) = cycle.memory.process_end.as_mut() {
+        end.released = true;
+    }
+    Ok(())
 }
 
 /// A server that did not stop cleanly must not outlive the lock, which will no longer be renewed.

@@ -3,7 +3,7 @@
 use super::demotion::{after, leading, over, running, stopped, switchover};
 use crate::cluster::*;
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Outcome, View};
+use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Outcome, ReplicationClient, View, WritesEnded};
 use crate::types::{Lsn, Timeline};
 
 fn requested() -> View {
@@ -195,4 +195,36 @@ fn a_manual_failover_and_a_candidate_without_a_sender_need_no_check_of_the_link(
         let view = sending(requested().failover(leader, candidate), 1040, &[("b", 1000)]);
         assert!(run(&view, &world).job().is_some(), "{leader:?} {candidate:?}");
     }
+}
+
+#[test]
+fn a_service_stop_releases_the_lock_after_ttl_if_only_another_client_delays_it() {
+    fn awaits(view: &mut View, name: &str, is_logical: bool) {
+        let client = ReplicationClient { application_name: name.to_owned(), slot: String::new(), is_logical };
+        view.server.writes_ended.as_mut().unwrap().awaited = vec![client];
+    }
+    let exits = || leading().member("c", 1000).change(|v| v.stopping = true);
+    let releases = |stop: View, received, change: fn(&mut View)| {
+        let view = stop.change(|v| {
+            let postmaster = v.server.facts.postmaster.unwrap();
+            (v.server.last_stop, v.server.no_clients) = (Some((postmaster, v.now - v.global.ttl)), true);
+            v.server.writes_ended = Some(WritesEnded { postmaster, awaited: Vec::new() });
+            awaits(v, "pg_receivewal", false);
+            change(v);
+        });
+        let course = run(&view, &world().peer(peer("b", received)).change(|w| w.wal_end = Some(1100)));
+        assert_eq!(course.job(), None, "the server must finish its stop");
+        course.release().is_some()
+    };
+    let stop = || running(exits(), after(&exits(), &world()), JobPhase::Stopping);
+    assert!(releases(stop(), 1100, |_| ()));
+    assert!(releases(stop(), 1100, |v| awaits(v, "c", true)), "a subscriber with a member's name");
+    assert!(!releases(stop(), 1099, |_| ()), "the successor lacks WAL");
+    assert!(!releases(stop(), 1100, |v| v.now = v.now - secs(1)), "too early");
+    assert!(!releases(stop(), 1100, |v| v.server.writes_ended = None), "no proof");
+    assert!(!releases(stop(), 1100, |v| awaits(v, "c", false)), "a member");
+    assert!(!releases(stop(), 1100, |v| v.server.writes_ended.as_mut().unwrap().awaited.clear()), "no client");
+    let checkpoints = |v: &mut View| v.server.facts.control.as_mut().unwrap().state = ControlState::ShuttingDown;
+    assert!(!releases(stop(), 1100, checkpoints), "a long checkpoint");
+    assert!(!releases(running(requested(), switchover(), JobPhase::Stopping), 1100, |_| ()), "a switchover");
 }

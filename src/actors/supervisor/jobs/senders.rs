@@ -1,9 +1,9 @@
-//! Ends the WAL senders that delay a fast stop. PostgreSQL waits for each of them until `wal_sender_timeout`.
+//! Reports and ends the WAL senders that delay a fast stop. PostgreSQL waits for each of them until `wal_sender_timeout`.
 
 use super::JobContext;
 use crate::actors::supervisor::server::bounded;
 use crate::cluster::{Postmaster, WAL_PAGE, slot_name};
-use crate::ha::permanent_slots;
+use crate::ha::{ReplicationClient, WritesEnded, permanent_slots};
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::{SenderProgress, WalSender};
 use crate::types::Mono;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use tracing::warn;
 
 const POLL: Duration = Duration::from_millis(250);
+const AWAITED_LOOK: Duration = Duration::from_millis(500);
 /// Listing the senders must not delay the stop for longer.
 const SENDERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for the client of a logical slot that survives the stop, plus one second per MiB of backlog.
@@ -112,6 +113,36 @@ pub(super) async fn end_stalled(context: &JobContext, postmaster: Postmaster, se
         // A sender blocks on its error message until it is signalled again.
         ended.retain(|process| context.control().end_sender(*process));
     }
+}
+
+/// Reports the clients that the shutdown checkpoint can be waiting for, once the server can never commit again. Never
+/// returns.
+pub(super) async fn report_awaited(context: &JobContext, postmaster: Postmaster, senders: &[WalSender]) {
+    let control = context.control();
+    let (mut written, mut busy, mut is_proven) = (None, Vec::new(), false);
+    loop {
+        tokio::time::sleep(AWAITED_LOOK).await;
+        let progress = control.sender_progress(postmaster);
+        let is_busy = |sender: &&WalSender| {
+            let is_logical = sender.logical_backlog.is_some();
+            progress.iter().any(|it| it.process == sender.process && (is_logical || it.unsent > 0))
+        };
+        let busy_before = std::mem::replace(&mut busy, senders.iter().filter(is_busy).collect());
+        let written_before = std::mem::replace(&mut written, control.checkpointer_writes(postmaster));
+        // A checkpointer that writes is finishing an earlier checkpoint. One look can find a keepalive in the socket.
+        let is_waiting = written == written_before;
+        let awaited = busy.iter().filter(|sender| is_waiting && busy_before.contains(sender));
+        let awaited: Vec<_> = awaited.map(|sender| client(sender)).collect();
+        is_proven = is_proven || !awaited.is_empty() && control.writes_have_ended(postmaster, senders);
+        if is_proven {
+            context.server.note_writes_ended(WritesEnded { postmaster, awaited });
+        }
+    }
+}
+
+fn client(sender: &WalSender) -> ReplicationClient {
+    let (application_name, slot) = (sender.application_name.clone(), sender.slot.clone());
+    ReplicationClient { application_name, slot, is_logical: sender.logical_backlog.is_some() }
 }
 
 #[cfg(test)]

@@ -150,6 +150,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
     context.server.note_stop(postmaster);
     signal(context, postmaster, plan.mode).await?;
     let senders = senders.unwrap_or_default();
+    let hands_over = plan.is_announced && !plan.within_restart;
     let watched = async {
         tokio::select! {
             biased;
@@ -157,6 +158,7 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
             () = watch(context, postmaster, is_clean) => {}
             () = senders::end_logical(context, postmaster, &senders, plan.is_announced) => {}
             () = senders::end_stalled(context, postmaster, &senders), if plan.is_announced => {}
+            () = senders::report_awaited(context, postmaster, &senders), if hands_over => {}
         }
     };
     let limit = match plan.mode {

@@ -119,6 +119,7 @@ impl Server {
             pg_rewind_works: None,
             no_clients: false,
             last_stop: None,
+            writes_ended: None,
             recovered_until: None,
             shutdown_checkpoint: None,
             connection_wait: Duration::ZERO,
@@ -352,6 +353,8 @@ impl Server {
 
     /// Records whether all clients of a stopping server have disconnected.
     pub fn set_no_clients(&self, none: bool) {
+        // Each login that is refused looks like a client for a moment.
+        let none = none || self.inner().report.writes_ended().is_some();
         let before = std::mem::replace(&mut self.inner_mut().report.no_clients, none);
         if none && !before {
             self.wake(Wake::Job);
