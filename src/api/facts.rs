@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// New clients wait through a shorter checkpoint, because the stop would end their sessions at once.
-const LONG_CHECKPOINT: Duration = Duration::from_secs(2);
+pub const LONG_CHECKPOINT: Duration = Duration::from_secs(2);
 
 /// The agent's state at one moment.
 #[derive(Clone, Debug)]

@@ -267,3 +267,26 @@ fn the_server_has_the_settings_of_its_role() {
         assert_eq!(called("rewrite_config"), 0, "a role without settings of its own changes no file");
     });
 }
+
+#[test]
+fn sessions_that_a_proxy_let_in_during_a_long_checkpoint_get_a_second() {
+    for job in [stop(StopMode::Fast, None), Job::Restart { timeout: None }] {
+        for (seconds, has_proxy, waits) in [(3, true, true), (1, true, false), (3, false, false)] {
+            let job = job.clone();
+            paused(async move {
+                let postgres = ScriptedPostgres::new();
+                postgres.ready_after.set(Duration::ZERO);
+                postgres.checkpoint_takes.set(seconds * SECOND);
+                postgres.run();
+                let listen = has_proxy.then(|| ("127.0.0.1".to_owned(), 5000));
+                let stage = Stage::with(postgres, settings(|it| it.proxy.primary_listen = listen));
+                stage.observe().await;
+                stage.start(job).await;
+                sleep(seconds * SECOND + SECOND / 2).await;
+                assert_eq!(stage.postgres.was_called("signal Fast"), !waits, "{seconds} {has_proxy}");
+                sleep(SECOND).await;
+                assert!(stage.postgres.was_called("signal Fast"));
+            });
+        }
+    }
+}

@@ -34,6 +34,7 @@ pub struct ScriptedPostgres {
     pub immediate_works: Cell<bool>,
     pub copy_takes: Cell<Duration>,
     pub config_takes: Cell<Duration>,
+    pub checkpoint_takes: Cell<Duration>,
     pub copy_fails: Cell<bool>,
     /// A copy fails before it has changed the data directory.
     pub copy_is_refused: Cell<bool>,
@@ -75,6 +76,7 @@ impl ScriptedPostgres {
             fast_stop_takes: Cell::new(Some(Duration::from_millis(500))),
             immediate_works: Cell::new(true),
             config_takes: Cell::default(),
+            checkpoint_takes: Cell::default(),
             copy_takes: Cell::new(Duration::from_secs(60)),
             copy_fails: Cell::new(false),
             copy_is_refused: Cell::new(false),
@@ -292,6 +294,9 @@ impl PostgresControl for ScriptedPostgres {
 
     async fn checkpoint(&self, _: Duration) -> Result<(), PgError> {
         self.note("checkpoint");
+        if !self.checkpoint_takes.get().is_zero() {
+            sleep(self.checkpoint_takes.get()).await;
+        }
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT, senders};
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
+use crate::api::facts::LONG_CHECKPOINT;
 use crate::cluster::{ControlState, PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
 use crate::postgres::process::activity::unchanged_for;
@@ -18,6 +19,8 @@ const SLOWEST_LOOK: Duration = Duration::from_millis(250);
 /// Timeouts of `before_stop` for a fast stop and for an immediate one, when the lock may already be lost.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 const URGENT_HOOK_TIMEOUT: Duration = Duration::from_secs(2);
+/// For the sessions that proxies have let in during a long checkpoint.
+const SHORT_SESSION: Duration = Duration::from_secs(1);
 /// Default time between an immediate stop and SIGKILL.
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A fast stop that makes no progress for this long becomes an immediate one.
@@ -60,6 +63,7 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
     if plan.checkpoint && was_running {
         checkpoint(context, plan.timeout).await?;
     }
+    let checkpoint_took = server.job_age();
     context.check_cancelled()?;
     if !plan.within_restart {
         server.set_state(PgState::Stopping);
@@ -73,7 +77,9 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
     before_stop(context, plan.mode).await;
     // Clients wait from here on, so this follows the checkpoint and the script, which may be slow.
     if plan.pauses_pools && was_running {
-        pause_pools(context).await;
+        // In a restart, the proxies let clients in during the script too.
+        let served_for = if plan.within_restart { server.job_age() } else { checkpoint_took };
+        pause_pools(context, plan.checkpoint && served_for >= LONG_CHECKPOINT).await;
         if plan.within_restart {
             context.check_cancelled()?;
         }
@@ -116,10 +122,19 @@ async fn checkpoint(context: &JobContext, limit: Option<Duration>) -> Result<(),
     }
 }
 
-async fn pause_pools(context: &JobContext) {
-    let Some(manager) = context.server.pools.borrow().clone() else { return };
+/// `has_new_sessions`: the proxies have released the clients that they held during the checkpoint.
+async fn pause_pools(context: &JobContext, has_new_sessions: bool) {
+    let manager = context.server.pools.borrow().clone();
+    let paused = async {
+        if let Some(manager) = manager {
+            manager.send(PauseAllPools { is_own_stop: true }).await.ok();
+        }
+        if has_new_sessions && context.server.settings().proxy.is_on() {
+            tokio::time::sleep(SHORT_SESSION).await;
+        }
+    };
     tokio::select! {
-        _ = manager.send(PauseAllPools { is_own_stop: true }) => {}
+        () = paused => {}
         () = context.cancelled() => {}
     }
 }

@@ -5,6 +5,7 @@ use crate::actors::messages::Wake;
 use crate::ha::{Job, JobEnd, JobId, JobPhase, JobReport, JobResult};
 use crate::postgres::Cancel;
 use std::rc::Rc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 impl Server {
@@ -78,6 +79,11 @@ impl Server {
             report.cancelled = true;
         }
         self.job_abandoned.notify_waiters();
+    }
+
+    /// How long the running job has taken so far.
+    pub fn job_age(&self) -> Duration {
+        self.inner().report.job.as_ref().map_or(Duration::ZERO, |job| self.clock.mono().since(job.since))
     }
 
     pub fn job_is_cancelled(&self) -> bool {
