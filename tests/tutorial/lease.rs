@@ -70,8 +70,11 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
 
     lab.ok("db2", "systemctl disable patroni; echo 'tags: a: b' >>/etc/patroni/patroni.yml");
     lab.refused("db2", "patronictl list", "/etc/patroni/patroni.yml, line");
-    lab.sql("db1", "ALTER DATABASE postgres CONNECTION LIMIT 1");
-    for finding in ["unit of db2.*disabled", "configuration of db2.*patroni.yml", "logins of db2.*CONNECTION LIMIT"] {
+    lab.sql("db1", "CREATE DATABASE limited CONNECTION LIMIT 1");
+    let psql = "runuser -u postgres -- psql -d limited -c";
+    lab.until("db2", &format!("{psql} 'SELECT 1'"));
+    lab.ok("db2", &format!("setsid {psql} 'SELECT pg_sleep(600)' </dev/null >/dev/null 2>&1 &"));
+    for finding in ["unit of db2.*disabled", "configuration of db2.*patroni.yml", "WARNING *logins of db2.*LIMIT"] {
         lab.until("db1", &format!("(patronictl doctor || true) | grep '{finding}'"));
     }
 

@@ -65,7 +65,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     // The check `member` reports the others.
     for member in report.members.iter().filter(|member| member.told("state").is_some_and(|state| state == "running")) {
         let leads = report.cluster.leader_name() == Some(&member.member.name);
-        logins(member, leads, out);
+        logins(report, member, leads, out);
         if leads {
             commits(report, member, out);
             passwords(report, member, out);
@@ -80,9 +80,22 @@ pub(super) fn disk_advice(login_error: &str) -> Option<&'static str> {
         .then_some("Free up space on its data disk, or enlarge the volume.")
 }
 
-fn logins(member: &MemberReport<'_>, leads: bool, out: &mut Findings) {
+/// Whether the leader is known to admit this role or database. Otherwise a standby that rejects it makes no difference.
+fn leader_admits(report: &ClusterReport<'_>, limited: &String) -> bool {
+    let leader = report.members.iter().find(|it| report.cluster.leader_name() == Some(&it.member.name));
+    let Some(checkup) = leader.and_then(|it| it.checkup.as_ref()) else { return false };
+    checkup.server.service.connections.is_some() && !checkup.server.service.reached_limits.contains(limited)
+}
+
+fn logins(report: &ClusterReport<'_>, member: &MemberReport<'_>, leads: bool, out: &mut Findings) {
     let Some(checkup) = &member.checkup else { return };
-    let (service, name, before) = (&checkup.server.service, Some(member.name()), out.0.len());
+    let (service, name) = (&checkup.server.service, Some(member.name()));
+    let (only_here, harmless): (Vec<_>, Vec<_>) =
+        service.reached_limits.iter().partition(|limited| leader_admits(report, limited));
+    for limited in harmless {
+        out.ok(Check::Logins, name, format!("{limited} has reached its CONNECTION LIMIT"));
+    }
+    let before = out.0.len();
     let (grade, effect) = if leads { (Grade::Critical, "") } else { (Grade::Warning, BLOCKS_DIRECT_CLIENTS) };
     let mut refuses =
         |cause: &str, advice: &str| out.add(grade, Check::Logins, name, format!("{cause}{effect}"), advice);
@@ -92,7 +105,7 @@ fn logins(member: &MemberReport<'_>, leads: bool, out: &mut Findings) {
         return refuses(&format!("PostgreSQL refuses a new connection: {error}"), disk_advice(error).unwrap_or(advice));
     }
     if !leads {
-        for limited in &service.reached_limits {
+        for limited in only_here {
             let advice = "Raise the limit, give the readers a role of their own, or connect through the proxy.";
             refuses(&format!("{limited} has reached its CONNECTION LIMIT"), advice);
         }
@@ -198,12 +211,27 @@ mod tests {
     #[test]
     fn a_standby_that_rejects_some_logins_is_named_with_the_effect() {
         let found = sick(|report| {
-            for member in 0..2 {
+            for (member, limited) in ["role other", "role app"].into_iter().enumerate() {
                 let service = &mut server(report, member).service;
-                (service.reached_limits, service.primary_only_rule) = (vec!["role app".into()], Some("x".into()));
+                (service.reached_limits, service.primary_only_rule) = (vec![limited.into()], Some("x".into()));
+                service.connections = Some((5, 97));
             }
         });
         assert!(found.len() == 2 && found[0].contains("role app") && found[1].contains("pg_hba"), "{found:?}");
         assert!(found.iter().all(|it| it.starts_with("WARNING logins b") && it.contains("libpq")));
+    }
+
+    #[test]
+    fn a_limit_is_only_named_unless_the_primary_still_admits_the_role() {
+        // The members that have reached the limit, and the primary's connections if it has answered.
+        for (members, connections) in [(&[0, 1][..], Some((5, 97))), (&[0], Some((5, 97))), (&[1], None)] {
+            let found = sick(|report| {
+                server(report, 0).service.connections = connections;
+                members.iter().for_each(|at| server(report, *at).service.reached_limits = vec!["role exporter".into()]);
+                let named = super::super::examine(report).into_iter().filter(|it| it.text.contains("role exporter"));
+                assert_eq!(named.count(), members.len());
+            });
+            assert_eq!(found, [""; 0], "{members:?}");
+        }
     }
 }
