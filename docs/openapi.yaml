@@ -370,6 +370,7 @@ paths:
                       forbidden_databases: {type: integer, description: Databases that pg_hba denies the agent}
                       unchecked_databases: {type: integer, description: Databases that are left for the next request}
                       altered: {type: object, additionalProperties: {type: integer}, description: One byte of the digest of each ALTER SYSTEM value}
+                      secrets: {type: array, nullable: true, items: {type: string}, description: 'The pg_hba options and parameters that hold a secret, without their values'}
                   versions:
                     type: object
                     properties:

@@ -4,7 +4,7 @@ use super::host::StartupCheckup;
 use crate::types::{PgVersion, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Checkup {
@@ -135,6 +135,8 @@ pub struct HostCheckup {
     pub unchecked_databases: usize,
     /// The settings of ALTER SYSTEM. A value can be a secret, so only one byte of its digest is given.
     pub altered: BTreeMap<String, u8>,
+    /// The pg_hba options and parameters that hold a secret, without their values; `None` if unknown.
+    pub secrets: Option<BTreeSet<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

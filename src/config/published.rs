@@ -1,11 +1,16 @@
 //! Finds secrets in the dynamic configuration, which GET /config returns without a login.
 
+use super::settings::Postgresql;
 use crate::types::quantity::parse_bool;
 use crate::types::secrets::mask;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 pub const REMEDY: &str = "Copy that whole key into the configuration file of every member, where it takes precedence, \
-    and reload. Then remove the rule or parameter with `patronictl edit-config`, and change the secret.";
+    and reload. Then remove the rule or parameter with `patronictl edit-config`, and change the secret. A host that \
+    joins later needs the key in its own file too.";
+
+const HBA_OPTIONS: [&str; 3] = ["ldapbindpasswd", "radiussecret", "radiussecrets"];
 
 /// One sentence for each key of the section `postgresql` that contains a secret.
 #[must_use]
@@ -14,8 +19,7 @@ pub fn secrets(postgresql: &Value) -> Vec<String> {
     for (key, value) in postgresql.as_object().into_iter().flatten() {
         if key.starts_with("pg_hba") {
             let lines = value.to_string();
-            let options = ["ldapbindpasswd", "radiussecret", "radiussecrets"].into_iter();
-            found.extend(options.filter(|it| lines.contains(&format!("{it}="))).map(|it| (it, key.clone())));
+            found.extend(hba_options(&lines).map(|it| (it, key.clone())));
         } else if key.starts_with("parameters") {
             let parameters = value.as_object().into_iter().flatten();
             let secret = parameters.filter(|(name, value)| value.as_str().is_some_and(|it| is_secret(name, it)));
@@ -25,6 +29,29 @@ pub fn secrets(postgresql: &Value) -> Vec<String> {
     let sentence =
         |(what, key)| format!("anyone who reaches the REST API can read the {what} in postgresql.{key} at GET /config");
     found.into_iter().map(sentence).collect()
+}
+
+/// Names the secrets that a member has, whatever its present role. After [`REMEDY`], nothing keeps them equal on all
+/// members. `hba_file` is the content of pg_hba.conf, which counts if the agent does not write that file.
+#[must_use]
+pub fn held_secrets(postgresql: &Postgresql, hba_file: &str) -> BTreeSet<String> {
+    let roles = &postgresql.by_role;
+    let common = roles.primary.is_none().then_some((&postgresql.pg_hba, &postgresql.parameters));
+    let roles = [&roles.primary, &roles.replica, &roles.standby_leader].into_iter().flatten();
+    let mut found = BTreeSet::new();
+    for (pg_hba, parameters) in roles.map(|it| (&it.pg_hba, &it.parameters)).chain(common) {
+        let configured = pg_hba.as_ref().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n"));
+        let rules = configured.as_deref().unwrap_or(hba_file).lines().filter_map(|line| line.split('#').next());
+        found.extend(rules.flat_map(hba_options).map(|option| format!("a pg_hba rule with {option}")));
+        // A command often differs between hosts on purpose, and can take its secret from the environment.
+        let secret = parameters.iter().filter(|(name, value)| !name.ends_with("command") && is_secret(name, value));
+        found.extend(secret.map(|(name, _)| format!("the secret in the parameter {name}")));
+    }
+    found
+}
+
+fn hba_options(text: &str) -> impl Iterator<Item = &'static str> {
+    HBA_OPTIONS.into_iter().filter(move |option| text.contains(&format!("{option}=")))
 }
 
 fn is_secret(name: &str, value: &str) -> bool {
@@ -37,7 +64,12 @@ fn is_secret(name: &str, value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::held_secrets;
+    use crate::config::settings::{PgRole, RoleSettings};
+    use crate::test_settings::settings;
     use serde_json::json;
+
+    const LDAP: &str = "host all all all ldap ldapbindpasswd=sesame";
 
     #[test]
     fn secrets_are_named_but_not_quoted() {
@@ -47,5 +79,34 @@ mod tests {
         let harmless = json!({"pg_hba": ["host all all all password"], "parameters": {"password_encryption": "md5",
             "check.no_password": "on", "archive_command": "TOKEN=$(cat t) push --ssh-key=/k %p"}});
         assert!(super::secrets(&harmless).is_empty());
+    }
+
+    #[test]
+    fn a_member_holds_the_same_secrets_in_every_role() {
+        let own = |parameters: &[(&str, &str)], rule: &str| RoleSettings {
+            parameters: parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            recovery_conf: indexmap::IndexMap::new(),
+            pg_hba: Some(vec![rule.to_owned()]),
+            pg_ident: None,
+        };
+        let settings = std::sync::Arc::new(settings(|it| {
+            it.postgresql.pg_hba = Some(vec![LDAP.to_owned()]);
+            it.postgresql.by_role.replica = Some(own(
+                &[("app.jwt_secret", "sesame"), ("archive_command", "PGPASSWORD=sesame push %p")],
+                "host all all all md5",
+            ));
+        }));
+        for role in [PgRole::Primary, PgRole::Replica] {
+            let found = Vec::from_iter(held_secrets(&settings.in_role(Some(role)).postgresql, ""));
+            assert_eq!(found, ["a pg_hba rule with ldapbindpasswd", "the secret in the parameter app.jwt_secret"]);
+        }
+    }
+
+    #[test]
+    fn the_file_counts_only_if_the_agent_does_not_write_it() {
+        let count =
+            |pg_hba, file: &str| held_secrets(&settings(|it| it.postgresql.pg_hba = pg_hba).postgresql, file).len();
+        assert_eq!((count(None, LDAP), count(None, &format!("# {LDAP}"))), (1, 0));
+        assert_eq!(count(Some(vec!["host all all all md5".to_owned()]), LDAP), 0);
     }
 }

@@ -64,6 +64,7 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
                       each member.";
         out.add(Grade::Warning, Check::Host, name, text, advice);
     }
+    missing_secrets(name, host, all.iter().copied().chain(leader), out);
     if host.unchecked_databases > 0 {
         let text = format!("{} databases are not checked yet", host.unchecked_databases);
         out.add(
@@ -78,6 +79,22 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
         _ if out.0.len() > before => {}
         0 => out.ok(Check::Host, name, "it has the locales, collation versions and libraries that the databases need"),
         count => out.ok(Check::Host, name, format!("not checked: pg_hba denies the agent {count} of the databases")),
+    }
+}
+
+/// Secrets belong in each member's own file, which `join` does not copy.
+fn missing_secrets<'h>(
+    name: Option<&str>,
+    host: &HostCheckup,
+    others: impl Iterator<Item = &'h HostCheckup>,
+    out: &mut Findings,
+) {
+    let Some(own) = &host.secrets else { return };
+    let held: BTreeSet<&String> = others.filter_map(|other| other.secrets.as_ref()).flatten().collect();
+    for secret in held.into_iter().filter(|secret| !own.contains(*secret)) {
+        let text = format!("the configuration lacks {secret}, which another member has");
+        let advice = "Copy postgresql.pg_hba or the parameter from that member's configuration file, and reload.";
+        out.add(Grade::Warning, Check::Host, name, text, advice);
     }
 }
 
@@ -131,6 +148,20 @@ mod tests {
         };
         let found = found([&with([("a", 1), ("b", 1), ("c", 1)]), &with([("a", 1), ("b", 2), ("d", 1)])]);
         assert_eq!(found, ["WARNING host b: settings of ALTER SYSTEM differ from the leader's: b, c, d"]);
+    }
+
+    #[test]
+    fn a_member_without_the_secret_of_another_is_named() {
+        let older = HostCheckup::default();
+        let with = |all: &[&str]| HostCheckup {
+            secrets: Some(all.iter().map(|it| (*it).to_owned()).collect()),
+            ..HostCheckup::default()
+        };
+        let (has, lacks) = (with(&["x"]), with(&[]));
+        assert_eq!(found([&has, &lacks]), ["WARNING host b: the configuration lacks x, which another member has"]);
+        assert_eq!(found([&lacks, &has]), ["WARNING host a: the configuration lacks x, which another member has"]);
+        assert_eq!(takeover_warnings("b", &lacks, Some(&has)).len(), 1);
+        assert!(found([&has, &has]).is_empty() && found([&has, &older]).is_empty());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use super::logins::Logins;
 use crate::cluster::{HostCheckup, HostProblem, HostProblemKind as Kind};
 use crate::config::parameters::{is_recovery, on_command_line};
+use crate::config::published::held_secrets;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
@@ -35,6 +36,8 @@ const LOCALES: &str = "SELECT DISTINCT unnest(ARRAY[datcollate, datctype]) FROM 
     WHERE datallowconn AND datconnlimit <> -2";
 const ALTERED: &str =
     "SELECT lower(name), setting FROM pg_file_settings WHERE sourcefile LIKE '%/postgresql.auto.conf' ORDER BY seqno";
+/// `pg_hba_file_rules` would look up the names of RADIUS servers.
+const HBA_FILE: &str = "SELECT encode(pg_read_binary_file(current_setting('hba_file'), 0, 1000000, true), 'escape')";
 const CRON: &str = r"SELECT 'pg_cron connects to localhost, where PostgreSQL does not listen' FROM pg_settings
     WHERE name = 'cron.host' AND setting IN ('localhost', '127.0.0.1')
         AND current_setting('cron.use_background_workers', true) IS DISTINCT FROM 'on'
@@ -100,6 +103,8 @@ pub(super) async fn look(instance: &Instance, session: &Session, visits: &Visits
             found.altered.insert(name.to_owned(), digest);
         }
     }
+    let hba_file = column(session, HBA_FILE).await.ok();
+    found.secrets = hba_file.map(|text| held_secrets(&instance.settings().postgresql, &text.concat()));
     Ok(found)
 }
 

@@ -10,6 +10,7 @@ use super::template::{ExternalDcs, Template};
 use super::wait::{Observer, checkup, until_joinable};
 use super::{activate, block_on, default_server, files, init, programs, repeat, say, text, vip};
 use crate::clock::Clock;
+use crate::cluster::Cluster;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
 use crate::config::hba::Unlisted;
 use crate::diagnosis::doctor::takeover_warnings;
@@ -64,16 +65,22 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     }
     let voters = block_on(async { Ok(Observer::new(&args.host.config)?.voters().await) })?;
     cluster.enrolled().and_then(|membership| membership.witness_advice(voters)).into_iter().for_each(say);
-    block_on(warn_of_host(args, &state))?;
+    block_on(warn_of_host(args, &state, &cluster))?;
     Ok(outcome)
 }
 
-/// Only a running copy shows which other libraries and collations this host lacks.
-async fn warn_of_host(args: &JoinArguments, state: &State) -> Result<(), String> {
+/// Only a running copy shows which other libraries, collations and secrets this host lacks.
+async fn warn_of_host(args: &JoinArguments, state: &State, cluster: &Cluster) -> Result<(), String> {
     let entry = state.entry().map_err(text)?;
     let Some(port) = entry.ports.api else { return Ok(()) };
-    match checkup(&Observer::new(&args.host.config)?.http, &entry.address, port).await.and_then(|it| it.host) {
-        Some(host) => takeover_warnings(&state.name, &host, None).into_iter().for_each(say),
+    let http = &Observer::new(&args.host.config)?.http;
+    let of_leader = async {
+        let leader = cluster.enrolled()?.members.get(cluster.leader_name()?.as_str())?;
+        checkup(http, &leader.address, leader.ports.api?).await?.host
+    };
+    let (own, leader) = tokio::join!(checkup(http, &entry.address, port), of_leader);
+    match own.and_then(|it| it.host) {
+        Some(host) => takeover_warnings(&state.name, &host, leader.as_ref()).into_iter().for_each(say),
         None => say("Its locales and libraries could not be checked; run `patronictl doctor`."),
     }
     Ok(())
