@@ -121,6 +121,25 @@ pub(super) fn origin(cycle: &mut Cycle<'_>) -> Result<TimelineOrigin, Stop> {
     Ok(cycle.cluster.lineage().origin_of(cycle.me(), own))
 }
 
+/// Whether the cluster's history has a timeline with this number.
+pub(super) fn is_in_history(cycle: &Cycle<'_>, timeline: Timeline) -> bool {
+    let mut lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
+    timeline == cycle.cluster.lineage().timeline() || lines.any(|line| line.timeline == timeline)
+}
+
+/// Whether the local timeline is a twin or suspect. Without an identity, a twin can still have another switch point.
+pub(super) fn is_twin(cycle: &mut Cycle<'_>, own: Timeline) -> Result<bool, Stop> {
+    let origin = origin(cycle)?;
+    if origin != TimelineOrigin::Unknown || !is_in_history(cycle, own) || cycle.cluster.lineage().is_history_pending() {
+        return Ok(origin.is_foreign());
+    }
+    let lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
+    let Some(theirs) = lines.map(|line| (line.timeline, line.lsn)).rfind(|(earlier, _)| *earlier < own) else {
+        return Ok(false);
+    };
+    Ok(ancestors(cycle, own)?.is_some_and(|mine| mine.last().is_some_and(|parent| *parent != theirs)))
+}
+
 /// The local timeline and its identity, without positions.
 pub(super) fn identity(cycle: &mut Cycle<'_>) -> Result<WalEnd, Stop> {
     let start = match &cycle.view.status {

@@ -4,9 +4,10 @@
 //! that timeline forks earlier. So it gets no history file above the cluster's timeline. PostgreSQL also waits for
 //! `restore_command` before it streams and before it ends recovery, so an archive that delivers nothing is skipped.
 
-use super::{ancestry, by_hand, last_copy, sync};
+use super::last_copy::{self, Protection};
+use super::sync;
 use crate::cluster::{ArchiveAccess, NodeStatus, PgState};
-use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
+use crate::ha::cycle::{Cycle, Maybe, describe};
 use crate::ha::takeover::{ArchiveStall, Stage, Takeover};
 use crate::ha::{Command, Outcome};
 use crate::types::{Mono, Timeline};
@@ -31,7 +32,12 @@ pub(super) fn limit(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     watch_progress(cycle);
-    let access = if is_closed(cycle) || has_own_segments(cycle)? { ArchiveAccess::Closed } else { by_timeline(cycle) };
+    let access = match last_copy::protection(cycle)? {
+        _ if is_closed(cycle) => ArchiveAccess::Closed,
+        // The archive can have other segments under the names of this member's. Recovery would replace the local ones.
+        Protection::Kept => ArchiveAccess::Closed,
+        protection => by_timeline(cycle, protection),
+    };
     if cycle.memory.archive.access == Some(access) {
         return Ok(None);
     }
@@ -40,11 +46,6 @@ pub(super) fn limit(cycle: &mut Cycle<'_>) -> Maybe {
         failure => cycle.warn(format!("Could not set the limits of restore_command: {}", describe(&failure))),
     }
     Ok(None)
-}
-
-/// Whether the archive can have other segments under the names of this member's. Recovery would replace the local ones.
-fn has_own_segments(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    Ok(by_hand::timeline(cycle).is_some() && !by_hand::is_replacing(cycle) && ancestry::origin(cycle)?.is_foreign())
 }
 
 fn is_closed(cycle: &Cycle<'_>) -> bool {
@@ -107,13 +108,15 @@ fn fetch_timeout(cycle: &Cycle<'_>, closings: u32) -> Duration {
     }
 }
 
-fn by_timeline(cycle: &Cycle<'_>) -> ArchiveAccess {
+fn by_timeline(cycle: &Cycle<'_>, protection: Protection) -> ArchiveAccess {
     // A backup that is restored into a new cluster must reach the newest timeline.
     if cycle.in_standby_cluster() || cycle.cluster.is_without_past() {
         return ArchiveAccess::Open;
     }
     // The WAL receiver fetches the later history files once the standby is known not to have diverged.
-    if let Some(own) = last_copy::unverified_timeline(cycle).filter(|_| !cycle.view.me.tags.nostream()) {
+    if let Protection::Unverified(own) = protection
+        && !cycle.view.me.tags.nostream()
+    {
         return ArchiveAccess::UpTo(own);
     }
     // `history` gives only a lower bound if the leader does not publish its timeline.

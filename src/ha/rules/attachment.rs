@@ -4,7 +4,8 @@
 //! confirmation. That is also its vote. It attaches when the holder's server has all of its WAL: PostgreSQL takes the
 //! position of a standby that connects as a confirmation, even if that WAL is of another history.
 
-use super::{ancestry, last_copy, sync};
+use super::last_copy::{self, Protection};
+use super::{ancestry, sync};
 use crate::cluster::{ControlState, Member, NodeStatus, SenderWal, Upstream, WalEnd};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop, describe};
@@ -30,15 +31,24 @@ fn applies(cycle: &Cycle<'_>) -> bool {
     is_needed && !cycle.facts.paused && !cycle.facts.has_lock
 }
 
+/// The holder of the lock streams only to catch up, from a source that its election has checked.
+fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, Stop> {
+    if cycle.facts.has_lock { Ok(Protection::None) } else { last_copy::protection(cycle) }
+}
+
 /// Whether the local timeline is a twin, or suspect. PostgreSQL would stream in any mode, overwrite its own WAL with the
 /// leader's, and confirm it.
 fn is_foreign(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(!cycle.facts.paused && !cycle.facts.has_lock && ancestry::origin(cycle)?.is_foreign())
 }
 
-/// A twin can have connected before the leader published its timeline.
+/// A twin can have connected before the leader published its timeline. In maintenance mode a stream can be the
+/// operator's, after a restore by hand.
 pub(super) fn must_disconnect(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    Ok(cycle.view.status.as_ref().is_some_and(|status| status.receiver.is_some()) && is_foreign(cycle)?)
+    if cycle.facts.paused || cycle.view.status.as_ref().is_none_or(|status| status.receiver.is_none()) {
+        return Ok(false);
+    }
+    Ok(protection(cycle)? == Protection::Kept || is_foreign(cycle)?)
 }
 
 /// Before PostgreSQL 13, `primary_conninfo` changes only with a restart.
@@ -55,7 +65,8 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     }
     if !applies(cycle) {
         // It remains a voter in maintenance mode: another member can see the end of that first.
-        cycle.memory.attachment = Attachment::default();
+        let waiting_since = cycle.memory.attachment.waiting_since.filter(|_| cycle.facts.paused);
+        cycle.memory.attachment = Attachment { waiting_since, ..Attachment::default() };
     } else if cycle.memory.attachment.holder.as_ref().map(|(name, _)| name) != cycle.facts.leader.as_ref() {
         let holder = cycle.facts.leader.clone().map(|name| (name, cycle.view.now));
         cycle.memory.attachment = Attachment { holder, ..Attachment::default() };
@@ -141,7 +152,8 @@ pub(super) fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, 
         Verdict::Diverged => {
             cycle.info(format!("Not connecting to {}: this standby has diverged from it", whom.name));
             // A failed pg_rewind is repeated, as on a standby that is connected.
-            if cycle.memory.rewind.is_idle() || cycle.memory.rewind == RewindState::Failed {
+            let is_due = cycle.memory.rewind.is_idle() || cycle.memory.rewind == RewindState::Failed;
+            if is_due && !cycle.facts.paused {
                 cycle.memory.rewind.arm(cycle.facts.wants_repair);
             }
         }
@@ -161,23 +173,32 @@ fn verdict(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<Verdict, Stop> {
     if cycle.view.server.facts.backup_label {
         return Ok(Verdict::Attach);
     }
-    if is_foreign(cycle)? {
+    let protection = protection(cycle)?;
+    if protection == Protection::Kept || is_foreign(cycle)? {
         return Ok(Verdict::Diverged);
     }
-    if !applies(cycle) {
+    if protection == Protection::None && !applies(cycle) {
         return Ok(Verdict::Attach);
     }
     let Some(member) = cycle.cluster.member(&whom.name).cloned() else { return Ok(Verdict::Wait) };
     if cycle.facts.leader.as_ref() != Some(&whom.name) {
         // A cascading standby confirms nothing, unless `replicatefrom` names the former primary.
-        return Ok(if member.is_primary() { Verdict::Wait } else { Verdict::Attach });
+        if member.is_primary() {
+            return Ok(Verdict::Wait);
+        }
+        // Its upstream has the leader's history files too.
+        if protection == Protection::None {
+            return Ok(Verdict::Attach);
+        }
     }
     let (timeline, end) = own_wal(cycle, cycle.view.status.as_ref());
     let has_diverged = end.is_some_and(|end| cycle.cluster.lineage().locate(end).is_none());
     if !has_diverged && writes_to(&member, timeline) {
         return Ok(Verdict::Attach);
     }
-    detach(cycle)?;
+    if !cycle.facts.paused {
+        detach(cycle)?;
+    }
     if has_diverged { Ok(Verdict::Diverged) } else { ask_holder(cycle, whom) }
 }
 

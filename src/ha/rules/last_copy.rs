@@ -1,5 +1,5 @@
 //! Whether a diverged member can have the last copy of acknowledged commits. Its data directory is then neither rewound
-//! nor replaced until the operator decides.
+//! nor replaced, and gets no WAL of the cluster, until the operator decides. Maintenance mode does not change that.
 //!
 //! A divergence is repaired automatically because an election has accepted the loss. That is not so if the election
 //! used a DCS that was empty or out of date, or if the member was promoted outside an election.
@@ -8,8 +8,8 @@ use super::ancestry::{self, Doubt, Evidence, Relation};
 use super::by_hand;
 use crate::ha::Level;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::rewind::{HistoryPoint, LeaderHistory, LocalPoint, last_common_point};
-use crate::types::Timeline;
+use crate::ha::rewind::{HistoryPoint, LeaderHistory, LocalPoint, RewindState, last_common_point};
+use crate::types::{Lsn, Timeline};
 
 /// Why the data must be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,8 +84,7 @@ fn is_loss_accepted(
 
 /// The election at the fork must have known the earlier leaders, and the last restore.
 fn was_dcs_complete(cycle: &Cycle<'_>, local: LocalPoint, fork: HistoryPoint) -> Check {
-    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
-    keep(unverified_until.is_some_and(|limit| fork.is_at_or_before(limit.into())), Reason::LostKeys)?;
+    keep(unverified_until(cycle).is_some_and(|limit| fork.is_at_or_before(limit.into())), Reason::LostKeys)?;
     let restored = cycle.view.restored(&cycle.cluster).map(|it| it.timeline);
     keep(restored.is_some_and(|restored| fork.timeline < restored && restored <= local.timeline), Reason::LostKeys)
 }
@@ -117,19 +116,52 @@ fn is_chosen_by_operator(cycle: &Cycle<'_>, point: HistoryPoint) -> bool {
     lines.any(|line| line.timeline == point.timeline && line.lsn == point.lsn && line.is_recovery_target())
 }
 
-/// The local timeline, if this member may turn out to have the last copy. It must then get no history file of the
-/// leader before their histories are compared: it would drop WAL, or no longer start.
+/// Which WAL of the cluster this member may get, by streaming or from the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protection {
+    /// It cannot have the last copy.
+    None,
+    /// It may turn out to have the last copy. It must get no history file above this timeline, its own, before the
+    /// histories are compared: it would drop WAL, or no longer start.
+    Unverified(Timeline),
+    /// It may have the last copy, and has diverged. The cluster's WAL would replace its own.
+    Kept,
+}
+
+/// This depends on the DCS and the data directory, so it outlasts the agent, and ends when the data is replaced.
+pub(super) fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, Stop> {
+    let Some(own) = own_timeline(cycle).filter(|_| !by_hand::is_replacing(cycle)) else { return Ok(Protection::None) };
+    let unverified = unverified_timeline(cycle);
+    let has_reason = unverified.is_some() || unverified_until(cycle).is_some() || by_hand::timeline(cycle).is_some();
+    if has_reason && (ancestry::is_off_lineage(cycle) || ancestry::is_twin(cycle, own)?) {
+        return Ok(Protection::Kept);
+    }
+    Ok(unverified.map_or(Protection::None, Protection::Unverified))
+}
+
+/// The local timeline, if this member may turn out to have the last copy.
 pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
+    let own = own_timeline(cycle)?;
+    // A timeline that the cluster's history lacks can have a higher number and still fork before the limit.
+    let is_unverified = unverified_until(cycle)
+        .is_some_and(|(limit, _)| own <= limit || !ancestry::is_in_history(cycle, own))
+        || forgotten_restore(cycle).is_some_and(|restored| own >= restored)
+        || by_hand::timeline(cycle) == Some(own)
+        || cycle.memory.rewind == RewindState::Kept;
+    is_unverified.then_some(own)
+}
+
+/// `None` for a copy of another server, which needs that server's WAL, and in a standby cluster.
+fn own_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     let facts = &cycle.view.server.facts;
     let control = facts.control.as_ref().filter(|_| !facts.backup_label && !cycle.in_standby_cluster())?;
     let on_disk = control.timeline.max(control.min_recovery_timeline);
     let running = cycle.view.status.as_ref().and_then(|status| status.wal_end().timeline());
-    let own = running.map_or(on_disk, |running| running.max(on_disk));
-    let unverified_until = cycle.cluster.timeline_key().and_then(|key| key.unverified_until);
-    let is_unverified = unverified_until.is_some_and(|(limit, _)| own <= limit)
-        || forgotten_restore(cycle).is_some_and(|restored| own >= restored)
-        || by_hand::timeline(cycle) == Some(own);
-    is_unverified.then_some(own)
+    Some(running.map_or(on_disk, |running| running.max(on_disk)))
+}
+
+fn unverified_until(cycle: &Cycle<'_>) -> Option<(Timeline, Lsn)> {
+    cycle.cluster.timeline_key()?.unverified_until
 }
 
 /// The timeline of the last restore, if the cluster has gone on without it.

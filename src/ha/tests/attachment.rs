@@ -135,3 +135,61 @@ fn a_diverged_member_is_copied_from_a_leader_that_admits_only_replication() {
         assert_eq!(matches!(run(&view, &world).job(), Some(Job::Reinitialize { .. })), is_copied, "{case}");
     }
 }
+
+/// The ways in which a running standby can have the last copy of commits, while `b` leads on timeline 2.
+fn kept_members() -> Vec<(&'static str, View, World)> {
+    use super::histories::on;
+    let led = || published(led_by(Role::Primary, 2), 900);
+    let by_hand =
+        |view: View| view.cluster_with(|c| c.timeline_state.promoted_by_hand = [("a".into(), Timeline(2))].into());
+    let lost_keys = |view: View| view.cluster_with(|c| c.timeline_state.unverified_until = Some((Timeline(2), Lsn(0))));
+    let no_identity = || super::by_hand::without_identity(led_by(Role::Primary, 2));
+    let abandoned = on(led(), 5, 9).cluster_with(|c| {
+        (c.timeline_state.reserved, c.timeline_state.current.as_mut().unwrap().highest) = (Timeline(5), Timeline(5));
+    });
+    let other_start = cluster().history(&[(1, 950)]).cluster.unwrap().history.as_deref().cloned();
+    let leader = || holder(900, true);
+    vec![
+        ("a twin that was promoted by hand", by_hand(on(led(), 2, 9)), leader()),
+        ("a suspect", by_hand(no_identity()), leader()),
+        ("past the switch point after an empty DCS", lost_keys(led()), leader()),
+        ("a twin after an empty DCS", lost_keys(on(led(), 2, 9)), leader()),
+        ("the same without an identity", lost_keys(no_identity()), leader().change(|w| w.history = other_start)),
+        ("a higher timeline after an empty DCS", lost_keys(abandoned), leader()),
+    ]
+}
+
+#[test]
+fn a_kept_member_neither_streams_nor_reads_the_archive_in_any_mode() {
+    for (case, view, world) in kept_members() {
+        for (mode, pause, is_cascading) in
+            [(Off, true, false), (On, true, false), (Off, false, false), (Off, false, true)]
+        {
+            let view = view.clone().change(|v| {
+                (v.global.synchronous_mode, v.global.pause, v.me.has_restore_command) = (mode, pause, true);
+                v.global.use_pg_rewind = false;
+                v.status.as_mut().unwrap().receiver = None;
+                v.memory.last_timeline = v.server.facts.control.as_ref().map(|control| control.timeline);
+                if is_cascading {
+                    v.me.tags = tags(serde_json::json!({"replicatefrom": "c"}));
+                }
+            });
+            let course = run(&view, &world);
+            assert!(course.asked.contains(&Command::LimitArchive(ArchiveAccess::Closed)), "{case}: {mode:?} {pause}");
+            assert!(!connects(view, world.clone()), "{case}: {mode:?} {pause} {is_cascading}");
+        }
+    }
+}
+
+#[test]
+fn a_restore_by_hand_in_maintenance_mode_ends_the_protection() {
+    for (case, view, world) in kept_members() {
+        let view = view.paused().change(|v| v.me.has_restore_command = true);
+        let replaying = view.clone().change(|v| (v.server.facts.backup_label, v.status) = (true, None));
+        let restored = super::histories::on(view, 2, 7);
+        for view in [replaying, restored] {
+            assert!(!run(&view, &world).asked.contains(&Command::LimitArchive(ArchiveAccess::Closed)), "{case}");
+            assert!(connects(view, world.clone()), "{case}");
+        }
+    }
+}
