@@ -83,6 +83,12 @@ impl std::fmt::Display for Awaited {
 }
 
 impl Verdict {
+    /// Whether the member is eligible, even if another comes before it.
+    #[must_use]
+    pub fn can_take_over(&self) -> bool {
+        matches!(self, Self::Eligible | Self::Behind { .. } | Self::OnOlderTimeline { .. } | Self::Outranked { .. })
+    }
+
     /// Whether streaming from another standby can make the member eligible.
     pub(super) fn lacks_only_wal(&self) -> bool {
         use Obstacle::{LacksConfirmedCommits, Lagging, NoQuorum};

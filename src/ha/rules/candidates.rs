@@ -22,6 +22,8 @@ pub(super) struct Survey {
     pub answers: Vec<PeerStatus>,
     /// Those that would win the election.
     pub successors: Vec<PeerStatus>,
+    /// Those that could take over, even if another comes first.
+    pub eligible: Vec<PeerStatus>,
 }
 
 pub(super) fn survey(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<Survey, Stop> {
@@ -42,7 +44,9 @@ pub(super) fn survey_among(
     let result = elect(&election);
     election_log::handover(cycle, &election, &result);
     let successors = answers.iter().filter(|peer| result.winners().contains(&peer.name)).cloned().collect();
-    Ok(Survey { answers, successors })
+    let is_eligible = |peer: &&PeerStatus| result.candidate(&peer.name).is_some_and(|it| it.verdict.can_take_over());
+    let eligible = answers.iter().filter(is_eligible).cloned().collect();
+    Ok(Survey { answers, successors, eligible })
 }
 
 /// Whether this member could take over if the request named it.

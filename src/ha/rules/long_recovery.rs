@@ -27,7 +27,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         && !cycle.in_standby_cluster();
     let limit = global.maximum_wal_on_crash_recovery.filter(|_| is_synchronous);
     let Some((own, limit)) = own_backlog(cycle).zip(limit).filter(|(own, limit)| own > limit) else { return Ok(None) };
-    let candidates::Survey { answers, successors } = candidates::survey(cycle, None)?;
+    let candidates::Survey { answers, successors, .. } = candidates::survey(cycle, None)?;
     if successors.is_empty() {
         return Ok(None);
     }

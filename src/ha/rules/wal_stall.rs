@@ -90,6 +90,7 @@ fn has_successor(cycle: &mut Cycle<'_>, standstill: Duration) -> Result<bool, St
     for url in members.iter_mut().filter_map(|member| member.data.api_url.as_mut()) {
         url.push_str("?check=disk");
     }
-    let successors = candidates::survey_among(cycle, members, None)?.successors;
-    Ok(successors.iter().any(|peer| peer.disk_write_age.is_none_or(|age| age <= standstill.min(MAX_WRITE_AGE))))
+    // The preferred member can share the primary's storage.
+    let eligible = candidates::survey_among(cycle, members, None)?.eligible;
+    Ok(eligible.iter().any(|peer| peer.disk_write_age.is_none_or(|age| age <= standstill.min(MAX_WRITE_AGE))))
 }

@@ -2,7 +2,7 @@
 
 use super::sync::{STAYS, key, leading, listed, streams};
 use crate::cluster::*;
-use crate::config::settings::SynchronousMode::On;
+use crate::config::settings::SynchronousMode::{On, Quorum};
 use crate::ha::memory::WalStall;
 use crate::ha::testing::*;
 use crate::ha::{Command, FlushState, Job, JobKind, JobPhase, JobResult, Rule, StatusError, View};
@@ -81,6 +81,26 @@ fn a_primary_that_flushes_no_wal_steps_down_within_ttl() {
     ] {
         let course = run(&view, &world);
         assert_eq!((&course.finish.rule, course.job()), (&rule, None), "{case}");
+    }
+}
+
+#[test]
+fn a_preferred_standby_on_the_stalled_storage_does_not_prevent_the_failover() {
+    let wrote = |name, lsn, age| PeerStatus { disk_write_age: Some(secs(age)), ..peer(name, lsn) };
+    let stalled = || unflushed(WalFlush::Awaited, 1000, 20, Some(20)).member("c", 1000);
+    let with_mode = |mode, quorum, standbys: &[&str]| {
+        key(stalled(), "a", quorum, standbys).change(|v| v.global.synchronous_mode = mode)
+    };
+    let preferred = || PeerStatus { replayed: Lsn(1000), ..wrote("b", 1000, 99) };
+    let other = |age| PeerStatus { replayed: Lsn(900), ..wrote("c", 1000, age) };
+    for (case, view, c, rule) in [
+        ("it is outranked", stalled(), other(1), Rule::DemotedWalStalled),
+        ("it has less WAL", stalled(), wrote("c", 900, 1), Rule::DemotedWalStalled),
+        ("it needs the other's vote", with_mode(Quorum, 1, &["b", "c"]), other(1), Rule::DemotedWalStalled),
+        ("it may lack commits", with_mode(On, 0, &["b"]), other(1), Rule::WalStalled),
+        ("it shares the storage too", stalled(), other(99), Rule::WalStalled),
+    ] {
+        assert_eq!(run(&view, &world().peer(preferred()).peer(c)).finish.rule, rule, "{case}");
     }
 }
 
