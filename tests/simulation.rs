@@ -220,7 +220,6 @@ fn seeds_that_have_failed_pass() {
 }
 
 #[test]
-#[ignore = "known fault: a foreign standby counts as a member that has reconnected"]
 fn a_restarted_primary_keeps_its_sync_standby_beside_a_foreign_one() {
     let seed = 270_102_010;
     let outcome = life(initialized(seed, LIFE));

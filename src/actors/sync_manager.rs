@@ -111,12 +111,15 @@ impl Change {
             // After one server process has applied the list, the others get one more polling interval.
             let before = std::mem::replace(&mut shown, status.synchronous_standby_names == text);
             if before && shown && !status.waits_for_nobody_yet {
-                if !status.in_recovery
-                    && let Err(error) = self.control.produce_wal().await
-                {
+                if status.in_recovery {
+                    return self.control.status().await;
+                }
+                // First, because the WAL record below is a commit too.
+                let commits_end = self.control.commits_end().await;
+                if let Err(error) = self.control.produce_wal().await {
                     debug!("no WAL could be written after a change of synchronous_standby_names: {error}");
                 }
-                return self.control.status().await;
+                return Ok(NodeStatus { commits_end, ..self.control.status().await? });
             }
         }
         let status = self.control.status().await?;

@@ -57,6 +57,9 @@ pub struct NodeStatus {
     /// Whether a primary has WAL that is not flushed.
     #[serde(default)]
     pub wal_flush: WalFlush,
+    /// Only after a change of `synchronous_standby_names`: a position that all commits until that change precede.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commits_end: Option<Lsn>,
     /// The WAL senders whose standbys have stopped confirming while another standby is ahead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stalled_senders: Vec<i32>,

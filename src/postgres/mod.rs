@@ -464,6 +464,11 @@ pub trait PostgresControl {
     /// Writes a small amount of WAL on a primary, without waiting for standbys.
     async fn produce_wal(&self) -> Result<(), PgError>;
 
+    /// A position that all commits precede, if no transaction has written anything since the primary started.
+    async fn commits_end(&self) -> Option<Lsn> {
+        None
+    }
+
     /// Does this member's work in a major upgrade. `http` is for requests to the leader's agent.
     async fn upgrade(&self, _task: &UpgradeTask, _http: HttpOptions, _cancel: Cancel) -> Result<TaskReport, PgError> {
         Err(PgError::Program("this kind of server cannot be upgraded".to_owned()))

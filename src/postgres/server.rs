@@ -462,6 +462,10 @@ impl PostgresControl for Server {
         sync_names::produce_wal(&self.connection).await
     }
 
+    async fn commits_end(&self) -> Option<Lsn> {
+        sync_names::commits_end(&self.connection).await
+    }
+
     async fn advance_slots(&self, plan: &SlotPlan) {
         self.slots.advance(plan).await;
     }

@@ -2,7 +2,7 @@
 //!
 //! In these modules "the list" is `synchronous_standby_names`, and "the key" is the `sync` key in the DCS.
 
-use crate::cluster::{SyncNames, SyncState};
+use crate::cluster::{NodeStatus, SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop, describe};
 use crate::ha::memory::ServerClaim;
@@ -192,21 +192,39 @@ pub(super) fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
         sites: site_policy(cycle),
     };
     let cluster = Arc::clone(&cycle.cluster);
-    let context = Context { cluster: &cluster, global, version: wanted.version, me: wanted.me, now: cycle.view.now };
+    examine_senders(cycle, &status);
     let SyncMemory { tracker, ahead, .. } = &mut cycle.memory.sync;
-    let findings = tracker.senders.examine(&status.replication, status.write_lsn, context);
     let has_followed = |name: &str| cluster.member(name).is_some_and(|m| m.data.timeline == Some(status.timeline));
     *ahead = ahead.iter().filter(|name| !has_followed(name)).collect();
     tracker.senders.pending = tracker.senders.pending.union(ahead);
     let (observed, changed, error) = tracker.observe(&status, &cluster, wanted);
     cycle.latest_status = Some(status);
-    for warning in findings.warnings.into_iter().chain(error) {
-        cycle.warn(warning);
+    if let Some(error) = error {
+        cycle.warn(error);
     }
-    if changed || findings.needs_wal {
+    if changed {
         cycle.tail(Command::ProduceWal);
     }
     Some(observed)
+}
+
+/// Checks which connections belong to the members whose names they use.
+pub(super) fn examine_senders(cycle: &mut Cycle<'_>, status: &NodeStatus) {
+    let (cluster, view) = (Arc::clone(&cycle.cluster), cycle.view);
+    let context = Context {
+        cluster: &cluster,
+        global: &view.global,
+        version: cycle.facts.version,
+        me: cycle.me(),
+        now: view.now,
+    };
+    let findings = cycle.memory.sync.tracker.senders.examine(&status.replication, status.write_lsn, context);
+    for warning in findings.warnings {
+        cycle.warn(warning);
+    }
+    if findings.needs_wal {
+        cycle.tail(Command::ProduceWal);
+    }
 }
 
 /// Whether this cycle has rounds left for another step. If not, the next cycle starts at once.

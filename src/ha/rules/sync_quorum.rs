@@ -131,7 +131,7 @@ fn goal(cycle: &Cycle<'_>, observed: &Observed) -> Goal {
     }
 }
 
-fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &NameSet) -> Result<bool, Stop> {
+pub(super) fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &NameSet) -> Result<bool, Stop> {
     let (count, joined) = (voters.len(), voters.joined());
     cycle.info(format!("Setting leader to {leader}, quorum to {quorum} of {count} ({joined})"));
     let state = SyncState {

@@ -1,31 +1,52 @@
 //! A synchronous standby that has lost its connection, for example in a restart of the primary, gets time to reconnect.
 //! Commits wait meanwhile. Otherwise they would be acknowledged without any standby.
 
-use super::{poll, sync};
-use crate::cluster::Member;
+use super::{poll, sync, sync_quorum};
+use crate::cluster::{Member, PeerStatus};
+use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::appearance::Changed;
-use crate::ha::sync::names;
+use crate::ha::sync::{NameSet, names};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// `wal_retrieve_retry_interval`, which is 5 s by default, and time to connect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Whether the `sync` key and `synchronous_standby_names` stay unchanged in this cycle.
+/// Whether the `sync` key and `synchronous_standby_names` must not be adapted to the connected standbys yet. A
+/// connection that cannot be trusted is no standby, and only its name is removed.
 pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
-    let (key, now) = (&cycle.cluster.sync, cycle.view.now);
+    let cluster = Arc::clone(&cycle.cluster);
+    let (key, now) = (&cluster.sync, cycle.view.now);
     let Some(status) = cycle.view.status.as_ref().filter(|_| key.leader_matches(cycle.me())) else { return Ok(false) };
-    let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
+    sync::examine_senders(cycle, status);
+    let renamed = Changed::of(&cluster, cycle.facts.version);
     let streams = |name: &str| {
         let mut rows = status.replication.iter().filter(|row| row.state == "streaming" && row.flush_lsn.is_some());
         rows.any(|row| renamed.member(&row.application_name).eq_ignore_ascii_case(name))
     };
     let listed = names::parse(&status.synchronous_standby_names).unwrap_or_default();
-    let missing: Vec<&str> =
-        listed.names.iter().map(|name| renamed.member(name)).filter(|name| !streams(name)).collect();
-    if listed.star || listed.names.len() >= listed.num + missing.len() {
+    let named: NameSet = listed.names.iter().map(|name| renamed.member(name)).collect();
+    let untrusted = cycle.memory.sync.tracker.senders.untrusted();
+    let rest = named.difference(&untrusted);
+    // Commits must go on waiting for as many standbys as the key promises.
+    let can_shorten = sync::mode(cycle) == SynchronousMode::Quorum && rest.len() >= listed.num;
+    let counted = if can_shorten { &rest } else { &named };
+    let missing: Vec<&str> = counted.iter().filter(|name| !streams(name)).collect();
+    if listed.star || counted.len() >= listed.num + missing.len() {
         cycle.memory.sync.missing_since = None;
         return Ok(false);
+    }
+    let is_in_key = !sync::voters(key).intersection(&untrusted).is_empty();
+    if can_shorten && (rest != named || is_in_key) {
+        cycle.wake_within(sync::LOOK);
+        let is_shortened = rest == named || shorten_list(cycle, listed.num, &rest)?;
+        if !sync::voters(key).is_empty() {
+            let keeps_rest =
+                is_shortened && rest.is_subset(&sync::voters(key)) && have_all_commits(cycle, listed.num, &rest)?;
+            write_key(cycle, listed.num, &if keeps_rest { rest } else { NameSet::default() })?;
+        }
+        return Ok(true);
     }
     let is_expected = |member: &&Member| {
         let (data, tags) = (&member.data, &member.data.tags);
@@ -44,4 +65,29 @@ pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     cycle.info(format!("Waiting for synchronous standby {} to reconnect", standby.name));
     cycle.wake_within(sync::LOOK);
     Ok(true)
+}
+
+fn shorten_list(cycle: &mut Cycle<'_>, num: usize, rest: &NameSet) -> Result<bool, Stop> {
+    cycle.info(format!("Setting synchronous replication to {num} of {} ({})", rest.len(), rest.joined()));
+    let text = names::any_of(num, rest, cycle.facts.version, sync::filler(cycle));
+    sync::set_list(cycle, &text)
+}
+
+/// Whether `num` of these standbys have all commits up to the change of the list. Any of those can have been confirmed
+/// under a removed name.
+fn have_all_commits(cycle: &mut Cycle<'_>, num: usize, standbys: &NameSet) -> Result<bool, Stop> {
+    let Some(status) = cycle.latest_status.as_deref().or(cycle.view.status.as_ref()) else { return Ok(false) };
+    let (timeline, written) = (status.timeline, status.commits_end.unwrap_or(status.write_lsn));
+    let members: Vec<Member> = standbys.iter().filter_map(|name| cycle.cluster.member(name)).cloned().collect();
+    let answers = poll::ask(cycle, &members)?;
+    let has_all = |peer: &&PeerStatus| {
+        let is_on_timeline = peer.in_recovery == Some(true) && peer.wal_end().timeline() == Some(timeline);
+        is_on_timeline && cycle.cluster.lineage().locate_member(peer).is_some_and(|at| at.lsn >= written)
+    };
+    Ok(answers.iter().filter(has_all).count() >= num)
+}
+
+fn write_key(cycle: &mut Cycle<'_>, num: usize, voters: &NameSet) -> Result<(), Stop> {
+    let quorum = i64::try_from(voters.len().saturating_sub(num)).unwrap_or(i64::MAX);
+    sync_quorum::write(cycle, cycle.me(), quorum, voters).map(|_| ())
 }

@@ -63,7 +63,7 @@ pub struct Senders {
     /// Names under which a foreign connection can confirm commits.
     pub foreign: NameSet,
     /// Members with a replication fault that can confirm commits.
-    pub(super) faulty: NameSet,
+    faulty: NameSet,
     /// Members whose keys do not show yet that they stream from this primary.
     pub pending: NameSet,
     /// WAL senders that use a member's name but cannot be its standby.
@@ -80,6 +80,12 @@ pub struct Findings {
 }
 
 impl Senders {
+    /// Names under which commits can be confirmed that the member does not have or cannot replay.
+    #[must_use]
+    pub fn untrusted(&self) -> NameSet {
+        self.foreign.union(&self.faulty)
+    }
+
     /// Examines the rows of `pg_stat_replication` of a primary that has written up to `written`.
     pub fn examine(&mut self, rows: &[ReplicationConnection], written: Lsn, context: Context<'_>) -> Findings {
         let cluster = context.cluster;

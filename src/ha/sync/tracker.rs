@@ -99,7 +99,7 @@ impl Tracker {
             self.quorum = wanted.quorum;
             self.since = status.write_lsn;
         }
-        let untrusted = self.senders.foreign.union(&self.senders.faulty);
+        let untrusted = self.senders.untrusted();
         if !untrusted.intersection(&listed.names).is_empty() {
             // What was confirmed under such a name until now may be on no member.
             self.ready = self.ready.difference(&untrusted);

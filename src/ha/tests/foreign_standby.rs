@@ -1,6 +1,6 @@
 //! A replication connection counts for a member only if it is that member's.
 
-use super::sync::{key, leading, listed, streams};
+use super::sync::{key, leading, listed, steps, streams};
 use crate::cluster::{ReplicationConnection, ReplicationFault, SyncNames};
 use crate::config::settings::SynchronousMode;
 use crate::ha::testing::*;
@@ -75,6 +75,45 @@ fn a_member_leaves_the_key_while_its_name_is_in_foreign_use() {
 fn another_standby_takes_its_place() {
     let view = rows(with_second(healthy(SynchronousMode::On)), |rows| rows.push(standby("c", "async", 900)));
     assert!(run(&view, &world()).asked.contains(&Command::SetSyncNames(SyncNames::Own("c".into()))));
+}
+
+/// Quorum mode after a restart of the primary: only a foreign connection with the name `b` streams.
+fn restarted(list: &str, quorum: u32, voters: &[&str]) -> View {
+    let view = streams(listed(leading(SynchronousMode::Quorum), list), &[("b", "quorum", 1000)]);
+    rows(key(view, "a", quorum, voters), |rows| rows[0].slot_name = None)
+}
+
+#[test]
+fn a_foreign_connection_does_not_end_the_wait_for_another_standby() {
+    let c = |lsn| world().peer(peer("c", lsn));
+    let failing = c(1000).change(|w| w.set_names = Some(crate::ha::Outcome::Failed("no".to_owned())));
+    for (case, world, key) in [
+        ("it has confirmed nothing that c lacks", c(1000), "key a 0 c"),
+        ("it may have confirmed a commit", c(999), "key a 0 "),
+        ("c does not respond", world(), "key a 0 "),
+        ("it can still confirm commits", failing, "key a 0 "),
+    ] {
+        assert_eq!(steps(&run(&restarted("ANY 1 (b,c)", 1, &["b", "c"]), &world)), ["list ANY 1 (c)", key], "{case}");
+    }
+    let mut started = restarted("ANY 1 (c)", 1, &["b", "c"]).status.unwrap();
+    started.commits_end = Some(crate::types::Lsn(900));
+    for (lsn, key) in [(900, "key a 0 c"), (899, "key a 0 ")] {
+        let world = c(lsn).change(|w| w.set_names = Some(crate::ha::Outcome::Status(Box::new(started.clone()))));
+        let course = run(&restarted("ANY 1 (b,c)", 1, &["b", "c"]), &world);
+        assert_eq!(steps(&course), ["list ANY 1 (c)", key], "the WAL since the start has no commit");
+    }
+    let unwritten = restarted("ANY 1 (c)", 1, &["b", "c"]);
+    assert_eq!(steps(&run(&unwritten, &c(999))), ["key a 0 "], "a failed write of the key is repeated");
+    for voters in [&["c"][..], &[]] {
+        let waiting = |seconds| {
+            restarted("ANY 1 (c)", 0, voters).change(|v| {
+                (v.memory.sync.missing_since, v.memory.sync.quorum_since) =
+                    (Some(v.now - secs(seconds)), Some(Mono(secs(1))));
+            })
+        };
+        assert!(steps(&run(&waiting(6), &c(900))).is_empty(), "{voters:?}");
+        assert_eq!(steps(&run(&waiting(7), &c(900))).last().unwrap(), "list ", "{voters:?}");
+    }
 }
 
 #[test]

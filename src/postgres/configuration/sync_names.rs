@@ -9,12 +9,27 @@ use crate::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::instance::Instance;
 use crate::postgres::{PgError, StartAs};
-use crate::types::PgVersion;
+use crate::types::{Lsn, PgVersion};
 
 const NAME: &str = "synchronous_standby_names";
 
 /// A transaction that gets an ID writes a commit record. This one must not wait for standbys.
 const PRODUCE_WAL: &str = "DO $$BEGIN SET LOCAL synchronous_commit = 'off'; PERFORM pg_catalog.txid_current(); END$$";
+
+/// A checkpoint that is its own redo point ended a shutdown or a crash recovery, when only prepared transactions can be
+/// open. An age of 0 means that no transaction has got an ID since.
+const COMMITS_END: &str = "SELECT checkpoint_lsn::text FROM pg_catalog.pg_control_checkpoint() \
+    WHERE checkpoint_lsn = redo_lsn AND pg_catalog.age(pg_catalog.split_part(next_xid, ':', 2)::xid) = 0 \
+    AND pg_catalog.current_setting('max_prepared_transactions') = '0'";
+
+/// The position of the checkpoint that the primary started from, if it has committed nothing since. Its WAL position
+/// does not show that, because even a reader writes page images.
+pub async fn commits_end(connection: &LocalConnection) -> Option<Lsn> {
+    if !connection.told_version()?.at_least(100_000) {
+        return None;
+    }
+    connection.query(COMMITS_END).await.ok()?.first()?.parse(0)
+}
 
 /// Writes a small amount of WAL.
 pub async fn produce_wal(connection: &LocalConnection) -> Result<(), PgError> {

@@ -247,6 +247,7 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         switch_points: Vec::new(),
         complete_lsn: None,
         wal_flush: wal_flush(row.from_end(2).filter(|_| version.at_least(100_000))),
+        commits_end: None,
         stalled_senders: Vec::new(),
         oldest_sync_wait: None,
         commit_waits: Vec::new(),
