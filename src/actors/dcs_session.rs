@@ -92,6 +92,11 @@ pub struct AwaitStore {
     pub answer: oneshot::Sender<Arc<Cluster>>,
 }
 
+/// Asks why the last attempt of [`AwaitStore`] has failed.
+#[derive(Debug, Message)]
+#[rtype(result = "Option<DcsError>")]
+pub struct AskStartError;
+
 /// Starts forwarding DCS changes to this recipient.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
@@ -109,6 +114,7 @@ pub struct DcsSession {
     lease_until: Rc<Cell<Option<Mono>>>,
     /// The last check whose write has succeeded.
     checked: Rc<RefCell<Option<(Mono, DcsReport)>>>,
+    start_error: Rc<RefCell<Option<DcsError>>>,
 }
 
 impl DcsSession {
@@ -122,6 +128,7 @@ impl DcsSession {
             listener: None,
             told: Rc::default(),
             checked: Rc::default(),
+            start_error: Rc::default(),
             clock,
             lease_until: Rc::default(),
         }
@@ -218,7 +225,7 @@ impl Handler<AwaitStore> for DcsSession {
     type Result = ();
 
     fn handle(&mut self, msg: AwaitStore, _ctx: &mut Self::Context) {
-        let dcs = self.dcs.clone();
+        let (dcs, start_error) = (self.dcs.clone(), Rc::clone(&self.start_error));
         actix::spawn(async move {
             let mut pause = START_PAUSE / 32;
             loop {
@@ -228,6 +235,7 @@ impl Handler<AwaitStore> for DcsSession {
                         tracing::error!("{error}");
                         tracing::warn!(target: "patroni.__main__", "Can not get cluster from dcs");
                         crate::sys::notify::status("Can not get cluster from dcs");
+                        start_error.replace(Some(error));
                     }
                 }
                 tokio::time::sleep(pause).await;
@@ -237,6 +245,14 @@ impl Handler<AwaitStore> for DcsSession {
                 }
             }
         });
+    }
+}
+
+impl Handler<AskStartError> for DcsSession {
+    type Result = Option<DcsError>;
+
+    fn handle(&mut self, _msg: AskStartError, _ctx: &mut Self::Context) -> Self::Result {
+        self.start_error.borrow().clone()
     }
 }
 

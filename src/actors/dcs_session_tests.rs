@@ -121,6 +121,7 @@ fn changes_by_others_wake_and_the_start_waits_for_the_store() {
         let (answer, mut cluster) = oneshot::channel();
         rig.session.do_send(AwaitStore { budget: BUDGET, answer });
         assert!(tokio::time::timeout(Duration::from_secs(120), &mut cluster).await.is_err());
+        assert!(rig.session.send(AskStartError).await.unwrap().is_some());
         rig.store.cut("a", false);
         assert!(tokio::time::timeout(Duration::from_secs(16), cluster).await.unwrap().unwrap().is_unlocked());
         rig.session.do_send(WatchStore(rig.probe.clone().recipient()));

@@ -2,7 +2,7 @@
 
 use super::fixture::{NOW, cluster, primary_status, standby_status};
 use async_trait::async_trait;
-use patroni::api::ui::history::Event;
+use patroni::api::ui::history::{Event, Latest};
 use patroni::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
 use patroni::cluster::backup::{Backup, Catalog, Window};
@@ -45,6 +45,7 @@ pub struct State {
     pub progress: Option<Progress>,
     pub member_requests: Vec<MemberRequest>,
     pub events: Vec<Event>,
+    pub latest: Latest,
 }
 
 pub fn answer(kind: AnswerKind, text: &str) -> Answer {
@@ -80,6 +81,7 @@ impl Fake {
             progress: None,
             member_requests: Vec::new(),
             events: Vec::new(),
+            latest: Latest::default(),
             checkup: Checkup {
                 time: clock.wall(),
                 store_seconds: Some(0.01),
@@ -101,6 +103,10 @@ impl Fake {
 
 #[async_trait]
 impl Gateway for Fake {
+    fn latest(&self) -> Latest {
+        self.with(|state| state.latest.clone())
+    }
+
     async fn loaded_rules(&self) -> Option<LoadedRules> {
         self.with(|s| !s.write_fails).then(LoadedRules::default)
     }

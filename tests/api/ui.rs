@@ -121,3 +121,13 @@ fn viewers_are_limited_and_share_the_requests_to_members() {
     // On a busy machine the requests may not overlap at the first try.
     assert!((0..10).any(is_limited));
 }
+
+#[apply(system_test)]
+async fn a_removed_host_has_no_findings_about_the_cluster() {
+    let fake = agent(|_| ());
+    let collector = patroni::api::ui::collect::Collector::new(fake.clone());
+    fake.with(|state| state.latest.store_failed = true);
+    assert_eq!(collector.findings().await.unwrap()[0]["check"], "store");
+    fake.with(|state| state.latest.is_removed = true);
+    assert_eq!(collector.findings().await, None);
+}

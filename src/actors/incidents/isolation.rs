@@ -1,16 +1,20 @@
 //! Posts that this member reaches neither the DCS nor a primary. Every member does so, because the leader may be lost.
+//! A host that the DCS rejects as removed posts nothing: the rejection shows that the cluster has gone on without it.
 
 use super::reports::{check_period, hash};
 use super::webhook::{post, send};
+use crate::actors::dcs_session::AskStartError;
 use crate::actors::peers::POLL_TIMEOUT;
 use crate::api::{Gateway, MemberRequest};
 use crate::clock::Clock;
 use crate::cluster::{Member, PeerStatus, Role};
 use crate::config::Settings;
 use crate::config::settings::WebhookFormat;
+use crate::dcs::raft::is_revocation;
 use crate::diagnosis::incident::Isolation;
 use crate::diagnosis::incident::post::Content;
 use crate::types::Wall;
+use actix::Recipient;
 use futures_util::future::join_all;
 use serde_json::json;
 use std::rc::Rc;
@@ -55,7 +59,8 @@ pub(super) async fn report_isolation(gateway: Arc<dyn Gateway>) {
             sender = Sender::default();
             continue;
         }
-        let is_isolated = gateway.latest().store_failed && !reaches_primary(gateway.as_ref()).await;
+        let latest = gateway.latest();
+        let is_isolated = latest.store_failed && !latest.is_removed && !reaches_primary(gateway.as_ref()).await;
         sender.run(&settings, gateway.clock(), is_isolated).await;
     }
 }
@@ -77,15 +82,62 @@ async fn reaches_primary(gateway: &dyn Gateway) -> bool {
 }
 
 /// Awaits a starting agent's first read of the DCS. Until then it knows no other member, and so no primary.
-pub async fn isolated_until<T>(first_read: impl Future<Output = T>, settings: Arc<Settings>, clock: Clock) -> T {
+pub async fn isolated_until<T>(
+    first_read: impl Future<Output = T>,
+    session: Recipient<AskStartError>,
+    settings: Arc<Settings>,
+    clock: Clock,
+) -> T {
     let waiting = Rc::new(());
     let token = Rc::downgrade(&waiting);
     actix::spawn(async move {
         let mut sender = Sender::default();
         while token.strong_count() > 0 || sender.since.is_some() {
-            sender.run(&settings, &clock, token.strong_count() > 0).await;
+            let is_removed = matches!(session.send(AskStartError).await, Ok(Some(error)) if is_revocation(&error));
+            sender.run(&settings, &clock, token.strong_count() > 0 && !is_removed).await;
             sleep(check_period(&settings)).await;
         }
     });
     first_read.await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::settings::Secret;
+    use crate::dcs::DcsError;
+    use crate::dcs::raft::REMOVED;
+    use actix::{Actor, Context, Handler};
+    use std::time::Duration;
+
+    struct Session(DcsError);
+
+    impl Actor for Session {
+        type Context = Context<Self>;
+    }
+
+    impl Handler<AskStartError> for Session {
+        type Result = Option<DcsError>;
+
+        fn handle(&mut self, _: AskStartError, _: &mut Self::Context) -> Self::Result {
+            Some(self.0.clone())
+        }
+    }
+
+    #[test]
+    fn a_starting_agent_posts_unless_its_host_was_removed() {
+        for (reason, posts) in [("wrong password", true), (REMOVED, false)] {
+            let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            receiver.set_nonblocking(true).unwrap();
+            let url = format!("http://{}/", receiver.local_addr().unwrap());
+            let settings = Arc::new(crate::test_settings::settings(|it| it.webhook.url = Some(Secret::new(&url))));
+            let runtime =
+                || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+            actix::System::with_tokio_rt(runtime).block_on(async {
+                let session = Session(DcsError::Refused(reason.to_owned())).start().recipient();
+                isolated_until(sleep(Duration::from_mins(3)), session, settings, Clock::tokio(Wall::UNIX_EPOCH)).await;
+            });
+            assert_eq!(receiver.accept().is_ok(), posts, "{reason}");
+        }
+    }
 }

@@ -77,6 +77,7 @@ impl Recorder {
             state.latest.decision = Some(decision);
         }
         state.latest.store_failed = view.cluster.is_err();
+        state.latest.is_removed = view.cluster.as_ref().is_err_and(|failure| failure.is_revoked);
         drop(state);
         let write = !found.is_empty() || view.cycle.is_multiple_of(CYCLES_PER_WRITE);
         let lines = found.into_iter().map(|event| Line::Event(Box::new(event)));

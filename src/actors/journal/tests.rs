@@ -206,3 +206,19 @@ fn a_journal_in_a_directory_is_written_there() {
     assert!(text.contains("ldapbindpasswd") && !text.contains("sesame"), "{text}");
     assert_eq!([file, earlier].map(|file| file.metadata().unwrap().permissions().mode() & 0o777), [0o600; 2]);
 }
+
+#[test]
+fn a_removed_host_is_told_from_one_without_the_dcs() {
+    let settings = Arc::new(settings(|it| it.restapi.ui = false));
+    let (_publisher, snapshots) = SnapshotPublisher::new(settings, Mono::default(), Arc::new(|| (0, 0)));
+    let dir = tempfile::tempdir().unwrap();
+    actix::System::new().block_on(async {
+        let recorder = crate::actors::journal::Recorder::open(Some(dir.path()), snapshots);
+        for is_revoked in [false, true] {
+            let mut record = record(1, Outcome::Ok);
+            record.view.cluster = Err(crate::ha::StoreFailure { reason: String::new(), is_revoked });
+            recorder.cycle(None, &record);
+            assert_eq!((recorder.latest().store_failed, recorder.latest().is_removed), (true, is_revoked));
+        }
+    });
+}

@@ -114,7 +114,8 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
         let settings = blueprint.config.settings();
         let session = build_session(&blueprint.store, &settings, &blueprint.clock).map_err(StartError::Store)?;
         if settings.webhook.url.is_some() {
-            isolated_until(first_cluster(&session, &settings), settings.clone(), blueprint.clock.clone()).await?;
+            let first_read = first_cluster(&session, &settings);
+            isolated_until(first_read, session.clone().recipient(), settings.clone(), blueprint.clock.clone()).await?;
         }
         let cluster = await_unique_name((blueprint.transport)(&settings).as_ref(), &session, &settings).await?;
         let waited = await_data_dir(blueprint.control.as_ref()).await;

@@ -127,7 +127,11 @@ impl Collector {
 
     /// The findings of this member's cluster or Citus group.
     pub async fn findings(&self) -> Option<Vec<Value>> {
-        if self.gateway.latest().store_failed {
+        let latest = self.gateway.latest();
+        if latest.is_removed {
+            return None;
+        }
+        if latest.store_failed {
             let text = "the DCS does not respond";
             return Some(vec![
                 json!({"check": "store", "member": null, "grade": "critical", "text": text, "advice": ""}),

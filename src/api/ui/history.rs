@@ -116,6 +116,9 @@ pub struct Latest {
     pub decision: Option<Event>,
     /// The DCS did not respond in the last cycle.
     pub store_failed: bool,
+    /// The DCS has rejected this host as removed, so its failures say nothing about the cluster.
+    #[serde(skip)]
+    pub is_removed: bool,
 }
 
 impl History {
