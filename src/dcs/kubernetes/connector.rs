@@ -1,7 +1,8 @@
 //! Connections to an API server.
 //!
-//! `kube`'s TLS context parses all system CAs before it replaces them with the cluster's, which leaves about 1 MiB on
-//! the heap. So the context is built here for the usual case in a pod: a CA and a token.
+//! `kube`'s TLS context parses all system CAs before it replaces them with the cluster's, which is slow and leaves
+//! about 1 MiB on the heap. So the context is built here for the usual case in a pod, a CA and a token, and plain HTTP
+//! gets none.
 
 use crate::net::Names;
 use hyper::Uri;
@@ -24,6 +25,9 @@ type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 type Connector = BoxCloneSyncService<Uri, Stream, BoxError>;
 
 pub(super) fn connector(config: &Config, tcp: HttpConnector<Names>) -> Result<Connector, BoxError> {
+    if config.cluster_url.scheme_str() == Some("http") {
+        return Ok(Connector::new(tcp.map_response(Stream::Http).map_err(BoxError::from)));
+    }
     let login = &config.auth_info;
     let shows_certificate =
         login.client_certificate.is_some() || login.client_certificate_data.is_some() || login.exec.is_some();
@@ -79,6 +83,16 @@ mod tests {
     use crate::net::tls::tests::self_signed;
     use crate::net::tls::{ClientCertificates, KeyPair, ServerTls};
     use std::time::Duration;
+
+    #[tokio::test]
+    async fn plain_http_loads_no_certificates() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut config = Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
+        config.root_cert = Some(vec![b"a TLS context would reject this".to_vec()]);
+        let tcp = tcp_connector(Names::system(Clock::system()), Duration::from_secs(5));
+        let stream = connector(&config, tcp).unwrap().oneshot(config.cluster_url.clone()).await.unwrap();
+        assert!(matches!(stream, Stream::Http(_)));
+    }
 
     #[tokio::test]
     async fn a_server_needs_the_authority_and_the_name() {
