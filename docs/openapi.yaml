@@ -354,6 +354,7 @@ paths:
                     type: object
                     properties:
                       login_error: {type: string, nullable: true, description: Why the server has refused a new connection}
+                      connection_wait_seconds: {type: integer, description: 'On a primary, how long a new connection has waited for the postmaster'}
                       connections: {type: array, nullable: true, items: {type: integer}, description: 'Those in use, and the limit for ordinary roles'}
                       changed_passwords: {type: array, items: {type: string}, description: The keys of postgresql.authentication whose roles have another password on this primary}
                       authid_grant: {type: array, items: {type: string}, description: The rewind role and the database in which it may read pg_authid}

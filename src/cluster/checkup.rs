@@ -105,6 +105,8 @@ pub struct ServerCheckup {
 pub struct ServiceCheckup {
     /// The server's reason for refusing a new connection of the agent.
     pub login_error: Option<String>,
+    /// On a primary, how long a new connection has waited for the postmaster.
+    pub connection_wait_seconds: u64,
     /// The connections in use, and the number at which ordinary roles are refused.
     pub connections: Option<(u32, u32)>,
     /// A commit has waited for some time, and the synchronous standbys confirm nothing.

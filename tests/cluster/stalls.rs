@@ -97,6 +97,8 @@ fn a_primary_whose_postmaster_hangs_ends_its_sessions_and_fails_over() {
     let primary = &cluster.nodes[0];
     let backend = pid(primary, "SELECT pg_backend_pid()");
     kill("STOP", primary.postmaster().unwrap());
+    let waited = || primary.get("/doctor").json()["service"]["connection_wait_seconds"].as_u64();
+    cluster.wait("the report of blocked logins", 60, || waited() > Some(0));
     cluster.wait("the promotion", 90, || cluster.nodes[1].is_writable());
     assert!(primary.log().contains("has accepted no new connection"), "{}", cluster.logs());
     let command = patroni::sys::command_line(i32::try_from(backend).unwrap());

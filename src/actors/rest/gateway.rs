@@ -302,8 +302,9 @@ impl Gateway for RestGateway {
         let shown = shown_certificate(Some(&url), POLL_TIMEOUT);
         let (store_seconds, server, gaps, shown) = tokio::join!(store, within(CHECKUP_TIMEOUT, found), gaps, shown);
         let late = || vec!["machine and server: the checks timed out".to_owned()];
-        let server = server.unwrap_or_else(|| ServerCheckup { missing: late(), ..ServerCheckup::default() });
+        let mut server = server.unwrap_or_else(|| ServerCheckup { missing: late(), ..ServerCheckup::default() });
         let snapshot = self.snapshot();
+        server.service.connection_wait_seconds = snapshot.server.connection_wait.as_secs();
         Checkup {
             store_seconds,
             store: Some(snapshot.settings.store.name().to_owned()),

@@ -8,6 +8,9 @@ use serde_json::Value;
 const BLOCKS_DIRECT_CLIENTS: &str =
     "; with the direct URI, libpq and asyncpg stop at this standby if it is listed before the primary";
 
+/// A shorter wait can be a burst of logins.
+const HUNG_AFTER_SECONDS: u64 = 10;
+
 /// What commits wait for, according to the primary's PostgreSQL. The `sync` key may differ during a change.
 #[derive(Debug, Serialize)]
 pub struct Commits {
@@ -99,6 +102,16 @@ fn logins(report: &ClusterReport<'_>, member: &MemberReport<'_>, leads: bool, ou
     let (grade, effect) = if leads { (Grade::Critical, "") } else { (Grade::Warning, BLOCKS_DIRECT_CLIENTS) };
     let mut refuses =
         |cause: &str, advice: &str| out.add(grade, Check::Logins, name, format!("{cause}{effect}"), advice);
+    if leads && service.connection_wait_seconds >= HUNG_AFTER_SECONDS {
+        let seconds = service.connection_wait_seconds;
+        let advice = if report.global.pause {
+            "Check the postmaster process. No member takes over before `patronictl resume`."
+        } else {
+            "Check the postmaster process. If no member takes over within ttl, run `patronictl switchover --candidate \
+             MEMBER` with a streaming standby."
+        };
+        return refuses(&format!("PostgreSQL has accepted no new connection for {seconds} s"), advice);
+    }
     if let Some(error) = &service.login_error {
         let advice =
             "Read its PostgreSQL log. If all connections are in use, end idle sessions or raise max_connections.";
@@ -206,6 +219,18 @@ mod tests {
         assert!(using(0, 97).starts_with("CRITICAL logins a") && using(1, 98).starts_with("WARNING logins b"));
         let refused = sick(|report| server(report, 0).service.login_error = Some("too many".into()));
         assert_eq!(refused, ["CRITICAL logins a: PostgreSQL refuses a new connection: too many"]);
+    }
+
+    #[test]
+    fn a_hung_postmaster_blocks_logins_and_needs_a_switchover() {
+        assert_eq!(sick(|report| server(report, 0).service.connection_wait_seconds = 9), [""; 0]);
+        for pause in [false, true] {
+            let found = sick(|report| {
+                (report.global.pause, server(report, 0).service.connection_wait_seconds) = (pause, 10);
+                assert_eq!(super::super::examine(report)[0].advice.contains("switchover --candidate"), !pause);
+            });
+            assert_eq!(found[0], "CRITICAL logins a: PostgreSQL has accepted no new connection for 10 s");
+        }
     }
 
     #[test]

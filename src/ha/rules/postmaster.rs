@@ -21,7 +21,18 @@ pub(super) fn is_hung_and_replaceable(cycle: &mut Cycle<'_>) -> Result<bool, Sto
     if !accepts_no_connection(cycle) {
         return Ok(false);
     }
+    let is_replaceable = !cycle.facts.paused && candidates::exists(cycle, None)?;
+    // A requested member needs no votes for the stop to begin. In maintenance mode, that stop would hang too.
+    let needs_request = !is_replaceable && !cycle.facts.paused && cycle.job.is_none();
+    let advice = if needs_request {
+        ". No member can take over automatically. If a standby is streaming, run `patronictl switchover \
+         --candidate MEMBER`"
+    } else {
+        ""
+    };
     let seconds = cycle.view.server.connection_wait.as_secs();
-    cycle.warn(format!("PostgreSQL has accepted no new connection for {seconds} s. Check the postmaster process"));
-    Ok(!cycle.facts.paused && candidates::exists(cycle, None)?)
+    cycle.warn(format!(
+        "PostgreSQL has accepted no new connection for {seconds} s. Check the postmaster process{advice}"
+    ));
+    Ok(is_replaceable)
 }

@@ -159,6 +159,7 @@ fn a_primary_that_accepts_no_connection_steps_down_after_ttl_if_there_is_a_succe
         let view = view().primary().member("b", 1000).leader("a").change(|v| v.server.connection_wait = secs(seconds));
         let course = run(&view, &if successor { world().peer(peer("b", 1000)) } else { world() });
         assert_eq!((course.job().is_some(), course.release()), (stops, None), "{seconds} {successor}");
+        assert_eq!(course.logged("patronictl switchover --candidate"), !successor, "{seconds} {successor}");
     }
 }
 
