@@ -23,6 +23,9 @@ pub struct RepairMemory {
     /// The data that the `timeline` key records as promoted by hand has been replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replaced: bool,
+    /// The server has been started since pg_rewind last failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_started_unrewound: bool,
     /// A rewind failed, and a setting requires removing the data directory.
     pub remove_data: bool,
     /// When the data directory was last reinitialized because of missing WAL.

@@ -135,6 +135,7 @@ fn is_left_on_newer_timeline(cycle: &Cycle<'_>) -> bool {
 
 fn rewind_failed(cycle: &mut Cycle<'_>) {
     cycle.memory.rewind = RewindState::Failed;
+    cycle.memory.repair.has_started_unrewound = false;
     let global = &cycle.view.global;
     let settings = [
         (global.remove_data_directory_on_rewind_failure, "remove_data_directory_on_rewind_failure"),

@@ -149,7 +149,9 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
         cycle.memory.rewind = RewindState::Initial;
         (Rule::StartingReadOnly, None)
     } else {
-        if !cycle.memory.rewind.executed() {
+        // A running standby repeats a failed pg_rewind by itself, but a diverged server may be unable to start.
+        let is_retry_due = cycle.memory.rewind == RewindState::Failed && cycle.memory.repair.has_started_unrewound;
+        if !cycle.memory.rewind.executed() || is_retry_due {
             cycle.memory.rewind.arm(cycle.facts.wants_repair);
         }
         if let Some(rule) = diverged::repair(cycle)? {
@@ -174,6 +176,7 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     if refused.is_none() {
         cycle.memory.start.recovering = true;
         cycle.memory.callbacks.start_event = Some(event);
+        cycle.memory.repair.has_started_unrewound = cycle.memory.rewind == RewindState::Failed;
     }
     Ok(refused.unwrap_or(rule))
 }

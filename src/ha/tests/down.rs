@@ -227,6 +227,26 @@ fn a_failed_rewind_follows_the_settings() {
 }
 
 #[test]
+fn a_failed_rewind_is_repeated_if_the_server_does_not_start() {
+    let history = vec![(Timeline(1), Lsn(1))];
+    let point = Outcome::LeaderPoint { read_write: true, timeline: Timeline(2), lsn: Lsn(9000), history };
+    let world = world().change(|w| w.leader_point = Some(point));
+    let mut memory = view().memory;
+    for _ in 0..2 {
+        let down = |memory| standby_down(S::ShutDown).change(|v| (v.global.use_pg_rewind, v.memory) = (true, memory));
+        let started = run(&down(memory).ended(rewind_job(), JobResult::Failed("x".to_owned())), &world);
+        let start = started.job().filter(|job| job.kind() == JobKind::Follow).unwrap().clone();
+        let failed = run(&down(started.finish.memory).ended(start, JobResult::Failed("x".to_owned())), &world);
+        let early = run(&down(failed.finish.memory), &world);
+        assert_eq!(early.job(), None);
+        let later = down(early.finish.memory).change(|v| v.memory.start.not_before = Some(v.now));
+        let retried = run(&later, &world);
+        assert_eq!(retried.job().map(Job::kind), Some(JobKind::Rewind));
+        memory = retried.finish.memory;
+    }
+}
+
+#[test]
 fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
     let unchanged = || {
         standby_down(S::ShutDownInRecovery)
