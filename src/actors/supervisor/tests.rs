@@ -290,3 +290,19 @@ fn sessions_that_a_proxy_let_in_during_a_long_checkpoint_get_a_second() {
         }
     }
 }
+
+#[test]
+fn a_stop_continues_the_clean_shutdown_of_a_cancelled_restart() {
+    paused(async {
+        let stage = Stage::primary().await;
+        stage.postgres.fast_stop_takes.set(Some(30 * SECOND));
+        stage.start(Job::Restart { timeout: None }).await;
+        sleep(SECOND).await;
+        stage.execute(Command::CancelJob).await;
+        stage.ended().await;
+        stage.start(Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None }).await;
+        sleep(SECOND).await;
+        let phase = stage.observe().await.job.unwrap().phase;
+        assert!(matches!(phase, crate::ha::JobPhase::ShutDown { .. }), "{phase:?}");
+    });
+}

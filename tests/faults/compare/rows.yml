@@ -316,6 +316,19 @@ rows:
     trade: {name: stalled subscriber}
     steps:
       - run: subscribe; suspend_client; publish 500; switchover; await_shutdown 0; expect_primary 75; kill -KILL $(<client)
+  - name: stop-in-restart-subscriber-slow
+    action: service stop during a restart
+    condition: a logical client is 80 s behind
+    members: 2
+    settings:
+      ignore_slots: [{name: client}]
+      postgresql: {parameters: {wal_level: logical}}
+    steps:
+      - run: subscribe; publish 8000; is_backlog_unsent; restart 0; await_shutdown 0
+      - stop: 0
+      - await_exit: 0
+      - run: expect_primary 120; expect_published 8000
+      - start: 0
 
   # ---- The DCS
   - name: dcs-stalls

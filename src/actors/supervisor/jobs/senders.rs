@@ -20,15 +20,19 @@ const MAX_SENDER_GRACE: Duration = Duration::from_secs(240);
 /// How long the client of any other logical slot may make no progress.
 const LOGICAL_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// `None`: the server does not respond.
-pub(super) async fn list(context: &JobContext) -> Option<Vec<WalSender>> {
-    match bounded(SENDERS_TIMEOUT, "the query", context.control().wal_senders()).await {
-        Ok(senders) => Some(senders),
-        Err(error) => {
-            warn!("Could not list the replication clients, which can delay the shutdown: {error}");
-            None
-        }
+/// The senders at the first clean stop of this postmaster, which accepts no connection after that. `None`: the server
+/// did not respond.
+pub(super) async fn list(context: &JobContext, postmaster: Postmaster) -> Option<Vec<WalSender>> {
+    let earlier = context.server.clean_stop.borrow().clone();
+    if let Some((_, senders)) = earlier.filter(|(stopped, _)| *stopped == postmaster) {
+        return senders;
     }
+    let senders = bounded(SENDERS_TIMEOUT, "the query", context.control().wal_senders()).await;
+    let senders = senders
+        .inspect_err(|error| warn!("Could not list the replication clients, which can delay the shutdown: {error}"))
+        .ok();
+    context.server.clean_stop.replace(Some((postmaster, senders.clone())));
+    senders
 }
 
 /// Whether the next primary has this logical slot, so that its client can get the rest there.

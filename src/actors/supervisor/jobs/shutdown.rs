@@ -59,8 +59,10 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
         server.set_state(PgState::Stopped);
         return Ok(point(context).await);
     };
-    let was_running = matches!(server.state(), PgState::Running | PgState::Restarting);
-    if plan.checkpoint && was_running {
+    let is_running = matches!(server.state(), PgState::Running | PgState::Restarting);
+    // A service stop cancels a restart, and continues its shutdown.
+    let was_running = is_running || server.clean_stop.borrow().as_ref().is_some_and(|(it, _)| *it == postmaster);
+    if plan.checkpoint && is_running {
         checkpoint(context, plan.timeout).await?;
     }
     let checkpoint_took = server.job_age();
@@ -76,7 +78,7 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
     }
     before_stop(context, plan.mode).await;
     // Clients wait from here on, so this follows the checkpoint and the script, which may be slow.
-    if plan.pauses_pools && was_running {
+    if plan.pauses_pools && is_running {
         // In a restart, the proxies let clients in during the script too.
         let served_for = if plan.within_restart { server.job_age() } else { checkpoint_took };
         pause_pools(context, plan.checkpoint && served_for >= LONG_CHECKPOINT).await;
@@ -158,7 +160,7 @@ async fn before_stop(context: &JobContext, mode: StopMode) {
 async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_running: bool) -> Result<(), PgError> {
     context.check_cancelled()?;
     let is_clean = plan.mode == StopMode::Fast && was_running;
-    let senders = if is_clean { senders::list(context).await } else { None };
+    let senders = if is_clean { senders::list(context, postmaster).await } else { None };
     let is_unready_standby = senders.is_none() && context.server.facts().recovery_files;
     let stall_timeout = if is_unready_standby { UNREADY_STALL_TIMEOUT } else { STALL_TIMEOUT };
     context.phase(JobPhase::Stopping);

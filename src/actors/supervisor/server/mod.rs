@@ -58,6 +58,8 @@ pub(super) struct Server {
     pub lease_until: Cell<Option<Mono>>,
     /// The last `EndStalledSenders`. It holds for one check, because a successor can be lost.
     pub sender_timeouts: Cell<std::collections::BTreeMap<String, Duration>>,
+    /// The last fast stop of a running server, with the WAL senders that it found.
+    pub clean_stop: RefCell<Option<(Postmaster, Option<Vec<crate::postgres::WalSender>>)>>,
     pub candidates: candidates::Probes,
     inner: RefCell<Inner>,
     looking: Cell<bool>,
@@ -154,6 +156,7 @@ impl Server {
             pools: RefCell::new(None),
             lease_until: Cell::default(),
             sender_timeouts: Cell::default(),
+            clean_stop: RefCell::default(),
             candidates: candidates::Probes::default(),
             inner: RefCell::new(inner),
             looking: Cell::new(false),
