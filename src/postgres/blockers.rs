@@ -88,7 +88,7 @@ pub(super) fn sender_progress(postmaster: Postmaster) -> Vec<SenderProgress> {
     let progress = |sender: &sys::ProcessStat| {
         let process = SenderProcess { pid: sender.pid, start_ticks: sender.start_ticks };
         // Each wakeup reads a few bytes too.
-        let pages = activity::io_of_tree(sender.pid)? / WAL_PAGE;
+        let pages = activity::io_of(sender.pid)? / WAL_PAGE;
         Some(SenderProgress { process, pages, unsent: activity::unsent_bytes(sender.pid) })
     };
     senders.iter().filter_map(progress).collect()

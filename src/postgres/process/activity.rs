@@ -11,7 +11,9 @@ pub fn io_of_tree(root: i32) -> Option<u64> {
     Some(descendants(root).iter().filter_map(|process| io_of(process.pid)).fold(own, u64::wrapping_add))
 }
 
-fn io_of(pid: i32) -> Option<u64> {
+/// The bytes that one process has read and written. Unlike [`io_of_tree`], this does not scan all processes.
+#[must_use]
+pub fn io_of(pid: i32) -> Option<u64> {
     let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     let bytes = |line: &str| line.strip_prefix("rchar: ").or_else(|| line.strip_prefix("wchar: "))?.parse().ok();
     Some(counters.lines().filter_map(bytes).fold(0, u64::wrapping_add))
@@ -30,8 +32,12 @@ pub fn unsent_bytes(pid: i32) -> u64 {
         let (queues, inode) = (columns.nth(4)?, columns.nth(4)?);
         u64::from_str_radix(queues.split_once(':')?.0, 16).ok().filter(|_| inodes.contains(&inode))
     };
-    let tables = ["tcp", "tcp6"].map(|name| std::fs::read_to_string(format!("/proc/{pid}/net/{name}")));
-    tables.iter().flatten().flat_map(|table| table.lines()).filter_map(unsent).sum()
+    // The kernel walks all its sockets for each table.
+    let in_table = |name: &str| {
+        let table = std::fs::read_to_string(format!("/proc/{pid}/net/{name}")).ok()?;
+        table.lines().filter_map(unsent).reduce(u64::saturating_add)
+    };
+    in_table("tcp").or_else(|| in_table("tcp6")).unwrap_or(0)
 }
 
 /// The total size of the files below a directory, including linked WAL and tablespace directories.

@@ -11,7 +11,9 @@ use std::time::Duration;
 use tracing::warn;
 
 const POLL: Duration = Duration::from_millis(250);
-const AWAITED_LOOK: Duration = Duration::from_millis(500);
+/// Each look scans all processes, on the thread that also renews the lease. So a long stop is checked less often.
+const SLOW_POLL: Duration = Duration::from_secs(1);
+const LONG_STOP: Duration = Duration::from_secs(5);
 /// Listing the senders must not delay the stop for longer.
 const SENDERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time for the client of a logical slot that survives the stop, plus one second per MiB of backlog.
@@ -95,9 +97,10 @@ pub(super) async fn end_logical(context: &JobContext, postmaster: Postmaster, se
 /// checkpoint, a sender with nothing left to send is only idle.
 pub(super) async fn end_stalled(context: &JobContext, postmaster: Postmaster, senders: &[WalSender]) {
     let mut awaited: Vec<(SenderProgress, Mono)> = Vec::new();
-    let mut ended = Vec::new();
+    let (mut ended, began) = (Vec::new(), context.server.clock.mono());
     loop {
-        tokio::time::sleep(POLL).await;
+        let is_long = context.server.clock.mono().since(began) >= LONG_STOP;
+        tokio::time::sleep(if is_long && ended.is_empty() { SLOW_POLL } else { POLL }).await;
         let (now, is_shut_down) = (context.server.clock.mono(), context.server.has_shutdown_checkpoint());
         let mut progress = context.control().sender_progress(postmaster);
         progress.retain(|sender| is_shut_down || sender.unsent > 0);
@@ -124,8 +127,10 @@ pub(super) async fn end_stalled(context: &JobContext, postmaster: Postmaster, se
 pub(super) async fn report_awaited(context: &JobContext, postmaster: Postmaster, senders: &[WalSender]) {
     let control = context.control();
     let (mut written, mut busy, mut is_proven) = (None, Vec::new(), false);
+    // The rules need this only after `ttl`.
+    tokio::time::sleep(context.server.settings().global.ttl.saturating_sub(LONG_STOP)).await;
     loop {
-        tokio::time::sleep(AWAITED_LOOK).await;
+        tokio::time::sleep(SLOW_POLL).await;
         let progress = control.sender_progress(postmaster);
         let is_busy = |sender: &&WalSender| {
             let is_logical = sender.logical_backlog.is_some();
