@@ -80,7 +80,9 @@ fn a_second_host_that_is_lost_during_its_first_copy_has_no_vote() {
 
     // During a checkpoint before its stop, the primary would acknowledge commits that stopping standbys never get.
     lab.ok("db1", "pkill -STOP -f '[c]heckpointer'; systemctl stop patroni >/dev/null 2>&1 &");
-    assert_eq!(lab.until("db1", "pgrep -af '[C]HECKPOINT' || ! pgrep -f '[w]alwriter' >/dev/null"), "");
+    let activity = "runuser -u postgres -- psql -Atc 'SELECT query FROM pg_stat_activity' 2>&1 || true";
+    let seen = lab.until("db1", &format!("({activity}) | grep -E '^CHECKPOINT|shutting down'"));
+    assert!(seen.contains("shutting down"), "{seen}");
     lab.ok("db1", "pkill -CONT -f '[c]heckpointer'");
 }
 
