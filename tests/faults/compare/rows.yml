@@ -345,6 +345,7 @@ rows:
     action: switchover
     condition: the DCS is down for 40 s from `pre_promote` on, before a timeline is reserved
     members: 2
+    trade: {name: promotion without the DCS}
     steps:
       - run: commit 0; stall 1 pre_promote; switchover; reached 1 pre_promote
       - inject: store stopped
