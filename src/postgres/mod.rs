@@ -252,7 +252,7 @@ pub trait PostgresControl {
     async fn no_clients(&self, postmaster: Postmaster) -> bool;
 
     /// Whether a server that was told to stop fast has no process left that can commit, and will start none.
-    fn writes_have_ended(&self, _postmaster: Postmaster, _senders: &[WalSender]) -> bool {
+    async fn writes_have_ended(&self, _postmaster: Postmaster, _senders: &[WalSender]) -> bool {
         false
     }
 
@@ -273,17 +273,17 @@ pub trait PostgresControl {
     }
 
     /// All WAL senders. This needs no connection, so it works during a shutdown.
-    fn sender_progress(&self, _postmaster: Postmaster) -> Vec<SenderProgress> {
+    async fn sender_progress(&self, _postmaster: Postmaster) -> Vec<SenderProgress> {
         Vec::new()
     }
 
     /// The bytes that the checkpointer has written so far, as a measure of the progress of a shutdown.
-    fn checkpointer_writes(&self, _postmaster: Postmaster) -> Option<u64> {
+    async fn checkpointer_writes(&self, _postmaster: Postmaster) -> Option<u64> {
         None
     }
 
     /// The I/O of the archiver and the WAL senders, as a measure of progress after the shutdown checkpoint.
-    fn shipping_io(&self, _postmaster: Postmaster) -> Option<u64> {
+    async fn shipping_io(&self, _postmaster: Postmaster) -> Option<u64> {
         None
     }
 
@@ -291,7 +291,7 @@ pub trait PostgresControl {
     async fn before_abort(&self, _postmaster: Postmaster) {}
 
     /// The I/O of the startup process and of its `restore_command`, as a measure of the progress of a start.
-    fn startup_io(&self, _postmaster: Postmaster) -> Option<u64> {
+    async fn startup_io(&self, _postmaster: Postmaster) -> Option<u64> {
         None
     }
 

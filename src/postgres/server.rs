@@ -18,7 +18,7 @@ use super::mpp::{self, NodeTable};
 use super::process::callbacks::{self, Callbacks};
 use super::process::progress::ProgressBoard;
 use super::process::start_log::StartLog;
-use super::process::{before_stop, launch, postmaster};
+use super::process::{activity::scan, before_stop, launch, postmaster};
 use super::provision::{archive, bootstrap, rewind, rewind_marker, single_user};
 use super::slots::list::RecentSlots;
 use super::slots::reconcile::Slots;
@@ -251,12 +251,13 @@ impl PostgresControl for Server {
     }
 
     async fn no_clients(&self, postmaster: Postmaster) -> bool {
-        postmaster::no_clients(&self.instance, postmaster)
+        postmaster::no_clients(&self.instance, postmaster).await
     }
 
-    fn writes_have_ended(&self, postmaster: Postmaster, senders: &[WalSender]) -> bool {
+    async fn writes_have_ended(&self, postmaster: Postmaster, senders: &[WalSender]) -> bool {
         let senders: Vec<_> = senders.iter().map(|sender| sender.process).collect();
-        super::process::stopping::writes_have_ended(&self.instance.data_dir(), postmaster, &senders)
+        let data_dir = self.instance.data_dir();
+        scan(move || super::process::stopping::writes_have_ended(&data_dir, postmaster, &senders)).await
     }
 
     async fn wal_senders(&self) -> Result<Vec<WalSender>, PgError> {
@@ -267,26 +268,26 @@ impl PostgresControl for Server {
         blockers::end_sender(sender)
     }
 
-    fn sender_progress(&self, postmaster: Postmaster) -> Vec<SenderProgress> {
-        blockers::sender_progress(postmaster)
+    async fn sender_progress(&self, postmaster: Postmaster) -> Vec<SenderProgress> {
+        scan(move || blockers::sender_progress(postmaster)).await
     }
 
-    fn checkpointer_writes(&self, postmaster: Postmaster) -> Option<u64> {
-        blockers::checkpointer_writes(postmaster)
+    async fn checkpointer_writes(&self, postmaster: Postmaster) -> Option<u64> {
+        scan(move || blockers::checkpointer_writes(postmaster)).await
     }
 
-    fn shipping_io(&self, postmaster: Postmaster) -> Option<u64> {
-        blockers::shipping_io(postmaster)
+    async fn shipping_io(&self, postmaster: Postmaster) -> Option<u64> {
+        scan(move || blockers::shipping_io(postmaster)).await
     }
 
     async fn before_abort(&self, postmaster: Postmaster) {
-        if blockers::is_archiving(postmaster) {
+        if scan(move || blockers::is_archiving(postmaster)).await {
             self.archive_keeper.note_interruption().await;
         }
     }
 
-    fn startup_io(&self, postmaster: Postmaster) -> Option<u64> {
-        blockers::startup_io(postmaster)
+    async fn startup_io(&self, postmaster: Postmaster) -> Option<u64> {
+        scan(move || blockers::startup_io(postmaster)).await
     }
 
     async fn receiver_exited(&self, postmaster: Postmaster) -> bool {

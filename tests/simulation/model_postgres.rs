@@ -243,7 +243,7 @@ impl PostgresControl for ModelPostgres {
         Ok((0..inner.nodes.len()).filter(|node| *node != self.node).map(sender).collect())
     }
 
-    fn sender_progress(&self, _: Postmaster) -> Vec<SenderProgress> {
+    async fn sender_progress(&self, _: Postmaster) -> Vec<SenderProgress> {
         let inner = self.world.lock();
         let progress = |standby| SenderProgress {
             process: SenderProcess { pid: i32::try_from(standby).unwrap(), start_ticks: 0 },

@@ -280,15 +280,15 @@ impl PostgresControl for ScriptedPostgres {
             .then_some(ShutdownPoint { checkpoint: Lsn(1000), release: Lsn(960) })
     }
 
-    fn checkpointer_writes(&self, _: Postmaster) -> Option<u64> {
+    async fn checkpointer_writes(&self, _: Postmaster) -> Option<u64> {
         self.checkpointer_writes.get()
     }
 
-    fn shipping_io(&self, _: Postmaster) -> Option<u64> {
+    async fn shipping_io(&self, _: Postmaster) -> Option<u64> {
         self.io.get()
     }
 
-    fn startup_io(&self, _: Postmaster) -> Option<u64> {
+    async fn startup_io(&self, _: Postmaster) -> Option<u64> {
         self.io.get()
     }
 

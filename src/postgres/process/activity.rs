@@ -4,6 +4,17 @@ use super::process_tree::descendants;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// Runs a scan of all processes on another thread. On a saturated host it can take seconds, and the actors' thread must
+/// renew the lease meanwhile.
+pub async fn scan<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down.
+        Err(_) => std::future::pending().await,
+    }
+}
+
 /// The bytes that a process and its descendants have read and written. `None` without I/O accounting.
 #[must_use]
 pub fn io_of_tree(root: i32) -> Option<u64> {
@@ -67,5 +78,31 @@ pub async fn unchanged_for(length: Duration, mut measure: impl AsyncFnMut() -> O
         tokio::time::sleep(length / CHECKS).await;
         let now = measure().await;
         (last, unchanged) = (now, if now.is_some() && now == last { unchanged + 1 } else { 0 });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::postgres::{PostgresControl, Server, test_settings::settings};
+    use futures_util::FutureExt;
+
+    #[test]
+    fn the_scans_of_a_stop_do_not_run_on_the_actors_thread() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build();
+        runtime.unwrap().block_on(async {
+            let server = Server::new(settings(dir.path()).into(), crate::clock::Clock::system());
+            let postmaster = crate::cluster::Postmaster { pid: i32::MAX, start_ticks: 0 };
+            let (release, held) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || held.recv());
+            assert_eq!(server.no_clients(postmaster).now_or_never(), None);
+            assert_eq!(server.writes_have_ended(postmaster, &[]).now_or_never(), None);
+            assert_eq!(server.sender_progress(postmaster).now_or_never(), None);
+            assert_eq!(server.checkpointer_writes(postmaster).now_or_never(), None);
+            assert_eq!(server.shipping_io(postmaster).now_or_never(), None);
+            assert_eq!(server.startup_io(postmaster).now_or_never(), None);
+            drop(release);
+            assert!(server.no_clients(postmaster).await);
+        });
     }
 }

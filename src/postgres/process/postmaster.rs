@@ -302,18 +302,18 @@ static NO_CLIENT: LazyLock<Option<regex_lite::Regex>> = LazyLock::new(|| {
 });
 
 /// Whether no client backend is left. The agent's own connections count too, since a stopping server terminates them.
-#[must_use]
-pub fn no_clients(instance: &Instance, postmaster: Postmaster) -> bool {
-    let processes = if is_alive(postmaster) {
-        sys::children_of(postmaster.pid)
-    } else {
-        sys::server_processes(&instance.data_dir(), &executable(instance, postmaster), None)
+pub async fn no_clients(instance: &Instance, postmaster: Postmaster) -> bool {
+    let data_dir = instance.data_dir();
+    let executable = executable(instance, postmaster);
+    let processes = move || match is_alive(postmaster) {
+        true => sys::children_of(postmaster.pid),
+        false => sys::server_processes(&data_dir, &executable, None),
     };
     let serves = |process: &ProcessStat| match sys::command_line(process.pid) {
         Some(title) => !title.is_empty() && !NO_CLIENT.as_ref().is_some_and(|r| r.is_match(&title)),
         None => false,
     };
-    !processes.iter().any(serves)
+    super::activity::scan(move || !processes().iter().any(serves)).await
 }
 
 #[cfg(test)]
@@ -452,11 +452,11 @@ mod tests {
         let instance = Instance::new(Arc::new(settings), Clock::system());
         signal(postmaster, Signal::KILL, "kill").unwrap();
         exited(postmaster).await;
-        assert!(!no_clients(&instance, postmaster));
+        assert!(!no_clients(&instance, postmaster).await);
         kill_all(&instance, postmaster, Duration::from_secs(20)).await.unwrap();
         assert!(sys::stat(orphan.pid).is_none_or(|s| s.ended || s.start_ticks != orphan.start_ticks));
         assert!(sys::server_processes(dir.path(), "postgres", None).is_empty());
-        assert!(no_clients(&instance, postmaster));
+        assert!(no_clients(&instance, postmaster).await);
     }
 
     proptest::proptest! {

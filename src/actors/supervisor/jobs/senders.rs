@@ -11,7 +11,7 @@ use std::time::Duration;
 use tracing::warn;
 
 const POLL: Duration = Duration::from_millis(250);
-/// Each look scans all processes, on the thread that also renews the lease. So a long stop is checked less often.
+/// Each look scans all processes, so a long stop is checked less often.
 const SLOW_POLL: Duration = Duration::from_secs(1);
 const LONG_STOP: Duration = Duration::from_secs(5);
 /// Listing the senders must not delay the stop for longer.
@@ -54,13 +54,15 @@ fn logical_progress(first: SenderProgress, now: SenderProgress, retained: u64) -
 }
 
 async fn logical_stalls(context: &JobContext, postmaster: Postmaster, sender: &WalSender) {
-    let look = || context.control().sender_progress(postmaster).into_iter().find(|it| it.process == sender.process);
-    let first = look();
+    let look = async || {
+        context.control().sender_progress(postmaster).await.into_iter().find(|it| it.process == sender.process)
+    };
+    let first = look().await;
     // A session that has not exited can still commit.
     while !context.control().no_clients(postmaster).await {
         tokio::time::sleep(POLL).await;
     }
-    let progress = async || Some(logical_progress(first?, look()?, sender.retained));
+    let progress = async || Some(logical_progress(first?, look().await?, sender.retained));
     unchanged_for(LOGICAL_STALL_TIMEOUT, progress).await;
 }
 
@@ -102,7 +104,7 @@ pub(super) async fn end_stalled(context: &JobContext, postmaster: Postmaster, se
         let is_long = context.server.clock.mono().since(began) >= LONG_STOP;
         tokio::time::sleep(if is_long && ended.is_empty() { SLOW_POLL } else { POLL }).await;
         let (now, is_shut_down) = (context.server.clock.mono(), context.server.has_shutdown_checkpoint());
-        let mut progress = context.control().sender_progress(postmaster);
+        let mut progress = context.control().sender_progress(postmaster).await;
         progress.retain(|sender| is_shut_down || sender.unsent > 0);
         let since = |sender| awaited.iter().find(|(before, _)| *before == sender).map_or(now, |(_, since)| *since);
         awaited = progress.into_iter().map(|sender| (sender, since(sender))).collect();
@@ -131,18 +133,18 @@ pub(super) async fn report_awaited(context: &JobContext, postmaster: Postmaster,
     tokio::time::sleep(context.server.settings().global.ttl.saturating_sub(LONG_STOP)).await;
     loop {
         tokio::time::sleep(SLOW_POLL).await;
-        let progress = control.sender_progress(postmaster);
+        let progress = control.sender_progress(postmaster).await;
         let is_busy = |sender: &&WalSender| {
             let is_logical = sender.logical_backlog.is_some();
             progress.iter().any(|it| it.process == sender.process && (is_logical || it.unsent > 0))
         };
         let busy_before = std::mem::replace(&mut busy, senders.iter().filter(is_busy).collect());
-        let written_before = std::mem::replace(&mut written, control.checkpointer_writes(postmaster));
+        let written_before = std::mem::replace(&mut written, control.checkpointer_writes(postmaster).await);
         // A checkpointer that writes is finishing an earlier checkpoint. One look can find a keepalive in the socket.
         let is_waiting = written == written_before;
         let awaited = busy.iter().filter(|sender| is_waiting && busy_before.contains(sender));
         let awaited: Vec<_> = awaited.map(|sender| client(sender)).collect();
-        is_proven = is_proven || !awaited.is_empty() && control.writes_have_ended(postmaster, senders);
+        is_proven = is_proven || !awaited.is_empty() && control.writes_have_ended(postmaster, senders).await;
         if is_proven {
             context.server.note_writes_ended(WritesEnded { postmaster, awaited });
         }

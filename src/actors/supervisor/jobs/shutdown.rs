@@ -226,7 +226,7 @@ async fn crash_recovery(context: &JobContext, postmaster: Postmaster) {
             return std::future::pending().await;
         }
         // The control file changes only after the startup process has synced the data directory.
-        if state == Some(ControlState::InCrashRecovery) || context.control().startup_io(postmaster).is_some() {
+        if state == Some(ControlState::InCrashRecovery) || context.control().startup_io(postmaster).await.is_some() {
             return;
         }
     }
@@ -271,12 +271,12 @@ async fn stalls(context: &JobContext, postmaster: Postmaster, senders: &[WalSend
     let progress = async || match point(context).await {
         None => {
             // A logical sender that was not listed has no timeout of its own.
-            let mut progress = context.control().sender_progress(postmaster);
+            let mut progress = context.control().sender_progress(postmaster).await;
             progress.retain(|it| senders.iter().any(|sender| sender.process == it.process));
             let sent: u64 = progress.iter().map(|sender| sender.pages).sum();
-            context.control().checkpointer_writes(postmaster).map(|written| written.wrapping_add(sent))
+            context.control().checkpointer_writes(postmaster).await.map(|written| written.wrapping_add(sent))
         }
-        Some(_) => context.control().shipping_io(postmaster),
+        Some(_) => context.control().shipping_io(postmaster).await,
     };
     unchanged_for(limit, progress).await;
     warn!("The shutdown of PostgreSQL has made no progress for {} s", limit.as_secs());
@@ -302,7 +302,7 @@ async fn archiver_stalls(context: &JobContext, postmaster: Postmaster, plan: Shu
         }
         let is_stalled = backlog > Some(0) && now.since(last.1) >= ARCHIVER_TIMEOUT;
         // A WAL sender exits when its standby has the shutdown checkpoint.
-        if is_stalled && context.control().sender_progress(postmaster).is_empty() {
+        if is_stalled && context.control().sender_progress(postmaster).await.is_empty() {
             return;
         }
     }

@@ -233,7 +233,7 @@ impl Server {
     async fn end_stalled_starts(&self) {
         let managed = || self.postmaster().filter(|_| self.starts_alone() && !self.settings().global.pause);
         loop {
-            unchanged_for(STALLED_START_TIMEOUT, async || self.control.startup_io(managed()?)).await;
+            unchanged_for(STALLED_START_TIMEOUT, async || self.control.startup_io(managed()?).await).await;
             let Some(postmaster) = managed() else { continue };
             warn!("Stopping PostgreSQL: its start has made no progress for {} s", STALLED_START_TIMEOUT.as_secs());
             let signal = self.control.signal_stop(postmaster, StopMode::Immediate);
