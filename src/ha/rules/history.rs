@@ -1,7 +1,7 @@
 //! Maintains the `history` key.
 
-use super::timelines;
-use crate::cluster::{History, HistoryLine, NodeStatus};
+use super::{ancestry, timelines};
+use crate::cluster::{History, HistoryLine, NodeStatus, TimelineState};
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Command, Outcome};
 
@@ -34,6 +34,36 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(),
     timelines::publish(cycle, status, changed.as_ref().unwrap_or(&stored));
     if let Some(history) = changed {
         cycle.tail(Command::WriteHistory(history));
+    }
+    Ok(())
+}
+
+/// A standby leader that streams is on the remote cluster's history. What a primary of this cluster has recorded, for
+/// example in a drill, would make all members look diverged at the next promotion. Used numbers stay reserved.
+pub(super) fn clear_stale_records(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    let Some(status) = &cycle.view.status else { return Ok(()) };
+    // A switch between clusters can still be aborted, which needs the records.
+    if !status.is_streaming() || cycle.cluster.running_operation().is_some() {
+        return Ok(());
+    }
+    let Some(timeline) = status.wal_end().timeline() else { return Ok(()) };
+    let stored = cycle.cluster.history.clone().unwrap_or_default();
+    let mut own = Vec::new();
+    if timeline.0 > 1 && !stored.lines.is_empty() {
+        match ancestry::ancestors(cycle, timeline)? {
+            Some(lines) if !lines.is_empty() => own = lines,
+            _ => return Ok(()),
+        }
+    }
+    let state = timelines::stored(cycle);
+    if state.current.is_some() || state.left.is_some() {
+        cycle.tail(Command::WriteTimeline(Box::new(TimelineState { current: None, left: None, ..state })));
+    }
+    let mut lines = stored.lines.clone();
+    lines.retain(|line| own.contains(&(line.timeline, line.lsn)));
+    if lines != stored.lines {
+        cycle.info("Removing the timelines that the remote cluster does not have from the history key");
+        cycle.tail(Command::WriteHistory(History { lines }));
     }
     Ok(())
 }

@@ -54,6 +54,9 @@ fn lead_standby_cluster(cycle: &mut Cycle<'_>) -> Step {
     if let Some(revision) = cycle.cluster.sync.revision.filter(|_| leads && cycle.cluster.sync.leader.is_some()) {
         cycle.tail(Command::DeleteSync(revision));
     }
+    if leads {
+        history::clear_stale_records(cycle)?;
+    }
     let followed = if leads { Rule::StandbyLeader } else { Rule::BecameStandbyLeader };
     replica::follow(cycle, Rule::DemotingCluster, followed)
 }

@@ -297,3 +297,47 @@ fn a_leader_that_is_fed_by_an_archive_publishes_the_timeline_that_it_replays() {
     let course = run(&view, &world().change(|w| w.own_timeline = Some(2)));
     assert_eq!(course.member_key().unwrap().timeline, Some(Timeline(2)));
 }
+
+/// A standby leader that streams this timeline, after a drill in which the cluster began timeline 3.
+fn after_drill(timeline: u32) -> View {
+    let view = leading().history(&[(1, 100), (2, 500)]).cluster_with(|cluster| {
+        let key = json!({"system_id": cluster.initialize, "reserved": 3,
+            "current": {"timeline": 3, "leader": "a", "parent": [2, 500], "highest": 3}});
+        cluster.timeline_state = TimelineState::parse(Revision(7), key.to_string().as_bytes());
+    });
+    view.change(|v| v.status.as_mut().unwrap().receiver.as_mut().unwrap().timeline = Timeline(timeline))
+}
+
+/// The keys after one cycle. `file` has the lines of the local history file.
+fn records(view: &View, file: &str) -> Cluster {
+    let mut cluster = Cluster::clone(view.cluster.as_ref().unwrap());
+    for command in run(view, &world().change(|w| w.history = History::parse(file.as_bytes()))).all() {
+        match command {
+            Command::WriteTimeline(state) => cluster.timeline_state = (**state).clone(),
+            Command::WriteHistory(history) => cluster.history = Some(history.clone().into()),
+            _ => {}
+        }
+    }
+    cluster
+}
+
+#[test]
+fn a_streaming_leader_clears_the_records_of_a_drill() {
+    for (timeline, file, kept) in
+        [(1, "", 0), (2, "[[1,100]]", 1), (3, "[[1,100],[2,700]]", 1), (3, "[[1,100],[2,500]]", 2)]
+    {
+        let view = after_drill(timeline);
+        let cluster = records(&view, file);
+        assert_eq!(cluster.history.as_ref().unwrap().lines.len(), kept, "{file}");
+        assert_eq!((&cluster.timeline_state.current, cluster.timeline_state.reserved), (&None, Timeline(3)));
+        assert!(cluster.lineage().locate(view.status.unwrap().wal_end()).is_some(), "{file}");
+    }
+}
+
+#[test]
+fn the_records_stay_without_streaming_or_a_readable_history_file() {
+    let detached = after_drill(2).change(|v| v.status.as_mut().unwrap().receiver = None);
+    for (view, file) in [(detached, "[[1,100]]"), (after_drill(2), "unreadable"), (after_drill(2), "[]")] {
+        assert_eq!(records(&view, file), **view.cluster.as_ref().unwrap(), "{file}");
+    }
+}
