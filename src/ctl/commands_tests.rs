@@ -26,6 +26,8 @@ pub(super) struct World {
     pub(super) fake: Arc<Fake>,
     /// The output of the last command.
     shown: Output,
+    /// The standard error of all commands.
+    errors: Output,
     /// `citus.group` of the configuration.
     pub(super) citus: Option<u32>,
     _server: ServerHandle,
@@ -50,7 +52,8 @@ impl World {
         let settings = fake.with(|s| Arc::clone(&s.snapshot.settings));
         let server = crate::api::server::start(&settings, fake.clone()).unwrap();
         let store = MemoryStore::new(Clock::system());
-        let world = Self { store, fake, shown: Output::default(), citus: None, _server: server };
+        let world =
+            Self { store, fake, shown: Output::default(), errors: Output::default(), citus: None, _server: server };
         world.put("initialize", "7123456789012345678");
         world.put("leader", "a");
         world.put("config", r#"{"loop_wait":10,"ttl":30,"postgresql":{"parameters":{"max_connections":100}}}"#);
@@ -81,6 +84,7 @@ impl World {
         let setup = Setup {
             file: None,
             is_enrolled: false,
+            has_proxy: false,
             name: None,
             scope: Some("batman".into()),
             extent: extent(&cli, self.citus),
@@ -102,7 +106,7 @@ impl World {
         };
         let output = self.shown.clone();
         output.0.lock().unwrap().clear();
-        let mut console = Console::scripted(answers, output.clone());
+        let mut console = Console::scripted(answers, output.clone(), self.errors.clone());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let result = runtime.block_on(run(&cli.command, &mut Context::new(setup, &mut console)));
         let text = String::from_utf8(output.0.lock().unwrap().clone()).unwrap();
@@ -137,6 +141,10 @@ fn reading_commands_print() {
     assert_eq!(world.last_line("dsn", ""), "host=127.0.0.1 port=5432");
     assert_eq!(world.last_line("dsn -r replica", ""), "host=127.0.0.1 port=5433");
     assert_eq!(world.last_line("dsn -d a'b -U c", ""), r"host=127.0.0.1 port=5432 dbname='a\'b' user='c'");
+    for (arguments, warns) in [("dsn --uri", false), ("dsn --driver node-pg", true)] {
+        assert!(world.last_line(arguments, "").starts_with("postgresql://"));
+        assert_eq!(String::from_utf8_lossy(&world.errors.0.lock().unwrap()).contains("switchover"), warns);
+    }
     assert_eq!(world.error("dsn -m x", ""), "Error: Can not find a suitable member");
     assert_eq!(world.run("version", "").0, "patronictl version 4.1.6\n");
     let versions = world.run("version batman", "").0;

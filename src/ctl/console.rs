@@ -32,11 +32,11 @@ impl Console {
 
     /// A console with predefined answers and captured output.
     #[cfg(test)]
-    pub fn scripted(answers: &'static str, output: impl Write + 'static) -> Self {
+    pub fn scripted(answers: &'static str, output: impl Write + 'static, error: impl Write + 'static) -> Self {
         Self {
             input: Box::new(answers.as_bytes()),
             output: Box::new(output),
-            error: Box::new(std::io::sink()),
+            error: Box::new(error),
             terminal: false,
             is_strict: false,
             has_failed: false,

@@ -42,6 +42,8 @@ pub struct Setup {
     pub name: Option<String>,
     /// `patroni init` or `patroni join` wrote it.
     pub is_enrolled: bool,
+    /// The configuration has the section `proxy`.
+    pub has_proxy: bool,
     pub extent: Extent,
     pub ctl: Ctl,
     /// The time budget of a DCS operation (`retry_timeout`).
@@ -106,6 +108,11 @@ impl<'a> Context<'a> {
     #[must_use]
     pub fn extent(&self) -> Extent {
         self.setup.extent
+    }
+
+    #[must_use]
+    pub fn has_proxy(&self) -> bool {
+        self.setup.has_proxy
     }
 
     /// Restricts all later operations to this group.

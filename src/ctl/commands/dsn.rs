@@ -6,6 +6,11 @@ use crate::ctl::context::Context;
 use crate::ctl::report_args::Dsn;
 use crate::ctl::select::{self, RoleChoice};
 
+const ONE_SERVER: &str = "WARNING: this string names one PostgreSQL server, and does not follow a switchover or a \
+    failover. Replace its host and port with those of your proxy.";
+const UNKNOWN_PROXY: &str = "WARNING: this string bypasses the configured proxy, whose ports are not in the DCS. Replace \
+    the ports with that of proxy.primary_listen or proxy.replica_listen, or pass --direct.";
+
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
@@ -49,8 +54,8 @@ async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), Ct
     }
     let via = if args.direct { Via::Direct } else { Via::Proxy };
     let (database, user) = (args.dbname.as_deref(), args.username.as_deref());
-    let uri = Application { target, driver, via, database, user }
-        .string_with_timeout(&context.load(name).await?, args.timeout);
+    let cluster = context.load(name).await?;
+    let uri = Application { target, driver, via, database, user }.string_with_timeout(&cluster, args.timeout);
     let missing = match target {
         Target::Sessions => {
             "No session port is known. In a cluster from `patroni init`, run `patroni set-session-port`"
@@ -60,6 +65,14 @@ async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), Ct
     context.console.line(&uri.ok_or_else(|| CtlError::message(missing))?);
     if let Some(note) = driver.note() {
         context.console.complain(note);
+    }
+    // Only a cluster from `patroni init` records the ports of its proxies.
+    if cluster.enrolled().is_none() && via == Via::Proxy && target != Target::Any {
+        if driver == Driver::NodePg {
+            context.console.complain(ONE_SERVER);
+        } else if context.has_proxy() {
+            context.console.complain(UNKNOWN_PROXY);
+        }
     }
     Ok(())
 }
