@@ -282,7 +282,12 @@ async fn log_in(stream: &mut Stream, scheme: &str, credential: &str) -> Result<(
     if scheme != sasl::SCHEME {
         return exchange(protocol::auth(scheme, credential)).await.map(drop);
     }
-    let challenge = exchange(protocol::sasl("")).await?.token()?;
+    // This request has no credential yet. A server without the mechanism refuses it or closes the connection.
+    let challenge = match exchange(protocol::sasl("")).await.and_then(|reply| Ok(reply.token()?)) {
+        Ok(challenge) => challenge,
+        Err(OpenError::Denied(_)) => return Err(OpenError::Denied(sasl::NOT_OFFERED.to_owned())),
+        Err(error) => return Err(OpenError::Failed(format!("{error}; if this persists, {}", sasl::NOT_OFFERED))),
+    };
     let digest = sasl::Digest::answer(credential, &challenge).map_err(OpenError::Denied)?;
     if exchange(protocol::sasl(&digest.response)).await?.token()? != digest.server_proof {
         return Err(OpenError::Denied(format!("the server does not confirm the credential for {scheme}")));

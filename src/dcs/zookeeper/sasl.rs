@@ -6,6 +6,8 @@ use openssl::hash::{MessageDigest, hash};
 
 /// The key in `auth_data`.
 pub(super) const SCHEME: &str = "sasl";
+pub(super) const NOT_OFFERED: &str = "the server offers no SASL login with DIGEST-MD5: check its JAAS configuration, \
+    and set fips-mode=false in zoo.cfg for ZooKeeper 3.9.6 or later";
 /// ZooKeeper uses this name on every host.
 const SERVICE: &str = "zookeeper/zk-sasl-md5";
 
@@ -20,7 +22,7 @@ impl Digest {
     /// `Err` is a message for the operator.
     pub fn answer(credential: &str, challenge: &str) -> Result<Self, String> {
         if directive(challenge, "nonce").is_none() {
-            return Err("the server offers no SASL login with DIGEST-MD5: check its JAAS configuration".to_owned());
+            return Err(NOT_OFFERED.to_owned());
         }
         let mut random = [0; 16];
         let digest = openssl::rand::rand_bytes(&mut random)
