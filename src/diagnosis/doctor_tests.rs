@@ -404,6 +404,14 @@ fn short_leases_are_checked_against_members_and_store() {
 }
 
 #[test]
+fn a_name_cannot_forge_a_line() {
+    let (mut findings, name) = (Findings::default(), "a\r\nCRITICAL  \x1b[2J");
+    findings.add(Grade::Warning, Check::Passwords, None, name, name);
+    let report = text("c", &[(String::new(), findings.0)]);
+    assert_eq!(report.matches(char::is_control).collect::<String>(), "\n\n\n");
+}
+
+#[test]
 fn a_long_series_of_like_findings_is_grouped() {
     let finding = |number: usize| Finding {
         subject: None,

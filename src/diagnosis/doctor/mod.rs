@@ -89,7 +89,9 @@ pub struct Findings(Vec<Finding>);
 
 impl Findings {
     fn add(&mut self, grade: Grade, check: Check, member: Option<&str>, text: impl Into<String>, advice: &str) {
-        let (text, advice) = (text.into(), advice.to_owned());
+        // Both can quote names that users of the database have chosen, and a line break would forge a finding.
+        let text = text.into().replace(char::is_control, " ");
+        let advice = advice.replace(char::is_control, " ");
         self.0.push(Finding { check, member: member.map(str::to_owned), grade, text, advice, subject: None });
     }
 
