@@ -6,6 +6,7 @@ mod emitter;
 mod indentation;
 mod reader;
 mod scalar;
+mod surrogates;
 
 pub use emitter::{dump, dump_narrow};
 pub use reader::{KeyLocation, YamlError, load, load_as_written, load_with_places};

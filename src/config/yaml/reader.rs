@@ -84,6 +84,8 @@ fn load_recording(text: &str, source_name: &str, fresh: &Loader) -> Result<(Valu
             format!("it has more than {MAX_SEPARATORS} lines and punctuation marks, the limit for a configuration");
         return Err(YamlError { source_name: source_name.to_owned(), line: 1, column: 1, reason });
     }
+    let joined = super::surrogates::join(text);
+    let text = joined.as_deref().unwrap_or(text);
     let mut refusal = match read(text, fresh.again()) {
         Ok(read) => return Ok(read),
         Err(refusal) => refusal,
