@@ -10,6 +10,10 @@ pub const REMEDY: &str = "Copy that whole key into the configuration file of eve
     and reload. Then remove the rule or parameter with `patronictl edit-config`, and change the secret. A host that \
     joins later needs the key in its own file too.";
 
+/// `standby_cluster` cannot be set in a member's own file.
+pub const STANDBY_REMEDY: &str = "Let the command read the secret from a file or from the environment on every member. \
+    Then remove it with `patronictl edit-config`, and change the secret.";
+
 const HBA_OPTIONS: [&str; 3] = ["ldapbindpasswd", "radiussecret", "radiussecrets"];
 
 /// One sentence for each key of the section `postgresql` that contains a secret.
@@ -19,16 +23,24 @@ pub fn secrets(postgresql: &Value) -> Vec<String> {
     for (key, value) in postgresql.as_object().into_iter().flatten() {
         if key.starts_with("pg_hba") {
             let lines = value.to_string();
-            found.extend(hba_options(&lines).map(|it| (it, key.clone())));
-        } else if key.starts_with("parameters") {
-            let parameters = value.as_object().into_iter().flatten();
-            let secret = parameters.filter(|(name, value)| value.as_str().is_some_and(|it| is_secret(name, it)));
-            found.extend(secret.map(|(name, _)| ("secret", format!("{key}.{name}"))));
+            found.extend(hba_options(&lines).map(|option| sentence(option, &format!("postgresql.{key}"))));
+        } else if key.starts_with("parameters") || key.starts_with("recovery_conf") {
+            found.extend(secrets_in(&format!("postgresql.{key}"), value));
         }
     }
-    let sentence =
-        |(what, key)| format!("anyone who reaches the REST API can read the {what} in postgresql.{key} at GET /config");
-    found.into_iter().map(sentence).collect()
+    found
+}
+
+/// One sentence for each setting with a secret in the mapping at `path`.
+#[must_use]
+pub fn secrets_in(path: &str, settings: &Value) -> Vec<String> {
+    let settings = settings.as_object().into_iter().flatten();
+    let secret = settings.filter(|(name, value)| value.as_str().is_some_and(|it| is_secret(name, it)));
+    secret.map(|(name, _)| sentence("secret", &format!("{path}.{name}"))).collect()
+}
+
+fn sentence(what: &str, path: &str) -> String {
+    format!("anyone who reaches the REST API can read the {what} in {path} at GET /config")
 }
 
 /// Names the secrets that a member has, whatever its present role. After [`REMEDY`], nothing keeps them equal on all
@@ -55,11 +67,21 @@ fn hba_options(text: &str) -> impl Iterator<Item = &'static str> {
 }
 
 fn is_secret(name: &str, value: &str) -> bool {
-    if ["password", "secret", "token"].iter().any(|ending| name.ends_with(ending)) {
+    if names_secret(name) {
         return !value.is_empty() && parse_bool(value).is_none();
     }
     // A variable or a path only refers to a secret.
-    value.split(' ').any(|word| !word.contains('$') && !word.contains("=/") && mask(word) != word)
+    let is_assignment = |word: &str| !word.contains('$') && !word.contains("=/") && mask(word) != word;
+    let is_option = |(option, argument): (&str, &str)| {
+        let takes_secret = option.starts_with("--") && !option.starts_with("--no-") && names_secret(option);
+        takes_secret && !argument.trim_start_matches(['"', '\'']).starts_with(['$', '`', '/', '-', '%', '<'])
+    };
+    let words = || value.split_whitespace();
+    words().any(is_assignment) || words().zip(words().skip(1)).any(is_option)
+}
+
+fn names_secret(name: &str) -> bool {
+    !name.contains('=') && ["password", "secret", "token"].iter().any(|ending| name.ends_with(ending))
 }
 
 #[cfg(test)]
@@ -108,5 +130,22 @@ mod tests {
             |pg_hba, file: &str| held_secrets(&settings(|it| it.postgresql.pg_hba = pg_hba).postgresql, file).len();
         assert_eq!((count(None, LDAP), count(None, &format!("# {LDAP}"))), (1, 0));
         assert_eq!(count(Some(vec!["host all all all md5".to_owned()]), LDAP), 0);
+    }
+
+    #[test]
+    fn a_secret_can_be_the_argument_of_an_option() {
+        for (options, count) in [
+            ("--password sesame", 1),
+            ("--api-token  'sesame'", 1),
+            ("--password \"$SECRET\"", 0),
+            ("--token /etc/token", 0),
+            ("--password-file=/etc/password host", 0),
+            ("--no-password host", 0),
+            ("--password -v", 0),
+        ] {
+            let section = json!({"restore_command": format!("fetch {options} %f %p"), "port": 5432});
+            assert_eq!(super::secrets(&json!({"recovery_conf": section})).len(), count, "{options}");
+            assert_eq!(super::secrets_in("standby_cluster", &section).len(), count, "{options}");
+        }
     }
 }

@@ -23,9 +23,12 @@ fn published_secrets(report: &ClusterReport<'_>, out: &mut Findings) {
     if report.members.iter().filter_map(|member| member.checkup.as_ref()).all(|it| it.server.api_is_private) {
         return;
     }
-    let postgresql = report.cluster.config.as_ref().and_then(|config| config.data.get("postgresql"));
-    for text in postgresql.map(published::secrets).unwrap_or_default() {
+    let section = |name| report.cluster.config.as_ref()?.data.get(name);
+    for text in section("postgresql").map(published::secrets).unwrap_or_default() {
         out.add(Grade::Warning, Check::Passwords, None, text, published::REMEDY);
+    }
+    for text in section("standby_cluster").map(|it| published::secrets_in("standby_cluster", it)).unwrap_or_default() {
+        out.add(Grade::Warning, Check::Passwords, None, text, published::STANDBY_REMEDY);
     }
 }
 
