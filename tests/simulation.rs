@@ -61,7 +61,7 @@ use simulation::broken_rules::{
     credulous, deaf, disorderly, forgetful, frugal, hasty, impatient, newborn, obstinate, possessive, timid, trusting,
     unheeding, unprepared, usurping,
 };
-use simulation::checked_rules::{check, checked};
+use simulation::checked_rules::{check, checked, record_decisions};
 use simulation::life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
 use simulation::model_config::Preset;
 use simulation::requests::Lost;
@@ -139,9 +139,15 @@ impl Totals {
 
 /// Runs a cluster on its own thread, because a runtime and an actix system are bound to one.
 fn life(options: Options) -> Outcome {
-    let run = move || match options.operations {
-        Some(layout) => simulation::operations::run(options, layout),
-        None => run(options, memory_store),
+    let test = std::thread::current().name().unwrap_or("random").to_owned();
+    let run = move || {
+        let seed = options.seed;
+        let outcome = match options.operations {
+            Some(layout) => simulation::operations::run(options, layout),
+            None => run(options, memory_store),
+        };
+        record_decisions(&test, seed);
+        outcome
     };
     std::thread::spawn(run).join().unwrap()
 }
