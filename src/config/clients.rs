@@ -126,7 +126,8 @@ pub(super) fn webhook(section: &Section<'_>) -> Webhook {
         }
     };
     let headers = headers(&section.section("headers"));
-    Webhook { url: url.map(Secret::new), format, headers, cacert: section.text("cacert").map(Into::into) }
+    let cacert = section.text("cacert").map(Into::into);
+    Webhook { url: url.map(Secret::new), format, headers, cacert, use_proxy: section.flag("use_proxy") }
 }
 
 fn headers(section: &Section<'_>) -> HeaderMap {

@@ -65,6 +65,18 @@ pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
     Err(failures.or(io::Error::new(io::ErrorKind::NotFound, "the host has no address")))
 }
 
+/// Formats an error with its causes.
+pub(crate) fn full_text(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text.push_str(": ");
+        text.push_str(&error.to_string());
+        cause = error.source();
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

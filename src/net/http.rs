@@ -1,13 +1,14 @@
 //! A small HTTP/1.1 client, with an overall timeout and a limit on the response size.
 
-use super::Names;
+use super::connect::full_text;
 use super::http_connection::{Connection, Kept};
 use super::tls::{ClientTls, Verify};
+use super::{HttpProxy, Names};
 use crate::clock::Clock;
 use base64::Engine;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, Uri};
 use openssl::ssl::SslContext;
@@ -117,6 +118,7 @@ pub struct HttpClient {
     authorization: Option<HeaderValue>,
     names: Option<Names>,
     kept: Option<Kept>,
+    proxy: Option<HttpProxy>,
 }
 
 /// A TLS context and the modification times of its files.
@@ -145,13 +147,19 @@ impl HttpClient {
             value.set_sensitive(true);
             Some(value)
         });
-        Self { tls: options.tls, connector: Mutex::new(None), authorization, names: None, kept: None }
+        Self { tls: options.tls, connector: Mutex::new(None), authorization, names: None, kept: None, proxy: None }
     }
 
     /// Resolves host names through this cache.
     #[must_use]
     pub fn with_names(self, names: Names) -> Self {
         Self { names: Some(names), ..self }
+    }
+
+    /// Sends all requests through this proxy.
+    #[must_use]
+    pub fn with_proxy(self, proxy: HttpProxy) -> Self {
+        Self { proxy: Some(proxy), ..self }
     }
 
     /// Reuses TLS connections for GET requests, which can be repeated if the server has closed one.
@@ -177,6 +185,7 @@ impl HttpClient {
             authorization: None,
             names: None,
             kept: None,
+            proxy: None,
         }
     }
 
@@ -237,6 +246,12 @@ impl HttpClient {
     }
 
     async fn exchange(&self, target: &Target, mut message: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
+        if let Some(HttpProxy(proxy)) = &self.proxy
+            && !target.https
+        {
+            *message.uri_mut() = target.uri.clone();
+            message.headers_mut().extend(proxy.basic_auth().map(|login| (PROXY_AUTHORIZATION, login.clone())));
+        }
         let Some(kept) = self.kept.as_ref().filter(|_| target.https && message.method() == Method::GET) else {
             return talk(&mut self.open(target).await?, message, target).await;
         };
@@ -265,6 +280,9 @@ impl HttpClient {
     }
 
     async fn connect(&self, target: &Target) -> std::io::Result<TcpStream> {
+        if let Some(proxy) = &self.proxy {
+            return proxy.connect(&target.uri).await;
+        }
         let Some(names) = self.names.clone().filter(|_| target.host.parse::<std::net::IpAddr>().is_err()) else {
             return super::connect::connect((target.host.as_str(), target.port)).await;
         };
@@ -401,18 +419,6 @@ async fn read(response: Response<Incoming>, target: &Target) -> Result<HttpRespo
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let headers = head.headers.iter().map(|(name, value)| (name.as_str().to_owned(), text(value))).collect();
     Ok(HttpResponse { status: head.status.as_u16(), headers, body: body.to_bytes().to_vec() })
-}
-
-/// Formats an error with its causes.
-pub(crate) fn full_text(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -154,3 +154,28 @@ async fn servers_are_verified_as_configured() {
     assert_eq!(over_tls(&t, ClientCertificates::Required, mutual).await, Ok(200));
     assert_eq!(over_tls(&t, ClientCertificates::Optional, with(None, Verify::None)).await, Ok(200));
 }
+
+#[tokio::test]
+async fn a_proxy_gets_plain_requests_and_only_the_address_of_encrypted_ones() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = format!("http://u:sesame@{}", listener.local_addr().unwrap());
+    let matcher = hyper_util::client::proxy::matcher::Matcher::builder().all(proxy).build();
+    for (url, start) in [
+        ("http://127.0.0.1:1/token", "get http://127.0.0.1:1/token http/1.1\r\n"),
+        ("https://127.0.0.1:1/token", "connect 127.0.0.1:1 http/1.1\r\n"),
+    ] {
+        let proxy = HttpProxy(matcher.intercept(&url.parse().unwrap()).unwrap());
+        let client = client(ClientTls::default()).with_proxy(proxy);
+        let server = async { answer(&mut listener.accept().await.unwrap().0, "HTTP/1.1 403 No\r\n\r\n").await };
+        let (seen, response) = tokio::join!(server, client.send(get(url)));
+        let seen = seen.to_lowercase();
+        assert!(seen.starts_with(start) && seen.contains("proxy-authorization: basic "), "{seen}");
+        if url.starts_with("https") {
+            assert!(!seen.contains("token") && !seen.contains("\nauthorization"), "{seen}");
+            let error = response.unwrap_err().to_string();
+            assert!(error.contains("proxy http://127.0.0.1:") && !error.contains("sesame"), "{error}");
+        } else {
+            assert_eq!(response.unwrap().status, 403);
+        }
+    }
+}

@@ -3,6 +3,7 @@
 mod connect;
 pub mod http;
 mod http_connection;
+mod http_proxy;
 pub(crate) mod names;
 pub mod pool;
 mod silent;
@@ -10,8 +11,10 @@ pub mod srv;
 pub mod tls;
 pub mod tls_client;
 
+pub(crate) use connect::full_text;
 pub use connect::{Failures, connect};
 pub use http::{HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse};
+pub use http_proxy::HttpProxy;
 pub use names::Names;
 pub use silent::Silent;
 pub use tls::{ClientCertificates, ClientTls, KeyPair, ServerTls, TlsError, Verify};

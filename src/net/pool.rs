@@ -82,7 +82,7 @@ impl HttpPool {
             Connections::Tls(client) => client.request(request).await,
         };
         answer.map_err(|error| {
-            let text = super::http::full_text(&error);
+            let text = super::full_text(&error);
             if error.is_connect() { NoAnswer::NotSent(text) } else { NoAnswer::Lost(text) }
         })
     }

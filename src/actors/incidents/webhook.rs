@@ -2,7 +2,7 @@
 
 use crate::config::Settings;
 use crate::diagnosis::incident::post::{Content, Post};
-use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest};
+use crate::net::{ClientTls, HttpClient, HttpOptions, HttpProxy, HttpRequest};
 use crate::types::address::UrlParts;
 use crate::types::conn_url::decode_lossy;
 use std::time::Duration;
@@ -25,12 +25,17 @@ pub async fn send(settings: &Settings, id: &str, content: Content<'_>) -> Result
         basic_auth: login.map(|(user, password)| (decode_lossy(user), decode_lossy(password))),
     });
     let url = format!("{}://{}{}", parts.scheme, parts.address, parts.path);
+    let (client, hint) = match HttpProxy::from_environment(&url) {
+        Some(proxy) if webhook.use_proxy => (client.with_proxy(proxy), ""),
+        Some(_) => (client, "; to use the proxy of the environment, set webhook.use_proxy"),
+        None => (client, ""),
+    };
     let body = Post { id: id.to_owned(), scope: &settings.scope, sender: &settings.name, content }.body(webhook.format);
     let request = HttpRequest { method: hyper::Method::POST, url: &url, body: Some(&body), timeout: TIMEOUT };
     match client.send_with(request, webhook.headers.clone()).await {
         Ok(answer) if (200..300).contains(&answer.status) => Ok(()),
         Ok(answer) => Err(format!("status {}", answer.status)),
-        Err(error) => Err(error.to_string().replace(&url, "webhook.url")),
+        Err(error) => Err(error.to_string().replace(&url, "webhook.url") + hint),
     }
 }
 

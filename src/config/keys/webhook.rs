@@ -1,6 +1,6 @@
 //! `webhook`: where incidents and critical findings are posted.
 
-use super::row::rule::{DICTIONARY, TEXT, one_of};
+use super::row::rule::{DICTIONARY, FLAG, TEXT, one_of};
 use super::row::{Key, key};
 
 pub const KEYS: &[Key] = &[
@@ -11,4 +11,8 @@ pub const KEYS: &[Key] = &[
     key("format", one_of(&["json", "slack", "alertmanager"]), "the form of the body").default("json").env().checked(),
     key("headers", DICTIONARY, "headers of each post, such as `Authorization`").env().checked(),
     key("cacert", TEXT, "CA certificates for it; those of the system if unset").env().checked().values("a path"),
+    key("use_proxy", FLAG, "obey `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`")
+        .default("false")
+        .env()
+        .checked(),
 ];

@@ -54,6 +54,7 @@ pub struct Webhook {
     /// The values are marked as sensitive.
     pub headers: hyper::HeaderMap,
     pub cacert: Option<PathBuf>,
+    pub use_proxy: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use super::connector::{certified_name, connector};
 use super::options::Options;
 use crate::clock::Clock;
 use crate::net::Names;
-use crate::net::http::full_text;
+use crate::net::full_text;
 use crate::net::pool::tcp_connector;
 use crate::types::Mono;
 use hyper::header::HeaderValue;

@@ -7,7 +7,7 @@ use super::options::Options;
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation};
 use crate::dcs::{DcsError, locked};
-use crate::net::http::full_text;
+use crate::net::full_text;
 use crate::types::Mono;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http_body_util::{BodyExt, Limited};

@@ -2,7 +2,7 @@
 
 use super::access::Access;
 use crate::dcs::DcsError;
-use crate::net::http::full_text;
+use crate::net::full_text;
 use crate::types::Mono;
 use hyper::Method;
 use hyper::body::Bytes;

@@ -8,7 +8,7 @@ use crate::dcs::failover::Retries;
 use crate::dcs::key_value::IsNews;
 use crate::dcs::kubernetes::caller::{BODY_LIMIT, Caller};
 use crate::dcs::{DcsError, locked};
-use crate::net::http::full_text;
+use crate::net::full_text;
 use crate::sys::Alarm;
 use crate::types::lease::scaled;
 use http_body_util::BodyExt;
