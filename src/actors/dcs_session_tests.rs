@@ -106,7 +106,7 @@ fn an_unreachable_dcs_is_never_reported_as_a_conflict() {
         rig.store.cut("a", true);
         for command in [Command::RenewLeader, Command::ReloadCluster, Command::CancelInitialize] {
             let outcome = rig.execute(command.clone()).await;
-            assert!(outcome.is_silence(), "{command:?}: {outcome:?}");
+            assert!(matches!(outcome, Outcome::Unreachable(_) | Outcome::Unknown(_)), "{command:?}: {outcome:?}");
         }
         let other = rig.execute(Command::CancelJob).await;
         assert!(matches!(other, Outcome::Failed(_)), "a command for another actor: {other:?}");

@@ -313,12 +313,6 @@ impl Outcome {
         Self::Leased { until, took: Duration::ZERO }
     }
 
-    /// Whether the DCS neither confirmed nor refused the command.
-    #[must_use]
-    pub fn is_silence(&self) -> bool {
-        matches!(self, Self::Unreachable(_) | Self::Unknown(_))
-    }
-
     /// Until when this outcome gives the right to lead, either by the leader lock or by the consent of all members in
     /// failsafe mode. The fence, the REST API and the rules all use this definition.
     #[must_use]

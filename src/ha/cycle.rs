@@ -3,6 +3,7 @@
 //! The n-th command of a pass gets its outcome from the n-th entry of [`View::done`]. A command without an outcome ends
 //! the pass with [`Stop::Need`]. The next pass reaches the same command and finds the outcome.
 
+use super::call::{self, Batch, Failure};
 use super::facts::Facts;
 use super::failsafe::with_caller;
 use super::invariant::{self, Violation};
@@ -152,27 +153,29 @@ impl<'a> Cycle<'a> {
 
     // --- commands ---
 
-    /// Issues several commands in parallel. The outcomes are in the same order.
-    pub fn ask_all(&mut self, commands: Vec<Command>) -> Result<Vec<Outcome>, Stop> {
-        if commands.is_empty() {
-            return Ok(Vec::new());
-        }
-        let mut outcomes = Vec::with_capacity(commands.len());
-        for (at, command) in commands.iter().enumerate() {
+    /// Issues the calls of a batch in parallel, and returns their results.
+    pub fn ask<B: Batch>(&mut self, batch: B) -> Result<B::Results, Stop> {
+        let first = self.asked;
+        self.require_outcomes(&batch.commands())?;
+        Ok(batch.read(&mut self.view.done.iter().skip(first).map(|(_, outcome)| outcome)))
+    }
+
+    fn require_outcomes(&mut self, commands: &[&Command]) -> Result<(), Stop> {
+        for (at, command) in commands.iter().copied().enumerate() {
             match self.view.done.get(self.asked + at) {
-                Some((done, outcome)) if done == command => outcomes.push(outcome.clone()),
+                Some((done, _)) if done == command => {}
                 Some((done, _)) => {
                     return Err(Stop::Bug(format!("expected the outcome of {command:?}, found that of {done:?}")));
                 }
                 None if self.rounds + 1 >= MAX_ROUNDS => {
                     return Err(Stop::Bug(format!("the cycle exceeded {MAX_ROUNDS} rounds at {command:?}")));
                 }
-                None => return Err(Stop::Need(commands.into_iter().skip(at).collect())),
+                None => return Err(Stop::Need(commands.iter().skip(at).copied().cloned().collect())),
             }
         }
         self.asked += commands.len();
-        self.rounds += 1;
-        Ok(outcomes)
+        self.rounds += usize::from(!commands.is_empty());
+        Ok(())
     }
 
     /// The number of command batches so far.
@@ -180,16 +183,11 @@ impl<'a> Cycle<'a> {
         self.rounds
     }
 
-    pub fn ask(&mut self, command: Command) -> Result<Outcome, Stop> {
-        let mut outcomes = self.ask_all(vec![command])?;
-        outcomes.pop().ok_or_else(|| Stop::Bug("a command has no outcome".to_owned()))
-    }
-
     /// Renews the leader lock. `None`: it is lost. If the DCS does not respond, the pass ends (see `rules::silent`).
     pub fn renew(&mut self) -> Result<Option<Lease>, Stop> {
         // Without a lease in memory, the lock was acquired by an earlier agent process of this member.
         let continued = self.memory.lease_until.is_some();
-        let outcome = self.ask(Command::RenewLeader)?;
+        let outcome = self.ask(call::renew_leader())?;
         let lease = self.leased(&outcome)?;
         if lease.is_some() && !continued {
             self.reset_retention();
@@ -199,7 +197,7 @@ impl<'a> Cycle<'a> {
 
     /// Tries to acquire the leader lock. `None`: another member holds it. If the DCS does not respond, the pass ends.
     pub fn acquire(&mut self) -> Result<Option<Lease>, Stop> {
-        let outcome = self.ask(Command::AcquireLeader)?;
+        let outcome = self.ask(call::acquire_leader())?;
         let lease = self.leased(&outcome)?;
         if lease.is_some() {
             self.emit(Event::LockAcquired);
@@ -215,22 +213,22 @@ impl<'a> Cycle<'a> {
         self.memory.slots.retained = kept.map(|slot| (slot.clone(), now)).collect();
     }
 
-    fn leased(&mut self, outcome: &Outcome) -> Result<Option<Lease>, Stop> {
+    fn leased(&mut self, outcome: &Result<Outcome, Failure>) -> Result<Option<Lease>, Stop> {
         self.is_lock_attended = true;
         let consent = self.memory.failsafe.until.map_or(Duration::ZERO, |until| until.since(self.view.now));
         match outcome {
-            Outcome::Leased { took, .. } => {
+            Ok(outcome @ Outcome::Leased { took, .. }) => {
                 self.lease = Some(Lease { took: *took });
                 self.right_renewed(outcome);
                 Ok(self.lease)
             }
             // The key has just expired. No member takes it while its consent lasts, so the next cycle runs the election.
-            Outcome::Cluster(_) if !consent.is_zero() => {
+            Ok(Outcome::Cluster(_)) if !consent.is_zero() => {
                 self.forget_lock();
                 self.wake_within(Duration::ZERO);
                 Err(Stop::End(Box::new(Rule::LeaseOutlastsStore(consent.as_secs()))))
             }
-            Outcome::Conflict | Outcome::Cluster(_) => {
+            Err(Failure::Conflict) | Ok(Outcome::Cluster(_)) => {
                 self.forget_lease();
                 Ok(None)
             }
@@ -260,19 +258,19 @@ impl<'a> Cycle<'a> {
 
     /// Releases the leader lock. If the DCS does not confirm that, the lock is no longer renewed and expires.
     pub fn release(&mut self, optime: Option<Lsn>) -> Result<(), Stop> {
-        let outcome = self.ask(Command::ReleaseLeader { optime })?;
+        let outcome = self.ask(call::release_leader(optime))?;
         self.is_lock_attended = true;
         self.forget_lease();
         match outcome {
-            Outcome::Ok | Outcome::Conflict => self.info("Leader key released"),
-            other => self.log(Level::Error, format!("failed to release the leader key: {}", describe(&other))),
+            Ok(()) | Err(Failure::Conflict) => self.info("Leader key released"),
+            Err(failure) => self.log(Level::Error, format!("failed to release the leader key: {failure}")),
         }
         Ok(())
     }
 
     /// Reads the DCS again. On failure the previous state is kept.
     pub fn reload(&mut self) -> Result<(), Stop> {
-        if let Outcome::Cluster(cluster) = self.ask(Command::ReloadCluster)? {
+        if let Ok(cluster) = self.ask(call::reload_cluster())? {
             self.cluster = with_caller(self.view, cluster);
             let is_leader = self.facts.is_leader;
             self.facts = Facts::new(self.view, &self.cluster, self.role);
@@ -290,8 +288,8 @@ impl<'a> Cycle<'a> {
             return Err(Stop::Refused(violation));
         }
         let stops = job.kind().stops_on_its_way();
-        match self.ask(Command::StartJob(job))? {
-            Outcome::JobStarted(id) => {
+        match self.ask(call::start_job(job))? {
+            Ok(id) => {
                 self.memory.jobs.action = Some((id, action.to_owned()));
                 self.job = Some(id);
                 if stops {
@@ -300,9 +298,9 @@ impl<'a> Cycle<'a> {
                 }
                 Ok(Ok(id))
             }
-            Outcome::Conflict => Ok(Err(Rule::JobRefused(action.to_owned(), self.action()))),
-            other => {
-                self.log(Level::Error, format!("failed to start {action}: {}", describe(&other)));
+            Err(Failure::Conflict) => Ok(Err(Rule::JobRefused(action.to_owned(), self.action()))),
+            Err(failure) => {
+                self.log(Level::Error, format!("failed to start {action}: {failure}"));
                 Ok(Err(Rule::JobRefused(action.to_owned(), self.action())))
             }
         }
@@ -369,7 +367,7 @@ impl<'a> Cycle<'a> {
         if watchdog.active || !watchdog.wanted {
             return Ok(true);
         }
-        let activated = self.ask(Command::WatchdogActivate)? == Outcome::Ok;
+        let activated = self.ask(call::watchdog_activate())?.is_ok();
         Ok(activated || !watchdog.required)
     }
 
@@ -422,14 +420,6 @@ impl<'a> Cycle<'a> {
             exit: self.exit,
             refused: self.refused,
         }))
-    }
-}
-
-/// Formats an outcome for the log.
-pub(super) fn describe(outcome: &Outcome) -> String {
-    match outcome {
-        Outcome::Unreachable(text) | Outcome::Unknown(text) | Outcome::Failed(text) => text.clone(),
-        other => format!("{other:?}"),
     }
 }
 

@@ -5,6 +5,7 @@
 //! from there.
 
 pub mod backup;
+mod call;
 pub mod citus_nodes;
 pub mod command;
 mod cycle;

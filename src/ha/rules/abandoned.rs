@@ -3,9 +3,10 @@
 //! restarted.
 
 use crate::cluster::{Role, Upstream};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::memory::StartEvent;
-use crate::ha::{Cause, Command, Job, Outcome};
+use crate::ha::{Cause, Job};
 use crate::types::Timeline;
 
 /// The maximum number of skipped timelines that are checked.
@@ -25,9 +26,8 @@ pub(super) fn restart(cycle: &mut Cycle<'_>, upstream: Option<Upstream>, own: Ti
     let lines = || cycle.cluster.history.iter().flat_map(|history| &history.lines);
     let numbers = (own.0..cluster.0).skip(1).map(Timeline);
     let skipped = numbers.filter(|number| lines().all(|line| line.timeline != *number)).take(MAX_FILES);
-    let questions = skipped.map(Command::ReadHistory).collect();
-    let is_real = |file: &Outcome| matches!(file, Outcome::History(history) if !history.lines.is_empty());
-    if !cycle.ask_all(questions)?.iter().any(is_real) {
+    let files = cycle.ask(Vec::from_iter(skipped.map(call::read_history)))?;
+    if files.iter().flatten().all(|file| file.lines.is_empty()) {
         return Ok(());
     }
     let job = Job::Follow { upstream: upstream.map(Box::new), role: Role::Replica, timeout: None };

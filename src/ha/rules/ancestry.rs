@@ -2,9 +2,9 @@
 //! files or their identities do.
 
 use crate::cluster::{NodeStatus, TimelineOrigin, WalEnd};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::rewind::{self, LeaderHistory, LocalPoint, Verdict};
-use crate::ha::{Command, Outcome};
 use crate::types::{Lsn, Timeline};
 
 const OTHER_START: &str = "of the leader started at another point in WAL than the local one.";
@@ -87,9 +87,7 @@ fn by_files(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>)
         None => return Ok(None),
         Some(Verdict::Need) => false,
         Some(Verdict::NotNeed) => true,
-        Some(Verdict::IfCheckpointEndsAt(end)) => {
-            cycle.ask(Command::QueryCheckpointEnd { timeline: own, lsn: local.lsn })? == Outcome::Lsn(end)
-        }
+        Some(Verdict::IfCheckpointEndsAt(end)) => cycle.ask(call::query_checkpoint_end(own, local.lsn))? == Ok(end),
     };
     Ok(Some(if is_contained { Relation::Contained } else { Relation::Forked }))
 }
@@ -106,7 +104,7 @@ fn has_other_start(cycle: &mut Cycle<'_>, own: Timeline, leader: LeaderHistory<'
 
 /// The lines of a local history file, if it can be read.
 pub(super) fn ancestors(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<Vec<(Timeline, Lsn)>>, Stop> {
-    let Outcome::History(file) = cycle.ask(Command::ReadHistory(timeline))? else { return Ok(None) };
+    let Ok(file) = cycle.ask(call::read_history(timeline))? else { return Ok(None) };
     Ok(Some(file.lines.iter().map(|line| (line.timeline, line.lsn)).collect()))
 }
 
@@ -144,10 +142,7 @@ pub(super) fn is_twin(cycle: &mut Cycle<'_>, own: Timeline) -> Result<bool, Stop
 pub(super) fn identity(cycle: &mut Cycle<'_>) -> Result<WalEnd, Stop> {
     let start = match &cycle.view.status {
         Some(status) => status.timeline_start,
-        None => match cycle.ask(Command::ReadIdentity)? {
-            Outcome::Identity(start) => start,
-            _ => None,
-        },
+        None => cycle.ask(call::read_identity())?.unwrap_or(None),
     };
     Ok(WalEnd { timeline: own_timeline(cycle), start, ..WalEnd::default() })
 }

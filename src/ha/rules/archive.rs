@@ -7,9 +7,9 @@
 use super::last_copy::{self, Protection};
 use super::sync;
 use crate::cluster::{ArchiveAccess, NodeStatus, PgState};
-use crate::ha::cycle::{Cycle, Maybe, describe};
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::takeover::{ArchiveStall, Stage, Takeover};
-use crate::ha::{Command, Outcome};
 use crate::types::{Mono, Timeline};
 use std::time::Duration;
 
@@ -41,9 +41,9 @@ pub(super) fn limit(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.memory.archive.access == Some(access) {
         return Ok(None);
     }
-    match cycle.ask(Command::LimitArchive(access))? {
-        Outcome::Ok => cycle.memory.archive.access = Some(access),
-        failure => cycle.warn(format!("Could not set the limits of restore_command: {}", describe(&failure))),
+    match cycle.ask(call::limit_archive(access))? {
+        Ok(()) => cycle.memory.archive.access = Some(access),
+        Err(failure) => cycle.warn(format!("Could not set the limits of restore_command: {failure}")),
     }
     Ok(None)
 }

@@ -8,10 +8,11 @@ use super::last_copy::{self, Protection};
 use super::{ancestry, sync};
 use crate::cluster::{ControlState, Member, NodeStatus, SenderWal, Upstream, WalEnd};
 use crate::config::settings::SynchronousMode;
-use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::rewind::RewindState;
 use crate::ha::takeover::{Attachment, Link};
-use crate::ha::{Command, Outcome, upstream};
+use crate::ha::upstream;
 use crate::types::{Lsn, Mono, Timeline};
 use std::time::Duration;
 
@@ -111,10 +112,10 @@ pub(super) fn vote(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 fn detach(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let is_possible = can_detach(cycle) && cycle.view.status.is_some() && !cycle.facts.unlocked;
     if cycle.memory.attachment.link == Link::Unchecked && is_possible {
-        match cycle.ask(Command::Detach)? {
-            Outcome::Ok => cycle.memory.attachment.link = Link::Fenced,
-            failure => {
-                cycle.warn(format!("Could not detach from the former primary: {}", describe(&failure)));
+        match cycle.ask(call::detach())? {
+            Ok(()) => cycle.memory.attachment.link = Link::Fenced,
+            Err(failure) => {
+                cycle.warn(format!("Could not detach from the former primary: {failure}"));
                 (cycle.memory.attachment.link, cycle.memory.attachment.ballot) = (Link::Unfenced, None);
             }
         }
@@ -209,19 +210,10 @@ fn writes_to(leader: &Member, timeline: Option<Timeline>) -> bool {
 
 fn ask_holder(cycle: &mut Cycle<'_>, holder: &Upstream) -> Result<Verdict, Stop> {
     // The status of this cycle is from before the standby detached.
-    let mut questions = vec![Command::QuerySender(Box::new(holder.clone()))];
-    questions.extend(cycle.view.status.as_ref().map(|_| Command::QueryOwnStatus));
-    let mut outcomes = cycle.ask_all(questions)?.into_iter();
-    let sender = match outcomes.next() {
-        Some(Outcome::SenderWal(sender)) => Some(sender),
-        _ => published_wal(cycle),
-    };
-    let Some(sender) = sender else { return Ok(Verdict::Wait) };
-    let status = match outcomes.next() {
-        Some(Outcome::Status(status)) => Some(status),
-        Some(_) => return Ok(Verdict::Wait),
-        None => None,
-    };
+    let own_status = cycle.view.status.is_some().then(call::query_own_status);
+    let (sender, status) = cycle.ask((call::query_sender(holder.clone()), own_status))?;
+    let Some(sender) = sender.ok().or_else(|| published_wal(cycle)) else { return Ok(Verdict::Wait) };
+    let Ok(status) = status.transpose() else { return Ok(Verdict::Wait) };
     let (Some(timeline), end) = own_wal(cycle, status.as_deref()) else { return Ok(Verdict::Wait) };
     let Some(limit) = sender.end_of(timeline) else {
         // A holder that is still a standby can reach a later timeline.
@@ -260,9 +252,9 @@ fn check_files(cycle: &mut Cycle<'_>, sender: &SenderWal, timeline: Timeline, li
     // It can have received a later timeline without having replayed it.
     let later = facts.newest_timeline.filter(|newest| *newest > timeline);
     let later = later.and_then(|newest| Some((newest, sender.end_of(newest)?)));
-    let beyond = |(timeline, end): (Timeline, Lsn)| Command::CheckOwnWal { timeline, lsn: Lsn(end.0 + 1) };
-    let outcomes = cycle.ask_all([(timeline, limit)].into_iter().chain(later).map(beyond).collect())?;
-    Ok(if outcomes.iter().all(|it| *it == Outcome::WalReaches(false)) { Verdict::Attach } else { Verdict::Wait })
+    let beyond = |(timeline, end): (Timeline, Lsn)| call::own_wal_reaches(timeline, Lsn(end.0 + 1));
+    let outcomes = cycle.ask([(timeline, limit)].into_iter().chain(later).map(beyond).collect::<Vec<_>>())?;
+    Ok(if outcomes.iter().all(|it| *it == Ok(false)) { Verdict::Attach } else { Verdict::Wait })
 }
 
 /// This server's timeline, and the end of its WAL. That is known after a primary's clean stop, or once a standby has

@@ -2,11 +2,12 @@
 
 use super::diverged;
 use crate::cluster::{CallbackEvent, Role, Upstream};
+use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::failsafe::caller;
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, Exit, Job, JobKind, Level, Outcome, Rule, upstream};
+use crate::ha::{Command, Exit, Job, JobKind, Level, Rule, upstream};
 use std::time::Duration;
 
 /// How often to check whether a restored server has finished recovery.
@@ -54,13 +55,12 @@ fn waiting(cycle: &Cycle<'_>) -> Rule {
 }
 
 fn initialize(cycle: &mut Cycle<'_>) -> Step {
-    match cycle.ask(Command::Initialize { system_id: None, create_only: true })? {
-        Outcome::Ok => {}
-        Outcome::Conflict => return Ok(Rule::InitializeLost),
-        silence => {
+    match cycle.ask(call::initialize(None, true))? {
+        Ok(()) => {}
+        Err(Failure::Conflict) => return Ok(Rule::InitializeLost),
+        Err(failure) => {
             // The key may have been created. It then stays, because only an operator can tell which member owns it.
-            let text = crate::ha::cycle::describe(&silence);
-            cycle.log(Level::Error, format!("failed to create the initialize key: {text}"));
+            cycle.log(Level::Error, format!("failed to create the initialize key: {failure}"));
             return Ok(Rule::StoreSilent);
         }
     }
@@ -134,10 +134,10 @@ fn fail(cycle: &mut Cycle<'_>) -> Step {
     cycle.memory.bootstrap.has_failed = true;
     if !is_taken(cycle) {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
-        let outcome = cycle.ask(Command::CancelInitialize)?;
-        if outcome.is_silence() {
-            let text = crate::ha::cycle::describe(&outcome);
-            cycle.log(Level::Error, format!("failed to remove the initialize key: {text}"));
+        if let Err(failure) = cycle.ask(call::cancel_initialize())?
+            && failure.is_unconfirmed()
+        {
+            cycle.log(Level::Error, format!("failed to remove the initialize key: {failure}"));
         }
     }
     let refused = cycle.start("moving data directory aside", Job::MoveDataAside)?.err();
@@ -150,7 +150,7 @@ pub(super) fn release_interrupted(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let is_left = cycle.cluster.initialize.as_deref() == Some("") && cycle.facts.unlocked;
     if is_left && !cycle.memory.bootstrap.has_failed {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
-        if cycle.ask(Command::CancelInitialize)?.is_silence() {
+        if cycle.ask(call::cancel_initialize())?.is_err_and(|failure| failure.is_unconfirmed()) {
             return Err(Stop::Silent);
         }
         cycle.wake_within(Duration::ZERO);
@@ -183,10 +183,9 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
         return fail(cycle);
     }
     let create_only = cycle.cluster.initialize.is_none();
-    let config = Command::WriteConfig { data: (*cycle.view.me.dynamic_config).clone(), expect: None };
-    let initialize = Command::Initialize { system_id: Some(system_id), create_only };
-    let outcomes = cycle.ask_all(vec![initialize, config])?;
-    if outcomes.iter().any(Outcome::is_silence) {
+    let config = call::write_config((*cycle.view.me.dynamic_config).clone(), None);
+    let results = cycle.ask(vec![call::initialize(Some(system_id), create_only), config])?;
+    if results.into_iter().filter_map(Result::err).any(|failure| failure.is_unconfirmed()) {
         return Err(Stop::Silent);
     }
     if cycle.acquire()?.is_none() {

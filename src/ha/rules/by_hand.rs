@@ -3,8 +3,9 @@
 
 use super::{ancestry, timelines};
 use crate::cluster::{Branch, ControlState, TimelineOrigin, TimelineState, WalEnd};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, JobEnd, JobKind, JobResult, Outcome};
+use crate::ha::{Command, JobEnd, JobKind, JobResult};
 use crate::types::Timeline;
 use std::sync::Arc;
 
@@ -116,7 +117,7 @@ pub(super) fn record(cycle: &mut Cycle<'_>) {
 /// The change applies to this cycle even if the write fails. The next cycle repeats it.
 fn write_now(cycle: &mut Cycle<'_>, timeline: Option<Timeline>) -> Result<(), Stop> {
     let mut state = with_record(cycle, timeline);
-    if let Outcome::Written(revision) = cycle.ask(Command::WriteTimeline(Box::new(state.clone())))? {
+    if let Ok(revision) = cycle.ask(call::write_timeline(state.clone()))? {
         state.revision = Some(revision);
     }
     Arc::make_mut(&mut cycle.cluster).timeline_state = state;

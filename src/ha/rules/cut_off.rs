@@ -8,10 +8,11 @@
 use super::sync;
 use crate::cluster::{ReplicationConnection, SyncNames};
 use crate::config::settings::SynchronousMode;
+use crate::ha::Command;
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::appearance::Changed;
 use crate::ha::sync::senders::Context;
-use crate::ha::{Command, Outcome};
 
 /// Makes commits wait for a standby. Skipped if no other member was streaming, because none could confirm them.
 pub(super) fn hold_commits(cycle: &mut Cycle<'_>) {
@@ -48,7 +49,7 @@ pub(super) fn end_on_standby(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if held
         && sync::mode(cycle) == SynchronousMode::Off
         && cycle.job.is_none()
-        && matches!(cycle.ask(Command::SetSyncNames(SyncNames::Users))?, Outcome::Status(_))
+        && cycle.ask(call::set_sync_names(SyncNames::Users))?.is_ok()
     {
         (cycle.memory.sync.owned, cycle.memory.sync.given_back) = (false, true);
     }

@@ -2,8 +2,9 @@
 
 use super::{bootstrap, recover, requests, stop};
 use crate::cluster::{DataDir, History, Role, StopMode, Unfinished};
+use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
-use crate::ha::{Cause, Command, Exit, Job, JobKind, Level, Outcome, Rule};
+use crate::ha::{Cause, Exit, Job, JobKind, Level, Rule};
 use crate::types::SystemId;
 use std::sync::Arc;
 
@@ -103,7 +104,7 @@ fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
     }
     // After pg_upgrade `initialize` is removed, but `history` may remain. Timelines restart with the new data.
     if cycle.cluster.history.as_ref().is_some_and(|history| history.ended_before(mine)) {
-        if cycle.ask(Command::WriteHistory(History::default()))? != Outcome::Ok {
+        if cycle.ask(call::write_history(History::default()))?.is_err() {
             return Err(Stop::Silent);
         }
         cycle.info("Cleared the history key in the DCS, because it predates this data directory");
@@ -111,9 +112,9 @@ fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.facts.cluster_timeline = cycle.cluster.timeline();
     }
     let create_only = cycle.cluster.initialize.is_none();
-    match cycle.ask(Command::Initialize { system_id: Some(mine), create_only })? {
-        Outcome::Ok => Ok(None),
-        Outcome::Conflict => Ok(Some(Rule::InitializeLost)),
+    match cycle.ask(call::initialize(Some(mine), create_only))? {
+        Ok(()) => Ok(None),
+        Err(Failure::Conflict) => Ok(Some(Rule::InitializeLost)),
         _ => Err(Stop::Silent),
     }
 }

@@ -4,10 +4,11 @@
 use super::ancestry::{self, Doubt, Evidence, Relation, is_off_lineage};
 use super::last_copy;
 use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState};
-use crate::ha::{Command, Job, Level, Outcome, Rule, upstream};
+use crate::ha::{Job, Level, Rule, upstream};
 
 /// Runs a pending check if possible. Repairs a diverged data directory with crash recovery and pg_rewind, or by
 /// reinitializing it. `None`: there is nothing to do, or nothing can be done yet.
@@ -103,29 +104,28 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
     if leader.is_some_and(|leader| leader.data.role != Some(Role::Primary)) {
         return Ok(());
     }
-    let ask_leader = Command::QueryLeader(Box::new(to_leader.clone()));
+    let ask_leader = call::query_leader(to_leader.clone());
     let (local, point) = if cycle.facts.running && !cycle.facts.starting {
         let Some(lsn) = cycle.view.status.as_ref().and_then(|s| s.replay_lsn) else { return Ok(()) };
-        let mut answers = cycle.ask_all(vec![Command::QueryOwnTimeline, ask_leader])?.into_iter();
-        let Some(Outcome::Timeline(timeline)) = answers.next() else { return Ok(()) };
-        (LocalPoint { in_recovery: true, timeline, lsn }, answers.next())
+        let (Ok(timeline), point) = cycle.ask((call::query_own_timeline(), ask_leader))? else { return Ok(()) };
+        (LocalPoint { in_recovery: true, timeline, lsn }, point)
     } else {
         if cycle.facts.starting {
             cycle.info("PostgreSQL is still starting, will use pg_controldata as a fallback");
         }
         let control = cycle.view.server.facts.control.as_ref();
         let Some(local) = control.and_then(LocalPoint::of_stopped) else { return Ok(()) };
-        (local, Some(cycle.ask(ask_leader)?))
+        (local, cycle.ask(ask_leader)?)
     };
     cycle.info(format!("Local timeline={} lsn={}", local.timeline, local.lsn));
-    let (timeline, history) = match point {
-        Some(Outcome::LeaderPoint { read_write: true, timeline, history, .. }) => (timeline, history),
-        Some(Outcome::LeaderPoint { .. }) => {
+    let SenderWal { timeline, history, .. } = match point {
+        Ok(Some(wal)) => wal,
+        Ok(None) => {
             cycle.info("Leader is still in_recovery and therefore can't be used for rewind");
             return Ok(());
         }
-        _ => match ask_by_replication(cycle, leader, to_leader)? {
-            Some(sender) => (sender.timeline, sender.history),
+        Err(_) => match ask_by_replication(cycle, leader, to_leader)? {
+            Some(wal) => wal,
             None => return Ok(()),
         },
     };
@@ -157,10 +157,8 @@ fn ask_by_replication(
     if may_rewind(cycle) || !has_left_recovery {
         return Ok(None);
     }
-    Ok(match cycle.ask(Command::QuerySender(Box::new(to_leader.clone())))? {
-        Outcome::SenderWal(sender) if leader.data.timeline == Some(sender.timeline) => Some(sender),
-        _ => None,
-    })
+    let sender = cycle.ask(call::query_sender(to_leader.clone()))?.ok();
+    Ok(sender.filter(|sender| leader.data.timeline == Some(sender.timeline)))
 }
 
 /// Whether pg_rewind is enabled and not known to be unusable.

@@ -3,11 +3,12 @@
 use super::link_check::{self, Links};
 use super::{candidates, demote, election_log, restart};
 use crate::cluster::{Failover, MemberData, PeerStatus, SwitchoverState};
+use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::election::Request;
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
-use crate::ha::{Cause, Command, Outcome, Rule, upstream};
+use crate::ha::{Cause, Command, Rule, upstream};
 use crate::types::Lsn;
 use std::time::Duration;
 
@@ -136,18 +137,18 @@ fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>)
     }
     let probe = |peer: &PeerStatus| {
         let server = upstream::to_member(cycle.cluster.member(&peer.name)?, cycle.view)?;
-        Some(Command::AwaitConnection(Box::new(server)))
+        Some(call::await_connection(server))
     };
     let (peers, probes): (Vec<_>, Vec<_>) = eligible.into_iter().filter_map(|peer| Some((peer, probe(peer)?))).unzip();
-    let outcomes = if probes.is_empty() { Vec::new() } else { cycle.ask_all(probes)? };
-    if outcomes.iter().all(|outcome| *outcome == Outcome::Ok) {
+    let outcomes = cycle.ask(probes)?;
+    if outcomes.iter().all(Result::is_ok) {
         return Ok(Some(Verdict::StepDown));
     }
     let mut remaining = Vec::new();
     for (peer, outcome) in peers.into_iter().zip(outcomes) {
         match outcome {
-            Outcome::Failed(reason) => cycle.warn(format!("Member {reason}. Check its postmaster process")),
-            outcome => remaining.push((peer, outcome == Outcome::Ok)),
+            Err(Failure::Failed(reason)) => cycle.warn(format!("Member {reason}. Check its postmaster process")),
+            outcome => remaining.push((peer, outcome.is_ok())),
         }
     }
     let is_local = |peer: &PeerStatus| peer.site == cycle.view.me.site;

@@ -3,6 +3,7 @@
 
 use super::{demote, retention, slots};
 use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role, host_and_port};
+use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
@@ -116,7 +117,7 @@ pub(super) fn round(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     let Some(map) = map else {
-        let renewal = may_renew(cycle).then(|| cycle.ask(Command::RenewLeader)).transpose()?;
+        let renewal = cycle.ask(may_renew(cycle).then(call::renew_leader))?;
         return after_renewal(cycle, renewal);
     };
     if !leads {
@@ -132,14 +133,12 @@ pub(super) fn round(cycle: &mut Cycle<'_>) -> Maybe {
         slots: cycle.facts.position.map(|position| retention::all_positions(cycle, position)),
         ttl: Some(view.global.ttl),
     });
-    let mut commands = vec![Command::CallFailsafe { call, ttl: view.global.ttl, members }];
-    commands.extend(may_renew(cycle).then_some(Command::RenewLeader));
-    let mut outcomes = cycle.ask_all(commands)?.into_iter();
-    let (round, renewal) = (outcomes.next(), outcomes.next());
-    if renewal == Some(Outcome::Conflict) {
+    let round = call::call_failsafe(call, view.global.ttl, members);
+    let (round, renewal) = cycle.ask((round, may_renew(cycle).then(call::renew_leader)))?;
+    if renewal == Some(Err(Failure::Conflict)) {
         return after_renewal(cycle, renewal);
     }
-    let Some(outcome @ Outcome::Failsafe { answers, .. }) = &round else { return after_renewal(cycle, renewal) };
+    let Ok(outcome @ Outcome::Failsafe { answers, .. }) = &round else { return after_renewal(cycle, renewal) };
     if answers.iter().any(|answer| answer.refused) {
         return Ok(None);
     }
@@ -159,14 +158,14 @@ fn may_renew(cycle: &Cycle<'_>) -> bool {
     cycle.view.global.ttl < USUAL_MIN_TTL && cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now)
 }
 
-fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Outcome>) -> Maybe {
+fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>>) -> Maybe {
     match renewal {
-        Some(outcome @ Outcome::Leased { .. }) => {
+        Some(Ok(outcome @ Outcome::Leased { .. })) => {
             cycle.right_renewed(&outcome);
             cycle.wake_within(Duration::ZERO);
             Ok(Some(Rule::LeaseOutlastsStore(cycle.view.global.ttl.as_secs())))
         }
-        Some(Outcome::Conflict) => {
+        Some(Err(Failure::Conflict)) => {
             demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
             Ok(Some(Rule::LostLockDemoted))
         }

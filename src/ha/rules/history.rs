@@ -2,8 +2,9 @@
 
 use super::{ancestry, timelines};
 use crate::cluster::{History, HistoryLine, NodeStatus, TimelineState};
+use crate::ha::Command;
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, Outcome};
 
 /// Writes `history` and `timeline` when they do not describe the primary's timeline.
 pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(), Stop> {
@@ -18,8 +19,8 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(),
         1 => Some(History::default()).filter(|_| !stored.lines.is_empty()),
         _ if is_mine == Some(true) && is_complete => None,
         _ => {
-            let local = match cycle.ask(Command::ReadHistory(timeline))? {
-                Outcome::History(local) if !local.lines.is_empty() => local,
+            let local = match cycle.ask(call::read_history(timeline))? {
+                Ok(local) if !local.lines.is_empty() => local,
                 _ => {
                     timelines::publish_switch_point(cycle, status);
                     return Ok(());

@@ -3,9 +3,10 @@
 use super::{candidates, demote};
 use crate::cluster::{ControlState, Readiness, Role};
 use crate::config::settings::SynchronousMode;
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Command, Outcome, Rule};
+use crate::ha::{Cause, Rule};
 
 /// The bytes of WAL that crash recovery of this primary has to replay, up to its last published position.
 fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
@@ -41,7 +42,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     // The recovery can have ended while the standbys were asked.
-    if cycle.facts.running && matches!(cycle.ask(Command::QueryOwnStatus)?, Outcome::Status(_)) {
+    if cycle.facts.running && cycle.ask(call::query_own_status())?.is_ok() {
         return Ok(None);
     }
     cycle.info(format!("Crash recovery would replay {} MB of WAL (maximum_wal_on_crash_recovery)", own >> 20));

@@ -3,10 +3,11 @@
 use super::ancestry::{self, Evidence};
 use super::{archive, diverged, last_copy};
 use crate::cluster::{DataDir, PgState, ReplicationFault, Role, Upstream};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::{Stall, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, Job, Level, Outcome, Rule, upstream};
+use crate::ha::{Job, Level, Rule, upstream};
 use crate::types::Lsn;
 use std::time::Duration;
 
@@ -95,10 +96,7 @@ fn is_diverged(cycle: &Cycle<'_>) -> bool {
 
 /// `None`: it is not known, or the server has another history.
 fn probe(cycle: &mut Cycle<'_>, server: &Upstream, from: Lsn) -> Result<Option<bool>, Stop> {
-    Ok(match cycle.ask(Command::ProbeWal { upstream: Box::new(server.clone()), from })? {
-        Outcome::WalRemoved(removed) => Some(removed),
-        _ => None,
-    })
+    Ok(cycle.ask(call::is_wal_removed(server.clone(), from))?.ok())
 }
 
 fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {

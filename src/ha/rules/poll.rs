@@ -2,8 +2,8 @@
 
 use super::sync;
 use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision, WalEnd};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, Outcome};
 use crate::types::Timeline;
 use indexmap::IndexMap;
 
@@ -84,13 +84,10 @@ pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerS
     let address = |m: &Member| (m.name.as_str().to_owned(), m.data.api_url.clone().unwrap_or_default());
     let mut asked: Vec<_> = members.iter().map(address).collect();
     let command = match members.iter().position(|member| lost.is_some_and(|lost| lost.name == member.name)) {
-        Some(at) => Command::PollPeersAndLost { lost: asked.remove(at), members: asked },
-        None => Command::PollPeers(asked),
+        Some(at) => call::poll_peers_and_lost(asked.remove(at), asked),
+        None => call::poll_peers(asked),
     };
-    let answers = match cycle.ask(command)? {
-        Outcome::Peers(answers) => answers,
-        _ => Vec::new(),
-    };
+    let answers = cycle.ask(command)?.unwrap_or_default();
     let answer = |name: &str| answers.iter().find(|p| p.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
     Ok(members.iter().map(|member| without_foreign_data(&cycle.cluster, answer(member.name.as_str()))).collect())
 }
@@ -126,10 +123,7 @@ fn status_on_earlier_timeline(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Res
     if !status.in_recovery || !is_earlier || cycle.in_standby_cluster() {
         return Ok(None);
     }
-    Ok(match cycle.ask(Command::QueryOwnStatus)? {
-        Outcome::Status(current) if current.in_recovery => Some(current),
-        _ => None,
-    })
+    Ok(cycle.ask(call::query_own_status())?.ok().filter(|current| current.in_recovery))
 }
 
 /// The timeline of the standby's last restartpoint. From PostgreSQL 10 on, `timeline_start` reports any later one.
@@ -144,10 +138,8 @@ fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus])
     if status.in_recovery || peers.iter().all(|peer| peer.position <= end.received) {
         return Ok(end);
     }
-    Ok(match cycle.ask(Command::QueryOwnStatus)? {
-        Outcome::Status(now) if !now.in_recovery && now.timeline == status.timeline => {
-            WalEnd { start: end.start, ..now.wal_end() }
-        }
+    Ok(match cycle.ask(call::query_own_status())? {
+        Ok(now) if !now.in_recovery && now.timeline == status.timeline => WalEnd { start: end.start, ..now.wal_end() },
         _ => end,
     })
 }
@@ -162,8 +154,8 @@ fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) 
     let mut timeline = end.timeline().or(remembered);
     let is_in_doubt = timeline < seen.filter(|seen| seen.0 > 1) || timeline.is_none() && view.global.check_timeline;
     if status.in_recovery && is_in_doubt && !cycle.in_standby_cluster() {
-        match cycle.ask(Command::QueryOwnTimeline)? {
-            Outcome::Timeline(told) if told.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(told), Some(told)),
+        match cycle.ask(call::query_own_timeline())? {
+            Ok(told) if told.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(told), Some(told)),
             _ if timeline.is_none() && checkpoint_timeline(cycle).is_some() => timeline = checkpoint_timeline(cycle),
             _ if timeline.is_none() => cycle.info("Can not figure out my timeline"),
             _ => {}

@@ -3,10 +3,11 @@
 use super::{candidates, election_log, failsafe, leader, poll, replica, takeover};
 use crate::cluster::{Branch, Member, NodeStatus, PeerStatus};
 use crate::config::settings::SynchronousMode;
+use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, Lease, Maybe, Step, Stop};
 use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, elect};
 use crate::ha::takeover::Origin;
-use crate::ha::{Cause, Command, Event, Outcome, Rule, Victory, upstream};
+use crate::ha::{Cause, Command, Event, Rule, Victory, upstream};
 use crate::types::lease::scaled;
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,9 +178,9 @@ fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Resu
         return Ok(false);
     }
     let name = server.name.clone();
-    let outcome = cycle.ask(Command::ProbeServer(Box::new(server)))?;
-    cycle.has_probe_timed_out = matches!(outcome, Outcome::Unknown(_));
-    if outcome != Outcome::Writable(true) {
+    let outcome = cycle.ask(call::is_writable(server))?;
+    cycle.has_probe_timed_out = matches!(outcome, Err(Failure::Unknown(_)));
+    if outcome != Ok(true) {
         return Ok(false);
     }
     election_log::unfenced(cycle, &name);

@@ -2,9 +2,10 @@
 
 use super::{abandoned, attachment, cut_off, demote, diverged, slots, sync_quorum, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
-use crate::ha::{Cause, Command, Job, Outcome, Rule, upstream};
+use crate::ha::{Cause, Command, Job, Rule, upstream};
 use crate::types::Timeline;
 
 /// Applies when another member holds the lock.
@@ -108,7 +109,7 @@ fn heed_remote_promotion(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         return Ok(());
     };
     let next = Timeline(timeline.0.saturating_add(1));
-    if let Outcome::History(history) = cycle.ask(Command::ReadHistory(next))?
+    if let Ok(history) = cycle.ask(call::read_history(next))?
         && !history.lines.is_empty()
     {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
@@ -138,21 +139,16 @@ fn resume_replay(cycle: &mut Cycle<'_>) {
 fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) -> Result<bool, Stop> {
     let whom = if attachment::must_disconnect(cycle)? { None } else { whom };
     let whom = whom.map(Box::new);
-    let mut questions = vec![Command::CheckRecovery { upstream: whom.clone() }];
-    if wants_own_timeline(cycle) {
-        questions.push(Command::QueryOwnTimeline);
+    let others = (wants_own_timeline(cycle).then(call::query_own_timeline), slots::question(cycle));
+    let (recovery, (timeline, slots)) = cycle.ask((call::check_recovery(whom.clone()), others))?;
+    if let Some(Ok(timeline @ Timeline(1..))) = timeline {
+        cycle.memory.last_timeline = Some(timeline);
     }
-    questions.extend(slots::question(cycle));
-    let mut wanted = None;
-    for outcome in cycle.ask_all(questions)? {
-        match outcome {
-            Outcome::Timeline(timeline) if timeline.0 > 0 => cycle.memory.last_timeline = Some(timeline),
-            Outcome::Slots(found) => slots::found(cycle, found),
-            Outcome::RecoveryCheck { change, restart } => wanted = Some((change, restart)),
-            _ => {}
-        }
+    if let Some(Ok(report)) = slots {
+        slots::found(cycle, report);
     }
-    let changes = wanted.is_some_and(|(change, _)| change);
+    let wanted = recovery.ok();
+    let changes = wanted.is_some_and(|check| check.change);
     if let Some(whom) = whom.as_deref().filter(|_| changes)
         && attachment::must_wait(cycle, whom)?
     {
@@ -162,7 +158,7 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     cycle.memory.attachment.waiting_since = None;
     // The configuration files of a server that was already running are rewritten once.
     let adopt = !cycle.memory.callbacks.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
-    if let Some((change, restart)) = wanted
+    if let Some(call::RecoveryCheck { change, restart }) = wanted
         && (change || adopt)
     {
         change_recovery(cycle, whom, role, restart)?;

@@ -2,8 +2,9 @@
 
 use super::{poll, sync};
 use crate::cluster::PeerStatus;
-use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
-use crate::ha::{Command, Outcome, Rule};
+use crate::ha::Rule;
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::types::{Lsn, Timeline};
 
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
@@ -35,13 +36,12 @@ pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, Sto
     let Some(lsn) = replicated_until(cycle, timeline)?.filter(|lsn| *lsn > control.checkpoint_lsn) else {
         return Ok(None);
     };
-    match cycle.ask(Command::CheckOwnWal { timeline, lsn })? {
-        Outcome::WalReaches(reaches) => Ok((!reaches).then_some(lsn)),
-        failure => {
+    match cycle.ask(call::own_wal_reaches(timeline, lsn))? {
+        Ok(reaches) => Ok((!reaches).then_some(lsn)),
+        Err(failure) => {
             cycle.warn(format!(
-                "Could not check that the local WAL reaches {lsn}: {}. If the data directory was restored from a \
-                 snapshot, stop this agent until another member leads, then reinitialize this member",
-                describe(&failure)
+                "Could not check that the local WAL reaches {lsn}: {failure}. If the data directory was restored from a \
+                 snapshot, stop this agent until another member leads, then reinitialize this member"
             ));
             Ok(None)
         }

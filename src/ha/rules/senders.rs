@@ -3,8 +3,9 @@
 
 use super::candidates;
 use crate::cluster::{ControlState, slot_name};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
-use crate::ha::{Command, JobKind, JobPhase, Outcome, ReplicationClient};
+use crate::ha::{Command, JobKind, JobPhase, ReplicationClient};
 use crate::types::Lsn;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -96,6 +97,6 @@ fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop>
     }
     let successors = candidates::survey(cycle, Some(control.checkpoint_lsn))?.successors;
     let Some(successor) = successors.into_iter().next() else { return Ok(None) };
-    let beyond = Command::CheckOwnWal { timeline: control.timeline, lsn: Lsn(successor.position.0.saturating_add(1)) };
-    Ok((cycle.ask(beyond)? == Outcome::WalReaches(false)).then_some(successor.name))
+    let beyond = call::own_wal_reaches(control.timeline, Lsn(successor.position.0.saturating_add(1)));
+    Ok((cycle.ask(beyond)? == Ok(false)).then_some(successor.name))
 }

@@ -2,20 +2,20 @@
 
 use crate::cluster::{Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
 use crate::config::python::repr;
+use crate::ha::call::{self, Call};
 use crate::ha::cycle::{Cycle, Step, Stop};
 use crate::ha::facts::Facts;
 use crate::ha::failsafe;
 use crate::ha::memory::StartEvent;
 use crate::ha::slot_plan::{self, Node};
-use crate::ha::{Command, Job, JobKind, Level, Outcome, Rule, upstream};
+use crate::ha::{Command, Job, JobKind, Level, Rule, upstream};
 use serde_json::Value;
 use std::sync::Arc;
 
 /// Synchronizes the slots, unless this cycle already has or the server cannot be queried.
 pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
-    if let Some(question) = question(cycle)
-        && let Outcome::Slots(report) = cycle.ask(question)?
-    {
+    let question = question(cycle);
+    if let Some(Ok(report)) = cycle.ask(question)? {
         found(cycle, report);
     }
     super::retention::publish(cycle);
@@ -24,7 +24,7 @@ pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 
 /// The command that synchronizes the slots. It is issued once per cycle, if the server responds and no job other than a
 /// promotion is running.
-pub(super) fn question(cycle: &mut Cycle<'_>) -> Option<Command> {
+pub(super) fn question(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
     if cycle.view.cluster.is_ok() { pass(cycle) } else { None }
 }
 
@@ -38,16 +38,14 @@ pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let (cluster, facts) = (std::mem::replace(&mut cycle.cluster, known), std::mem::replace(&mut cycle.facts, facts));
     let question = pass(cycle);
     (cycle.cluster, cycle.facts) = (cluster, facts);
-    if let Some(question) = question
-        && let Outcome::Slots(report) = cycle.ask(question)?
-    {
+    if let Some(Ok(report)) = cycle.ask(question)? {
         found(cycle, report);
     }
     cycle.slots_to_copy.clear();
     Ok(())
 }
 
-fn pass(cycle: &mut Cycle<'_>) -> Option<Command> {
+fn pass(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
     let promoting = cycle.memory.jobs.action.as_ref().is_some_and(|(_, name)| name == "promote");
     let free = cycle.job.is_none() || promoting && cycle.view.server.job.is_none();
     let busy = cycle.view.server.job.as_ref().is_some_and(|j| j.job.kind() != JobKind::Promote);
@@ -61,7 +59,7 @@ fn pass(cycle: &mut Cycle<'_>) -> Option<Command> {
     cycle.slots_done = true;
     let plan = plan(cycle);
     cycle.slots_to_copy = plan.logical().cloned().collect();
-    Some(Command::SyncSlots(plan))
+    Some(call::sync_slots(plan))
 }
 
 /// Records which slots exist and which must be copied.

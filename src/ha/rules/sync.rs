@@ -4,12 +4,13 @@
 
 use crate::cluster::{NodeStatus, SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
-use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::call::{self, Failure};
+use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::memory::ServerClaim;
 use crate::ha::sync::names::Filler;
 use crate::ha::sync::senders::Context;
 use crate::ha::sync::{NameSet, Observed, SitePolicy, SyncMemory, Tracker, Wanted};
-use crate::ha::{Command, Level, MAX_ROUNDS, Outcome, Request};
+use crate::ha::{Command, Level, MAX_ROUNDS, Request};
 use crate::types::Mono;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,28 +139,33 @@ pub(super) fn activate(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
 /// Compare-and-swaps the key. Any failure ends the synchronous replication steps of this cycle. An unknown outcome must
 /// be settled before the next change.
 pub(super) fn write(cycle: &mut Cycle<'_>, state: SyncState) -> Result<bool, Stop> {
-    let outcome = cycle.ask(Command::WriteSync(state.clone()))?;
-    if let Outcome::Written(revision) = outcome {
-        Arc::make_mut(&mut cycle.cluster).sync = SyncState { revision: Some(revision), ..state };
-        return Ok(true);
+    let failure = match cycle.ask(call::write_sync(state.clone()))? {
+        Ok(revision) => {
+            Arc::make_mut(&mut cycle.cluster).sync = SyncState { revision: Some(revision), ..state };
+            return Ok(true);
+        }
+        Err(failure) => failure,
+    };
+    if failure != Failure::Conflict {
+        cycle.log(Level::Error, format!("failed to write the sync key: {failure}"));
     }
-    if outcome != Outcome::Conflict {
-        cycle.log(Level::Error, format!("failed to write the sync key: {}", describe(&outcome)));
-    }
-    cycle.memory.sync.unsettled |= !matches!(outcome, Outcome::Conflict | Outcome::Unreachable(_));
+    cycle.memory.sync.unsettled |= matches!(failure, Failure::Unknown(_) | Failure::Failed(_));
     cycle.wake_within(RETRY);
     Ok(false)
 }
 
 /// Sets the list, and returns whether it is in effect.
 pub(super) fn set_list(cycle: &mut Cycle<'_>, text: &str) -> Result<bool, Stop> {
-    let outcome = cycle.ask(Command::SetSyncNames(SyncNames::Own(text.to_owned())))?;
+    let outcome = cycle.ask(call::set_sync_names(SyncNames::Own(text.to_owned())))?;
     cycle.memory.sync.owned = true;
-    let Outcome::Status(status) = outcome else {
-        cycle.memory.sync.unsettled = true;
-        cycle.log(Level::Error, format!("failed to set synchronous_standby_names: {}", describe(&outcome)));
-        cycle.wake_within(RETRY);
-        return Ok(false);
+    let status = match outcome {
+        Ok(status) => status,
+        Err(failure) => {
+            cycle.memory.sync.unsettled = true;
+            cycle.log(Level::Error, format!("failed to set synchronous_standby_names: {failure}"));
+            cycle.wake_within(RETRY);
+            return Ok(false);
+        }
     };
     let taken = status.synchronous_standby_names == text;
     if !taken {

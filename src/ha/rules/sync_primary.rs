@@ -8,10 +8,10 @@ use super::sync::{self, alone, filler, mode, quorum_is_active, set_list, voters,
 use super::{sync_priority, sync_quorum, sync_reconnect};
 use crate::cluster::{SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
-use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::sync::appearance::Changed;
 use crate::ha::sync::{NameSet, SyncMemory, names};
-use crate::ha::{Command, Outcome};
 use std::sync::Arc;
 
 /// Runs on a primary after it has renewed the lock.
@@ -121,16 +121,16 @@ fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         && cycle.view.status.as_ref().is_some_and(|status| !status.synchronous_standby_names.is_empty());
     let mut give_back = cycle.memory.sync.owned || left_behind;
     if let Some(revision) = state.revision.filter(|_| !state.is_empty()) {
-        match cycle.ask(Command::DeleteSync(revision))? {
-            Outcome::Ok => {
+        match cycle.ask(call::delete_sync(revision))? {
+            Ok(()) => {
                 cycle.info("Disabled synchronous replication");
                 Arc::make_mut(&mut cycle.cluster).sync = SyncState::default();
                 give_back = true;
             }
-            other => cycle.warn(format!("the sync key could not be deleted: {}", describe(&other))),
+            Err(failure) => cycle.warn(format!("the sync key could not be deleted: {failure}")),
         }
     }
-    if give_back && matches!(cycle.ask(Command::SetSyncNames(SyncNames::Users))?, Outcome::Status(_)) {
+    if give_back && cycle.ask(call::set_sync_names(SyncNames::Users))?.is_ok() {
         let leaving_until = cycle.memory.sync.leaving_until;
         cycle.memory.sync = SyncMemory { leaving_until, given_back: true, ..SyncMemory::default() };
     }

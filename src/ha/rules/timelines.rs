@@ -1,8 +1,9 @@
 //! The `timeline` key: a promotion reserves its number there, and the primary publishes the identity of its timeline.
 
 use crate::cluster::{History, NodeStatus, PublishedTimeline, TimelineOrigin, TimelineStart, TimelineState};
-use crate::ha::cycle::{Cycle, Stop, describe};
-use crate::ha::{Command, Outcome};
+use crate::ha::Command;
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Stop};
 use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,13 +74,16 @@ pub(super) fn reserve(
             current.starts = status.timeline_start.into_iter().collect();
         }
     }
-    let outcome = cycle.ask(Command::WriteTimeline(Box::new(state.clone())))?;
-    if let Outcome::Written(revision) = outcome {
-        cycle.memory.promotion.reserving_since = None;
-        Arc::make_mut(&mut cycle.cluster).timeline_state = TimelineState { revision: Some(revision), ..state.clone() };
-        return Ok(Some(state.reserved));
-    }
-    cycle.warn(format!("Could not reserve timeline {} in the DCS: {}", state.reserved, describe(&outcome)));
+    let failure = match cycle.ask(call::write_timeline(state.clone()))? {
+        Ok(revision) => {
+            cycle.memory.promotion.reserving_since = None;
+            Arc::make_mut(&mut cycle.cluster).timeline_state =
+                TimelineState { revision: Some(revision), ..state.clone() };
+            return Ok(Some(state.reserved));
+        }
+        Err(failure) => failure,
+    };
+    cycle.warn(format!("Could not reserve timeline {} in the DCS: {failure}", state.reserved));
     // A DCS that renews the lock but keeps refusing this key must not leave the cluster without a primary.
     let since = *cycle.memory.promotion.reserving_since.get_or_insert(cycle.view.now);
     cycle.wake_within(RETRY);
@@ -105,7 +109,8 @@ pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if state.reserved_by.as_deref() == Some(cycle.me()) && is_unused {
         let reserved = Timeline(state.reserved.0.saturating_sub(1));
         let state = TimelineState { reserved, reserved_by: None, reserved_at: None, ..state };
-        cycle.ask(Command::WriteTimeline(Box::new(state)))?;
+        // After a failure the number is skipped.
+        cycle.ask(call::write_timeline(state))?.ok();
     }
     Ok(())
 }

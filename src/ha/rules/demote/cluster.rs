@@ -3,9 +3,10 @@
 
 use super::{announce_stop, begin_wait, during_stop, follow, wait_or_follow};
 use crate::cluster::Status;
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Step, Stop};
 use crate::ha::memory::{Archiving, Demotion};
-use crate::ha::{Command, Job, JobResult, Outcome};
+use crate::ha::{Command, Job, JobResult};
 
 /// The name of this demotion in the log.
 pub(super) const ACTION: &str = "demoting to a standby cluster";
@@ -13,7 +14,7 @@ pub(super) const ACTION: &str = "demoting to a standby cluster";
 /// Whether the segment with the shutdown checkpoint must be archived. If the query fails, archiving is assumed to be
 /// on, and the job checks it.
 pub(super) fn archiving(cycle: &mut Cycle<'_>) -> Result<Archiving, Stop> {
-    let off = cycle.ask(Command::QueryArchiving)? == Outcome::Archiving(false);
+    let off = cycle.ask(call::query_archiving())? == Ok(false);
     Ok(if off { Archiving::Off } else { Archiving::Due })
 }
 

@@ -6,9 +6,10 @@
 use super::{RETRY, hold, time_in, write};
 use crate::cluster::operation::{EarlierUpgrade, TaskState, UpgradeStep, UpgradeTask, UpgradeWork};
 use crate::cluster::{DataDir, Operation, SavedUpgrade, StopMode};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop, describe};
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::rules::diverged;
-use crate::ha::{Cause, Command, Job, JobKind, Outcome, Rule};
+use crate::ha::{Cause, Job, JobKind, Rule};
 
 /// `Some`: nothing else may be done in this cycle.
 pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
@@ -87,8 +88,8 @@ fn precedes(stored: &Operation, saved: &SavedUpgrade) -> bool {
 }
 
 fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
-    match cycle.ask(Command::ReadSavedUpgrade)? {
-        Outcome::Operation(mut saved) => {
+    match cycle.ask(call::read_saved_upgrade())? {
+        Ok(mut saved) => {
             saved.earlier_upgrades.extend(forgotten(cycle, &saved));
             cycle.warn(format!(
                 "The DCS is older than the data directory: restoring the record of the {}",
@@ -97,7 +98,7 @@ fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
             let revision = cycle.cluster.operation.as_ref().and_then(|stored| stored.revision);
             write(cycle, Operation { revision, ..*saved })?;
         }
-        failure => cycle.warn(format!("Could not read the saved record of the upgrade: {}", describe(&failure))),
+        Err(failure) => cycle.warn(format!("Could not read the saved record of the upgrade: {failure}")),
     }
     hold(cycle, "restoring the record of an upgrade")
 }
@@ -124,9 +125,8 @@ fn save(cycle: &mut Cycle<'_>, operation: &Operation, saved: Option<&SavedUpgrad
         false => !precedes(operation, saved),
     });
     if is_new && matches!(cycle.view.server.facts.data_dir, DataDir::Present(_)) {
-        let outcome = cycle.ask(Command::SaveUpgrade(Box::new(operation.clone())))?;
-        if outcome != Outcome::Ok {
-            cycle.warn(format!("Could not save the record of the upgrade: {}", describe(&outcome)));
+        if let Err(failure) = cycle.ask(call::save_upgrade(operation.clone()))? {
+            cycle.warn(format!("Could not save the record of the upgrade: {failure}"));
         }
     }
     Ok(())
@@ -173,7 +173,7 @@ fn finish_missed(cycle: &mut Cycle<'_>, operation: &Operation, missed: &EarlierU
     }
     let work = if is_parked { UpgradeWork::Unpark } else { UpgradeWork::CleanUp };
     let task = UpgradeTask { id: missed.id.clone(), from: missed.from, to: missed.to, work };
-    if let Outcome::Task(TaskState::Failed(error)) = cycle.ask(Command::RunTask(Box::new(task)))? {
+    if let Ok(TaskState::Failed(error)) = cycle.ask(call::run_task(task))? {
         cycle.warn(format!("Could not finish an earlier upgrade: {error}"));
     }
     if is_parked { hold(cycle, "finishing an earlier upgrade").map(Some) } else { Ok(None) }

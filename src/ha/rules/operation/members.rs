@@ -5,9 +5,10 @@ use super::{RETRY, hand_over, time_in, write};
 use crate::cluster::host::{HostTask, HostWork};
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::TaskState;
-use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::MAX_ROUNDS;
+use crate::ha::call::{self, Failure};
+use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::membership::{self, Me, Task};
-use crate::ha::{Command, MAX_ROUNDS, Outcome};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,12 +46,12 @@ fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), Stop> {
 
 fn run(cycle: &mut Cycle<'_>, work: HostWork, then: Option<Task>) -> Result<(), Stop> {
     let membership = cycle.cluster.membership.as_deref().cloned().unwrap_or_default();
-    match cycle.ask(Command::RunHostTask(Box::new(HostTask { membership, work })))? {
-        Outcome::HostTask(TaskState::Done(result)) => {
+    match cycle.ask(call::run_host_task(HostTask { membership, work }))? {
+        Ok(TaskState::Done(result)) => {
             let next = result.map(|next| Task::Write(Box::new(next))).or(then);
             return next.map_or(Ok(()), |next| perform(cycle, next));
         }
-        Outcome::HostTask(TaskState::Running) => {}
+        Ok(TaskState::Running) => {}
         // The actor logs the error once.
         _ => cycle.wake_within(RETRY),
     }
@@ -58,10 +59,10 @@ fn run(cycle: &mut Cycle<'_>, work: HostWork, then: Option<Task>) -> Result<(), 
 }
 
 fn write_membership(cycle: &mut Cycle<'_>, next: Box<Membership>) -> Result<(), Stop> {
-    match cycle.ask(Command::WriteMembership(next))? {
-        Outcome::Written(_) | Outcome::Conflict => cycle.wake_within(Duration::ZERO),
-        other => {
-            cycle.warn(format!("Could not write the membership key: {}", describe(&other)));
+    match cycle.ask(call::write_membership(next))? {
+        Ok(_) | Err(Failure::Conflict) => cycle.wake_within(Duration::ZERO),
+        Err(failure) => {
+            cycle.warn(format!("Could not write the membership key: {failure}"));
             cycle.wake_within(RETRY);
         }
     }

@@ -13,10 +13,11 @@ mod upgrade;
 use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, abridged};
 use crate::config::{patch, permanent_slots_key};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop, describe};
+use crate::ha::call::{self, Failure};
+use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
 use crate::ha::memory::{DemoteMode, OperationMemory, ServerClaim};
 use crate::ha::rules::{candidates, demote};
-use crate::ha::{Cause, Command, Outcome, Rule};
+use crate::ha::{Cause, Command, Rule};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,8 +75,8 @@ fn hand_over(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 /// Compare-and-swaps the record, and returns whether that succeeded. Another cycle follows in any case.
 fn write(cycle: &mut Cycle<'_>, next: Operation) -> Result<bool, Stop> {
     let next = Operation { error: next.error.as_deref().map(abridged), ..next };
-    match cycle.ask(Command::WriteOperation(Box::new(next.clone())))? {
-        Outcome::Written(revision) => {
+    match cycle.ask(call::write_operation(next.clone()))? {
+        Ok(revision) => {
             if cycle.cluster.operation.as_ref().is_none_or(|before| before.summary() != next.summary()) {
                 cycle.info(format!("Operation {}", next.summary()));
             }
@@ -84,9 +85,9 @@ fn write(cycle: &mut Cycle<'_>, next: Operation) -> Result<bool, Stop> {
             cycle.wake_within(Duration::ZERO);
             return Ok(true);
         }
-        Outcome::Conflict => cycle.wake_within(Duration::ZERO),
-        other => {
-            cycle.warn(format!("Could not write the operation key: {}", describe(&other)));
+        Err(Failure::Conflict) => cycle.wake_within(Duration::ZERO),
+        Err(failure) => {
+            cycle.warn(format!("Could not write the operation key: {failure}"));
             cycle.wake_within(RETRY);
         }
     }
@@ -99,12 +100,15 @@ fn write_config(cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Map<String, Valu
     let Some(config) = cycle.cluster.config.clone() else { return Ok(false) };
     let mut data = (*config.data).clone();
     change(&mut data);
-    let outcome = cycle.ask(Command::WriteConfig { data, expect: Some(config.revision) })?;
-    if !matches!(outcome, Outcome::Ok | Outcome::Conflict) {
-        cycle.warn(format!("Could not write the dynamic configuration: {}", describe(&outcome)));
+    let result = cycle.ask(call::write_config(data, Some(config.revision)))?;
+    match &result {
+        Ok(()) | Err(Failure::Conflict) => cycle.wake_within(Duration::ZERO),
+        Err(failure) => {
+            cycle.warn(format!("Could not write the dynamic configuration: {failure}"));
+            cycle.wake_within(if failure.is_unconfirmed() { RETRY } else { Duration::ZERO });
+        }
     }
-    cycle.wake_within(if outcome.is_silence() { RETRY } else { Duration::ZERO });
-    Ok(outcome == Outcome::Ok)
+    Ok(result.is_ok())
 }
 
 /// Sets a permanent slot, or removes it if `value` is null.

@@ -2,9 +2,10 @@
 
 use super::{set_slot, write_config};
 use crate::cluster::{Confirmed, Status, Upstream};
-use crate::ha::cycle::{Cycle, Stop, describe};
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::permanent_slots;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, Outcome, permanent_slots};
 use crate::types::{Lsn, Timeline};
 use indexmap::IndexMap;
 
@@ -46,11 +47,12 @@ pub(super) fn remove_logical_slots(cycle: &mut Cycle<'_>, event: &str) -> Result
 /// The keys of a lost leader stay for `ttl`, so only a login shows that the data can be replaced. Returns its timeline.
 pub(super) fn ask_source(cycle: &mut Cycle<'_>, source: Option<&Upstream>) -> Result<Option<Timeline>, Stop> {
     let Some(source) = source else { return Ok(None) };
-    let outcome = cycle.ask(Command::QuerySender(Box::new(source.clone())))?;
-    if let Outcome::SenderWal(sender) = outcome {
-        return Ok(Some(sender.timeline));
+    match cycle.ask(call::query_sender(source.clone()))? {
+        Ok(sender) => return Ok(Some(sender.timeline)),
+        Err(failure) => {
+            cycle.warn(format!("Keeping the data directory until {} can be copied: {failure}", source.name))
+        }
     }
-    cycle.warn(format!("Keeping the data directory until {} can be copied: {}", source.name, describe(&outcome)));
     Ok(None)
 }
 

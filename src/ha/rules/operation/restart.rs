@@ -5,12 +5,13 @@
 use super::{POLL, hand_over, time_in, write};
 use crate::cluster::operation::{OperationKind, OperationState, RollingRestart, Turn};
 use crate::cluster::{Operation, PendingRestart, PgState};
+use crate::ha::Rule;
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::{is_in_service, turns};
 use crate::ha::request::RestartFilter;
 use crate::ha::rules::restart;
-use crate::ha::{Command, Outcome, Rule};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,11 +52,7 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
 
 /// The settings that need a restart, with the configuration of this cycle. A member key can be older than a change.
 fn pending(cycle: &mut Cycle<'_>) -> Result<Option<PendingRestart>, Stop> {
-    Ok(if let Outcome::PendingRestart(pending) = cycle.ask(Command::QueryPendingRestart)? {
-        Some(pending)
-    } else {
-        None
-    })
+    Ok(cycle.ask(call::query_pending_restart())?.ok())
 }
 
 /// The leader orders the turns by its own pending settings, and begins with the first.

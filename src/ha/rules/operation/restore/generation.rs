@@ -6,11 +6,12 @@ use crate::cluster::operation::Restored;
 use crate::cluster::{
     ControlState, DataDir, History, PgState, PublishedTimeline, RestoreDirectory, StopMode, TimelineState,
 };
+use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rules::operation::{hold, replacement};
 use crate::ha::rules::{demote, diverged, recover};
-use crate::ha::{Cause, Command, Job, Outcome, Rule, upstream};
+use crate::ha::{Cause, Job, Rule, upstream};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -88,9 +89,9 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
     }
     let rule = hold(cycle, "publishing the restored timeline")?;
     cycle.memory.slots.retained.clear();
-    let status = Command::WriteStatus(replacement::cleared_status(Some(restored.checkpoint)));
-    for reset in [status].into_iter().chain(cycle.cluster.sync.revision.map(Command::DeleteSync)) {
-        if cycle.ask(reset)? != Outcome::Ok {
+    let status = call::write_status(replacement::cleared_status(Some(restored.checkpoint)));
+    for reset in [status].into_iter().chain(cycle.cluster.sync.revision.map(call::delete_sync)) {
+        if cycle.ask(reset)?.is_err() {
             return Ok(Some(rule));
         }
     }
@@ -110,7 +111,7 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
         current: Some(current),
         ..TimelineState::default()
     };
-    if matches!(cycle.ask(Command::WriteTimeline(Box::new(state)))?, Outcome::Written(_) | Outcome::Conflict) {
+    if matches!(cycle.ask(call::write_timeline(state))?, Ok(_) | Err(Failure::Conflict)) {
         cycle.wake_within(Duration::ZERO);
     }
     Ok(Some(rule))

@@ -15,10 +15,11 @@ use crate::cluster::operation::{
     OperationKind, OperationState, Restore, RestoreReport, RestoreStep, RestoreTask, RestoreWork, TaskState, abridged,
 };
 use crate::cluster::{Member, Operation, PgState, RestoreDirectory};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::is_in_service;
-use crate::ha::{Cause, Command, Job, Outcome, Rule, upstream};
+use crate::ha::{Cause, Job, Rule, upstream};
 use crate::types::Timeline;
 use std::time::Duration;
 
@@ -145,7 +146,7 @@ impl Record<'_> {
     fn run(&self, cycle: &mut Cycle<'_>, work: RestoreWork) -> Result<Option<Result<RestoreReport, String>>, Stop> {
         let task = RestoreTask { id: format!("{}-{}", self.operation.id, self.restore.attempt), work };
         cycle.wake_within(RETRY);
-        let Outcome::RestoreTask { state, activity } = cycle.ask(Command::RunRestoreTask(Box::new(task)))? else {
+        let Ok((state, activity)) = cycle.ask(call::run_restore_task(task))? else {
             return Ok(None);
         };
         match state {
@@ -277,5 +278,5 @@ fn clean_up(cycle: &mut Cycle<'_>, running: Option<&Restore>) -> Result<(), Stop
         Some(_) => return Ok(()),
     };
     let task = RestoreTask { id: String::new(), work };
-    cycle.ask(Command::RunRestoreTask(Box::new(task))).map(drop)
+    cycle.ask(call::run_restore_task(task)).map(drop)
 }

@@ -1,9 +1,9 @@
 //! Each member keeps a copy of the record, so that a restored DCS neither repeats a restore nor undoes one.
 
 use crate::cluster::{DataDir, Operation, SavedRestore};
-use crate::ha::cycle::{Cycle, Maybe, Step, describe};
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Maybe, Step};
 use crate::ha::rules::operation::{hold, write};
-use crate::ha::{Command, Outcome};
 use crate::types::SystemId;
 
 /// `Some`: nothing else may be done in this cycle.
@@ -22,9 +22,8 @@ pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
     }
     let Some(stored) = stored.filter(|_| !cycle.in_standby_cluster()) else { return Ok(None) };
     if matches!(facts.data_dir, DataDir::Present(_)) && stored.as_saved_restore().is_some_and(|it| Some(&it) != saved) {
-        let outcome = cycle.ask(Command::SaveRestore(Box::new(Operation::clone(&stored))))?;
-        if outcome != Outcome::Ok {
-            cycle.warn(format!("Could not save the record of the restore: {}", describe(&outcome)));
+        if let Err(failure) = cycle.ask(call::save_restore(Operation::clone(&stored)))? {
+            cycle.warn(format!("Could not save the record of the restore: {failure}"));
         }
     }
     Ok(None)
@@ -43,8 +42,8 @@ fn is_dcs_behind(cycle: &Cycle<'_>, saved: &SavedRestore) -> bool {
 }
 
 fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
-    match cycle.ask(Command::ReadSavedRestore)? {
-        Outcome::Operation(mut saved) => {
+    match cycle.ask(call::read_saved_restore())? {
+        Ok(mut saved) => {
             cycle.warn(format!(
                 "The DCS is older than the data directory: restoring the record of the {}",
                 saved.title()
@@ -56,7 +55,7 @@ fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
             let revision = cycle.cluster.operation.as_ref().and_then(|stored| stored.revision);
             write(cycle, Operation { revision, ..*saved })?;
         }
-        failure => cycle.warn(format!("Could not read the saved record of the restore: {}", describe(&failure))),
+        Err(failure) => cycle.warn(format!("Could not read the saved record of the restore: {failure}")),
     }
     hold(cycle, "restoring the record of a restore")
 }

@@ -13,9 +13,10 @@ pub(super) use saved::reconcile;
 use super::{POLL, RETRY, demote_primary, keep_lock, set_slot, time_in, write_config};
 use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, OperationState, Side, Switch, SwitchStep};
-use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
+use crate::ha::Rule;
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::ServerClaim;
-use crate::ha::{Command, Outcome, Rule};
 use std::time::Duration;
 
 /// How often a leader checks the other cluster while clients wait.
@@ -61,14 +62,14 @@ impl Record<'_> {
 
     fn read_other(&self, cycle: &mut Cycle<'_>) -> Result<Result<Other, String>, Stop> {
         let api_urls = self.switch.other.servers.iter().map(|server| server.api_url.clone()).collect();
-        Ok(match cycle.ask(Command::ReadOperation { id: self.operation.id.clone(), api_urls })? {
-            Outcome::Operation(found) => match found.switch().filter(|other| other.side != self.switch.side) {
+        Ok(match cycle.ask(call::read_operation(self.operation.id.clone(), api_urls))? {
+            Ok(found) => match found.switch().filter(|other| other.side != self.switch.side) {
                 Some(switch) => {
                     Ok(Other { switch: switch.clone(), is_running: found.is_running(), error: found.error.clone() })
                 }
                 None => Err("its record is not that of the other side".to_owned()),
             },
-            failure => Err(describe(&failure)),
+            Err(failure) => Err(failure.to_string()),
         })
     }
 

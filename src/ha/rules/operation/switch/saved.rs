@@ -5,8 +5,8 @@
 use super::super::{hold, write};
 use crate::cluster::operation::{OperationKind, OperationState, Side, SwitchStep};
 use crate::cluster::{DataDir, Operation, SavedSwitch};
-use crate::ha::cycle::{Cycle, Maybe, Stop, describe};
-use crate::ha::{Command, Outcome};
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, Maybe, Stop};
 
 /// `Some`: nothing else may be done in this cycle.
 pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
@@ -63,9 +63,8 @@ fn save(cycle: &mut Cycle<'_>, saved: Option<&SavedSwitch>) -> Result<(), Stop> 
     if is_saved || !matches!(cycle.view.server.facts.data_dir, DataDir::Present(_)) {
         return Ok(());
     }
-    let outcome = cycle.ask(Command::SaveUpgrade(Box::new(Operation::clone(&operation))))?;
-    if outcome != Outcome::Ok {
-        cycle.warn(format!("Could not save the record of the switch: {}", describe(&outcome)));
+    if let Err(failure) = cycle.ask(call::save_upgrade(Operation::clone(&operation)))? {
+        cycle.warn(format!("Could not save the record of the switch: {failure}"));
     }
     Ok(())
 }

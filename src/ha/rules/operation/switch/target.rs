@@ -2,9 +2,9 @@
 
 use super::{LONG_TIMEOUT, Other, POLL, QUICK_POLL, Record, result_timeout, set_slot, write_config};
 use crate::cluster::operation::{StopPoint, SwitchStep};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::permanent_slots::fits_cluster;
-use crate::ha::{Command, Outcome};
 use crate::types::Lsn;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -85,7 +85,8 @@ fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         record.revert(cycle, format!("{name} makes no progress"))?;
     } else if !holds && switch.step == SwitchStep::Ready && replayed(cycle) >= switch.position {
         // The pools may lead to the primary of the source, which stops as soon as it reads the next step.
-        cycle.ask(Command::PausePools)?;
+        // A pool that is not paused only costs its clients an error.
+        cycle.ask(call::pause_pools())?.ok();
         record.write(cycle, |next| next.step = SwitchStep::Hold)?;
     }
     Ok(None)
@@ -95,8 +96,8 @@ fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 fn decide(cycle: &mut Cycle<'_>, record: Record<'_>, stop: StopPoint) -> Maybe {
     let (me, name) = (cycle.me(), record.other_name());
     let position = replayed(cycle).unwrap_or_default();
-    let timeline = if position > stop.checkpoint { Some(cycle.ask(Command::QueryOwnTimeline)?) } else { None };
-    let Some(Outcome::Timeline(timeline)) = timeline else {
+    let timeline = if position > stop.checkpoint { Some(cycle.ask(call::query_own_timeline())?) } else { None };
+    let Some(Ok(timeline)) = timeline else {
         if record.elapsed(cycle, &format!("at {position}")) >= REPLAY_TIMEOUT {
             let error =
                 format!("{me} has replayed up to {position}, not the shutdown checkpoint at {}", stop.checkpoint);

@@ -4,11 +4,12 @@
 use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
 use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
 use crate::cluster::{DataDir, History, Milestone, PgState, StopMode, SyncState};
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, replacement};
 use crate::ha::rules::{diverged, slots};
-use crate::ha::{Command, Job, Outcome, upstream};
+use crate::ha::{Job, upstream};
 use crate::types::SystemId;
 use std::sync::Arc;
 
@@ -127,14 +128,14 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
     cycle.wake_within(RETRY);
     // Timelines start again at 1, but positions continue.
     let status = replacement::cleared_status(record.upgrade.checkpoint);
-    let mut resets = vec![Command::WriteHistory(History::default()), Command::WriteStatus(status.clone())];
+    let mut resets = vec![call::write_history(History::default()), call::write_status(status.clone())];
     // After an upgrade the `sync` key still holds: every standby that can start has all commits.
     let follows_rollback =
         record.upgrade.direction == Direction::RolledBack || record.upgrade.milestone() == Some(Milestone::Revised);
     let sync = cycle.cluster.sync.revision.filter(|_| follows_rollback);
-    resets.extend(sync.map(Command::DeleteSync));
+    resets.extend(sync.map(call::delete_sync));
     for reset in resets {
-        if cycle.ask(reset)? != Outcome::Ok {
+        if cycle.ask(reset)?.is_err() {
             return Ok(());
         }
     }
@@ -147,7 +148,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
     // A standby that finds no slot waits for 5 s.
     slots::synchronize(cycle)?;
     let system_id = record.upgrade.target_system_id().and_then(SystemId::parse);
-    if system_id.is_some() && cycle.ask(Command::Initialize { system_id, create_only: false })? == Outcome::Ok {
+    if system_id.is_some() && cycle.ask(call::initialize(system_id, false))?.is_ok() {
         cycle.wake_within(std::time::Duration::ZERO);
     }
     Ok(())

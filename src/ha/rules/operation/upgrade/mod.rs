@@ -16,11 +16,12 @@ use crate::cluster::operation::{
     UpgradeWork, abridged,
 };
 use crate::config::settings::SynchronousMode;
+use crate::ha::call;
 use crate::ha::cycle::{Cycle, Maybe, Stop};
 use crate::ha::memory::{ServerClaim, StartEvent};
 use crate::ha::rewind::RewindState;
 use crate::ha::rules::sync;
-use crate::ha::{Cause, Command, Job, Outcome, Rule};
+use crate::ha::{Cause, Job, Rule};
 use std::time::Duration;
 
 /// How long a primary that has just started waits for its standbys.
@@ -125,10 +126,10 @@ impl Record<'_> {
     /// Runs local work. `None` until it has ended.
     fn run(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<Option<Result<TaskReport, String>>, Stop> {
         let task = UpgradeTask { id: self.operation.id.clone(), from: self.upgrade.from, to: self.upgrade.to, work };
-        Ok(match cycle.ask(Command::RunTask(Box::new(task)))? {
-            Outcome::Task(TaskState::Done(report)) => Some(Ok(*report)),
-            Outcome::Task(TaskState::Failed(error)) => Some(Err(error)),
-            Outcome::Task(TaskState::Running) => None,
+        Ok(match cycle.ask(call::run_task(task))? {
+            Ok(TaskState::Done(report)) => Some(Ok(*report)),
+            Ok(TaskState::Failed(error)) => Some(Err(error)),
+            Ok(TaskState::Running) => None,
             _ => {
                 cycle.wake_within(RETRY);
                 None
