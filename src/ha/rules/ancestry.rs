@@ -1,6 +1,7 @@
 //! How this member's history relates to the cluster's. Numbers and LSNs do not tell twin timelines apart. Their history
 //! files or their identities do.
 
+use super::former_primary;
 use crate::cluster::{NodeStatus, TimelineOrigin, WalEnd};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
@@ -49,7 +50,7 @@ pub(super) fn compare(cycle: &mut Cycle<'_>, evidence: Evidence<'_>) -> Result<O
         Evidence::Histories(local, leader) => (by_files(cycle, local, leader)?, Some(local.timeline)),
         Evidence::Continues => (Some(Relation::Contained), own_timeline(cycle)),
     };
-    let led = timeline.filter(|own| has_led(cycle, *own));
+    let led = timeline.filter(|own| former_primary::was_on(cycle, *own));
     let has_other_name = led.is_some_and(|own| cycle.cluster.lineage().is_begun_by_other(own, cycle.me()));
     Ok(match (by_files, origin(cycle)?) {
         (Some(Relation::AncestorTwin | Relation::Twin { .. }), _) => by_files,
@@ -61,12 +62,6 @@ pub(super) fn compare(cycle: &mut Cycle<'_>, evidence: Evidence<'_>) -> Result<O
         (Some(_), TimelineOrigin::Unknown) if has_other_name => Some(Relation::Unknown(Doubt::SeemsContained)),
         (_, TimelineOrigin::Same | TimelineOrigin::Unknown) => by_files,
     })
-}
-
-/// Whether this member is known to have run as a primary on this timeline.
-pub(super) fn has_led(cycle: &Cycle<'_>, timeline: Timeline) -> bool {
-    [cycle.memory.repair.primary_timeline, cycle.cluster.lineage().promoted_by_hand(cycle.me())]
-        .contains(&Some(timeline))
 }
 
 /// The relation according to history files and LSNs.

@@ -1,8 +1,9 @@
 //! Records in the `timeline` key that this member was promoted outside an election. The other members then judge its
 //! timeline as it does, and a restart of its agent does not make its data look disposable.
 
+use super::former_primary::{self, LastPrimary, needs_identity};
 use super::{ancestry, timelines};
-use crate::cluster::{Branch, ControlState, TimelineOrigin, TimelineState, WalEnd};
+use crate::cluster::{Branch, ControlState, TimelineState};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::{Command, JobEnd, JobKind, JobResult};
@@ -16,24 +17,23 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     if cycle.view.cluster.is_err() || cycle.facts.has_lock {
         return Ok(());
     }
-    let recorded = cycle.cluster.lineage().promoted_by_hand(cycle.me());
+    let recorded = former_primary::recorded(cycle);
     cycle.memory.repair.is_replaced &= recorded.is_some() && cycle.memory.repair.primary_timeline.is_none();
     if cycle.memory.repair.is_replaced && recorded.is_some_and(|timeline| needs_identity(cycle, timeline)) {
         return write_now(cycle, None);
     }
+    let (LastPrimary::ReservedNumber(led) | LastPrimary::ByHand(led)) = former_primary::last(cycle) else {
+        return Ok(());
+    };
     // The identity of a directory that is being replaced can be missing.
-    let is_due = |led: &Timeline| needs_identity(cycle, *led) && !is_replacing(cycle);
-    let Some(led) = unrecorded_lead(cycle).filter(is_due) else { return Ok(()) };
+    if !needs_identity(cycle, led) || is_replacing(cycle) {
+        return Ok(());
+    }
     let own = ancestry::identity(cycle)?;
     if own.timeline() == Some(led) && cycle.cluster.lineage().origin(own, Some((cycle.me(), led))).is_foreign() {
         write_now(cycle, Some(led))?;
     }
     Ok(())
-}
-
-/// Whether only an identity can show that this member, as a primary on this timeline, was the cluster's.
-fn needs_identity(cycle: &Cycle<'_>, timeline: Timeline) -> bool {
-    cycle.cluster.lineage().origin(WalEnd::default(), Some((cycle.me(), timeline))) == TimelineOrigin::Suspect
 }
 
 pub(super) fn is_replacing(cycle: &Cycle<'_>) -> bool {
@@ -71,30 +71,6 @@ fn remember_primary(cycle: &mut Cycle<'_>) {
     }
 }
 
-/// The timeline on which this member ran as a primary after a promotion outside an election.
-pub(super) fn timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
-    unrecorded_promotion(cycle).or_else(|| cycle.cluster.lineage().promoted_by_hand(cycle.me()))
-}
-
-/// The timeline of the last local primary, unless the key shows it. An empty DCS has its own record, and so has an
-/// operation that promotes a server.
-fn unrecorded_lead(cycle: &Cycle<'_>) -> Option<Timeline> {
-    let (timeline, cluster) = (cycle.memory.repair.primary_timeline?, &cycle.cluster);
-    let is_this_cluster = cluster.system_id().is_some() && cluster.system_id() == cycle.facts.system_id;
-    let is_recorded = cluster.is_without_past()
-        || cluster.running_operation().is_some() && !needs_identity(cycle, timeline)
-        || cluster.lineage().promoted_by_hand(cycle.me()) == Some(timeline);
-    (is_this_cluster && !is_recorded && !cycle.in_standby_cluster()).then_some(timeline)
-}
-
-/// The same if no election began that timeline.
-fn unrecorded_promotion(cycle: &Cycle<'_>) -> Option<Timeline> {
-    let (timeline, lineage) = (unrecorded_lead(cycle)?, cycle.cluster.lineage());
-    let end = cycle.view.status.as_ref().map(|status| status.wal_end()).filter(|end| end.timeline() == Some(timeline));
-    (lineage.is_unreserved(timeline) || end.is_some_and(|end| lineage.origin(end, None).is_foreign()))
-        .then_some(timeline)
-}
-
 /// At the end of a cycle: the changes that are not needed if this member has taken the lock.
 pub(super) fn record(cycle: &mut Cycle<'_>) {
     let writes_key = cycle.facts.is_leader || cycle.will(|command| matches!(command, Command::WriteTimeline(_)));
@@ -106,10 +82,10 @@ pub(super) fn record(cycle: &mut Cycle<'_>) {
         let position = cycle.cluster.lineage().locate_server(cycle.me(), status.wal_end());
         status.is_streaming() && position.is_some_and(|at| at.branch == Branch::Published)
     }) && cycle.memory.repair.replication_fault.is_none();
-    let wanted = match unrecorded_promotion(cycle) {
-        Some(timeline) => Some(timeline),
-        None if is_repaired && cycle.cluster.lineage().promoted_by_hand(cycle.me()).is_some() => None,
-        None => return,
+    let wanted = match former_primary::last(cycle) {
+        LastPrimary::ByHand(timeline) => Some(timeline),
+        _ if is_repaired && former_primary::recorded(cycle).is_some() => None,
+        _ => return,
     };
     cycle.tail(Command::WriteTimeline(Box::new(with_record(cycle, wanted))));
 }

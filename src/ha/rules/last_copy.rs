@@ -5,7 +5,7 @@
 //! used a DCS that was empty or out of date, or if the member was promoted outside an election.
 
 use super::ancestry::{self, Doubt, Evidence, Relation};
-use super::by_hand;
+use super::{by_hand, former_primary};
 use crate::ha::Level;
 use crate::ha::cycle::{Cycle, Stop};
 use crate::ha::rewind::{HistoryPoint, LeaderHistory, LocalPoint, RewindState, last_common_point};
@@ -99,9 +99,9 @@ fn was_elected(
     fork: HistoryPoint,
 ) -> Check {
     let is_by_hand = match relation {
-        Relation::Forked => by_hand::timeline(cycle) == Some(local.timeline),
+        Relation::Forked => former_primary::by_hand(cycle) == Some(local.timeline),
         // Promotions that reserve their numbers create no twins.
-        _ => ancestry::has_led(cycle, local.timeline),
+        _ => former_primary::was_on(cycle, local.timeline),
     };
     keep(is_by_hand && fork.timeline != local.timeline && fork.timeline != leader.timeline, Reason::PromotedByHand)
 }
@@ -132,7 +132,8 @@ pub(super) enum Protection {
 pub(super) fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, Stop> {
     let Some(own) = own_timeline(cycle).filter(|_| !by_hand::is_replacing(cycle)) else { return Ok(Protection::None) };
     let unverified = unverified_timeline(cycle);
-    let has_reason = unverified.is_some() || unverified_until(cycle).is_some() || by_hand::timeline(cycle).is_some();
+    let has_reason =
+        unverified.is_some() || unverified_until(cycle).is_some() || former_primary::by_hand(cycle).is_some();
     if has_reason && (ancestry::is_off_lineage(cycle) || ancestry::is_twin(cycle, own)?) {
         return Ok(Protection::Kept);
     }
@@ -146,7 +147,7 @@ pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     let is_unverified = unverified_until(cycle)
         .is_some_and(|(limit, _)| own <= limit || !ancestry::is_in_history(cycle, own))
         || forgotten_restore(cycle).is_some_and(|restored| own >= restored)
-        || by_hand::timeline(cycle) == Some(own)
+        || former_primary::by_hand(cycle) == Some(own)
         || cycle.memory.rewind == RewindState::Kept;
     is_unverified.then_some(own)
 }

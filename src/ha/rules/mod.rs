@@ -14,6 +14,7 @@ mod diverged;
 mod election_log;
 mod failover;
 mod failsafe;
+mod former_primary;
 mod full_disk;
 mod history;
 mod jobs;
