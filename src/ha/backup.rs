@@ -76,7 +76,7 @@ fn claim(situation: &Situation<'_>) -> Option<Next> {
     let can_verify = |member: &&Member| {
         member.name != me && is_in_service(cluster, member) && state.ready.contains(member.name.as_str())
     };
-    let standby = cluster.members.iter().rfind(can_verify).filter(|_| job == Job::Verify);
+    let standby = if job == Job::Verify { cluster.members.iter().rfind(can_verify) } else { None };
     let member = standby.map_or(me, |member| member.name.as_str()).to_owned();
     Some(Next::Claim(Run { id, job, member, marker: None, activity: String::new() }))
 }

@@ -67,7 +67,10 @@ impl Succession {
     /// Takes into account that the leader's host can be a voter of the embedded store.
     #[must_use]
     pub fn with_voters(mut self, cluster: &Cluster, voters: &Voters) -> Self {
-        let Some(leader) = cluster.leader_name().filter(|_| !voters.is_empty()) else { return self };
+        if voters.is_empty() {
+            return self;
+        }
+        let Some(leader) = cluster.leader_name() else { return self };
         let up = || voters.iter().filter(|(_, is_up)| *is_up);
         let left = match cluster.raft_address_of(leader.as_str()) {
             Some(lost) => up().filter(|(address, _)| *address != lost).count(),

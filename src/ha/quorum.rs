@@ -150,7 +150,8 @@ impl Resolver {
     /// Writes the key. It requires more votes than `quorum` while fewer standbys have confirmed than a commit waits
     /// for.
     fn key(&mut self, quorum: i64, voters: NameSet) -> Done {
-        if quorum < 0 || quorum > 0 && quorum >= int(voters.len()) {
+        let exceeds_voters = quorum > 0 && quorum >= int(voters.len());
+        if quorum < 0 || exceeds_voters {
             return Err(Stop::Broken(format!("Quorum {quorum} of ({})", voters.joined())));
         }
         let (quorum, voters) = if self.goal.confirmed == 0 && self.state.voters.is_empty() {

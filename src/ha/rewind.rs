@@ -142,7 +142,7 @@ impl HistoryPoint {
     /// For two points in the same history.
     #[must_use]
     pub fn is_at_or_before(self, other: Self) -> bool {
-        self.timeline < other.timeline || self.timeline == other.timeline && self.lsn <= other.lsn
+        (self.timeline, self.lsn) <= (other.timeline, other.lsn)
     }
 }
 
@@ -175,7 +175,9 @@ pub fn history_excerpt(local: Timeline, lines: &[(Timeline, Lsn)]) -> String {
     let end = if at + 4 >= lines.len() { lines.len() } else { at + 2 };
     let show = |(timeline, lsn): &(Timeline, Lsn)| format!("{timeline}\t{lsn}");
     let mut shown: Vec<String> = lines.iter().take(end).skip(at.saturating_sub(3)).map(show).collect();
-    if let Some(last) = lines.last().filter(|_| end < lines.len()) {
+    if let Some(last) = lines.last()
+        && end < lines.len()
+    {
         shown.extend(["...".to_owned(), show(last)]);
     }
     shown.join("\n")

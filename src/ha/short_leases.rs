@@ -18,7 +18,8 @@ pub fn own_obstacle(store: &str, watchdog: &WatchdogReport) -> Option<String> {
         return Some(format!("they require the DCS to be {}, not {store}", STORES.join(" or ")));
     }
     // A device counts in whole seconds, and would reset the machine for each late renewal.
-    let uses_device = watchdog.resets || watchdog.wanted && watchdog.guard == GuardState::Off;
+    let replaces_guard = watchdog.wanted && watchdog.guard == GuardState::Off;
+    let uses_device = watchdog.resets || replaces_guard;
     uses_device.then(|| "this member does not use the guard (watchdog.driver: guard)".to_owned())
 }
 
@@ -35,7 +36,10 @@ pub fn obstacle(cluster: &Cluster, me: &str, store: &str, watchdog: &WatchdogRep
 #[must_use]
 pub fn ttl_in_force(cluster: &Cluster, global: &Global) -> Duration {
     let supported = cluster.members.iter().all(|member| member.data.short_leases.is_some());
-    global.short_leases.filter(|_| supported).map_or(global.ttl, |timing| timing.ttl)
+    match global.short_leases {
+        Some(timing) if supported => timing.ttl,
+        _ => global.ttl,
+    }
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ fn expected_active(node: Node<'_>, member: &Member) -> bool {
 /// member's own position.
 fn member_position(node: Node<'_>, member: &Member, slot: &str) -> Option<Lsn> {
     let cascades = member.data.tags.replicatefrom().is_some() || leader_is_old(node.cluster);
-    let own = member.data.xlog_location.filter(|_| cascades);
+    let own = if cascades { member.data.xlog_location } else { None };
     published(node.cluster, slot).max(own).filter(|lsn| lsn.0 > 0)
 }
 

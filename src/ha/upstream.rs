@@ -25,7 +25,7 @@ pub fn to_member(member: &Member, view: &View) -> Option<Upstream> {
 pub fn to_remote(view: &View) -> Option<Upstream> {
     let section = view.global.standby_cluster.as_ref()?;
     let address = [("host", &section.host), ("port", &section.port)];
-    let slot = section.primary_slot_name.as_deref().filter(|_| view.global.use_slots);
+    let slot = if view.global.use_slots { section.primary_slot_name.as_deref() } else { None };
     let mut recovery = archive(view);
     recovery.extend(given([("recovery_min_apply_delay", &section.recovery_min_apply_delay)]));
     let conn = given(address).collect();

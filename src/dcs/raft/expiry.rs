@@ -8,18 +8,20 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 pub(super) async fn expiries(core: &Core) -> Infallible {
-    let mut news = (core.replica.bell(), core.raft.server_metrics(), core.touch.times());
+    let mut applied = core.replica.bell();
+    let mut leadership = core.raft.server_metrics();
+    let mut majority = core.touch.times();
     loop {
         core.until_leader().await;
-        news.0.mark_unchanged();
-        news.1.mark_unchanged();
-        news.2.mark_unchanged();
+        applied.mark_unchanged();
+        leadership.mark_unchanged();
+        majority.mark_unchanged();
         let overdue = core.replica.overdue();
         let mut wait = Duration::MAX;
-        let time_limit =
+        let grace_left =
             core.touch.back().map_or(Duration::ZERO, |back| (back + core.options.grace()).since(core.clock.mono()));
-        if !time_limit.is_zero() {
-            wait = time_limit;
+        if !grace_left.is_zero() {
+            wait = grace_left;
         } else if overdue.is_empty() {
             if let Some(next) = core.replica.next_deadline() {
                 wait = next.since(core.clock.mono());
@@ -31,11 +33,10 @@ pub(super) async fn expiries(core: &Core) -> Infallible {
             drop(timeout(core.options.election.1, core.raft.client_write(command)).await);
             wait = core.options.heartbeat;
         }
-        let (bell, leader, touch) = (news.0.changed(), news.1.changed(), news.2.changed());
         tokio::select! {
-            Ok(()) = bell => {}
-            Ok(()) = leader => {}
-            Ok(()) = touch => {}
+            Ok(()) = applied.changed() => {}
+            Ok(()) = leadership.changed() => {}
+            Ok(()) = majority.changed() => {}
             () = sleep(wait) => {}
         }
     }

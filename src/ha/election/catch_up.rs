@@ -60,14 +60,18 @@ impl Election<'_> {
         if matches!(result.choice, Choice::Wait { .. }) || self.answers.iter().any(PeerStatus::is_primary) {
             return false;
         }
-        elapsed >= self.global.loop_wait || result.choice == Choice::Nobody && self.mode() != SynchronousMode::Off
+        let lacks_sync_candidate = result.choice == Choice::Nobody && self.mode() != SynchronousMode::Off;
+        elapsed >= self.global.loop_wait || lacks_sync_candidate
     }
 
     /// The answer of this member once it has the WAL of its source.
     fn caught_up(&self, peer: &PeerStatus, result: &ElectionResult) -> PeerStatus {
         let name = result.candidate(&peer.name).and_then(|candidate| candidate.source.as_ref());
         let source = self.answers.iter().find(|other| Some(&other.name) == name);
-        let Some(source) = source.filter(|_| !peer.tags.nostream()) else { return peer.clone() };
+        if peer.tags.nostream() {
+            return peer.clone();
+        }
+        let Some(source) = source else { return peer.clone() };
         PeerStatus {
             position: source.position,
             received: source.received,

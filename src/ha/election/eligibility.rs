@@ -52,7 +52,7 @@ impl Election<'_> {
             self.is_in_sync_key(entry)?;
         }
         // After a request the leader shuts down cleanly, which sends the WAL up to the confirmed position and beyond.
-        let confirmed = self.confirmed().filter(|_| self.request.is_none());
+        let confirmed = if self.request.is_none() { self.confirmed() } else { None };
         self.has_confirmed_wal(entry, all, confirmed)?;
         // A member that keeps its diverged data never catches up, and a manual failover is the way to continue from it.
         if reached.is_none() && !(is_forced && self.may_keep_its_data(entry)) {
@@ -150,7 +150,7 @@ impl Election<'_> {
     /// How far this member has the WAL of the last leader.
     pub(super) fn shared_with_leader(&self, entry: &Entry<'_>) -> Lsn {
         let Some(at) = entry.position else { return entry.peer.position };
-        let switch_point = self.cluster.unpublished_switch_point().filter(|_| at.branch == Branch::Published);
+        let switch_point = if at.branch == Branch::Published { self.cluster.unpublished_switch_point() } else { None };
         switch_point.map_or(at.lsn, |lsn| lsn.min(at.lsn))
     }
 

@@ -46,7 +46,8 @@ impl<'a> Request<'a> {
     #[must_use]
     pub fn selects(self, peer: &PeerStatus) -> bool {
         let name = Some(peer.name.as_str());
-        self.candidate == name || self.site.is_some() && self.site == peer.site.as_deref() && self.leader != name
+        let is_in_site = self.site.is_some() && self.site == peer.site.as_deref() && self.leader != name;
+        self.candidate == name || is_in_site
     }
 
     /// `switchover` or `manual failover`, as in the log.
@@ -190,11 +191,12 @@ impl<'a> Election<'a> {
     fn entries(&self) -> Vec<Entry<'a>> {
         let lineage = self.cluster.lineage();
         let locate = |peer: &PeerStatus| match self.global.standby_cluster {
+            _ if !peer.reachable => None,
             // The timelines of a standby cluster are created by the remote cluster, and `history` is not written.
             Some(_) => Some(WalPosition { branch: Branch::Published, lsn: peer.position }),
             None => lineage.locate_member(peer),
         };
-        let entry = |peer| Entry { peer, position: locate(peer).filter(|_| peer.reachable) };
+        let entry = |peer| Entry { peer, position: locate(peer) };
         let mut entries: Vec<Entry<'a>> = self.answers.iter().map(entry).collect();
         let known = entries.iter().filter_map(|entry| entry.position).filter(|at| at.branch != Branch::Unknown);
         let best = known.max_by(|a, b| a.compare(*b)).map_or(Branch::Published, |at| at.branch);
@@ -275,7 +277,8 @@ impl<'a> Election<'a> {
         let is_vacancy = matches!(self.occasion, Occasion::Vacancy { .. });
         // A leader steps down for the requested candidate or not at all.
         let is_selective = self.request.is_some_and(|r| r.candidate.or(r.site).is_some());
-        let only_requested = self.global.pause || !is_vacancy && is_selective;
+        let is_selective_handover = !is_vacancy && is_selective;
+        let only_requested = self.global.pause || is_selective_handover;
         // The member that a request prefers may answer its peers and still be unable to reach the DCS.
         let is_overdue = is_vacancy && self.left_of(self.global.usual_ttl()).is_none();
         let is_absent = is_overdue && self.cluster.member(&entry.peer.name).is_none();
@@ -301,7 +304,8 @@ impl<'a> Election<'a> {
         match rival.compare(entry)? {
             Ordering::Greater if rival.is_on_reserved_timeline() && !entry.is_on_reserved_timeline() => {
                 let has_time = self.left_of(self.global.primary_start_timeout).is_some();
-                (is_synchronous && !is_former || has_time).then_some(Verdict::OnOlderTimeline { member })
+                let may_have_confirmed = is_synchronous && !is_former;
+                (may_have_confirmed || has_time).then_some(Verdict::OnOlderTimeline { member })
             }
             Ordering::Greater if is_synchronous && is_former && rival.shares_history(entry) => None,
             Ordering::Greater => {
@@ -329,7 +333,8 @@ impl<'a> Election<'a> {
         let (peer, theirs) = (other.peer, other.peer.evidence());
         let is_unrecorded = theirs > Some(self.cluster.lineage().highest()) && self.global.standby_cluster.is_none();
         let was_followed = winner.is_on_unproven_timeline() && winner.peer.wal_end().timeline() == theirs;
-        let is_starting = !peer.reachable || peer.replays_own_wal && peer.name != winner.peer.name;
+        let still_replays = peer.replays_own_wal && peer.name != winner.peer.name;
+        let is_starting = !peer.reachable || still_replays;
         is_starting && is_unrecorded && (was_followed || peer.role == Some(Role::Demoted))
     }
 

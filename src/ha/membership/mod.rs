@@ -47,7 +47,8 @@ pub enum Task {
 pub fn operation(cluster: &Cluster) -> Option<&Operation> {
     let is_ours =
         |operation: &&Operation| matches!(operation.kind, OperationKind::Rotate(_) | OperationKind::Remove(_));
-    cluster.running_operation().filter(is_ours).filter(|_| !global(cluster).pause)
+    let running = cluster.running_operation().filter(is_ours)?;
+    (!global(cluster).pause).then_some(running)
 }
 
 fn global(cluster: &Cluster) -> Global {
@@ -128,7 +129,10 @@ fn published(membership: &Membership, own: &Enrolled, me: &Me) -> Option<Members
 #[must_use]
 pub fn orders(membership: &Membership, now: Wall) -> Vec<Order> {
     let mut orders = Vec::new();
-    for (name, member) in membership.members.iter().filter(|_| membership.authority.is_some()) {
+    if membership.authority.is_none() {
+        return orders;
+    }
+    for (name, member) in &membership.members {
         let names = membership.names_for(member);
         let is_due = |it: &Certificate| it.names != names || it.expires_at.duration_since(now) < RENEW_BEFORE;
         if is_due(&member.certificate) {

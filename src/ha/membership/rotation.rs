@@ -36,7 +36,8 @@ pub(super) fn step(membership: &Membership, operation: &Operation, rotate: &Rota
     let rotation = membership.rotation.as_ref();
     let is_late = |member: &Enrolled| {
         let needs_certificate = rotation.is_some_and(|it| it.what != Rotated::Passwords && it.phase != Phase::Retire);
-        member.applied != membership.version || needs_certificate && member.next_certificate.is_none()
+        let lacks_certificate = needs_certificate && member.next_certificate.is_none();
+        member.applied != membership.version || lacks_certificate
     };
     let late: Vec<&str> =
         membership.members.iter().filter(|(_, m)| is_late(m)).map(|(name, _)| name.as_str()).collect();

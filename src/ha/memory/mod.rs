@@ -97,13 +97,13 @@ impl Memory {
     /// lease lasts longer, so that the fence does not act early.
     #[must_use]
     pub fn shown_lease(&self) -> Option<Mono> {
-        self.leads_until().filter(|_| self.demotion.is_none())
+        if self.demotion.is_none() { self.leads_until() } else { None }
     }
 
     /// Until when failsafe mode is reported as active for this primary.
     #[must_use]
     pub fn shown_failsafe(&self) -> Option<Mono> {
-        self.failsafe.until.filter(|_| self.demotion.is_none())
+        if self.demotion.is_none() { self.failsafe.until } else { None }
     }
 
     /// Records the right to lead that an outcome gives, if any.

@@ -93,8 +93,8 @@ impl StartEvent {
     #[must_use]
     pub fn of_standby(before: Role, role: Role, joined: bool) -> Self {
         let standbys = [Role::Replica, Role::StandbyLeader];
-        let change = matches!(before, Role::Primary | Role::Promoted | Role::Demoted)
-            || before != role && standbys.contains(&before) && standbys.contains(&role);
+        let is_other_standby_role = before != role && standbys.contains(&before) && standbys.contains(&role);
+        let change = matches!(before, Role::Primary | Role::Promoted | Role::Demoted) || is_other_standby_role;
         if change && joined { Self::RoleChange(role) } else { Self::Start }
     }
 }

@@ -156,8 +156,9 @@ pub enum Action {
 /// The reason for a refusal, with its remedy.
 pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, Refusal> {
     let is_open = |last: &&Operation| {
-        last.is_running()
-            || action == Action::Abort && last.upgrade().is_some_and(|it| upgrade::is_stranded(cluster, it))
+        let aborts_stranded =
+            action == Action::Abort && last.upgrade().is_some_and(|it| upgrade::is_stranded(cluster, it));
+        last.is_running() || aborts_stranded
     };
     let mut next = cluster.operation.as_deref().filter(is_open).ok_or(Refusal::Idle)?.clone();
     if let Some(restore) = next.restore() {

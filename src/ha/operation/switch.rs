@@ -56,7 +56,11 @@ pub(super) fn plan(
         leader: leader.to_owned(),
         slot: wish.slot.clone(),
         adds_slot: remote.is_some() && wish.slot.as_ref().is_some_and(|slot| !global.slots.contains_key(slot)),
-        old_slot: remote.and_then(|it| it.primary_slot_name.as_deref()).filter(|_| global.use_slots).map(slot_name),
+        old_slot: if global.use_slots {
+            remote.and_then(|it| it.primary_slot_name.as_deref()).map(slot_name)
+        } else {
+            None
+        },
         position: None,
         stop: None,
     })

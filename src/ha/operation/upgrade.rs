@@ -84,7 +84,7 @@ fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Res
         (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover(), is_behind)
     };
     let possible = all.iter().rev().filter(|member| can_commit_without(situation, &all, member.name.as_str()));
-    let best = possible.min_by_key(|member| drawbacks(member)).filter(|_| all.len() >= 2);
+    let best = if all.len() >= 2 { possible.min_by_key(|member| drawbacks(member)) } else { None };
     Ok(best.map(|member| member.name.to_string()))
 }
 

@@ -107,7 +107,8 @@ pub(super) fn ancestors(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Opt
 pub(super) fn origin(cycle: &mut Cycle<'_>) -> Result<TimelineOrigin, Stop> {
     let lineage = cycle.cluster.lineage();
     let has_identities = lineage.published().is_some_and(|current| !current.starts.is_empty());
-    if !has_identities && lineage.promoted_by_hand(cycle.me()).is_none() || cycle.in_standby_cluster() {
+    let lacks_evidence = !has_identities && lineage.promoted_by_hand(cycle.me()).is_none();
+    if lacks_evidence || cycle.in_standby_cluster() {
         return Ok(TimelineOrigin::Unknown);
     }
     let own = identity(cycle)?;

@@ -132,7 +132,8 @@ fn watch_progress(cycle: &mut Cycle<'_>) {
         cycle.memory.archive.streamed_at = None;
     }
     if let Some(until) = cycle.memory.archive.closed_until {
-        let stays_closed = now < until || cycle.is_promoting() && !cycle.facts.unlocked;
+        let promotion_runs = cycle.is_promoting() && !cycle.facts.unlocked;
+        let stays_closed = now < until || promotion_runs;
         if stays_closed {
             return cycle.wake_within(TIMEOUT);
         }
@@ -167,7 +168,8 @@ fn watch_progress(cycle: &mut Cycle<'_>) {
 /// The state of a standby that should start, stream or be promoted, and does not stream.
 fn stall(cycle: &Cycle<'_>) -> Option<ArchiveStall> {
     let (view, leader) = (cycle.view, cycle.facts.leader.clone());
-    if cycle.in_standby_cluster() || view.me.tags.nostream() && !cycle.facts.has_lock {
+    let reads_only_archive = view.me.tags.nostream() && !cycle.facts.has_lock;
+    if cycle.in_standby_cluster() || reads_only_archive {
         return None;
     }
     let facts = &view.server.facts;

@@ -66,7 +66,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     }
     if !applies(cycle) {
         // It remains a voter in maintenance mode: another member can see the end of that first.
-        let waiting_since = cycle.memory.attachment.waiting_since.filter(|_| cycle.facts.paused);
+        let waiting_since = if cycle.facts.paused { cycle.memory.attachment.waiting_since } else { None };
         cycle.memory.attachment = Attachment { waiting_since, ..Attachment::default() };
     } else if cycle.memory.attachment.holder.as_ref().map(|(name, _)| name) != cycle.facts.leader.as_ref() {
         let holder = cycle.facts.leader.clone().map(|name| (name, cycle.view.now));
@@ -239,7 +239,7 @@ fn published_wal(cycle: &Cycle<'_>) -> Option<SenderWal> {
     let is_current = is_publisher && !lineage.is_history_pending() && writes_to(leader, Some(timeline));
     let lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
     let history = lines.map(|line| (line.timeline, line.lsn)).collect();
-    Some(SenderWal { timeline, lsn: leader.data.xlog_location?, history }).filter(|_| is_current)
+    is_current.then_some(SenderWal { timeline, lsn: leader.data.xlog_location?, history })
 }
 
 /// For a server that cannot report the end of its WAL. It may need WAL from the leader to accept connections.
@@ -262,11 +262,11 @@ fn check_files(cycle: &mut Cycle<'_>, sender: &SenderWal, timeline: Timeline, li
 fn own_wal(cycle: &Cycle<'_>, status: Option<&NodeStatus>) -> (Option<Timeline>, Option<WalEnd>) {
     if let Some(status) = status {
         let end = ancestry::own_end(cycle, status);
-        return (end.timeline(), Some(end).filter(|_| !status.replays_own_wal));
+        return (end.timeline(), (!status.replays_own_wal).then_some(end));
     }
     let Some(control) = &cycle.view.server.facts.control else { return (None, None) };
     let (timeline, lsn) =
         (Some(control.timeline.max(control.min_recovery_timeline)), Lsn(control.checkpoint_lsn.0 + 1));
     let end = WalEnd { timeline, start: None, received: lsn, replayed: lsn };
-    (timeline, Some(end).filter(|_| control.state == ControlState::ShutDown))
+    (timeline, (control.state == ControlState::ShutDown).then_some(end))
 }

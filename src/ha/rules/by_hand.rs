@@ -57,8 +57,8 @@ fn forget_replaced_data(cycle: &mut Cycle<'_>) {
 fn remember_primary(cycle: &mut Cycle<'_>) {
     use ControlState::{InCrashRecovery, InProduction, ShutDown, ShuttingDown};
     let (facts, known) = (&cycle.view.server.facts, &mut cycle.memory.repair.primary_timeline);
-    let stopped =
-        facts.control.as_ref().filter(|_| !cycle.facts.running && !facts.recovery_files && !facts.backup_label);
+    let is_stopped_primary = !cycle.facts.running && !facts.recovery_files && !facts.backup_label;
+    let stopped = if is_stopped_primary { facts.control.as_ref() } else { None };
     match (&cycle.view.status, stopped) {
         (Some(status), _) if !status.in_recovery => *known = Some(status.timeline),
         (Some(status), _) if status.is_streaming() && status.wal_end().timeline() != *known => *known = None,

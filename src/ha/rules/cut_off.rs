@@ -20,9 +20,10 @@ pub(super) fn hold_commits(cycle: &mut Cycle<'_>) {
     let Some(status) = view.status.as_ref().filter(|s| !s.in_recovery && s.synchronous_standby_names.is_empty()) else {
         return;
     };
-    let Some(cluster) = cycle.memory.last_led.clone().filter(|_| sync::mode(cycle) == SynchronousMode::Off) else {
+    if sync::mode(cycle) != SynchronousMode::Off {
         return;
-    };
+    }
+    let Some(cluster) = cycle.memory.last_led.clone() else { return };
     let renamed = Changed::of(&cluster, cycle.facts.version);
     let (me, version) = (cycle.me(), cycle.facts.version);
     let context = Context { cluster: &cluster, global: &view.global, version, me, now: view.now };

@@ -34,7 +34,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 fn abandoned(cycle: &Cycle<'_>) -> Option<Unfinished> {
     let is_cluster = cycle.cluster.system_id().is_some_and(|theirs| cycle.facts.system_id == Some(theirs));
     let in_use = is_cluster || cycle.facts.has_lock || cycle.facts.paused;
-    cycle.view.server.facts.unfinished.filter(|_| !in_use)
+    if in_use { None } else { cycle.view.server.facts.unfinished }
 }
 
 /// A directory that clients may have written to is moved aside instead of removed, as after a failed bootstrap.

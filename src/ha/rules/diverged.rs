@@ -40,9 +40,10 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
 /// Runs a pending check if possible. Returns whether it has found a divergence that will be repaired.
 pub(super) fn is_found_now(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let is_due = cycle.memory.rewind == RewindState::Check && cycle.facts.can_repair;
-    let Some((leader, to_leader)) = upstream::to_compare(cycle.view, &cycle.cluster).filter(|_| is_due) else {
+    if !is_due {
         return Ok(false);
-    };
+    }
+    let Some((leader, to_leader)) = upstream::to_compare(cycle.view, &cycle.cluster) else { return Ok(false) };
     check(cycle, leader.as_ref(), &to_leader)?;
     Ok(cycle.memory.rewind == RewindState::Need)
 }
@@ -75,12 +76,14 @@ pub(super) fn arm_by_lineage(cycle: &mut Cycle<'_>) {
 /// does not respond.
 pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
     let status = cycle.view.status.as_ref();
-    if cycle.view.cluster.is_err() || cycle.facts.running && status.is_none() {
+    let is_unresponsive = cycle.facts.running && status.is_none();
+    if cycle.view.cluster.is_err() || is_unresponsive {
         return;
     }
     let streams = status.is_some_and(NodeStatus::is_streaming);
     let rewind = cycle.memory.rewind;
-    let is_known = matches!(rewind, RewindState::Twin | RewindState::Kept) || rewind == RewindState::Need && !streams;
+    let awaits_rewind = rewind == RewindState::Need && !streams;
+    let is_known = matches!(rewind, RewindState::Twin | RewindState::Kept) || awaits_rewind;
     if !cycle.facts.is_primary && (is_known || is_off_lineage(cycle)) {
         cycle.memory.repair.replication_fault = Some(ReplicationFault::Diverged);
     } else {
@@ -92,7 +95,10 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
 pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Rule> {
     let (server, global) = (&cycle.view.server, &cycle.view.global);
     let is_unknown = global.use_pg_rewind && cycle.facts.rewindable && server.pg_rewind_works.is_none();
-    cycle.facts.leader.as_ref().filter(|_| is_unknown && !cycle.facts.has_lock && !server.facts.recovery_files)?;
+    let other_leads = cycle.facts.leader.is_some() && !cycle.facts.has_lock;
+    if !is_unknown || !other_leads || server.facts.recovery_files {
+        return None;
+    }
     let until = Some(server.state_since + global.retry_timeout).filter(|until| *until > cycle.view.now)?;
     cycle.info("Waiting for the check of whether pg_rewind can be executed");
     cycle.wake_at(until);

@@ -71,8 +71,9 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
     }
     // A member whose clock is behind the leader's must also see the request as due.
     if key.scheduled_at.is_some() || candidate != key.candidate {
-        let (leader, site, expect) = (key.leader, key.site.filter(|_| candidate == key.candidate), Some(key.revision));
-        cycle.tail(Command::WriteFailover { leader, candidate, site, scheduled_at: None, expect });
+        let site = if candidate == key.candidate { key.site } else { None };
+        let expect = Some(key.revision);
+        cycle.tail(Command::WriteFailover { leader: key.leader, candidate, site, scheduled_at: None, expect });
     }
     Ok(rule)
 }
@@ -102,7 +103,8 @@ fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> R
     }
     // A holder that is not promoted yet, as after a cancelled switchover, writes no shutdown checkpoint to wait for.
     let has_final_position = key.leader.is_some() && !cycle.facts.is_primary && !cycle.in_standby_cluster();
-    let reached = cycle.view.status.as_ref().filter(|_| has_final_position).map(|status| status.wal_end().received);
+    let reached =
+        if has_final_position { cycle.view.status.as_ref().map(|status| status.wal_end().received) } else { None };
     if let Some(leader) = key.leader.as_deref().filter(|leader| *leader != me) {
         cycle.warn(format!("{action}: leader name does not match: {leader} != {me}"));
     } else if candidate == Some(me) {

@@ -111,7 +111,8 @@ pub(super) fn end(cycle: &mut Cycle<'_>) {
 /// `None`: it must step down.
 pub(super) fn round(cycle: &mut Cycle<'_>) -> Maybe {
     let view = cycle.view;
-    let leads = cycle.facts.is_leader || view.cluster.is_ok() && cycle.facts.has_lock;
+    let has_read_own_lock = view.cluster.is_ok() && cycle.facts.has_lock;
+    let leads = cycle.facts.is_leader || has_read_own_lock;
     let map = cycle.memory.failsafe.members.as_ref().filter(|map| map.contains_key(cycle.me()));
     if !view.global.failsafe_mode {
         return Ok(None);
@@ -176,9 +177,11 @@ fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>
 /// Whether this standby may take the lock, because no primary can be relying on consent from an earlier agent process
 /// of this member.
 pub(super) fn may_race(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> bool {
-    let map = cycle.cluster.failsafe.as_ref().filter(|_| cycle.view.global.failsafe_mode);
-    let until = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now);
-    let Some((map, until)) = map.zip(until) else { return true };
+    if !cycle.view.global.failsafe_mode {
+        return true;
+    }
+    let Some(map) = cycle.cluster.failsafe.as_ref() else { return true };
+    let Some(until) = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now) else { return true };
     let is_suspect = |peer: &&PeerStatus| map.contains_key(&peer.name) && may_be_primary(&cycle.cluster, &peer.name);
     let Some(peer) = answers.iter().filter(is_suspect).find(|peer| !peer.reachable) else { return true };
     cycle.info(format!(

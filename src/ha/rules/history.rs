@@ -10,13 +10,13 @@ use crate::ha::cycle::{Cycle, Stop};
 pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(), Stop> {
     let (stored, timeline) = (cycle.cluster.history.clone().unwrap_or_default(), status.timeline);
     let lineage = cycle.cluster.lineage();
-    let published = lineage.published().filter(|_| !lineage.is_history_pending());
+    let published = if lineage.is_history_pending() { None } else { lineage.published() };
     let is_mine =
         published.map(|current| current.timeline == timeline && !lineage.origin(status.wal_end(), None).is_foreign());
     let is_complete = stored.lines.last().is_some_and(|line| line.timestamp.is_some() && line.new_leader.is_some());
     let changed = match timeline.0 {
         0 => return Ok(()),
-        1 => Some(History::default()).filter(|_| !stored.lines.is_empty()),
+        1 => (!stored.lines.is_empty()).then(History::default),
         _ if is_mine == Some(true) && is_complete => None,
         _ => {
             let local = match cycle.ask(call::read_history(timeline))? {

@@ -125,7 +125,10 @@ fn rewound(cycle: &mut Cycle<'_>, result: &JobResult) {
 /// `backup_label`.
 fn is_left_on_newer_timeline(cycle: &Cycle<'_>) -> bool {
     let facts = &cycle.view.server.facts;
-    let Some(control) = facts.control.as_ref().filter(|_| !facts.backup_label) else { return false };
+    if facts.backup_label {
+        return false;
+    }
+    let Some(control) = facts.control.as_ref() else { return false };
     // A leader that has yet to promote still publishes its old timeline.
     let is_primary = cycle.cluster.leader_member().is_some_and(|leader| leader.data.role == Some(Role::Primary));
     is_primary

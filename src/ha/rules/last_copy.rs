@@ -130,7 +130,10 @@ pub(super) enum Protection {
 
 /// This depends on the DCS and the data directory, so it outlasts the agent, and ends when the data is replaced.
 pub(super) fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, Stop> {
-    let Some(own) = own_timeline(cycle).filter(|_| !by_hand::is_replacing(cycle)) else { return Ok(Protection::None) };
+    if by_hand::is_replacing(cycle) {
+        return Ok(Protection::None);
+    }
+    let Some(own) = own_timeline(cycle) else { return Ok(Protection::None) };
     let unverified = unverified_timeline(cycle);
     let has_reason =
         unverified.is_some() || unverified_until(cycle).is_some() || former_primary::by_hand(cycle).is_some();
@@ -155,7 +158,10 @@ pub(super) fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
 /// `None` for a copy of another server, which needs that server's WAL, and in a standby cluster.
 fn own_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
     let facts = &cycle.view.server.facts;
-    let control = facts.control.as_ref().filter(|_| !facts.backup_label && !cycle.in_standby_cluster())?;
+    if facts.backup_label || cycle.in_standby_cluster() {
+        return None;
+    }
+    let control = facts.control.as_ref()?;
     let on_disk = control.timeline.max(control.min_recovery_timeline);
     let running = cycle.view.status.as_ref().and_then(|status| status.wal_end().timeline());
     Some(running.map_or(on_disk, |running| running.max(on_disk)))

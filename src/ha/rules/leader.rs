@@ -51,7 +51,10 @@ fn lead_standby_cluster(cycle: &mut Cycle<'_>) -> Step {
     cycle.memory.promotion.pre_promote_failed = false;
     let leads = cycle.role == Role::StandbyLeader;
     // The key is from a time with a primary. After a promotion it would vouch for standbys that lack later commits.
-    if let Some(revision) = cycle.cluster.sync.revision.filter(|_| leads && cycle.cluster.sync.leader.is_some()) {
+    if let Some(revision) = cycle.cluster.sync.revision
+        && leads
+        && cycle.cluster.sync.leader.is_some()
+    {
         cycle.tail(Command::DeleteSync(revision));
     }
     if leads {

@@ -11,12 +11,15 @@ use crate::ha::{Cause, Rule};
 /// The bytes of WAL that crash recovery of this primary has to replay, up to its last published position.
 fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
     let facts = &cycle.view.server.facts;
-    let control = facts.control.as_ref().filter(|_| cycle.role == Role::Primary && !facts.recovery_files)?;
+    if cycle.role != Role::Primary || facts.recovery_files {
+        return None;
+    }
+    let control = facts.control.as_ref()?;
     // A server that runs normally is "in production" too, and a busy one can miss a probe.
     let is_out_of_service = !cycle.facts.running || cycle.view.server.readiness == Readiness::Rejecting;
     let has_crashed =
         is_out_of_service && matches!(control.state, ControlState::InProduction | ControlState::InCrashRecovery);
-    cycle.cluster.status.optime?.0.checked_sub(control.redo_lsn.0).filter(|_| has_crashed)
+    if has_crashed { cycle.cluster.status.optime?.0.checked_sub(control.redo_lsn.0) } else { None }
 }
 
 /// For the holder of a renewed lock, whose server is down or has just begun its recovery.
@@ -26,7 +29,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         && sync.leader.as_deref() == Some(cycle.me())
         && !sync.sync_standby.is_empty()
         && !cycle.in_standby_cluster();
-    let limit = global.maximum_wal_on_crash_recovery.filter(|_| is_synchronous);
+    let limit = if is_synchronous { global.maximum_wal_on_crash_recovery } else { None };
     let Some((own, limit)) = own_backlog(cycle).zip(limit).filter(|(own, limit)| own > limit) else { return Ok(None) };
     let candidates::Survey { answers, successors, .. } = candidates::survey(cycle, None)?;
     if successors.is_empty() {

@@ -72,7 +72,7 @@ fn positions(cycle: &mut Cycle<'_>, status: &NodeStatus, data: &mut MemberData) 
     data.replication_state = replication_state(cycle, status).map(str::to_owned);
     let received = status.receiver.as_ref().map(|r| r.timeline).filter(|t| t.0 > 0);
     // The control file lags by a restartpoint.
-    let control = status.control_timeline.filter(|_| cycle.role == Role::StandbyLeader);
+    let control = if cycle.role == Role::StandbyLeader { status.control_timeline } else { None };
     let known = cycle.memory.last_timeline.filter(|t| t.0 > 0);
     let timeline: Option<Timeline> = received.or(control.max(known));
     if timeline.is_some() {

@@ -65,7 +65,10 @@ pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
 
 /// The upstream member and the local position, if that member is running and ahead while this standby is not streaming.
 fn stalled(cycle: &Cycle<'_>) -> Option<(Upstream, Lsn)> {
-    let position = waiting_position(cycle).filter(|_| cycle.facts.version_at_least(100_000))?;
+    if !cycle.facts.version_at_least(100_000) {
+        return None;
+    }
+    let position = waiting_position(cycle)?;
     if cycle.job.is_some() || cycle.facts.has_lock || is_diverged(cycle) {
         return None;
     }
@@ -80,7 +83,10 @@ fn waiting_position(cycle: &Cycle<'_>) -> Option<Lsn> {
     let Some(status) = &cycle.view.status else {
         // After pg_rewind, the server accepts no connections until it has replayed all WAL since the last common checkpoint.
         let facts = &cycle.view.server.facts;
-        let control = facts.control.as_ref().filter(|_| cycle.facts.starting && facts.recovery_files)?;
+        if !cycle.facts.starting || !facts.recovery_files {
+            return None;
+        }
+        let control = facts.control.as_ref()?;
         return control.min_recovery_lsn.0.checked_sub(1).map(Lsn);
     };
     // `receive_lsn` is set by the first attempt to stream, to the start of the segment that is needed.

@@ -27,8 +27,10 @@ pub(super) fn stopped(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.release(None)?;
         return Ok(Some(Rule::PausedReleasedNotRunning));
     }
-    let rewind = cycle.memory.rewind;
-    let ours = cycle.memory.pause.has_switched_over;
-    let hopeful = rewind == RewindState::Success || rewind.is_needed() && cycle.facts.can_repair;
-    Ok(if ours && hopeful { None } else { Some(Rule::PausedNotRunning) })
+    if !cycle.memory.pause.has_switched_over {
+        return Ok(Some(Rule::PausedNotRunning));
+    }
+    let is_rewound = cycle.memory.rewind == RewindState::Success;
+    let awaits_repair = cycle.memory.rewind.is_needed() && cycle.facts.can_repair;
+    Ok(if is_rewound || awaits_repair { None } else { Some(Rule::PausedNotRunning) })
 }

@@ -128,7 +128,7 @@ fn status_on_earlier_timeline(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Res
 
 /// The timeline of the standby's last restartpoint. From PostgreSQL 10 on, `timeline_start` reports any later one.
 pub(super) fn checkpoint_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
-    cycle.view.status.as_ref()?.control_timeline.filter(|_| cycle.facts.version_at_least(100_000))
+    if cycle.facts.version_at_least(100_000) { cycle.view.status.as_ref()?.control_timeline } else { None }
 }
 
 /// A primary has written on since its status was read, so its standbys can seem to be ahead of it. Only a position that
@@ -152,7 +152,8 @@ fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) 
     let seen = peers.iter().filter_map(PeerStatus::evidence).max().max(Some(cycle.facts.cluster_timeline));
     let remembered = cycle.memory.last_timeline.filter(|timeline| Some(*timeline) >= newest_timeline);
     let mut timeline = end.timeline().or(remembered);
-    let is_in_doubt = timeline < seen.filter(|seen| seen.0 > 1) || timeline.is_none() && view.global.check_timeline;
+    let is_required = timeline.is_none() && view.global.check_timeline;
+    let is_in_doubt = timeline < seen.filter(|seen| seen.0 > 1) || is_required;
     if status.in_recovery && is_in_doubt && !cycle.in_standby_cluster() {
         match cycle.ask(call::query_own_timeline())? {
             Ok(told) if told.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(told), Some(told)),

@@ -121,7 +121,7 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     };
     let replayed = status.replay_lsn.unwrap_or_default();
-    let before = cycle.memory.promotion.replay.filter(|_| !archive::is_fetching(cycle));
+    let before = if archive::is_fetching(cycle) { None } else { cycle.memory.promotion.replay };
     let replay = UnchangedLsn::observe(before, replayed, view.now);
     cycle.memory.promotion.replay = Some(replay);
     cycle.wake_within(CONFLICT_TIMEOUT);

@@ -88,7 +88,9 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
         cycle.info("backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily");
         return Ok(true);
     }
-    if facts.starting || !facts.is_primary && (facts.nofailover || facts.paused && !is_chosen) {
+    let awaits_operator = facts.paused && !is_chosen;
+    let stays_standby = !facts.is_primary && (facts.nofailover || awaits_operator);
+    if facts.starting || stays_standby {
         return Ok(true);
     }
     if facts.paused {
@@ -185,7 +187,7 @@ fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Resu
     }
     election_log::unfenced(cycle, &name);
     // In maintenance mode no guard is armed and the operator is responsible for the server, as in Patroni.
-    cycle.memory.candidacy.unfenced_primary = Some(name).filter(|_| !was_paused);
+    cycle.memory.candidacy.unfenced_primary = (!was_paused).then_some(name);
     Ok(!was_paused)
 }
 
@@ -210,7 +212,8 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
 fn stand_back(cycle: &mut Cycle<'_>) -> Step {
     let is_requested = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
     // A requested candidate need not have the most WAL, and a `nofailover` member can be ahead of the winner.
-    if is_requested || cycle.facts.nofailover && !cycle.facts.paused {
+    let is_excluded = cycle.facts.nofailover && !cycle.facts.paused;
+    if is_requested || is_excluded {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
     }
     match cycle.facts.nofailover {
@@ -244,7 +247,10 @@ fn settle_request(cycle: &mut Cycle<'_>) {
         return;
     }
     let request = candidates::request(cycle).filter(|request| request.candidate.is_some() && !is_running);
-    if let Some(action) = request.filter(|_| is_primary && cycle.facts.paused).map(Request::action) {
+    if let Some(action) = request.map(Request::action)
+        && is_primary
+        && cycle.facts.paused
+    {
         cycle.warn(format!("{action}: removing failover key because failover candidate is not running"));
     } else if cycle.facts.paused && !cycle.in_standby_cluster() && key.leader.is_some() && key.candidate.is_some() {
         cycle.info("Updating failover key after acquiring leader lock...");

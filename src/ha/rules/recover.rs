@@ -63,7 +63,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(Some(rule));
     }
     log_control_data(cycle);
-    if let Some(moment) = diverged::too_early(cycle).filter(|_| !diverged::is_at_issue(cycle)) {
+    if let Some(moment) = diverged::too_early(cycle)
+        && !diverged::is_at_issue(cycle)
+    {
         cycle.wake_at(moment);
         return Ok(Some(Rule::FailedStart));
     }

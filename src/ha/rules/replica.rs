@@ -75,7 +75,9 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
     if adjust_recovery(cycle, whom.clone(), role)? {
         return Ok(followed);
     }
-    if let Some(own) = timeline_behind_leader(cycle).filter(|_| may_repair(cycle)) {
+    if let Some(own) = timeline_behind_leader(cycle)
+        && may_repair(cycle)
+    {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
         if let Some(rule) = diverged::repair(cycle)? {
             return Ok(rule);
@@ -105,9 +107,10 @@ fn may_repair(cycle: &Cycle<'_>) -> bool {
 /// A standby cluster detects a promotion in the remote cluster by the history file that arrives with the WAL.
 fn heed_remote_promotion(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let armed = cycle.memory.rewind.is_needed() || !cycle.facts.wants_repair;
-    let Some(timeline) = cycle.facts.leader_timeline.filter(|_| cycle.in_standby_cluster() && !armed) else {
+    if !cycle.in_standby_cluster() || armed {
         return Ok(());
-    };
+    }
+    let Some(timeline) = cycle.facts.leader_timeline else { return Ok(()) };
     let next = Timeline(timeline.0.saturating_add(1));
     if let Ok(history) = cycle.ask(call::read_history(next))?
         && !history.lines.is_empty()
@@ -149,7 +152,8 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     }
     let wanted = recovery.ok();
     let changes = wanted.is_some_and(|check| check.change);
-    if let Some(whom) = whom.as_deref().filter(|_| changes)
+    if let Some(whom) = whom.as_deref()
+        && changes
         && attachment::must_wait(cycle, whom)?
     {
         keep_or_become_replica(cycle);

@@ -118,9 +118,8 @@ fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: 
         Some("I am the leader, can not reinitialize".to_owned())
     } else {
         let memory = &cycle.memory;
-        busy(cycle).filter(|_| {
-            !force || memory.bootstrap.is_running || memory.demotion.is_some() || memory.operation.owns_server()
-        })
+        let must_finish = memory.bootstrap.is_running || memory.demotion.is_some() || memory.operation.owns_server();
+        if force && !must_finish { None } else { busy(cycle) }
     };
     if let Some(text) = refusal {
         cycle.answer(id, AnswerKind::NotDone, text);

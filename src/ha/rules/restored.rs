@@ -10,9 +10,10 @@ use crate::types::{Lsn, Timeline};
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     // A new agent does not know what happened to a server that it finds running.
     let is_new_agent = cycle.memory.candidacy.members_awaited.is_none();
+    let is_down = !cycle.facts.running && cycle.memory.takeover.is_none();
     if cycle.facts.running && (cycle.facts.is_primary || cycle.in_standby_cluster()) {
         cycle.memory.promotion.was_down = false;
-    } else if !cycle.facts.running && cycle.memory.takeover.is_none() || is_new_agent {
+    } else if is_down || is_new_agent {
         cycle.memory.promotion.was_down = true;
     }
 }
@@ -26,7 +27,10 @@ fn ask_members(cycle: &mut Cycle<'_>) -> Result<Vec<PeerStatus>, Stop> {
 /// A position that this stopped primary is known to have written, if its WAL ends before it.
 pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, Stop> {
     let facts = &cycle.view.server.facts;
-    let Some(control) = facts.control.as_ref().filter(|_| !cycle.in_standby_cluster()) else { return Ok(None) };
+    if cycle.in_standby_cluster() {
+        return Ok(None);
+    }
+    let Some(control) = facts.control.as_ref() else { return Ok(None) };
     // Until the next checkpoint, only the minimum recovery point and the history file show a promotion. But a failed
     // start as a standby can leave the history file of another member's promotion.
     let promoted_to =
@@ -68,8 +72,10 @@ pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery) {
         return Ok(None);
     }
-    let leader = cycle.cluster.leader_member().filter(|_| !cycle.facts.has_lock && !cycle.facts.running);
-    if let Some(leader) = leader.filter(|leader| leader.is_primary() && leader.is_running()) {
+    if !cycle.facts.has_lock
+        && !cycle.facts.running
+        && let Some(leader) = cycle.cluster.leader_member().filter(|leader| leader.is_primary() && leader.is_running())
+    {
         cycle.info(format!("Ignoring the recovery target ({target}), because {} is the primary", leader.name));
         return Ok(None);
     }

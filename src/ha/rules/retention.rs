@@ -64,7 +64,13 @@ fn confirmed(cycle: &Cycle<'_>) -> Option<Confirmed> {
     let before = published.filter(|at| at.timeline == status.timeline && !is_foreign(at)).map(|at| at.lsn);
     match needed.and_then(|at| positions.get(at).copied()) {
         Some(lsn) => Some(Confirmed { timeline: status.timeline, lsn: lsn.max(before.unwrap_or_default()) }),
-        None => withdrawn.filter(|_| published.as_ref().is_some_and(is_foreign)),
+        None => {
+            if published.as_ref().is_some_and(is_foreign) {
+                withdrawn
+            } else {
+                None
+            }
+        }
     }
 }
 

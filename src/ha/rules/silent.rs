@@ -31,7 +31,10 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 fn lease_left(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let global = &cycle.view.global;
     let other_terms = global.failsafe_mode || global.standby_cluster.is_some() || cycle.view.watchdog.resets;
-    let until = cycle.memory.lease_until.filter(|_| !other_terms)?;
+    if other_terms {
+        return None;
+    }
+    let until = cycle.memory.lease_until?;
     let reserve = lease::margin(global.ttl) + lease::stop_reserve(global.ttl);
     let ask_again = lease::scaled(ASK_AGAIN, global.ttl);
     let left = until.since(cycle.view.now).saturating_sub(reserve).checked_sub(ask_again)?;

@@ -31,8 +31,10 @@ pub(super) fn question(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
 /// In failsafe mode, slots are maintained without the DCS, from the last state that had a leader and the failsafe
 /// messages since. No slots are copied.
 pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
-    let last = cycle.memory.last_led.clone().filter(|_| cycle.view.global.failsafe_mode);
-    let Some(last) = last else { return Ok(()) };
+    if !cycle.view.global.failsafe_mode {
+        return Ok(());
+    }
+    let Some(last) = cycle.memory.last_led.clone() else { return Ok(()) };
     let known = Arc::new(failsafe::without_store(cycle.view, &cycle.memory.failsafe, &last));
     let facts = Facts::new(cycle.view, &known, cycle.role);
     let (cluster, facts) = (std::mem::replace(&mut cycle.cluster, known), std::mem::replace(&mut cycle.facts, facts));
@@ -47,7 +49,8 @@ pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 
 fn pass(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
     let promoting = cycle.memory.jobs.action.as_ref().is_some_and(|(_, name)| name == "promote");
-    let free = cycle.job.is_none() || promoting && cycle.view.server.job.is_none();
+    let begins_promotion = promoting && cycle.view.server.job.is_none();
+    let free = cycle.job.is_none() || begins_promotion;
     let busy = cycle.view.server.job.as_ref().is_some_and(|j| j.job.kind() != JobKind::Promote);
     let ready = cycle.facts.running && !cycle.facts.starting && cycle.view.status.is_some();
     let quiet = cycle.memory.demotion.is_none() && cycle.memory.process_end.is_none() && cycle.exit.is_none();
@@ -86,7 +89,7 @@ fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
     let primary = cycle.facts.is_primary;
     let leads = !cycle.facts.unlocked && (!cycle.facts.has_lock || primary);
     let follows = !primary && wanted.slots.iter().any(WantedSlot::is_logical);
-    let leader = upstream::to_leader(view, &cluster).filter(|_| follows).map(|(_, leader)| Box::new(leader));
+    let leader = if follows { upstream::to_leader(view, &cluster).map(|(_, leader)| Box::new(leader)) } else { None };
     let slot = slot_plan::slot_on_primary(&cluster, cycle.me(), &view.me.tags);
     SlotPlan {
         slots: wanted.slots,
@@ -94,7 +97,7 @@ fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
         drop_xmin: leads,
         primary,
         follows_primary: follows_primary(cycle),
-        replay: view.status.as_ref().and_then(|s| s.replay_lsn).filter(|_| !primary),
+        replay: if primary { None } else { view.status.as_ref().and_then(|s| s.replay_lsn) },
         ignore: slot_plan::ignored(view),
         proof: leader.map(|leader| SlotProof { leader, slot }),
     }

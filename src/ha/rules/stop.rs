@@ -95,7 +95,8 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
 /// held until the lease expires, which the fence enforces.
 fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, Stop> {
     let silent = cycle.view.cluster.is_err();
-    if end.released || !silent && !cycle.facts.has_lock {
+    let is_lost = !silent && !cycle.facts.has_lock;
+    if end.released || is_lost {
         return Ok(false);
     }
     if silent {
@@ -244,7 +245,8 @@ fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     if unfinished && give_up_bootstrap(cycle)? {
         return Ok(Rule::Stopping);
     }
-    let holds = cycle.facts.has_lock || cycle.view.cluster.is_err() && cycle.facts.is_leader;
+    let leads_without_dcs = cycle.view.cluster.is_err() && cycle.facts.is_leader;
+    let holds = cycle.facts.has_lock || leads_without_dcs;
     if !end.released && holds {
         let optime = match &end.stopped {
             Some(JobResult::Stopped { release, .. }) => Some(*release),

@@ -246,7 +246,8 @@ pub(super) fn may_go_on(cycle: &mut Cycle<'_>) -> bool {
 
 /// In each cycle: clears the primary's state unless this member is a primary that holds the lock.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    if !cycle.facts.is_primary || !cycle.facts.has_lock && cycle.view.cluster.is_ok() {
+    let has_lost_lock = !cycle.facts.has_lock && cycle.view.cluster.is_ok();
+    if !cycle.facts.is_primary || has_lost_lock {
         forget(cycle);
     }
     if !cycle.facts.has_lock && !cycle.facts.unlocked {

@@ -120,7 +120,9 @@ fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
         && state.is_empty()
         && cycle.view.status.as_ref().is_some_and(|status| !status.synchronous_standby_names.is_empty());
     let mut give_back = cycle.memory.sync.owned || left_behind;
-    if let Some(revision) = state.revision.filter(|_| !state.is_empty()) {
+    if let Some(revision) = state.revision
+        && !state.is_empty()
+    {
         match cycle.ask(call::delete_sync(revision))? {
             Ok(()) => {
                 cycle.info("Disabled synchronous replication");

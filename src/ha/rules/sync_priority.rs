@@ -53,7 +53,8 @@ fn correct(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<Option<NameSet>
             return Ok(None);
         }
     }
-    if observed.active == voters && voters != observed.confirmed || cycle.cluster.sync.quorum != 0 {
+    let names_unconfirmed = observed.active == voters && voters != observed.confirmed;
+    if names_unconfirmed || cycle.cluster.sync.quorum != 0 {
         let confirmed = voters.intersection(&observed.confirmed);
         cycle.warn(format!(
             "Inconsistent state between synchronous_standby_names = {} and /sync = {} key detected, \

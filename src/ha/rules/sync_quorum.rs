@@ -207,7 +207,8 @@ fn plan_promotion(cycle: &Cycle<'_>) -> (SyncState, String) {
     let quorum = state.quorum + u32::from(!members.contains(cycle.me()));
     let num = i64::try_from(others.len()).unwrap_or(i64::MAX) - i64::from(quorum);
     let strict = cycle.view.global.synchronous_mode_strict;
-    let least = i64::from(was_waiting || strict && (others.is_empty() || cycle.view.global.strict_placeholder));
+    let must_block = strict && (others.is_empty() || cycle.view.global.strict_placeholder);
+    let least = i64::from(was_waiting || must_block);
     let num = usize::try_from(num.max(least)).unwrap_or(0);
     // A shorter list keeps that overlap. If too few names are left, no other member may take over.
     let listed = others.difference(&sync::unfit(cycle));

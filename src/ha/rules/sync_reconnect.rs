@@ -18,7 +18,10 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(7);
 pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     let cluster = Arc::clone(&cycle.cluster);
     let (key, now) = (&cluster.sync, cycle.view.now);
-    let Some(status) = cycle.view.status.as_ref().filter(|_| key.leader_matches(cycle.me())) else { return Ok(false) };
+    if !key.leader_matches(cycle.me()) {
+        return Ok(false);
+    }
+    let Some(status) = cycle.view.status.as_ref() else { return Ok(false) };
     sync::examine_senders(cycle, status);
     let renamed = Changed::of(&cluster, cycle.facts.version);
     let streams = |name: &str| {

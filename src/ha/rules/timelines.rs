@@ -185,7 +185,9 @@ fn unverified_in_empty_dcs(cycle: &Cycle<'_>, status: &NodeStatus) -> Option<(Ti
 pub(super) fn publish_switch_point(cycle: &mut Cycle<'_>, status: &NodeStatus) {
     let timeline = cycle.cluster.lineage().timeline();
     let is_due = status.timeline > timeline && cycle.cluster.unpublished_switch_point().is_none();
-    if let Some(lsn) = status.promoted_at.filter(|_| is_due) {
+    if let Some(lsn) = status.promoted_at
+        && is_due
+    {
         cycle.tail(Command::WriteTimeline(Box::new(TimelineState { left: Some((timeline, lsn)), ..stored(cycle) })));
     }
 }

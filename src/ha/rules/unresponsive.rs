@@ -11,7 +11,8 @@ use crate::types::lease;
 /// password, no free connection, a locked catalog) may still serve other clients.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let (server, now) = (&cycle.view.server, cycle.view.now);
-    let leads = cycle.facts.is_primary || cycle.facts.has_lock && cycle.facts.running;
+    let runs_with_lock = cycle.facts.has_lock && cycle.facts.running;
+    let leads = cycle.facts.is_primary || runs_with_lock;
     let idle = server.job.is_none() && leads && !cycle.facts.starting && !cycle.facts.paused;
     let answered = match server.readiness {
         _ if !idle || cycle.view.status.is_some() => Some(now),

@@ -39,8 +39,8 @@ impl Stalls {
             let last = before.senders.get(&row.pid);
             let behind = (lsn < self.furthest).then(|| UnchangedLsn::observe(last.and_then(|it| it.behind), lsn, now));
             let was_stalled = last.is_some_and(|last| last.stalled);
-            let stalled = behind.is_some_and(|behind| behind.duration(now) >= STALL_TIMEOUT)
-                || was_stalled && lsn < before.furthest;
+            let is_still_behind = was_stalled && lsn < before.furthest;
+            let stalled = behind.is_some_and(|behind| behind.duration(now) >= STALL_TIMEOUT) || is_still_behind;
             is_news |= stalled && !was_stalled && row.is_synchronous();
             self.senders.insert(row.pid, Progress { behind, stalled });
         }
@@ -55,7 +55,7 @@ impl Stalls {
         // A standby that connects later is a replacement too. In a quorum, PostgreSQL itself uses any listed standby.
         rows().find(|(row, _)| row.sync_state != "quorum")?;
         let wait = |progress: &Progress| {
-            let since = progress.behind.filter(|_| !progress.stalled).map(|behind| behind.since);
+            let since = if progress.stalled { None } else { progress.behind.map(|behind| behind.since) };
             since.map_or(POLL_INTERVAL, |since| (since + STALL_TIMEOUT).since(now).min(POLL_INTERVAL))
         };
         rows().filter(|(row, _)| row.is_synchronous()).map(|(_, progress)| wait(progress)).min()

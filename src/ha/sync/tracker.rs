@@ -147,12 +147,14 @@ impl Tracker {
         let (state, reached) = (standby.row.sync_state.as_str(), standby.lsn >= self.since);
         if wanted.quorum {
             let by_priority = !wanted.knows_any && matches!(state, "sync" | "potential");
-            reached && (state == "quorum" || by_priority || state == "sync" && waits_for_all)
+            let is_like_any = state == "sync" && waits_for_all;
+            reached && (state == "quorum" || by_priority || is_like_any)
         } else {
             let key = &cluster.sync;
             let named = key.leader_matches(wanted.me) && key.matches(standby.name, false);
             let named = named && key.quorum == 0;
-            named || state == "sync" && reached
+            let has_confirmed = state == "sync" && reached;
+            named || has_confirmed
         }
     }
 

@@ -73,7 +73,8 @@ pub(super) fn may_write(cycle: &Cycle<'_>) -> bool {
     let job = cycle.view.server.job.as_ref();
     let promoting = job.is_some_and(|j| j.phase == JobPhase::Promoting);
     let standby = job.is_some_and(|j| j.job.kind().makes_no_primary());
-    writes || promoting || !standby && matches!(cycle.role, Role::Primary | Role::Promoted)
+    let keeps_primary_role = !standby && matches!(cycle.role, Role::Primary | Role::Promoted);
+    writes || promoting || keeps_primary_role
 }
 
 /// Renews the lease until this demotion releases the lock. Losing the lock escalates to an immediate stop.
@@ -210,7 +211,7 @@ fn failover_action(cycle: &Cycle<'_>) -> String {
 
 /// `primary_stop_timeout` applies in synchronous mode only.
 pub(super) fn stop_timeout(cycle: &Cycle<'_>) -> Option<Duration> {
-    cycle.view.global.primary_stop_timeout.filter(|_| sync::mode(cycle) != SynchronousMode::Off)
+    if sync::mode(cycle) == SynchronousMode::Off { None } else { cycle.view.global.primary_stop_timeout }
 }
 
 /// The control file says "shut down" while archiving continues. Releases the lock as soon as a candidate has received

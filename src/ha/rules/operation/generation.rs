@@ -25,7 +25,8 @@ pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
     let Some(operation) = cycle.cluster.operation.clone() else { return Ok(None) };
     save(cycle, &operation, saved)?;
     let progress = operation.upgrade().filter(|it| it.stopped_at.is_some()).and_then(|it| it.progress_of(cycle.me()));
-    if cycle.facts.paused || progress.is_some() && operation.concerns(cycle.me()) {
+    let takes_part = progress.is_some() && operation.concerns(cycle.me());
+    if cycle.facts.paused || takes_part {
         return Ok(None);
     }
     if is_outdated(cycle, &operation) {
@@ -69,9 +70,11 @@ fn compare(cycle: &Cycle<'_>, saved: &SavedUpgrade, work: Option<&str>) -> Store
     let has_target = own_system_id(cycle).as_ref() == Some(&saved.target_system_id);
     let has_newer_data = has_target && cycle.cluster.system_id().is_some() && !dcs_has_target;
     // Otherwise the operator may have stopped the agents and removed the cluster, to restore a backup.
-    let was_restored = stored.is_some() || cycle.memory.callbacks.joined && !cycle.facts.paused;
+    let has_kept_running = cycle.memory.callbacks.joined && !cycle.facts.paused;
+    let was_restored = stored.is_some() || has_kept_running;
     let is_unfinished = work == Some(&saved.id);
-    if !(is_unfinished || has_newer_data && was_restored) {
+    let is_forgotten = has_newer_data && was_restored;
+    if !is_unfinished && !is_forgotten {
         Stored::Current
     } else if cycle.facts.unlocked || cycle.facts.has_lock || dcs_has_target {
         Stored::Behind
@@ -124,10 +127,11 @@ fn save(cycle: &mut Cycle<'_>, operation: &Operation, saved: Option<&SavedUpgrad
         true => (next.milestone, next.failed_rollbacks) > (saved.milestone, saved.failed_rollbacks),
         false => !precedes(operation, saved),
     });
-    if is_new && matches!(cycle.view.server.facts.data_dir, DataDir::Present(_)) {
-        if let Err(failure) = cycle.ask(call::save_upgrade(operation.clone()))? {
-            cycle.warn(format!("Could not save the record of the upgrade: {failure}"));
-        }
+    if is_new
+        && matches!(cycle.view.server.facts.data_dir, DataDir::Present(_))
+        && let Err(failure) = cycle.ask(call::save_upgrade(operation.clone()))?
+    {
+        cycle.warn(format!("Could not save the record of the upgrade: {failure}"));
     }
     Ok(())
 }
@@ -138,7 +142,8 @@ fn is_outdated(cycle: &Cycle<'_>, operation: &Operation) -> bool {
     // `initialize` changes after the record, and this member must not take the lock in between.
     let running = operation.upgrade().filter(|upgrade| operation.is_running() && upgrade.has_started());
     let is_being_replaced = running.is_some_and(|upgrade| upgrade.replaced_system_id() == own.as_deref());
-    is_replaced && (is_being_replaced || current.is_some() && current != cycle.facts.system_id)
+    let dcs_has_other = current.is_some() && current != cycle.facts.system_id;
+    is_replaced && (is_being_replaced || dcs_has_other)
 }
 
 /// The data is moved only when a primary with the current data runs.

@@ -19,7 +19,10 @@ use std::time::Duration;
 const STOP_TIMEOUT: Duration = Duration::from_mins(15);
 
 pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Maybe {
-    let Some(turn) = state.turn().filter(|_| !cycle.facts.paused) else { return Ok(None) };
+    if cycle.facts.paused {
+        return Ok(None);
+    }
+    let Some(turn) = state.turn() else { return Ok(None) };
     if let Some(error) = failure(cycle, operation, state, turn) {
         write(cycle, Operation { state: OperationState::Failed, error: Some(error), ..operation.clone() })?;
         return Ok(None);
@@ -32,13 +35,15 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
         return Ok(None);
     }
     cycle.wake_within(POLL);
+    let begun = RollingRestart { postmaster: cycle.view.server.facts.postmaster, ..state.clone() };
     let next = match state.postmaster {
         None if !may_begin(cycle, state) => return Ok(None),
-        None => match if state.pending_only { pending(cycle)?.map(|it| !it.is_empty()) } else { Some(true) } {
-            Some(true) => RollingRestart { postmaster: cycle.view.server.facts.postmaster, ..state.clone() },
-            Some(false) => {
+        None if !state.pending_only => begun,
+        None => match pending(cycle)? {
+            Some(settings) if settings.is_empty() => {
                 RollingRestart { skipped: Some(state.skipped.unwrap_or(0) + 1), ..next_turn(cycle, state, turn) }
             }
+            Some(_) => begun,
             None => return Ok(None),
         },
         before if before == cycle.view.server.facts.postmaster => return restart(cycle, operation, state, turn),
@@ -58,9 +63,10 @@ fn pending(cycle: &mut Cycle<'_>) -> Result<Option<PendingRestart>, Stop> {
 /// The leader orders the turns by its own pending settings, and begins with the first.
 fn plan(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Result<(), Stop> {
     let cluster = Arc::clone(&cycle.cluster);
-    let Some(leader) = cluster.leader_member().filter(|_| cycle.facts.has_lock && is_back(cycle)) else {
+    if !cycle.facts.has_lock || !is_back(cycle) {
         return Ok(());
-    };
+    }
+    let Some(leader) = cluster.leader_member() else { return Ok(()) };
     cycle.wake_within(POLL);
     let Some(pending) = pending(cycle)? else { return Ok(()) };
     let mut names: Vec<&str> = state.turns.iter().map(|turn| turn.member.as_str()).collect();
@@ -83,7 +89,10 @@ fn plan(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) ->
 fn failure(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart, turn: &Turn) -> Option<String> {
     let name = &turn.member;
     let start_failure = cycle.view.server.facts.start_failure.as_ref();
-    if let Some(reason) = start_failure.filter(|_| name == cycle.me() && !cycle.facts.running) {
+    if let Some(reason) = start_failure
+        && name == cycle.me()
+        && !cycle.facts.running
+    {
         return Some(format!("PostgreSQL on {name} does not start: {reason}"));
     }
     let published = cycle.cluster.member(name).map(|member| member.data.state);
@@ -125,7 +134,10 @@ fn may_begin(cycle: &Cycle<'_>, state: &RollingRestart) -> bool {
 }
 
 fn is_back(cycle: &Cycle<'_>) -> bool {
-    let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else { return false };
+    if cycle.facts.starting {
+        return false;
+    }
+    let Some(status) = cycle.view.status.as_ref() else { return false };
     match cycle.facts.has_lock {
         true => !status.in_recovery || cycle.in_standby_cluster(),
         false => cycle.view.me.tags.nostream() || status.is_streaming(),
@@ -133,12 +145,13 @@ fn is_back(cycle: &Cycle<'_>) -> bool {
 }
 
 fn next_turn(cycle: &Cycle<'_>, state: &RollingRestart, turn: &Turn) -> RollingRestart {
-    let position = cycle.facts.position.filter(|_| turn.in_place).or(state.position);
+    let position = if turn.in_place { cycle.facts.position.or(state.position) } else { state.position };
     RollingRestart { done: state.done + 1, postmaster: None, position, ..state.clone() }
 }
 
 fn restart(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart, turn: &Turn) -> Maybe {
-    if cycle.facts.unlocked || cycle.facts.is_primary && !cycle.facts.has_lock {
+    let must_demote = cycle.facts.is_primary && !cycle.facts.has_lock;
+    if cycle.facts.unlocked || must_demote {
         return Ok(None);
     }
     let has_successor = cycle.cluster.members.iter().any(|m| m.name != cycle.me() && !m.data.tags.nofailover());

@@ -16,9 +16,10 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let is_archiving = |job: &JobReport| matches!(job.phase, JobPhase::ShutDown { .. }) && Some(job.id) == cycle.job;
     let is_own_stop = cycle.view.server.job.as_ref().is_some_and(is_archiving) && cycle.memory.operation.owns_server();
-    let Some(operation) = cycle.cluster.operation.clone().filter(|_| is_own_stop && !cycle.facts.paused) else {
+    if !is_own_stop || cycle.facts.paused {
         return Ok(());
-    };
+    }
+    let Some(operation) = cycle.cluster.operation.clone() else { return Ok(()) };
     cycle.wake_within(RETRY);
     let waited = time_in(cycle, &operation.id, "archiving");
     match reverted(&operation) {

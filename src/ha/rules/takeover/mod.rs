@@ -53,7 +53,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 fn own_request(cycle: &Cycle<'_>) -> Option<Failover> {
     let request = Request::due(&cycle.cluster, &cycle.view.global, cycle.view.wall)?;
     let me = PeerStatus { site: cycle.view.me.site.clone(), ..PeerStatus::unreachable(cycle.me()) };
-    cycle.cluster.failover.clone().filter(|_| request.leader.is_some() || request.selects(&me))
+    if request.leader.is_some() || request.selects(&me) { cycle.cluster.failover.clone() } else { None }
 }
 
 /// Records the election that this standby has won.

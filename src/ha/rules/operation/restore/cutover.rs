@@ -68,7 +68,8 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 
 /// No election is held. The member with the recovered data commits the cluster to it while it holds the lock.
 pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
-    if cycle.facts.is_primary || cycle.is_promoting() && cycle.facts.running {
+    let becomes_primary = cycle.is_promoting() && cycle.facts.running;
+    if cycle.facts.is_primary || becomes_primary {
         // It was elected just before this step began, or the DCS was restored.
         record.cancel(cycle, format!("{} has become the primary meanwhile; try again", cycle.me()))?;
         return record.hold(cycle);
@@ -100,7 +101,10 @@ pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 }
 
 fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
-    let control = cycle.view.server.facts.control.as_ref().filter(|_| !cycle.facts.running)?;
+    if cycle.facts.running {
+        return None;
+    }
+    let control = cycle.view.server.facts.control.as_ref()?;
     (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
 }
 

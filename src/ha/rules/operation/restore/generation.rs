@@ -48,7 +48,7 @@ fn compare(cycle: &Cycle<'_>) -> Option<(Restored, Data)> {
     }
     // While a new copy replays the archive, the server can report an earlier timeline than that of its position.
     let is_new_copy = cycle.memory.repair.copied_for == Some(restored.timeline);
-    let (timeline, lsn) = replayed.filter(|_| !is_new_copy).unwrap_or(on_disk);
+    let (timeline, lsn) = if is_new_copy { on_disk } else { replayed.unwrap_or(on_disk) };
     let was_standby = matches!(control.state, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
     let cannot_start = matches!(server.state, PgState::StartFailed);
     let can_follow = (was_standby || facts.backup_label) && restored.contains(timeline, lsn) && !cannot_start;
@@ -71,7 +71,10 @@ pub(super) fn is_half_exchanged(cycle: &Cycle<'_>) -> bool {
 }
 
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
-    let Some((restored, data)) = compare(cycle).filter(|_| !cycle.facts.paused) else { return Ok(None) };
+    if cycle.facts.paused {
+        return Ok(None);
+    }
+    let Some((restored, data)) = compare(cycle) else { return Ok(None) };
     match data {
         Data::Restored => reset_keys(cycle, &restored),
         Data::Earlier if !cycle.facts.has_lock => Ok(None),
@@ -84,7 +87,8 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
     // The usual rules decide who leads in an empty DCS.
     let has_keys = cycle.cluster.system_id().is_some() && !cycle.cluster.is_without_past();
     let is_outdated = has_keys && cycle.cluster.timeline() < restored.timeline;
-    if !is_outdated || !cycle.facts.unlocked && !cycle.facts.has_lock {
+    let other_leads = !cycle.facts.unlocked && !cycle.facts.has_lock;
+    if !is_outdated || other_leads {
         return Ok(None);
     }
     let rule = hold(cycle, "publishing the restored timeline")?;

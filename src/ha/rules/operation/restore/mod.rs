@@ -61,7 +61,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 fn advance(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     let step = record.restore.step;
     if cycle.facts.paused {
-        let is_held = step == RestoreStep::Handover || step == RestoreStep::Install && record.is_member(cycle);
+        let installs = step == RestoreStep::Install && record.is_member(cycle);
+        let is_held = step == RestoreStep::Handover || installs;
         return if is_held { record.hold(cycle) } else { Ok(None) };
     }
     if let Some(error) = failure(cycle, record) {
@@ -190,16 +191,16 @@ fn add_warnings(restore: &mut Restore, warnings: &[String]) {
 
 fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     let restore = record.restore;
-    let (target, timeline) = match restore.way_back.filter(|_| restore.is_rollback) {
-        Some(end) => (Target::SegmentsBefore(end.lsn), Some(end.timeline)),
-        None => (restore.target.clone(), restore.timeline),
+    let (target, timeline) = match restore.way_back {
+        Some(end) if restore.is_rollback => (Target::SegmentsBefore(end.lsn), Some(end.timeline)),
+        _ => (restore.target.clone(), restore.timeline),
     };
     let needs_way_back = restore.needs_way_back && !restore.is_rollback;
     let work = RestoreWork::Recover {
         system_id: cycle.cluster.initialize.clone().unwrap_or_default(),
         target,
         timeline,
-        backup: restore.backup.clone().filter(|_| !restore.is_rollback),
+        backup: if restore.is_rollback { None } else { restore.backup.clone() },
         // A change of the task would begin it again, so a failover must not change this.
         current: restore.marker.map_or(cycle.cluster.timeline().max(Timeline(1)), |marker| marker.timeline),
         reaches: needs_way_back.then(|| restore.marker.map(|marker| marker.lsn).unwrap_or_default()),
@@ -212,7 +213,8 @@ fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
             // The operator has confirmed one point, and a repeated search can find another.
             let has_moved =
                 next.plan.as_ref().is_some_and(|it| Some(it.point) != report.plan.as_ref().map(|it| it.point));
-            let may_go_on = next.is_rollback || next.is_confirmed && !has_moved;
+            let confirmation_holds = next.is_confirmed && !has_moved;
+            let may_go_on = next.is_rollback || confirmation_holds;
             (next.plan, next.way_back) = (report.plan, report.way_back.or(next.way_back));
             next.go_to(if may_go_on { RestoreStep::Prepare } else { RestoreStep::Confirm });
         }),
@@ -233,7 +235,7 @@ fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     let primary = primary(cycle).and_then(|member| upstream::to_member(member, cycle.view)).map(Box::new);
     let timeline = Timeline(highest_timeline(cycle).0.saturating_add(1));
     let is_rollback = record.restore.is_rollback;
-    let proven = record.restore.way_back.filter(|_| !is_rollback);
+    let proven = if is_rollback { None } else { record.restore.way_back };
     let current = Some(cycle.cluster.timeline()).filter(|current| proven.is_some_and(|it| it.timeline < *current));
     match record.run(cycle, RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current })? {
         None => Ok(()),

@@ -10,7 +10,8 @@ use crate::types::SystemId;
 pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
     let facts = &cycle.view.server.facts;
     // A standby cluster has copied the file from its source.
-    let saved = facts.upgrade_files.as_ref().and_then(|it| it.restore.as_ref()).filter(|_| !cycle.in_standby_cluster());
+    let saved =
+        if cycle.in_standby_cluster() { None } else { facts.upgrade_files.as_ref().and_then(|it| it.restore.as_ref()) };
     // The DCS is older than an upgrade too, whose record must correct `initialize` first.
     let own = cycle.facts.system_id.or_else(|| SystemId::parse(&saved?.restored.as_ref()?.system_id));
     if own.zip(cycle.cluster.system_id()).is_some_and(|(own, stored)| own != stored) {
@@ -20,11 +21,15 @@ pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
     if saved.is_some_and(|saved| is_dcs_behind(cycle, saved)) {
         return correct_dcs(cycle).map(Some);
     }
-    let Some(stored) = stored.filter(|_| !cycle.in_standby_cluster()) else { return Ok(None) };
-    if matches!(facts.data_dir, DataDir::Present(_)) && stored.as_saved_restore().is_some_and(|it| Some(&it) != saved) {
-        if let Err(failure) = cycle.ask(call::save_restore(Operation::clone(&stored)))? {
-            cycle.warn(format!("Could not save the record of the restore: {failure}"));
-        }
+    if cycle.in_standby_cluster() {
+        return Ok(None);
+    }
+    let Some(stored) = stored else { return Ok(None) };
+    if matches!(facts.data_dir, DataDir::Present(_))
+        && stored.as_saved_restore().is_some_and(|it| Some(&it) != saved)
+        && let Err(failure) = cycle.ask(call::save_restore(Operation::clone(&stored)))?
+    {
+        cycle.warn(format!("Could not save the record of the restore: {failure}"));
     }
     Ok(None)
 }

@@ -36,7 +36,10 @@ pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe
 
 fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
     let (stored, own) = (cycle.cluster.operation.as_deref(), &saved.switch);
-    let Some(stop) = own.stop.filter(|_| own.step != SwitchStep::Revert) else { return false };
+    if own.step == SwitchStep::Revert {
+        return false;
+    }
+    let Some(stop) = own.stop else { return false };
     if let Some(same) = stored.filter(|stored| stored.id == saved.id).and_then(Operation::switch) {
         let is_behind = if own.step == SwitchStep::Stopped { same.stop.is_none() } else { same.step != own.step };
         return same.side == own.side && is_behind;

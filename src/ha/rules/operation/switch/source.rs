@@ -107,7 +107,10 @@ fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 
 /// The checkpoint of the stopped server, if it was a primary and shut down cleanly.
 fn stop_point(cycle: &Cycle<'_>) -> Option<StopPoint> {
-    let control = cycle.view.server.facts.control.as_ref().filter(|_| !cycle.facts.running)?;
+    if cycle.facts.running {
+        return None;
+    }
+    let control = cycle.view.server.facts.control.as_ref()?;
     let point =
         StopPoint { system_id: control.system_id?, timeline: control.timeline, checkpoint: control.checkpoint_lsn };
     (control.state == ControlState::ShutDown).then_some(point)
@@ -152,7 +155,9 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Maybe
     let global = &cycle.view.global;
     // No server streams from this slot any more, so it would retain WAL for ever.
     let is_kept = |slot: &&String| global.slots.get(*slot).is_some_and(|value| fits_cluster(value, true));
-    if let Some(slot) = record.switch.old_slot.as_ref().filter(is_kept).filter(|_| cycle.facts.has_lock) {
+    if let Some(slot) = record.switch.old_slot.as_ref().filter(is_kept)
+        && cycle.facts.has_lock
+    {
         write_config(cycle, |config| set_slot(config, slot, Value::Null))?;
         return Ok(None);
     }

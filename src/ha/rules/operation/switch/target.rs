@@ -79,7 +79,10 @@ fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     if let Some(error) = source.refusal(name).or_else(|| (!is_running).then(|| format!("{name} has ended the switch")))
     {
         record.revert(cycle, error)?;
-    } else if let Some(stop) = switch.stop.filter(|_| holds && switch.step == SwitchStep::Stopped) {
+    } else if let Some(stop) = switch.stop
+        && holds
+        && switch.step == SwitchStep::Stopped
+    {
         return decide(cycle, record, stop);
     } else if record.elapsed(cycle, &format!("{:?}", switch.step)) >= LONG_TIMEOUT + cycle.view.global.usual_ttl() {
         record.revert(cycle, format!("{name} makes no progress"))?;
@@ -162,8 +165,9 @@ fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 }
 
 fn revert(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
-    if let Some(slot) =
-        record.switch.slot.as_ref().filter(|_| record.switch.adds_slot && cycle.cluster.config.is_some())
+    if let Some(slot) = record.switch.slot.as_ref()
+        && record.switch.adds_slot
+        && cycle.cluster.config.is_some()
         && !write_config(cycle, |config| set_slot(config, slot, Value::Null))?
     {
         return Ok(());

@@ -43,7 +43,9 @@ fn check(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     let Some(result) = record.run(cycle, work)? else { return Ok(()) };
     let mut report = result.unwrap_or_else(|error| TaskReport { obstacles: vec![error], ..TaskReport::default() });
     report.warnings.extend(foreign_clients(cycle));
-    report.warnings.extend(second_attempt(record).filter(|_| record.is_leader(cycle)));
+    if record.is_leader(cycle) {
+        report.warnings.extend(second_attempt(record));
+    }
     if let Some(more) = report.obstacles.len().checked_sub(MAX_MESSAGES).filter(|more| *more > 0) {
         report.obstacles.truncate(MAX_MESSAGES);
         report.obstacles.push(format!("{more} more obstacles are shown when these are removed"));

@@ -51,7 +51,10 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 
 /// The checkpoint of the stopped server, if it was a primary and shut down cleanly.
 fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
-    let control = cycle.view.server.facts.control.as_ref().filter(|_| !cycle.facts.running)?;
+    if cycle.facts.running {
+        return None;
+    }
+    let control = cycle.view.server.facts.control.as_ref()?;
     (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
 }
 

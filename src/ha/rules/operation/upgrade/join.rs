@@ -28,8 +28,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
                 Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None },
             );
         }
-        if let Some(checkpoint) =
-            upgrade.checkpoint.filter(|_| record.own != MemberProgress::Parked || has_files(cycle))
+        let must_park = record.own != MemberProgress::Parked || has_files(cycle);
+        if let Some(checkpoint) = upgrade.checkpoint
+            && must_park
             && record.complete(cycle, UpgradeWork::Park { checkpoint })?
             && record.own != MemberProgress::Parked
         {
@@ -111,7 +112,8 @@ fn has_target_data(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
 /// After the step `Follow`, only a restored DCS has the identifier of another version.
 pub(super) fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     let is_restored = record.operation.upgrades().any(|it| it.replaced_system_id == cycle.cluster.initialize);
-    let is_due = record.upgrade.step == UpgradeStep::Follow || is_restored && has_target_data(cycle, record);
+    let has_restored_data = is_restored && has_target_data(cycle, record);
+    let is_due = record.upgrade.step == UpgradeStep::Follow || has_restored_data;
     // The usual rules decide who leads in an empty DCS.
     is_due && cycle.cluster.initialize.is_some() && !has_identity(cycle, record)
 }
@@ -132,7 +134,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
     // After an upgrade the `sync` key still holds: every standby that can start has all commits.
     let follows_rollback =
         record.upgrade.direction == Direction::RolledBack || record.upgrade.milestone() == Some(Milestone::Revised);
-    let sync = cycle.cluster.sync.revision.filter(|_| follows_rollback);
+    let sync = if follows_rollback { cycle.cluster.sync.revision } else { None };
     resets.extend(sync.map(call::delete_sync));
     for reset in resets {
         if cycle.ask(reset)?.is_err() {

@@ -50,7 +50,9 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Up
     }
     if own.is_none() || cycle.facts.paused {
         let is_left_out = own.is_none() && cycle.facts.has_lock;
-        let waits = suspends_failover && !is_left_out || own.is_some() && join::is_unsettled(cycle, record);
+        let is_suspended = suspends_failover && !is_left_out;
+        let is_unsettled = own.is_some() && join::is_unsettled(cycle, record);
+        let waits = is_suspended || is_unsettled;
         return if waits { hold(cycle, record) } else { Ok(None) };
     }
     if upgrade.gives_up_rollback && revert::give_up_late(cycle, record)? {

@@ -64,7 +64,8 @@ fn awaits_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> bool {
 /// then nothing is lost, and a failure returns to the new version.
 pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     let kept = record.upgrade.kept.as_deref().unwrap_or_default();
-    if record.elapsed >= ROLLBACK_TIMEOUT || cycle.cluster.member(kept).is_none() && kept != cycle.me() {
+    let is_absent = cycle.cluster.member(kept).is_none() && kept != cycle.me();
+    if record.elapsed >= ROLLBACK_TIMEOUT || is_absent {
         give_up(cycle, record, format!("{kept} did not take over"))?;
     } else if kept == cycle.me() {
         return take_over(cycle, record);
