@@ -6,12 +6,18 @@ permissions:
   contents: read
 jobs:
   dist:
+    runs-on: ubuntu-latest
     # Programs that are built on a later release need a newer glibc than RHEL 9 has.
-    runs-on: ubuntu-22.04
+    container: debian:12
     timeout-minutes: 90
     steps:
+      - run: apt-get update && apt-get install -y ca-certificates curl git make
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile default && rustup default 1.95
+      - name: Install Rust
+        shell: bash
+        run: |
+          curl -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
+          echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
       - run: make dist
       - uses: actions/upload-artifact@v4
         with:

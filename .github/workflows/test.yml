@@ -7,10 +7,18 @@ permissions:
   contents: read
 jobs:
   test:
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-latest
+    container:
+      image: debian:12
+      # The tests create namespaces, and leave orphaned processes to PID 1.
+      options: --privileged --init --tmpfs /dev/shm:exec,size=8g
     timeout-minutes: 90
     steps:
+      - run: apt-get update && apt-get install -y ca-certificates curl git make
       - uses: actions/checkout@v4
-      - run: rustup toolchain install 1.95 --profile default && rustup default 1.95
-      # The tests with several hosts need root.
-      - run: sudo --preserve-env env "PATH=$PATH" make test
+      - name: Install Rust
+        shell: bash
+        run: |
+          curl -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
+          echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
+      - run: make test
