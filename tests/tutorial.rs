@@ -28,7 +28,7 @@ const SKIPPED: [&str; 6] = [
     "apt-get install -y pgbackrest",
     "apt-get update && apt-get upgrade -y --with-new-pkgs",
     "make release",
-    "make package",
+    "make dist",
 ];
 /// The test performs these commands itself. The host boots again at its next prompt.
 const POWER_OFF: &str = "systemctl poweroff --force --force";
@@ -66,6 +66,8 @@ fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
     let page = std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     // The pages are written for PostgreSQL 15.
     let page = page.replace("/15/", &format!("/{}/", lab.major)).replace(" 15 main", &format!(" {} main", lab.major));
+    // All hosts have the built packages.
+    let page = page.replace("root@build#", "root@db1#");
     let steps = page::steps(&page);
     let prompts = page.lines().filter(|line| line.starts_with("root@") || line.starts_with("postgres@")).count();
     assert!(prompts > 0 && steps.len() == prompts, "{steps:?}");

@@ -72,8 +72,13 @@
       when: inventory_hostname not in members
       block:
         - name: Copy the agent's package
+          vars:
+            built: "{{ query('fileglob', playbook_dir ~ '/../../target/dist/*.deb', playbook_dir ~ '/../../target/debian/*.deb') }}"
           ansible.builtin.copy:
-            src: "{{ patroni_package | default(lookup('fileglob', playbook_dir ~ '/../../target/debian/*.deb')) }}"
+            src: >-
+              {{ patroni_package if patroni_package is defined
+                 else query('lines', 'ls -t ' ~ built | map('quote') | join(' ')) | first if built
+                 else undef(hint='Run make dist, or set patroni_package') }}
             dest: /var/cache/patroni.deb
             mode: "0644"
 

@@ -89,7 +89,7 @@ impl Lab {
         Self { hosts: BTreeMap::new(), etcd: None, switch, dir, major: newest_debian_major().unwrap() }
     }
 
-    /// Hosts that have the result of `make package`, can install it, and admit each other's root by SSH.
+    /// Hosts that have the Debian package in `target/dist`, can install it, and admit each other's root by SSH.
     pub fn with_package() -> Self {
         Self::with_result_of("package")
     }

@@ -14,7 +14,7 @@ fn imitate_layout(lab: &mut Lab, host: &str) {
         for hidden in /usr/lib/postgresql /usr/share/postgresql-common /var/lib/postgresql; do mount -t tmpfs -o ro tmpfs $hidden; done
         rm -r /etc/postgresql{{,-common}} /usr/bin/pg_*; ln -sf /usr/pgsql-{major}/bin/psql /usr/bin/
         install -d -m 700 -o postgres -g postgres /var/lib/pgsql; sed -i 's,:/var/lib/postgresql:,:/var/lib/pgsql:,' /etc/passwd
-        touch /lib/systemd/system/postgresql-{major}.service; cd target/debian; sha256sum -c SHA256SUMS"
+        touch /lib/systemd/system/postgresql-{major}.service; cd target/dist; sha256sum -c SHA256SUMS"
     );
     lab.ok(host, &script);
 }
@@ -25,8 +25,8 @@ fn the_rpm_and_the_tarball_give_a_cluster() {
     let lab = &mut Lab::with_result_of("dist");
     let major = lab.major;
     ["db1", "db2"].into_iter().for_each(|host| imitate_layout(lab, host));
-    lab.ok("db1", &format!("{RPM} -i target/debian/*.rpm; systemctl enable postgresql-{major}"));
-    lab.ok("db2", "tar -xf target/debian/*.tar.gz && cp -Pf patroni-*/usr/bin/* /usr/local/bin/");
+    lab.ok("db1", &format!("{RPM} -i target/dist/*.rpm; systemctl enable postgresql-{major}"));
+    lab.ok("db2", "tar -xf target/dist/*.tar.gz && cp -Pf patroni-*/usr/bin/* /usr/local/bin/");
     let init = lab.ok("db1", "patroni init --name prod --ttl 30");
     assert!(init.contains(&format!("run `systemctl disable postgresql-{major}`")), "{init}");
     let join = lab.ok("db2", &format!("patroni join db1 {}", token_in(&init).unwrap()));
@@ -40,7 +40,7 @@ fn the_rpm_and_the_tarball_give_a_cluster() {
         "systemctl is-active patroni; cat /run/patroni.pid; head -1 /var/lib/pgsql/prod/data/postmaster.pid";
     let before = lab.ok("db1", processes);
     // As an upgrade does, this runs the scripts of the new package and then those of the old one.
-    assert!(lab.ok("db1", &format!("{RPM} --reinstall target/debian/*.rpm")).contains("runs the previous version"));
+    assert!(lab.ok("db1", &format!("{RPM} --reinstall target/dist/*.rpm")).contains("runs the previous version"));
     assert_eq!(lab.ok("db1", processes), before);
     lab.ok("db1", &format!("{RPM} -e patroni-rust; ! systemctl is-enabled patroni"));
     lab.ok("db1", "test ! -e /usr/bin/patroni -a -e /etc/patroni/patroni.yml");
