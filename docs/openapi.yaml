@@ -1205,6 +1205,7 @@ components:
         ballot:
           type: integer
           description: 'In quorum mode, the ballot of the lock holder for which this standby has detached, or 0'
+        disk_stalled: {type: boolean, description: A test write to `pg_wal` has been running for 2 s or longer}
         disk_write_age:
           description: On a standby, with `check=disk` in the query. The seconds since the last completed test write to `pg_wal` began, or null. Each such request begins a write
         last_switchover:

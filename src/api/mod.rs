@@ -5,7 +5,6 @@ mod access;
 mod allowlist;
 pub mod call;
 mod connections;
-mod disk_probe;
 pub mod facts;
 mod freshness;
 pub mod health;

@@ -56,7 +56,6 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>().map_err(failed)?;
     let allowlist = Allowlist::new(gateway.clock().clone());
     let app = App {
-        disk_probe: super::disk_probe::DiskProbe::default(),
         ui: Collector::new(Arc::clone(&gateway)),
         gateway,
         allowlist,

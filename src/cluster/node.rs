@@ -305,6 +305,9 @@ pub struct ServerFacts {
     /// The file system of the data directory or of its WAL is full.
     #[serde(default)]
     pub disk_full: bool,
+    /// The test write to `pg_wal` that a stalled primary has requested does not complete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_stalled: bool,
     /// The newest timeline in the control file and the history files, which proves that it had a primary. 0 if there is
     /// no data; `None` if it could not be determined.
     #[serde(default)]
@@ -326,6 +329,29 @@ pub struct ServerFacts {
     /// The process of the `restore_command` that recovery is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fetch_pid: Option<i32>,
+}
+
+impl ServerFacts {
+    #[must_use]
+    pub fn without_server(at: Mono, data_dir: DataDir) -> Self {
+        Self {
+            at,
+            data_dir,
+            postmaster: None,
+            control: None,
+            recovery_files: false,
+            backup_label: false,
+            disk_full: false,
+            disk_stalled: false,
+            newest_timeline: None,
+            start_failure: None,
+            recovery_target: None,
+            fetched_bytes: None,
+            fetch_pid: None,
+            upgrade_files: None,
+            unfinished: None,
+        }
+    }
 }
 
 /// Which files a standby's `restore_command` may fetch.

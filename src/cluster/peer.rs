@@ -29,6 +29,9 @@ pub struct PeerStatus {
     pub tags: MemberTags,
     pub watchdog_failed: bool,
     pub disk_full: bool,
+    /// The test write to `pg_wal` that a stalled primary has requested does not complete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_stalled: bool,
     /// The member has more WAL than its position shows.
     #[serde(default)]
     pub replays_own_wal: bool,
@@ -85,6 +88,7 @@ impl PeerStatus {
             tags: MemberTags::default(),
             watchdog_failed: false,
             disk_full: false,
+            disk_stalled: false,
             replays_own_wal: false,
             role: None,
             at: None,
@@ -164,6 +168,7 @@ impl PeerStatus {
             tags,
             watchdog_failed: says("watchdog_failed"),
             disk_full: says("disk_full"),
+            disk_stalled: says("disk_stalled"),
             replays_own_wal: says("replays_own_wal"),
             role,
             at: Some(now),

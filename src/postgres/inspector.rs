@@ -48,6 +48,7 @@ impl Inspector {
             recovery_files,
             backup_label: instance.has_file("backup_label"),
             disk_full: self.disk_room.is_full(&directory, recovery_files),
+            disk_stalled: crate::sys::disk_probe::WAL_DISK.is_stalled(instance.clock().mono()),
             recovery_target: recovery_files.then(|| recovery_target::pending(configuration)).flatten(),
             upgrade_files: backup::saved::look(instance),
             fetched_bytes: may_fetch.then(|| restore_gate::fetched_bytes(instance)).flatten(),

@@ -2,6 +2,7 @@
 
 mod alarm;
 pub mod detach;
+pub mod disk_probe;
 pub mod durable;
 pub mod file_lock;
 mod file_mask;

@@ -68,6 +68,7 @@ pub fn snapshot() -> Snapshot {
                 recovery_files: false,
                 backup_label: false,
                 disk_full: false,
+                disk_stalled: false,
                 newest_timeline: None,
                 start_failure: None,
                 recovery_target: None,

@@ -132,6 +132,7 @@ impl PostgresControl for ModelPostgres {
                 == Some(true),
             backup_label: false,
             disk_full: false,
+            disk_stalled: false,
             newest_timeline: Some(server.data.as_ref().map_or(Timeline(0), |d| d.newest_timeline)),
             start_failure: None,
             unfinished: None,

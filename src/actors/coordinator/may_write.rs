@@ -58,6 +58,7 @@ mod tests {
                 recovery_files,
                 backup_label: false,
                 disk_full: false,
+                disk_stalled: false,
                 newest_timeline: None,
                 start_failure: None,
                 recovery_target: None,

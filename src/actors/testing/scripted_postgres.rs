@@ -172,6 +172,7 @@ impl PostgresControl for ScriptedPostgres {
             recovery_files: self.standby.get(),
             backup_label: false,
             disk_full: false,
+            disk_stalled: false,
             newest_timeline: None,
             start_failure: None,
             recovery_target: None,

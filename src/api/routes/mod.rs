@@ -42,6 +42,7 @@ use crate::cluster::WorkerEvent;
 use crate::cluster::{NodeStatus, PgState, Role};
 use crate::config::settings::RestApi;
 use crate::ha::{Answer, AnswerKind, Request};
+use crate::sys::disk_probe::WAL_DISK;
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::{Map, Value};
@@ -87,7 +88,6 @@ pub struct App {
     /// Cached response bodies.
     pub rendered: info::Rendered,
     pub join_attempts: join::Attempts,
-    pub disk_probe: super::disk_probe::DiskProbe,
 }
 
 /// The context of one request.
@@ -256,8 +256,11 @@ impl Call<'_> {
         let facts = Facts { progress, guard: facts.snapshot.guard, for_election, ..facts };
         let mut status = status::status(&facts);
         if self.target.parameter("check") == Some("disk") && facts.standby().is_some() {
-            let age = self.app.disk_probe.poll(facts.snapshot.settings.postgresql.data_dir.clone(), facts.now);
+            let age = WAL_DISK.poll(facts.snapshot.settings.postgresql.data_dir.clone(), facts.now);
             status.insert("disk_write_age".to_owned(), age.map(|age| age.as_secs_f64()).into());
+        }
+        if WAL_DISK.is_stalled(facts.now) {
+            status.insert("disk_stalled".to_owned(), true.into());
         }
         Reply::json(200, &status)
     }

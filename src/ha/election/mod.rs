@@ -298,7 +298,7 @@ impl<'a> Election<'a> {
     fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>) -> Option<Verdict> {
         let (member, is_former) = (rival.peer.name.clone(), self.is_former_leader(&rival.peer.name));
         let preference = |Entry { peer, .. }: &Entry<'_>| {
-            (self.is_in_preferred_site(peer), peer.tags.failover_priority(), peer.replayed)
+            (!peer.disk_stalled, self.is_in_preferred_site(peer), peer.tags.failover_priority(), peer.replayed)
         };
         let is_synchronous = self.mode() != SynchronousMode::Off;
         match rival.compare(entry)? {

@@ -96,6 +96,7 @@ fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict
             let rival = election.answers.iter().find(|p| p.name == *member).unwrap_or(answer);
             let theirs = rival.tags.failover_priority();
             cycle.info(match theirs > mine {
+_ if answer.disk_stalled && !rival.disk_stalled => format!("{member} has the same WAL position, and the local disk of pg_wal does not respond"),
                 _ if election.is_in_preferred_site(rival) && !election.is_in_preferred_site(answer) => {
                     format!("{member} has the same WAL position and is in the preferred site")
                 }

@@ -177,6 +177,7 @@ fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) 
         site: view.me.site.clone(),
         watchdog_failed: view.watchdog.required && !view.watchdog.healthy && !cycle.facts.paused,
         disk_full: view.server.facts.disk_full,
+        disk_stalled: view.server.facts.disk_stalled,
         replays_own_wal: status.replays_own_wal,
         ..PeerStatus::unreachable(cycle.me())
     })

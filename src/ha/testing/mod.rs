@@ -107,6 +107,7 @@ fn server() -> ServerReport {
             recovery_files: true,
             backup_label: false,
             disk_full: false,
+            disk_stalled: false,
             newest_timeline: Some(Timeline(1)),
             start_failure: None,
             recovery_target: None,

@@ -105,6 +105,17 @@ fn a_preferred_standby_on_the_stalled_storage_does_not_prevent_the_failover() {
 }
 
 #[test]
+fn a_stalled_disk_decides_the_leader_race_only_between_equal_positions() {
+    let priority = || serde_json::json!({"failover_priority": 2});
+    let wins = |view: &View, peer| run(view, &world().peer(peer)).asked.contains(&Command::AcquireLeader);
+    let stalled = |lsn| PeerStatus { disk_stalled: true, tags: tags(priority()), ..peer("b", lsn) };
+    let healthy = view().member("b", 1000);
+    assert!(wins(&healthy, stalled(1000)) && !wins(&healthy, stalled(1001)));
+    let preferred = healthy.tagged(priority()).change(|v| v.server.facts.disk_stalled = true);
+    assert!(!wins(&preferred, peer("b", 1000)) && wins(&preferred, peer("b", 999)));
+}
+
+#[test]
 fn a_flush_is_forced_once_and_never_on_an_idle_primary() {
     let forces = |view: &View| run(view, &world()).finish.commands.contains(&Command::ProduceWal);
     let pending = unflushed(WalFlush::Pending, 1000, 10, None);

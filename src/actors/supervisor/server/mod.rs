@@ -459,22 +459,7 @@ impl Server {
 
 /// The data directory counts as inaccessible until the first inspection.
 fn not_inspected(at: Mono) -> ServerFacts {
-    ServerFacts {
-        at,
-        data_dir: DataDir::Inaccessible("not inspected yet".to_owned()),
-        postmaster: None,
-        control: None,
-        recovery_files: false,
-        backup_label: false,
-        disk_full: false,
-        newest_timeline: None,
-        start_failure: None,
-        recovery_target: None,
-        fetched_bytes: None,
-        fetch_pid: None,
-        upgrade_files: None,
-        unfinished: None,
-    }
+    ServerFacts::without_server(at, DataDir::Inaccessible("not inspected yet".to_owned()))
 }
 
 /// The role whose settings apply to a server in this role. `None` without a data directory.
