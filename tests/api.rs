@@ -7,6 +7,7 @@ mod gateway;
 mod join;
 mod openapi;
 mod operation;
+mod request_lines;
 mod requests;
 mod strangers;
 mod tls;

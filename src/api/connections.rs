@@ -6,6 +6,8 @@ use super::stream::{Socket, Stream};
 use super::tls::{Secured, Tls};
 use crate::config::settings::RestApi;
 use crate::net::Silent;
+use crate::types::Mono;
+use actix_http::error::DispatchError;
 use actix_http::{ConnectionType, HttpService};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, map_config};
 use actix_web::dev::{AppConfig, Extensions};
@@ -30,8 +32,11 @@ const MAX_CONNECTIONS: usize = 512;
 const SPARE_CONNECTIONS: usize = 128;
 /// Pause after running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The least time between two warnings of malformed requests, so that a client cannot fill the log.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-type Serve = dyn Fn(Stream, SocketAddr) -> LocalBoxFuture<'static, ()>;
+type Served = LocalBoxFuture<'static, Result<(), DispatchError>>;
+type Serve = dyn Fn(Stream, SocketAddr) -> Served;
 
 /// Counts the requests in progress.
 #[derive(Default)]
@@ -69,6 +74,7 @@ pub(super) struct Connections {
     service: RefCell<Weak<Serve>>,
     /// The `restapi.request_timeout` that it was built with.
     service_timeout: Cell<Duration>,
+    warned_at: Cell<Option<Mono>>,
 }
 
 impl Connections {
@@ -80,7 +86,8 @@ impl Connections {
             room: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             silent: Silent::default(),
             service_timeout: Cell::default(),
-            service: RefCell::new(Weak::<fn(Stream, SocketAddr) -> LocalBoxFuture<'static, ()>>::new()),
+            service: RefCell::new(Weak::<fn(Stream, SocketAddr) -> Served>::new()),
+            warned_at: Cell::default(),
         })
     }
 
@@ -129,8 +136,26 @@ impl Connections {
                 Err(_) => return tracing::debug!("REST API: {address}: no TLS connection: timed out"),
             },
         };
-        if let Some(serve) = self.service(request_timeout).await {
-            serve(Stream { socket, generation, fresh: true }, address).await;
+        if let Some(serve) = self.service(request_timeout).await
+            && let Err(error) = serve(Stream::new(socket, generation), address).await
+        {
+            self.log_failure(address, &error);
+        }
+    }
+
+    fn log_failure(&self, address: SocketAddr, error: &DispatchError) {
+        let now = self.app.gateway.clock().mono();
+        let may_warn = self.warned_at.get().is_none_or(|at| now.since(at) >= WARNING_INTERVAL);
+        match error {
+            DispatchError::Parse(reason) if may_warn => {
+                self.warned_at.set(Some(now));
+                tracing::warn!(
+                    "REST API rejected a malformed request from {}: {reason}. If that is a load balancer, correct its \
+                     health check. This is logged at most once a minute",
+                    address.ip()
+                );
+            }
+            _ => tracing::debug!("REST API: {address}: {error}"),
         }
     }
 
@@ -199,11 +224,7 @@ async fn service(app: web::Data<App>, keeping: Keeping, timeout: Duration) -> Op
     let http = Rc::new(http.new_service(()).await.ok()?);
     Some(Rc::new(move |stream, address| {
         let http = Rc::clone(&http);
-        Box::pin(async move {
-            if let Err(error) = call(&*http, (stream, Some(address))).await {
-                tracing::debug!("REST API: {address}: {error}");
-            }
-        })
+        Box::pin(async move { call(&*http, (stream, Some(address))).await })
     }))
 }
 

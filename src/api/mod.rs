@@ -8,6 +8,7 @@ mod connections;
 pub mod facts;
 mod freshness;
 pub mod health;
+mod lenient;
 mod listen;
 pub mod metrics;
 pub mod own_metrics;

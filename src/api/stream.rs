@@ -1,19 +1,22 @@
 //! A client's connection, with or without TLS.
 
+use super::lenient;
 use super::tls::Secured;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
 #[derive(Debug)]
 pub(super) struct Stream {
-    pub(super) socket: Socket,
+    socket: Socket,
     /// [`super::tls::Tls::generation`] when the connection was accepted.
-    pub(super) generation: u64,
-    /// Nothing has been read yet.
-    pub(super) fresh: bool,
+    generation: u64,
+    /// Nothing has been passed to the parser yet.
+    fresh: bool,
+    /// The start of the first request, which is held back until it can be rewritten.
+    held: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -23,6 +26,32 @@ pub(super) enum Socket {
 }
 
 impl Stream {
+    pub(super) fn new(socket: Socket, generation: u64) -> Self {
+        Self { socket, generation, fresh: true, held: Vec::new() }
+    }
+
+    fn poll_first_request(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        while lenient::needs_more(&self.held) {
+            let mut space = [0; lenient::LONGEST_HEAD];
+            let mut read = ReadBuf::new(&mut space);
+            ready!(self.socket.poll_read(cx, &mut read))?;
+            if read.filled().is_empty() {
+                // For Patroni, the end of the input also ends the header.
+                if self.held.ends_with(b"\n") {
+                    self.held.extend_from_slice(b"\r\n");
+                }
+                break;
+            }
+            self.held.extend_from_slice(read.filled());
+        }
+        if let Some(valid) = lenient::rewrite(&self.held) {
+            self.held = valid;
+        }
+        forgive_missing_length(&mut self.held);
+        forgive_missing_host(&mut self.held);
+        Poll::Ready(Ok(()))
+    }
+
     /// The TLS details for handlers.
     pub(super) fn secured(&self) -> Secured {
         Secured { certificate: self.socket.is_verified(), generation: self.generation }
@@ -30,6 +59,13 @@ impl Stream {
 }
 
 impl Socket {
+    fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+        match self {
+            Self::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
+            Self::Tls(tls) => Pin::new(tls.as_mut()).poll_read(cx, buf),
+        }
+    }
+
     /// Whether the client presented a certificate that chains to `restapi.cafile`.
     fn is_verified(&self) -> bool {
         match self {
@@ -42,7 +78,7 @@ impl Socket {
     }
 }
 
-/// Rewrites an HTTP/1.1 request without a `Host` header to HTTP/1.0, which needs none. Handwritten load balancer checks
+/// Rewrites an HTTP/1.1 request without a `Host` header to HTTP/1.0, which needs none. Handwritten requests
 /// often omit it. This applies only if the complete header has arrived.
 fn forgive_missing_host(read: &mut [u8]) {
     const VERSION: &[u8] = b" HTTP/1.1";
@@ -61,9 +97,8 @@ fn forgive_missing_host(read: &mut [u8]) {
 
 /// Rewrites an HTTP/1.0 POST without a content length, as old clients send it, to HTTP/1.1. The library would reject
 /// it, but the handlers know whether they need a body. If data follows the header, it might be a body, and the request
-/// is still rejected. `before` is the offset of the header in `buf`.
-fn forgive_missing_length(buf: &mut ReadBuf<'_>, before: usize) {
-    let read = buf.filled().get(before..).unwrap_or_default();
+/// is still rejected.
+fn forgive_missing_length(read: &mut Vec<u8>) {
     let Some(end) = read.windows(4).position(|bytes| bytes == b"\r\n\r\n").filter(|end| end + 4 == read.len()) else {
         return;
     };
@@ -78,33 +113,23 @@ fn forgive_missing_length(buf: &mut ReadBuf<'_>, before: usize) {
     }
     let host: &[u8] = if has(b"host") { b"" } else { b"\r\nHost: -" };
     let close: &[u8] = if !is_old || has(b"connection") { b"" } else { b"\r\nConnection: close" };
-    let (at, added) = (before + line.len(), [host, close].concat());
-    if buf.remaining() < added.len() {
-        return;
-    }
-    buf.put_slice(&added);
-    if let Some(rest) = buf.filled_mut().get_mut(at..) {
-        rest.rotate_right(added.len());
-    }
-    if let Some(minor) = buf.filled_mut().get_mut(at - 1) {
-        *minor = b'1';
-    }
+    let minor = line.len() - 1;
+    read.splice(minor..=minor, [b"1", host, close].concat());
 }
 
 impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
         let this = self.get_mut();
-        let before = buf.filled().len();
-        let polled = match &mut this.socket {
-            Socket::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
-            Socket::Tls(tls) => Pin::new(tls.as_mut()).poll_read(cx, buf),
-        };
-        if this.fresh && buf.filled().len() > before {
+        if this.fresh {
+            ready!(this.poll_first_request(cx))?;
             this.fresh = false;
-            forgive_missing_length(buf, before);
-            forgive_missing_host(buf.filled_mut().get_mut(before..).unwrap_or_default());
         }
-        polled
+        if this.held.is_empty() {
+            return this.socket.poll_read(cx, buf);
+        }
+        let count = this.held.len().min(buf.remaining());
+        buf.put_slice(this.held.drain(..count).as_slice());
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -74,7 +74,7 @@ fn malformed_requests_are_refused() {
     for (text, code) in [
         ("nonsense\r\n\r\n".to_owned(), Some("400")),
         ("GET / HTTP/9.9\r\n\r\n".to_owned(), Some("400")),
-        ("GET /primary\r\n\r\n".to_owned(), Some("400")),
+        ("OPTIONS /primary\r\n\r\n".to_owned(), Some("400")),
         ("GET / HTTP/1.1\r\nno colon\r\n\r\n".to_owned(), Some("400")),
         (format!("GET /{long} HTTP/1.1\r\nHost: x\r\n\r\n"), None),
         (format!("GET / HTTP/1.1\r\nHost: x\r\nX: {long}\r\n\r\n"), None),

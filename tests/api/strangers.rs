@@ -7,7 +7,7 @@ use patroni::clock::Clock;
 
 /// A client must not be able to fill the log.
 #[apply(system_test)]
-fn invalid_requests_are_not_logged() {
+fn invalid_requests_cause_one_warning() {
     let dir = tempfile::tempdir().unwrap();
     let logging = patroni::logging::init(Clock::system()).unwrap();
     let configured = |level: &str| {
@@ -37,15 +37,20 @@ fn invalid_requests_are_not_logged() {
         let answer = client::raw(address, request);
         assert!(!answer.starts_with("HTTP/1.1 2"), "{request}: {answer}");
     }
-    assert_eq!(log().lines().count(), 1, "only that it listens: {}", log());
-    // They are logged at level DEBUG.
+    let wait_for_lines = |count: usize| {
+        let end = std::time::Instant::now() + std::time::Duration::from_secs(5);
+        while log().lines().count() < count && std::time::Instant::now() < end {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+    };
+    wait_for_lines(2);
+    assert_eq!(log().lines().count(), 2, "that it listens, and one warning: {}", log());
+    assert!(log().contains("WARNING: REST API rejected a malformed request from 127.0.0.1: "), "{}", log());
+    // The others are logged at level DEBUG.
     configured("DEBUG");
     client::raw(address, &strange[0]);
-    let end = std::time::Instant::now() + std::time::Duration::from_secs(5);
-    while log().lines().count() < 2 && std::time::Instant::now() < end {
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
-    let told: Vec<String> = log().lines().skip(1).map(str::to_owned).collect();
+    wait_for_lines(3);
+    let told: Vec<String> = log().lines().skip(2).map(str::to_owned).collect();
     // The close of the previous connection may be logged late.
     let quiet = |line: &String| line.contains("DEBUG: REST API: 127.0.0.1:");
     assert!((1..=2).contains(&told.len()) && told.iter().all(quiet), "{told:?}");

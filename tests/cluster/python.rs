@@ -101,3 +101,52 @@ fn both_patronictl_print_the_same_table() {
         assert!(same, "{arguments}:\n{}\n{}", pair.0, pair.1);
     }
 }
+
+/// Valid and invalid spellings of the checks that load balancers send.
+fn request_lines() -> Vec<String> {
+    let mut lines = Vec::new();
+    for prefix in ["", "/", "//", "OPTIONS/", "http://leader:1/", "db:8008/", "10.0.0.1:8008/", "\"/", "\\"] {
+        for name in ["master", "replica", "async", "read-only-sync", "health", "liveness", "patroni", "*", ""] {
+            for suffix in ["", "/", "?lag=64GB", "?tag_a=<b>", ";leader", "#leader", "ü"] {
+                lines.extend(["GET", "OPTIONS"].map(|method| format!("{method} {prefix}{name}{suffix} HTTP/1.0")));
+            }
+        }
+    }
+    for start in ["GET /master", "HEAD\treplica", " OPTIONS  /replica", "get /master", "GET GET /master"] {
+        let versions = ["HTTP/1.1", " HTTP/1.0 ", "HTTP/1.2", "HTTP/01.00", "HTTP/2.0", "HTTP/1", "http/1.1"];
+        lines.extend(versions.map(|version| format!("{start} {version}")));
+    }
+    // Without a target the line counts as HTTP/0.9, to which Patroni sends no status.
+    lines.retain(|line| line.split_whitespace().count() > 2);
+    lines
+}
+
+/// Whether the check passes. `None` if the request is rejected.
+fn passes(port: u16, line: &str) -> Option<bool> {
+    use std::io::{BufRead as _, Write as _};
+    let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+    stream.write_all(format!("{line}\r\n\r\n").as_bytes()).unwrap();
+    let reply: Vec<String> = std::io::BufReader::new(stream).lines().map_while(Result::ok).collect();
+    reply.first()?.split(' ').nth(1).filter(|code| ["200", "503"].contains(code)).map(|code| code == "200")
+}
+
+#[apply(system_test)]
+#[needs(Full, Python, NotRaft)]
+fn both_agents_route_the_same_request_lines() {
+    let mut cluster = Cluster::with_members("lines", 1);
+    cluster.add(NodeOptions { program: Some(python_bin().join("patroni")), ..NodeOptions::new(1) });
+    let lines = request_lines();
+    let results = |primary: usize| {
+        cluster.wait_streaming(1, 60);
+        let ports = [primary, 1 - primary].map(|number| cluster.nodes[number].api_port);
+        let ask = |line: &str| ports.map(|port| passes(port, line));
+        cluster.wait("both roles", 30, || ask("GET /read-only HTTP/1.0") == [Some(true); 2]);
+        lines.iter().map(|line| ask(line)).collect::<Vec<_>>()
+    };
+    let before = results(0);
+    cluster.switch_over(0, 1);
+    assert_eq!(cluster.wait_other_leader(0, 30), 1);
+    let both = lines.iter().zip(before.into_iter().zip(results(1)));
+    let different: Vec<_> = both.filter(|(_, (before, after))| before != after).collect();
+    assert!(different.is_empty(), "{different:?}");
+}

@@ -37,7 +37,7 @@ use super::call::{self, Body, Target};
 use super::tls::Secured;
 use super::ui::collect::Collector;
 use super::ui::origin;
-use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, health, own_metrics, status};
+use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, health, lenient, own_metrics, status};
 use crate::cluster::WorkerEvent;
 use crate::cluster::{NodeStatus, PgState, Role};
 use crate::config::settings::RestApi;
@@ -116,7 +116,7 @@ pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<
     let call = Call {
         app: app.get_ref(),
         request,
-        target: Target::new(request.uri().path(), request.query_string()),
+        target: Target::new(&lenient::path(request.method().as_str(), request.uri()), request.query_string()),
         snapshot: Arc::clone(&snapshot),
         is_authorized: false.into(),
         is_logged: false.into(),
