@@ -136,10 +136,10 @@ async fn before_12_recovery_has_a_file_of_its_own() {
         p.read("recovery.conf"),
         format!(
             "{HEADER}primary_conninfo = '{conninfo}'\nprimary_slot_name = 'node1'\n\
-             recovery_target_timeline = 'latest'\nrestore_command = 'trap \"exit 1\" WINCH; test ! -f pg_xlog/patroni.restore || \
-             sh pg_xlog/patroni.restore %f || exit 1; test ! -f pg_xlog/patroni.restore || \
+             recovery_target_timeline = 'latest'\nrestore_command = 'trap \"exit 1\" WINCH; if test -f pg_xlog/patroni.restore; then \
+             /bin/sh pg_xlog/patroni.restore %f || exit 1; trap ''trap - EXIT TERM; kill $$'' TERM; \
              trap ''test $? != 0 || (cd \"$patroni_dir\" && exec /bin/sh pg_xlog/patroni.restore %f fetched) || exit 1'' EXIT; \
-             patroni_dir=$PWD; cp /a/%f ''%p'''\nstandby_mode = 'on'\n"
+             fi; patroni_dir=$PWD; cp /a/%f ''%p'''\nstandby_mode = 'on'\n"
         )
     );
     assert!(!p.read("postgresql.conf").contains("primary_conninfo"));

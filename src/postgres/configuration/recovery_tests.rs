@@ -43,10 +43,10 @@ fn old_versions_have_their_own_names() {
         text(&found),
         "primary_conninfo=dbname=postgres user=replicator password=rep-pass host=127.0.0.1 port=5433 sslmode=prefer \
          application_name=node1\nprimary_slot_name=node1\nrecovery_target_timeline=latest\n\
-         restore_command=trap \"exit 1\" WINCH; test ! -f pg_xlog/patroni.restore || \
-             sh pg_xlog/patroni.restore %f || exit 1; test ! -f pg_xlog/patroni.restore || \
+         restore_command=trap \"exit 1\" WINCH; if test -f pg_xlog/patroni.restore; then \
+             /bin/sh pg_xlog/patroni.restore %f || exit 1; trap 'trap - EXIT TERM; kill $$' TERM; \
              trap 'test $? != 0 || (cd \"$patroni_dir\" && exec /bin/sh pg_xlog/patroni.restore %f fetched) || exit 1' EXIT; \
-             patroni_dir=$PWD; cp '%f' %p\nstandby_mode=on\ntrigger_file=/tmp/t\n"
+             fi; patroni_dir=$PWD; cp '%f' %p\nstandby_mode=on\ntrigger_file=/tmp/t\n"
     );
     let newest = PgVersion(160_000);
     let names: Vec<String> =

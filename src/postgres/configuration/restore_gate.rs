@@ -30,41 +30,39 @@ pub fn configured(settings: &Settings) -> Option<&str> {
     parameters::get(&settings.postgresql.recovery_conf, "restore_command").filter(|command| !command.trim().is_empty())
 }
 
-/// The wrapper of version 0.2, which can still be in the configuration of a running server.
-fn check_before(wal_dir: &str) -> String {
-    format!("{TRAP}test ! -f {wal_dir}/{SCRIPT} || sh {wal_dir}/{SCRIPT} %f || exit 1; ")
+/// An EXIT trap runs after any command, even one that ends in a comment or in `exit`. The command can change the
+/// directory, and `PATH` may lack the shell. Bash also runs that trap after SIGTERM, with status 0 and a partial file,
+/// so the shell removes it before it ends by that signal.
+fn prefix(wal_dir: &str) -> String {
+    let check = format!("/bin/sh {wal_dir}/{SCRIPT} %f");
+    format!(
+        "{TRAP}if test -f {wal_dir}/{SCRIPT}; then {check} || exit 1; trap 'trap - EXIT TERM; kill $$' TERM; \
+         trap 'test $? != 0 || (cd \"$patroni_dir\" && exec {check} fetched) || exit 1' EXIT; fi; patroni_dir=$PWD; "
+    )
 }
 
-/// A trap runs after any command, even one that ends in a comment or in `exit`. The command can change the directory
-/// and `PATH`.
-fn check_after(wal_dir: &str) -> String {
-    let check = format!("(cd \"$patroni_dir\" && exec /bin/sh {wal_dir}/{SCRIPT} %f fetched)");
-    format!("test ! -f {wal_dir}/{SCRIPT} || trap 'test $? != 0 || {check} || exit 1' EXIT; patroni_dir=$PWD; ")
-}
-
-/// The same in version 0.3.0.
-fn former_check_after(wal_dir: &str) -> String {
-    format!("test ! -f {wal_dir}/{SCRIPT} || trap 'test $? != 0 || sh {wal_dir}/{SCRIPT} %f fetched || exit 1' EXIT; ")
+/// Those of versions 0.4, 0.3.0 and 0.2, which can still be in the configuration of a running server.
+fn former_prefixes(wal_dir: &str) -> [String; 3] {
+    let script = format!("{wal_dir}/{SCRIPT}");
+    let before = format!("{TRAP}test ! -f {script} || sh {script} %f || exit 1; ");
+    let with = |check: String| format!("{before}test ! -f {script} || trap 'test $? != 0 || {check} || exit 1' EXIT; ");
+    [
+        with(format!("(cd \"$patroni_dir\" && exec /bin/sh {script} %f fetched)")) + "patroni_dir=$PWD; ",
+        with(format!("sh {script} %f fetched")),
+        before,
+    ]
 }
 
 #[must_use]
 pub fn wrap(command: &str, version: PgVersion) -> String {
-    let wal_dir = if version.at_least(100_000) { "pg_wal" } else { "pg_xlog" };
-    check_before(wal_dir) + &check_after(wal_dir) + unwrap(command)
+    prefix(if version.at_least(100_000) { "pg_wal" } else { "pg_xlog" }) + unwrap(command)
 }
 
 /// The user's command.
 #[must_use]
 pub fn unwrap(command: &str) -> &str {
-    let without = |wal_dir| {
-        let rest = command.strip_prefix(&check_before(wal_dir))?;
-        Some(
-            rest.strip_prefix(&check_after(wal_dir))
-                .or(rest.strip_prefix(&former_check_after(wal_dir)))
-                .unwrap_or(rest),
-        )
-    };
-    ["pg_wal", "pg_xlog"].into_iter().find_map(without).unwrap_or(command)
+    let known = |wal_dir| std::iter::once(prefix(wal_dir)).chain(former_prefixes(wal_dir));
+    ["pg_wal", "pg_xlog"].into_iter().flat_map(known).find_map(|it| command.strip_prefix(&it)).unwrap_or(command)
 }
 
 /// The size of the segment that `restore_command` is writing.
@@ -175,7 +173,7 @@ mod tests {
     }
 
     fn shell(data_dir: &Path, command: &str, file: &str) -> Command {
-        let mut shell = Command::new("sh");
+        let mut shell = Command::new("/bin/sh");
         shell.arg("-c").arg(wrap(command, PgVersion(150_000)).replace("%f", file)).current_dir(data_dir);
         shell
     }
@@ -247,6 +245,33 @@ mod tests {
     }
 
     #[test]
+    fn the_wrapper_needs_no_path() {
+        let dir = standby(ArchiveAccess::Open);
+        std::fs::write(dir.path().join("pg_wal/segment"), "whole\n").unwrap();
+        for (content, code) in [("whole", 0), ("part", 1)] {
+            let mut fetch = shell(dir.path(), &format!("echo {content} >pg_wal/RECOVERYXLOG"), "segment");
+            assert_eq!(fetch.env("PATH", "/nowhere").output().unwrap().status.code(), Some(code), "{content}");
+        }
+    }
+
+    #[test]
+    fn a_shutdown_during_a_fetch_reports_no_damage() {
+        use std::os::unix::process::{CommandExt, ExitStatusExt};
+        let dir = standby(ArchiveAccess::Open);
+        std::fs::write(dir.path().join("pg_wal/segment"), "whole").unwrap();
+        for program in ["sh", "bash"] {
+            // As the postmaster does, it signals the process group.
+            let fetch = shell(dir.path(), ": >pg_wal/RECOVERYXLOG; sh -c 'kill 0'; echo continued", "segment");
+            let mut command = Command::new(program);
+            command.arg0("sh").args(fetch.get_args()).current_dir(dir.path()).process_group(0);
+            let output = command.output().unwrap();
+            assert_eq!(output.status.signal(), Some(Signal::TERM.as_raw()), "{program}: {output:?}");
+            let warns = String::from_utf8_lossy(&output.stderr).contains("WARNING");
+            assert!(!warns && output.stdout.is_empty(), "{program}: {output:?}");
+        }
+    }
+
+    #[test]
     fn a_command_may_change_its_shell() {
         let dir = standby(ArchiveAccess::Open);
         for command in ["cd /", "PATH=/nowhere", "set -eu", "exec true", "trap true EXIT", "IFS=/", "exec >&- 2>&-"] {
@@ -294,5 +319,7 @@ mod tests {
         assert_eq!(unwrap(of_0_2), "x");
         let trap = "test ! -f pg_wal/patroni.restore || trap 'test $? != 0 || sh pg_wal/patroni.restore %f fetched || exit 1' EXIT";
         assert_eq!(unwrap(&of_0_2.replace("; x", &format!("; {trap}; x"))), "x", "0.3.0");
+        let trap = r#"test ! -f pg_wal/patroni.restore || trap 'test $? != 0 || (cd "$patroni_dir" && exec /bin/sh pg_wal/patroni.restore %f fetched) || exit 1' EXIT"#;
+        assert_eq!(unwrap(&of_0_2.replace("; x", &format!("; {trap}; patroni_dir=$PWD; x"))), "x", "0.4");
     }
 }

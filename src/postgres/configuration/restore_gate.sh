@@ -2,6 +2,7 @@
 # The arguments are the name of the file and, after restore_command has succeeded, "fetched". Exit code 1 makes
 # PostgreSQL treat the file as missing.
 wal=${0%/*}
+PATH=${PATH:+$PATH:}/usr/bin:/bin
 
 # A copy of the data directory, and a recovery that is not a standby's, get every file.
 read -r here </proc/sys/kernel/hostname
