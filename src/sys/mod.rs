@@ -33,7 +33,7 @@ pub use process::{
     has_as_input, is_suspended, kernel_name, process_stats, sees_other_directory, sees_same_directory,
     server_processes, start_epoch, stat, umask, with_input,
 };
-pub use run::{find_program, find_program_in, output};
+pub use run::{SYSTEM_PATH, find_program, find_program_in, output, system_program};
 pub use user::{Account, account, home, name_of, run_as, user_name};
 
 /// Keeps a runtime's blocking threads indefinitely. When no new thread can be created, work waits for an existing one,

@@ -7,6 +7,9 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 
+/// Where the system's programs are. The PATH of a service may have only those of PostgreSQL.
+pub const SYSTEM_PATH: &str = "/usr/bin:/bin:/usr/sbin:/sbin";
+
 /// Runs a program and returns its output. It is killed after `time_limit` (`ErrorKind::TimedOut`) or when the future is
 /// dropped.
 ///
@@ -30,6 +33,12 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
 #[must_use]
 pub fn find_program_in(path: &OsStr, name: &str) -> Option<PathBuf> {
     std::env::split_paths(path).map(|dir| dir.join(name)).find(|file| file.is_file())
+}
+
+/// A program of the system, such as `mv`, from PATH or else from [`SYSTEM_PATH`].
+#[must_use]
+pub fn system_program(name: &str) -> PathBuf {
+    find_program(name).or_else(|| find_program_in(SYSTEM_PATH.as_ref(), name)).unwrap_or_else(|| name.into())
 }
 
 #[cfg(test)]

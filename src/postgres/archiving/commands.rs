@@ -107,7 +107,8 @@ impl Transfer<'_> {
 
     pub(super) async fn look_up(&self) -> Result<Found, PgError> {
         let restore = restore_gate::configured(&self.instance.settings()).map(str::to_owned);
-        let Some(command) = restore.or_else(|| implied_fetch(self.archiving.command.as_deref()?)) else {
+        let with_path = |fetch| format!("PATH=\"$PATH:{}\"; {fetch}", crate::sys::SYSTEM_PATH);
+        let Some(command) = restore.or_else(|| implied_fetch(self.archiving.command.as_deref()?).map(with_path)) else {
             return Ok(Found::Nothing);
         };
         let (scratch, file, size) = (self.instance.data_dir().join(SCRATCH), self.file, self.archiving.segment_size);

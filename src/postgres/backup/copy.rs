@@ -161,7 +161,8 @@ impl<'a> Request<'a> {
             let list = move || std::fs::create_dir_all(made).and_then(|()| entries(&location));
             let mut own = on_disk("read a tablespace", list).await?;
             own.retain(|entry| is_tablespace_of(&major.to_string(), &entry.file_name().to_string_lossy()));
-            let program = Program::new("mv").args(own.iter().map(std::fs::DirEntry::path)).arg(&target).keep_output();
+            let mv = Program::new(crate::sys::system_program("mv"));
+            let program = mv.args(own.iter().map(std::fs::DirEntry::path)).arg(&target).keep_output();
             let finished = program.run(&self.repository.cancel).await?;
             if !finished.success() {
                 return failure(finished.stderr);

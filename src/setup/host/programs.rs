@@ -55,7 +55,7 @@ pub fn find(machine: &Machine<'_>, wanted: Option<u32>) -> Result<Installation, 
 
 /// initdb would report a missing locale only after the agent has started.
 pub fn check_locale(locale: &str, remedy: &str) -> Result<(), String> {
-    let mut command = tokio::process::Command::new("locale");
+    let mut command = tokio::process::Command::new(sys::system_program("locale"));
     command.env("LC_ALL", locale);
     match super::block_on(async { sys::output(&mut command, Duration::from_secs(10)).await.map_err(super::text) }) {
         Ok(output) if !output.stderr.is_empty() => Err(format!("the locale {locale} is not installed; {remedy}")),

@@ -145,7 +145,8 @@ pub fn create_user(machine: &mut Machine<'_>) -> Result<(), String> {
 pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let failed = |reason: &str| format!("`{program} {}` failed: {}", arguments.join(" "), reason.trim());
     block_on(async {
-        let output = sys::output(tokio::process::Command::new(program).args(arguments), TIMEOUT).await;
+        let output =
+            sys::output(tokio::process::Command::new(sys::system_program(program)).args(arguments), TIMEOUT).await;
         let output = output.map_err(|error| failed(&error.to_string()))?;
         output.status.success().then_some(()).ok_or_else(|| failed(&String::from_utf8_lossy(&output.stderr)))
     })
