@@ -73,13 +73,16 @@ fn users_and_script_of_a_new_cluster() {
 fn a_failed_bootstrap_cleans_up_and_gives_the_key_back() {
     let mut cluster = Cluster::new("failed");
     cluster.uses_template = false;
-    cluster.add(NodeOptions::new(0).with(json!({"bootstrap": {"post_bootstrap": "false"}})));
+    let script = "sh -c 'echo wrong password=abc >&2; exit 1'";
+    cluster
+        .add(NodeOptions::new(0).with(json!({"bootstrap": {"post_bootstrap": script}, "log": {"level": "WARNING"}})));
     let mut code = None;
     super::harness::wait_for("the agent to give up", 60, || {
         code = cluster.nodes[0].agent.ended();
         code.is_some()
     });
     assert_eq!(code, Some(1), "{}", cluster.logs());
+    assert!(cluster.nodes[0].log().contains("sh: wrong password=********"), "{}", cluster.logs());
     assert_eq!(cluster.key("initialize").unwrap_or_default(), "", "{}", cluster.logs());
     assert!(!cluster.nodes[0].data_dir.join("PG_VERSION").exists());
     let aside = cluster.nodes[0].data_dir.with_file_name("postgres-0.failed");

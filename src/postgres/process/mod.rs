@@ -3,6 +3,7 @@
 pub mod activity;
 pub mod before_stop;
 pub mod callbacks;
+pub(super) mod last_lines;
 pub(super) mod launch;
 pub(super) mod libpq_environment;
 pub mod postmaster;

@@ -1,6 +1,7 @@
 //! Runs long, cancellable binaries and scripts in their own process group, and logs their output.
 
 use super::activity;
+use super::last_lines::{self, LastLines};
 use super::libpq_environment::{self, Heir};
 use super::process_tree::{any_left, descendants, kill_listed, kill_tree, signal_group};
 use super::progress::{ProgressBoard, ProgressReader};
@@ -46,6 +47,8 @@ pub struct Program {
     data_dir: Option<PathBuf>,
     working_directory: Option<PathBuf>,
     keep_output: bool,
+    /// A non-zero exit code is a normal result, so the output is not repeated as an error.
+    may_fail: bool,
     progress: Option<(ProgressBoard, Work)>,
     input: Option<Arc<File>>,
     lines: Option<LineReader>,
@@ -92,6 +95,7 @@ impl Program {
             data_dir: None,
             working_directory: None,
             keep_output: false,
+            may_fail: false,
             progress: None,
             input: None,
             lines: None,
@@ -123,10 +127,11 @@ impl Program {
         Ok(Self::new(program).for_server(instance).args(words))
     }
 
-    /// A command line for `sh -c`, for commands that PostgreSQL would also run through a shell.
+    /// A command line for `sh -c`, for commands that PostgreSQL would also run through a shell. They also fail for a
+    /// file that is not in the archive.
     #[must_use]
     pub fn shell(instance: &Instance, line: &str) -> Self {
-        Self::new("/bin/sh").for_server(instance).args(["-c", line])
+        Self { may_fail: true, ..Self::new("/bin/sh").for_server(instance).args(["-c", line]) }
     }
 
     fn for_server(mut self, instance: &Instance) -> Self {
@@ -223,10 +228,12 @@ impl Program {
         running.pid = running.child.id().and_then(|id| i32::try_from(id).ok());
         let name = self.words.first().map(|w| base_name(w)).unwrap_or_default();
         let progress = self.progress.as_ref().map(|(board, work)| Arc::new(ProgressReader::new(board, *work)));
-        let stdout = collect(running.child.stdout.take(), self.keep_output, name.clone(), self.lines.clone());
+        let (last_out, last_err) = (LastLines::default(), LastLines::default());
+        let stdout =
+            collect(running.child.stdout.take(), self.keep_output, last_out.clone(), name.clone(), self.lines.clone());
         // pg_basebackup and pg_rewind both report progress on standard error.
-        let stderr =
-            collect(running.child.stderr.take(), self.keep_output, name, progress.as_ref().map(progress_lines));
+        let reader = progress.as_ref().map(progress_lines);
+        let stderr = collect(running.child.stderr.take(), self.keep_output, last_err.clone(), name.clone(), reader);
         let pid = running.pid;
         let deadline = async {
             let data_dir = self.data_dir.clone();
@@ -252,7 +259,11 @@ impl Program {
         running.pid = None;
         let status = status.map_err(|e| PgError::Program(format!("cannot wait for {}: {e}", self.shown())))?;
         let code = status.code().unwrap_or_else(|| -status.signal().unwrap_or_default());
-        Ok(Finished { code, stdout: finish(stdout).await, stderr: finish(stderr).await })
+        let finished = Finished { code, stdout: finish(stdout).await, stderr: finish(stderr).await };
+        if !finished.success() && !self.may_fail {
+            last_lines::log_failure(&name, &last_out.text(), &last_err.text());
+        }
+        Ok(finished)
     }
 
     fn spawn(&self) -> Result<Child, PgError> {
@@ -369,6 +380,7 @@ impl Drop for Running {
 fn collect(
     pipe: Option<impl AsyncRead + Unpin + Send + 'static>,
     keep: bool,
+    logged: LastLines,
     name: String,
     lines: Option<LineReader>,
 ) -> Option<JoinHandle<String>> {
@@ -390,6 +402,7 @@ fn collect(
                     let text = String::from_utf8_lossy(&line);
                     if !text.trim().is_empty() {
                         info!("{name}: {}", text.trim_end());
+                        logged.push(text.trim_end());
                     }
                 }
                 Err(error) => {

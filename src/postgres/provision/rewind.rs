@@ -17,9 +17,9 @@ use crate::postgres::connection::{conninfo, pgpass};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::directory;
 use crate::postgres::instance::Instance;
-use crate::postgres::process::postmaster;
 use crate::postgres::process::program::{self, Finished, Program};
 use crate::postgres::process::progress::ProgressBoard;
+use crate::postgres::process::{last_lines, postmaster};
 use crate::postgres::{Cancel, PgError, RewindEnd};
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -205,7 +205,7 @@ async fn pg_rewind(
         program.envs(passfile.as_ref().map(|file| ("PGPASSFILE".to_owned(), file.to_string_lossy().into_owned())))
     };
     let mut fetched: Option<String> = None;
-    loop {
+    let failed = loop {
         let finished = run_marked(instance, command(restores_itself), cancel).await?;
         if finished.success() {
             return Ok(true);
@@ -220,15 +220,17 @@ async fn pg_rewind(
             single_user::checkpoint_standby(configuration, cancel).await?;
             continue;
         }
-        let Some(command) = restore.command.as_deref().filter(|_| !restores_itself) else { return Ok(false) };
-        let Some(segment) = missing(instance, &finished) else { return Ok(false) };
+        let Some(command) = restore.command.as_deref().filter(|_| !restores_itself) else { break finished };
+        let Some(segment) = missing(instance, &finished) else { break finished };
         // If the same segment is missing again, restore_command reported success without fetching it.
         if fetched.as_ref() == Some(&segment) || !restore_segment(instance, command, &segment, cancel).await? {
             info!("Failed to fetch WAL segment {segment} required for pg_rewind");
-            return Ok(false);
+            break finished;
         }
         fetched = Some(segment);
-    }
+    };
+    last_lines::log_failure("pg_rewind", &failed.stdout, &failed.stderr);
+    Ok(false)
 }
 
 /// Before 16, pg_rewind reads the WAL of the last checkpoint's timeline, even if a standby has replayed a later one.

@@ -4,8 +4,8 @@ use super::archive::archive_ready;
 use crate::postgres::configuration::config_writer;
 use crate::postgres::configuration::state::Configuration;
 use crate::postgres::data_dir::names;
-use crate::postgres::process::postmaster;
 use crate::postgres::process::program::Program;
+use crate::postgres::process::{last_lines, postmaster};
 use crate::postgres::{Cancel, PgError};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -37,6 +37,7 @@ pub async fn crash_recovery(configuration: &Configuration, cancel: &Cancel) -> R
     error!("Crash recovery finished with code={}", finished.code);
     info!(" stdout={}", finished.stdout);
     info!(" stderr={}", finished.stderr);
+    last_lines::log_failure("postgres", &finished.stdout, &finished.stderr);
     Err(PgError::Program(format!("Crash recovery finished with code={}", finished.code)))
 }
 
