@@ -2,6 +2,7 @@
 //! drops all clusters that are registered under that version, with their data, whichever version that has by then.
 
 use super::configuration::conf_file;
+use crate::config::settings::CustomMethod;
 use crate::sys::durable;
 use rustix::fs::{CWD, RenameFlags};
 use std::io;
@@ -57,6 +58,22 @@ impl Registration {
              or pg_dropcluster DELETES THE DATABASE; before you remove the package, {remedy}"
         )
     }
+}
+
+/// A warning before a major upgrade, if standbys depend on the method that `pg_createconfig_patroni` configures.
+pub(super) fn clone_warning(methods: &[CustomMethod]) -> Option<String> {
+    if methods.iter().any(|method| method.name == "basebackup") {
+        return None;
+    }
+    let method = methods.iter().find(|method| {
+        let command = method.options.get("command").and_then(|command| command.as_str()).unwrap_or_default();
+        method.name == "pg_clonecluster" || command.contains("pg_clonecluster")
+    })?;
+    Some(format!(
+        "Debian's script for the replica creation method {} takes the version from the scope, so it cannot copy a \
+         standby after the upgrade; replace the method with basebackup in postgresql.create_replica_methods",
+        method.name
+    ))
 }
 
 /// The path by which other processes reach a configuration file of a server that was released while it ran.
@@ -171,6 +188,18 @@ pub(super) fn complete_release(config_dir: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn debians_clone_method_needs_an_alternative() {
+        let method = |name: &str, command: &str| CustomMethod {
+            name: name.to_owned(),
+            options: [("command".to_owned(), command.into())].into_iter().collect(),
+        };
+        assert!(clone_warning(&[method("pg_clonecluster", "x")]).is_some());
+        assert!(clone_warning(&[method("x", "/usr/share/patroni/pg_clonecluster_patroni")]).is_some());
+        assert_eq!(clone_warning(&[method("pg_clonecluster", "x"), method("basebackup", "")]), None);
+        assert_eq!(clone_warning(&[method("x", "x")]), None);
+    }
 
     #[test]
     fn the_files_of_a_released_server_are_found() {

@@ -92,6 +92,7 @@ async fn examine_server(
     let registration = debian::registration(&work.instance.data_dir(), &work.instance.config_dir());
     report.warnings.extend(registration.filter(|it| it.major != work.task.to).map(|it| it.warning()));
     let settings = work.instance.settings();
+    report.warnings.extend(debian::clone_warning(&settings.postgresql.create_replica_methods));
     let archiving = column(session, ARCHIVING).await?;
     // pgBackRest keeps the versions apart, and the backup manager registers the new one.
     let is_managed = settings.backup.policy.as_ref().is_some_and(|policy| policy.problems.is_empty());
