@@ -20,12 +20,24 @@ implementation uses Patroni's configuration, DCS keys and REST API.
 mkdir -p %{buildroot}/etc/patroni
 cp -a %{agent_root}/. %{buildroot}/
 
+%pre
+# Python Patroni's package stops and disables patroni.service when it is removed, which is later in the same transaction.
+rm -f /run/patroni-rust.state
+[ "$1" = 1 ] && [ -d /run/systemd/system ] || exit 0
+{ systemctl is-enabled patroni; systemctl is-active patroni; } >/run/patroni-rust.state 2>/dev/null || :
+
 %post
+[ ! -d /run/systemd/system ] || systemctl daemon-reload
+
+%posttrans
 [ -d /run/systemd/system ] || exit 0
-systemctl daemon-reload
+if grep -qsx enabled /run/patroni-rust.state; then systemctl enable patroni; fi
 if systemctl is-active patroni >/dev/null; then
     echo 'patroni.service still runs the previous version. Run `patronictl pause`, `systemctl restart patroni` and `patronictl resume`.'
+elif grep -qsx active /run/patroni-rust.state; then
+    systemctl start --no-block patroni
 fi
+rm -f /run/patroni-rust.state
 
 %preun
 # The argument is the number of versions that remain, so it is 1 in an upgrade.
