@@ -4,4 +4,5 @@ mod demo;
 mod engine;
 mod load;
 mod package;
+mod scripts;
 mod single;
