@@ -77,6 +77,32 @@ pub struct Description {
     pub dcs: Option<(String, Map<String, Value>)>,
     /// The running members, with their addresses and ports.
     pub members: Vec<(String, String, Ports)>,
+    /// Versions before 0.5.0 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Adoption>,
+}
+
+/// What `join --adopt` compares a standby with.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Adoption {
+    pub system_id: Option<String>,
+    pub leader: Option<String>,
+    /// The hosts of the embedded store whose agents have run.
+    pub voters: usize,
+    /// The dynamic configuration.
+    pub dynamic: Value,
+}
+
+impl Adoption {
+    #[must_use]
+    pub fn of(cluster: &Cluster, membership: &Membership) -> Self {
+        Self {
+            system_id: cluster.initialize.clone(),
+            leader: cluster.leader_name().map(ToString::to_string),
+            voters: membership.members.values().filter(|it| it.ports.raft.is_some() && it.applied > 0).count(),
+            dynamic: cluster.config.as_ref().map(|config| Map::clone(&config.data)).into(),
+        }
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -43,7 +43,9 @@ pub fn authority_file(state: &State, dir: &Path) -> PathBuf {
     tls_files(state, dir).ca
 }
 
-fn tls_files(state: &State, dir: &Path) -> OwnFiles {
+/// The files with which this host proves its membership.
+#[must_use]
+pub fn tls_files(state: &State, dir: &Path) -> OwnFiles {
     let generated =
         || OwnFiles { cert: dir.join(MEMBER_FILE), key: dir.join(MEMBER_FILE), ca: dir.join(AUTHORITY_FILE) };
     state.own_files.clone().unwrap_or_else(generated)

@@ -12,9 +12,9 @@ mod state;
 mod tests;
 pub mod token;
 
-pub use layer::{API_USER, REPLICATION_USER, REWIND_USER, authority_file};
+pub use layer::{API_USER, REPLICATION_USER, REWIND_USER, authority_file, tls_files};
 pub use secrets::Secrets;
-pub use state::{OwnFiles, Stage, State};
+pub use state::{FILE as STATE_FILE, OwnFiles, Stage, State};
 
 use std::path::Path;
 

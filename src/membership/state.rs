@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 type Result<T> = std::result::Result<T, MembershipError>;
 
-pub(super) const FILE: &str = "state.json";
+pub const FILE: &str = "state.json";
 
 /// Has no `Debug`, so that it cannot be logged.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]

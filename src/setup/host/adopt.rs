@@ -1,11 +1,13 @@
-//! `patroni init --adopt`: reads a running standalone server, and prepares it for the agent.
+//! `--adopt` of `init` and `join`: reads a running server, and prepares it for the agent.
 
 use super::default_server::POSTGRES_PORT;
 use super::machine::Machine;
 use super::{block_on, files, programs, release, say, text};
+use crate::cluster::Cluster;
 use crate::config::settings::PgUser;
 use crate::config::{parameters, published};
-use crate::membership::{REPLICATION_USER, REWIND_USER};
+use crate::membership::{REPLICATION_USER, REWIND_USER, State};
+use crate::postgres::configuration::conf_file;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
@@ -13,6 +15,7 @@ use crate::postgres::debian;
 use crate::postgres::provision::users;
 use indexmap::IndexMap;
 use serde_json::{Value, json};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -37,7 +40,22 @@ const NOT_SHARED: [&str; 15] = [
 ];
 const AUTHENTICATION_FILES: [(&str, &str); 2] = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
 
+pub const AUTO_CONF: &str = "postgresql.auto.conf";
+/// The agent includes the old postgresql.conf, whose values apply whenever the agent omits these settings. A standby
+/// could then not disconnect from a former primary.
+const CLEARED: [(&str, &str); 3] =
+    [("primary_conninfo", ""), ("primary_slot_name", ""), ("recovery_min_apply_delay", "0")];
+
+/// What the server must be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Primary,
+    Standby,
+}
+
 pub struct Adopted {
+    role: Role,
+    pub server: Server,
     pub port: u16,
     /// For the `postgresql` section of this member.
     pub local: Value,
@@ -45,20 +63,28 @@ pub struct Adopted {
     pub dynamic: Value,
     config_dir: PathBuf,
     debian: Option<debian::Cluster>,
-    conn: Conninfo,
+    pub conn: Conninfo,
 }
 
 /// What the server reports.
-struct Server {
+#[derive(Default)]
+pub struct Server {
     /// All settings as SHOW prints them.
-    shown: IndexMap<String, String>,
+    pub shown: IndexMap<String, String>,
     /// The settings in its files, with the file of each.
-    written: Vec<(String, String, String)>,
-    slots: Vec<String>,
+    pub written: Vec<(String, String, String)>,
+    /// The same without postgresql.auto.conf.
+    pub base: IndexMap<String, String>,
+    pub slots: Vec<String>,
 }
 
 impl Server {
-    fn get(&self, name: &str) -> &str {
+    /// Whether ALTER SYSTEM has set it.
+    pub fn is_altered(&self, name: &str) -> bool {
+        self.written.iter().any(|(written, _, file)| written == name && file.ends_with(AUTO_CONF))
+    }
+
+    pub fn get(&self, name: &str) -> &str {
         self.shown.get(name).map_or("", String::as_str)
     }
 }
@@ -74,18 +100,21 @@ async fn read(conn: &Conninfo) -> Result<Server, String> {
                  UNION ALL SELECT 'in_recovery', pg_catalog.pg_is_in_recovery()::text, ''";
     let written = "SELECT DISTINCT ON (lower(name)) lower(name), setting, sourcefile FROM pg_catalog.pg_file_settings \
                    WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC";
+    let base = "SELECT lower(name), setting, '' FROM pg_catalog.pg_file_settings \
+                WHERE sourcefile NOT LIKE '%/postgresql.auto.conf' ORDER BY seqno";
     let slots = "SELECT slot_name, '', '' FROM pg_catalog.pg_replication_slots WHERE NOT temporary";
     Ok(Server {
         shown: rows(shown).await?.into_iter().map(|(name, value, _)| (name, value)).collect(),
         written: rows(written).await?,
+        base: rows(base).await?.into_iter().map(|(name, value, _)| (name, value)).collect(),
         slots: rows(slots).await?.into_iter().map(|(name, ..)| name).collect(),
     })
 }
 
 /// Why this server cannot be adopted, with the remedy.
-fn obstacle(server: &Server, config_dir: &Path, has_own_certificate: bool) -> Option<String> {
+fn obstacle(server: &Server, role: Role, config_dir: &Path, has_own_certificate: bool) -> Option<String> {
     let is_overriding = |(name, _, file): &&(String, String, String)| {
-        file.ends_with("postgresql.auto.conf") && name.starts_with("ssl") && NOT_SHARED.contains(&name.as_str())
+        file.ends_with(AUTO_CONF) && name.starts_with("ssl") && NOT_SHARED.contains(&name.as_str())
     };
     let misplaced =
         AUTHENTICATION_FILES.iter().find(|(name, file)| Path::new(server.get(name)) != config_dir.join(file));
@@ -93,12 +122,28 @@ fn obstacle(server: &Server, config_dir: &Path, has_own_certificate: bool) -> Op
     let has_certificate = server.get("ssl") == "on" && !is_debians;
     Some(if server.get("server_version_num").parse::<u32>().is_ok_and(|it| it < programs::OLDEST * 10_000) {
         format!("it is older than PostgreSQL {}; follow the manual's installation page", programs::OLDEST)
-    } else if server.get("in_recovery") == "true" {
-        "it is a standby; adopt its primary, and add this host with `patroni join`".to_owned()
+    } else if role == Role::Primary && server.get("in_recovery") == "true" {
+        "it is a standby; adopt its primary, and add this host with `patroni join --adopt`".to_owned()
+    } else if role == Role::Standby && server.get("in_recovery") != "true" {
+        "it is not a standby; give the standby's --port, or omit --adopt to get a new copy".to_owned()
     } else if Path::new(server.get("data_directory")).join("patroni.dynamic.json").exists() {
-        "Patroni manages it already; see the manual's migration page".to_owned()
-    } else if !server.get("synchronous_standby_names").is_empty() {
-        "it has synchronous_standby_names, which the agent would replace; unset that first".to_owned()
+        let remedy = match role {
+            Role::Primary => {
+                "to do without etcd, follow \"To another DCS\" in the manual's migrate.md, which needs no restart"
+            }
+            Role::Standby => "if no agent can start on this host, delete patroni.dynamic.json in its data directory",
+        };
+        format!("Patroni manages it already; {remedy}")
+    } else if !server.get("synchronous_standby_names").is_empty() || server.is_altered("synchronous_standby_names") {
+        let effect = match role {
+            Role::Primary => "From then until the first standby has joined, commits wait for no standby",
+            Role::Standby => "The setting has no effect on a standby",
+        };
+        format!(
+            "it has synchronous_standby_names, which the agent must control. Remove it from the configuration files, \
+             run `ALTER SYSTEM RESET synchronous_standby_names` and `SELECT pg_reload_conf()`, and run this command \
+             again. {effect}"
+        )
     } else if let Some((name, ..)) = server.written.iter().find(is_overriding) {
         format!("ALTER SYSTEM has set {name}, which would override the agent; move it to postgresql.conf")
     } else if let Some((name, file)) = misplaced {
@@ -155,7 +200,7 @@ fn rules(text: &str) -> Result<Vec<String>, String> {
     lines.map(check).collect()
 }
 
-pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> {
+pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopted, String> {
     let port = machine.args.port.unwrap_or(POSTGRES_PORT);
     let mut conn: Conninfo =
         [("port", port.to_string()), ("user", machine.user.clone()), ("dbname", "postgres".into())]
@@ -171,7 +216,7 @@ pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> 
     let data_dir = Path::new(server.get("data_directory"));
     let config_dir = Path::new(server.get("config_file")).parent().unwrap_or(data_dir).to_owned();
     let refuse = |reason: String| format!("the server on port {port} cannot be adopted: {reason}");
-    if let Some(reason) = obstacle(&server, &config_dir, machine.args.cert_file.is_some()) {
+    if let Some(reason) = obstacle(&server, role, &config_dir, machine.args.cert_file.is_some()) {
         return Err(refuse(reason));
     }
     let debian = debian::Cluster::of(&config_dir, data_dir);
@@ -198,7 +243,9 @@ pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> 
     let slots: Vec<Value> = server.slots.iter().map(|name| json!({"name": name})).collect();
     let dynamic = json!({"ignore_slots": slots,
         "postgresql": {"parameters": shared, "pg_hba": rules_of("pg_hba.conf")?, "pg_ident": rules_of("pg_ident.conf")?}});
-    for secret in dynamic.get("postgresql").map(published::secrets).unwrap_or_default() {
+    for secret in
+        dynamic.get("postgresql").filter(|_| role == Role::Primary).map(published::secrets).unwrap_or_default()
+    {
         say(format!("WARNING: after the adoption, {secret}. {}", published::REMEDY));
     }
     let bin_dir = crate::setup::running::programs_of(data_dir)?;
@@ -206,7 +253,7 @@ pub fn examine(machine: &Machine<'_>, address: &str) -> Result<Adopted, String> 
     let local = json!({"listen": listen(server.get("listen_addresses"), address, port), "data_dir": data_dir,
         "config_dir": debian.as_ref().map_or(&config_dir, |cluster| &cluster.released), "bin_dir": bin_dir,
         "parameters": {"unix_socket_directories": server.get("unix_socket_directories")}});
-    Ok(Adopted { port, local, dynamic, config_dir, debian, conn })
+    Ok(Adopted { role, server, port, local, dynamic, config_dir, debian, conn })
 }
 
 /// The server's addresses, and this member's if they do not cover it.
@@ -221,6 +268,29 @@ fn listen(current: &str, address: &str, port: u16) -> String {
     format!("{}:{port}", hosts.join(","))
 }
 
+/// Changes a configuration file, and keeps its permissions. A missing one is created.
+pub fn edit(file: &Path, change: impl FnOnce(&str) -> String) -> Result<(), String> {
+    let (old, mode) = match file.metadata() {
+        Ok(meta) => (crate::membership::read(file).map_err(text)?, meta.mode() & 0o777),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => (String::new(), 0o600),
+        Err(error) => return Err(format!("{}: {error}", file.display())),
+    };
+    crate::postgres::files::write(file, change(&old).as_bytes(), mode).map_err(text)
+}
+
+/// The first value of the result, or an empty string.
+pub async fn value(session: &Session, sql: &str) -> Result<String, String> {
+    let rows = session.query_within(sql, TIMEOUT).await.map_err(text)?;
+    Ok(rows.first().and_then(|row| row.text(0)).unwrap_or_default().to_owned())
+}
+
+pub fn report_pending_restart(cluster: &Cluster, State { name, scope, .. }: &State) {
+    if let Some(reasons) = cluster.member(name).and_then(|member| member.data.pending_restart_reason.as_ref()) {
+        let names = reasons.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        say(format!("These settings need a restart: {names}. When it suits you, run `patronictl restart {scope}`."));
+    }
+}
+
 impl Adopted {
     /// Debian starts the server at boot if this file says `auto`.
     fn start_conf(&self) -> Option<(PathBuf, String)> {
@@ -230,11 +300,15 @@ impl Adopted {
         Some((file, text.lines().map(line).collect()))
     }
 
+    fn cleared(&self) -> impl Iterator<Item = (&str, &str)> {
+        CLEARED.into_iter().filter(|(name, neutral)| self.server.base.get(*name).is_some_and(|value| value != neutral))
+    }
+
     pub fn steps(&self) -> Vec<String> {
-        let mut steps = vec![
-            format!("create the roles {REPLICATION_USER} and {REWIND_USER}"),
-            format!("copy pg_hba.conf and pg_ident.conf in {} to *.before-patroni", self.config_dir.display()),
-        ];
+        let roles = format!("create the roles {REPLICATION_USER} and {REWIND_USER}");
+        let mut steps = Vec::from_iter((self.role == Role::Primary).then_some(roles));
+        steps.push(format!("copy pg_hba.conf and pg_ident.conf in {} to *.before-patroni", self.config_dir.display()));
+        steps.extend(self.cleared().map(|(name, _)| format!("clear {name} in postgresql.conf")));
         steps.extend(self.start_conf().map(|(file, _)| format!("set {} to manual", file.display())));
         steps.extend(self.debian.iter().flat_map(release::steps));
         steps
@@ -243,11 +317,17 @@ impl Adopted {
     /// Each step can be repeated. Returns where the configuration files are afterwards.
     pub fn prepare(&self, machine: &Machine<'_>) -> Result<&Path, String> {
         machine.as_user(|| {
-            block_on(async {
-                let session = Session::open(&self.conn, &SessionOptions::unlimited()).await.map_err(text)?;
-                let role = |name: &str| PgUser { username: Some(name.to_owned()), ..PgUser::default() };
-                users::create_in(&session, &role(REPLICATION_USER), Some(&role(REWIND_USER))).await.map_err(text)
-            })?;
+            if self.role == Role::Primary {
+                block_on(async {
+                    let session = Session::open(&self.conn, &SessionOptions::unlimited()).await.map_err(text)?;
+                    let role = |name: &str| PgUser { username: Some(name.to_owned()), ..PgUser::default() };
+                    users::create_in(&session, &role(REPLICATION_USER), Some(&role(REWIND_USER))).await.map_err(text)
+                })?;
+            }
+            let lines: String = self.cleared().map(|(name, value)| conf_file::line(name, value)).collect();
+            if !lines.is_empty() {
+                edit(&self.config_dir.join("postgresql.conf"), |old| format!("{old}\n{lines}"))?;
+            }
             for (_, name) in AUTHENTICATION_FILES {
                 let file = self.config_dir.join(name);
                 let copy = file.with_added_extension("before-patroni");

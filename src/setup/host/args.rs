@@ -85,6 +85,12 @@ pub struct JoinArguments {
     /// Join as a voter of the embedded store without PostgreSQL
     #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "session_port", "unlisted_clients", "data_dir", "bin_dir"])]
     pub witness: bool,
+    /// Take over the standby that is running on this host, on --port or 5432, without a copy
+    #[arg(long, conflicts_with_all = ["witness", "data_dir", "bin_dir"])]
+    pub adopt: bool,
+    /// With --adopt: do not ask before leaving the cluster with two voters. It skips no check
+    #[arg(long, requires = "adopt")]
+    pub force: bool,
     /// Wait up to this long until PEER is running and its cluster has a leader
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..))]
     pub wait: Option<u32>,

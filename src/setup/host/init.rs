@@ -93,7 +93,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     {
         return Err(format!("the DCS has a cluster named {} already; choose another --name", args.name));
     }
-    let adopted = args.adopt.then(|| adopt::examine(machine, &address)).transpose()?;
+    let adopted = args.adopt.then(|| adopt::examine(machine, &address, adopt::Role::Primary)).transpose()?;
     let source = Source::examine(&args.backup, machine)?;
     let reserved = Reserved::new(&args.host, &address, dcs.is_none())?.with_session_port(args.host.session_port)?;
     let ports = reserved.with_server(&args.host, adopted.as_ref().map(|server| server.port))?.release();
@@ -274,15 +274,15 @@ async fn finish(
     token::change(observer.dcs.as_ref(), BUDGET, enter).await?;
     let (scope, peer) = (&state.scope, state.entry().map_err(text)?.join_address());
     say(format!("\nThe cluster {scope} is running."));
-    if let Some(reasons) = cluster.member(&state.name).and_then(|member| member.data.pending_restart_reason.as_ref()) {
-        let names = reasons.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-        say(format!("These settings need a restart: {names}. When it suits you, run `patronictl restart {scope}`."));
-    }
+    adopt::report_pending_restart(&cluster, state);
     let own = if state.own_files.is_some() { " --cert-file FILE --key-file FILE --ca-file FILE" } else { "" };
     let token = token.reveal();
     // Scripts log the progress messages.
     if args.host.format == Format::Pretty {
         say(format!("Within an hour, run this on each further host:\n  sudo patroni join {peer} {token}{own}"));
+        if args.adopt {
+            say("On a host with a running standby of this server, add --adopt to keep its data.");
+        }
     }
     say(format!("Clients need a copy of {}, and connect to:", ca_file.display()));
     say(format!("  {}", crate::cluster::client_uri(&cluster, crate::cluster::Target::Primary).unwrap_or_default()));

@@ -6,9 +6,10 @@ use super::network::{self, Reserved};
 use super::output::Outcome;
 use super::service::{self, Service};
 use super::sizing::Capacity;
+use super::standby::Standby;
 use super::template::{ExternalDcs, Template};
 use super::wait::{Observer, checkup, until_joinable};
-use super::{activate, block_on, default_server, files, init, programs, repeat, say, text, vip};
+use super::{activate, adopt, block_on, default_server, files, init, programs, repeat, say, stream, text, vip};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
@@ -21,8 +22,9 @@ use crate::net::{ClientTls, HttpClient, HttpError, HttpOptions, HttpRequest, Ver
 use crate::types::address::{self, split_host_port};
 use hyper::Method;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::Read as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,6 +54,7 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
         None => enroll(args, &mut machine, &Peer::verify(&args.peer, token, args.wait)?, &service)?,
     };
     let Some(state) = state.filter(|_| !args.host.dry_run) else { return Ok(Outcome::default()) };
+    stream::forget_old_slot(&machine)?;
     let changed = activate::run(&machine, &state, &service)? || is_new;
     let outcome = Outcome::new(&state, &machine.dir, changed);
     if args.host.no_start {
@@ -62,6 +65,9 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     say(format!("{} is now a {role} of {}.", state.name, state.scope));
     if cluster.member(&state.name).is_some() {
         say("Give applications the new string of `patronictl dsn --uri --direct`.");
+    }
+    if args.adopt {
+        adopt::report_pending_restart(&cluster, &state);
     }
     let voters = block_on(async { Ok(Observer::new(&args.host.config)?.voters().await) })?;
     cluster.enrolled().and_then(|membership| membership.witness_advice(voters)).into_iter().for_each(say);
@@ -140,11 +146,11 @@ impl Peer {
     }
 
     /// Compares this host with what the member's databases need.
-    fn check_host(&self, found: &programs::Installation) -> Result<(), String> {
+    fn check_host(&self, bin_dir: &Path) -> Result<(), String> {
         let server = block_on(async { Ok(checkup(&self.client, &self.host, self.port).await) })?.unwrap_or_default();
         // Only that member's own file may name the library, so this is no reason to refuse.
         let preloaded = server.settings.get("shared_preload_libraries").map_or("", String::as_str);
-        for library in programs::missing_libraries(&found.bin_dir, preloaded) {
+        for library in programs::missing_libraries(bin_dir, preloaded) {
             say(format!(
                 "WARNING: the library {library} was not found on this host. PostgreSQL does not start while \
                  shared_preload_libraries names it, as it does on {}. Install its package now.",
@@ -185,6 +191,9 @@ fn check_fit(args: &JoinArguments, machine: &Machine<'_>, cluster: &Description)
         }
         _ => {}
     }
+    if !args.adopt && stream::has_begun(machine) {
+        return Err("`patroni join --adopt` was interrupted on this host; run it again".to_owned());
+    }
     match args.witness {
         true if cluster.dcs.is_some() => Err("this cluster has an external DCS, so it needs no witness".to_owned()),
         true => Ok(()),
@@ -207,18 +216,18 @@ fn enroll(
     let address = args.host.address.clone().map_or_else(|| network::address_towards(&peer.host, peer.port), Ok)?;
     say(format!("Joining {} as {} with the address {address}", cluster.scope, machine.name));
     let own = machine.own_files(&address)?;
-    let server = (!args.witness).then(|| {
-        let found = programs::find(machine, Some(cluster.major))?;
-        peer.check_host(&found)?;
-        machine.require_user().and(machine.empty_data_dir(&cluster.scope)).map(|data_dir| (found, data_dir))
-    });
-    let server = server.transpose()?;
+    let standby = args.adopt.then(|| Standby::examine(machine, &address, &cluster, &peer.client)).transpose()?;
+    let new = (!args.witness && !args.adopt).then(|| new_server(machine, &cluster)).transpose()?;
+    let data_dir = new.as_ref().and_then(|it| it["data_dir"].as_str()).map(PathBuf::from);
+    let mut postgresql = new.or_else(|| standby.as_ref().map(|it| it.adopted.local.clone()));
+    postgresql.iter().try_for_each(|it| peer.check_host(Path::new(it["bin_dir"].as_str().unwrap_or_default())))?;
     let dcs =
         cluster.dcs.clone().map(|(name, section)| ExternalDcs { namespace: cluster.namespace.clone(), name, section });
     check_reach(machine, &cluster, dcs.as_ref(), args.witness)?;
     let session_port = args.host.session_port.or(cluster.session_port).filter(|_| !args.witness);
     let reserved = Reserved::new(&args.host, &address, dcs.is_none())?.with_session_port(session_port)?;
-    let reserved = if args.witness { reserved } else { reserved.with_server(&args.host, None)? };
+    let running = standby.as_ref().map(|it| it.adopted.port);
+    let reserved = if args.witness { reserved } else { reserved.with_server(&args.host, running)? };
     // An interrupted run may have entered its key in the cluster already.
     let key_file = machine.dir.join(PENDING_KEY);
     let read_or_new = || if key_file.exists() { membership::read(&key_file) } else { pki::new_key() }.map_err(text);
@@ -228,34 +237,30 @@ fn enroll(
         None => pki::public_key(key.as_deref().unwrap_or_default()).map_err(text)?,
     };
     let (name, names, ports) = (machine.name.clone(), machine.host_names(), reserved.ports);
-    let major = server.as_ref().map(|(found, _)| found.major);
+    let major = (!args.witness).then_some(cluster.major);
     let (site, time) = (machine.args.site.clone(), Clock::system().wall());
     let host = Applicant { name, address: address.clone(), names, ports, site, major, time, key: public };
-    peer.ask::<serde_json::Value>(Step::Check { host: host.clone() })?;
+    peer.ask::<Value>(Step::Check { host: host.clone() })?;
     let mut template = Template::new(machine, &cluster.scope, &address, &reserved.release(), dcs.as_ref());
-    if let Some((found, data_dir)) = &server {
-        let mut postgresql = json!({"data_dir": data_dir, "bin_dir": found.bin_dir});
-        // The adopted server's postgresql.conf names its own directories. Its settings are in the dynamic configuration.
-        if let Some(section) = postgresql.as_object_mut().filter(|_| cluster.adopted) {
-            section.insert("custom_conf".to_owned(), json!("/dev/null"));
-        }
+    if let Some(postgresql) = &mut postgresql {
         let mut sizes = cluster.sizes.clone();
         sizes.extend(cluster.wal_limit.map(|limit| (WAL_LIMIT.to_owned(), limit)));
-        Capacity::of_host(&postgresql).fit(&mut postgresql, &sizes, "its configuration file");
+        Capacity::of_host(postgresql).fit(postgresql, &sizes, "its configuration file");
         let vip = cluster.vip.filter(|address| may_hold(*address, own.as_ref().map(|(files, ..)| files)));
         let unlisted = args.host.unlisted_clients.or(cluster.unlisted_clients).unwrap_or(Unlisted::Auto);
         template =
-            template.with_server(machine, &address, &ports, &postgresql).with_vip(vip).with_unlisted_clients(unlisted);
+            template.with_server(machine, &address, &ports, postgresql).with_vip(vip).with_unlisted_clients(unlisted);
+        standby.iter().try_for_each(|standby| standby.announce(args, postgresql))?;
     }
     if args.host.dry_run {
-        let copy = server.iter().map(|(_, data_dir)| format!("copy the database to {}", data_dir.display()));
+        let copy = data_dir.iter().map(|data_dir| format!("copy the database to {}", data_dir.display()));
         let steps = copy.chain(default_server::step(machine, &ports)).chain(service.steps());
         files::preview(machine, &template, &steps.collect::<Vec<_>>());
         return Ok(None);
     }
     service::create_user(machine)?;
     let _lock = files::lock(machine)?;
-    server.map_or(Ok(()), |(_, data_dir)| files::make_dir(machine, &data_dir))?;
+    data_dir.map_or(Ok(()), |data_dir| files::make_dir(machine, &data_dir))?;
     if let Some(key) = key.as_ref().filter(|_| !key_file.exists()) {
         machine.as_user(|| files::create(&key_file, key.as_bytes(), 0o600, None))?;
     }
@@ -264,10 +269,26 @@ fn enroll(
     let (scope, name, own_files) = (cluster.scope, machine.name.clone(), own.map(|(files, ..)| files));
     let state = State { scope, name, stage: Stage::Prepared, own_files, key, secrets, next: None, membership };
     files::save_state(machine, &state)?;
+    if let Some(standby) = &standby {
+        stream::switch(machine, &state, &standby.adopted, &standby.leader)?;
+        template.set_config_dir(standby.adopted.prepare(machine)?);
+    }
     files::save_config(machine, &template)?;
     // The state has the key now.
     machine.as_user(|| crate::postgres::files::remove(&key_file).map_err(text))?;
     Ok(Some(state))
+}
+
+/// The section `postgresql` of a server that the agent copies.
+fn new_server(machine: &Machine<'_>, cluster: &Description) -> Result<Value, String> {
+    let found = programs::find(machine, Some(cluster.major))?;
+    machine.require_user()?;
+    let mut postgresql = json!({"data_dir": machine.empty_data_dir(&cluster.scope)?, "bin_dir": found.bin_dir});
+    // The adopted server's postgresql.conf names its own directories. Its settings are in the dynamic configuration.
+    if cluster.adopted {
+        postgresql["custom_conf"] = json!("/dev/null");
+    }
+    Ok(postgresql)
 }
 
 /// A host in another subnet, such as that of a second site, is still a useful member.

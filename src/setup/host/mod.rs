@@ -18,6 +18,8 @@ pub mod repair;
 mod repeat;
 mod service;
 mod sizing;
+mod standby;
+mod stream;
 mod template;
 mod vip;
 mod wait;

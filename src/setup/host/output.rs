@@ -4,7 +4,7 @@ use super::text;
 use crate::membership::{State, authority_file};
 use crate::setup::show;
 use serde::Serialize;
-use std::io::Write as _;
+use std::io::{BufRead as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -52,6 +52,19 @@ pub fn report(format: Format, command: impl FnOnce() -> Result<Outcome, String>)
         Format::Pretty => Ok(()),
         Format::Json => show(&format!("{}\n", serde_json::to_string_pretty(&outcome).map_err(text)?)),
     }
+}
+
+/// Fails unless the operator agrees.
+pub fn confirm() -> Result<(), String> {
+    const QUESTION: &str = "Continue? [y/N] ";
+    if PROGRESS_TO_STDERR.load(Ordering::Relaxed) {
+        say(QUESTION);
+    } else {
+        show(QUESTION)?;
+    }
+    let answer = std::io::stdin().lock().take(1024).lines().next().and_then(Result::ok).unwrap_or_default();
+    let agrees = ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
+    agrees.then_some(()).ok_or_else(|| "nothing was changed; answer y, or use --force".to_owned())
 }
 
 /// Prints a line. The work goes on if nobody reads it.

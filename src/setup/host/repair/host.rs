@@ -11,9 +11,8 @@ use crate::setup::host::args::{self, HostArguments};
 use crate::setup::host::machine::Machine;
 use crate::setup::host::service::Service;
 use crate::setup::host::wait::Observer;
-use crate::setup::host::{block_on, say, text};
+use crate::setup::host::{block_on, output, say, text};
 use std::fs::{File, TryLockError};
-use std::io::{BufRead as _, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,10 +41,7 @@ impl Options {
         if self.force {
             return Ok(true);
         }
-        crate::setup::show("Continue? [y/N] ")?;
-        let answer = std::io::stdin().lock().take(1024).lines().next().and_then(Result::ok).unwrap_or_default();
-        let agrees = ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
-        agrees.then_some(true).ok_or_else(|| "nothing was changed; answer y, or use --force".to_owned())
+        output::confirm().map(|()| true)
     }
 }
 

@@ -15,7 +15,7 @@ use std::path::Path;
 const DONE: &str = "This host belongs to no cluster, and can run `patroni join`.";
 
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let suffix = Clock::system().wall().strftime("left-%Y%m%d-%H%M%S").to_string();
+    let suffix = suffix();
     let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
     if directory(&options.config).is_some_and(|dir| is_missing(&dir)) {
         // An earlier run was interrupted before its last step.
@@ -55,6 +55,17 @@ fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
     if let Some(Err(error)) = data_dir.map(|dir| machine.as_user(|| set_aside(dir, suffix))) {
         say(format!("WARNING: {error}. The data stays there, so give `patroni join` another --data-dir"));
     }
+    remove_traces(host, suffix)?;
+    // As root, who may own its parent. `save_state` has shown that the directory is the user's.
+    set_aside(&machine.dir, suffix).map_err(|error| format!("{error}; move it away, and run this command again"))?;
+    set_aside(config, suffix)?;
+    say(format!("Delete *.{suffix} when you no longer need the old data.\n{DONE}"));
+    Ok(())
+}
+
+/// The agent's files outside its directories.
+pub(super) fn remove_traces(host: &Host<'_>, suffix: &str) -> Result<(), String> {
+    let (machine, config) = (&host.machine, &host.options.config);
     // The incidents of the old cluster would spread to the next one.
     for kind in ["history", "incidents"] {
         let beside = |dir: &Path| Some(dir.with_file_name(format!(".{}.patroni.{kind}", dir.file_name()?.display())));
@@ -67,11 +78,11 @@ fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
     {
         durable::remove_file(link).map_err(|error| format!("{}: {error}", link.display()))?;
     }
-    // As root, who may own its parent. `save_state` has shown that the directory is the user's.
-    set_aside(&machine.dir, suffix).map_err(|error| format!("{error}; move it away, and run this command again"))?;
-    set_aside(config, suffix)?;
-    say(format!("Delete *.{suffix} when you no longer need the old data.\n{DONE}"));
     Ok(())
+}
+
+pub(super) fn suffix() -> String {
+    Clock::system().wall().strftime("left-%Y%m%d-%H%M%S").to_string()
 }
 
 fn has_server(data_dir: &Path) -> bool {
@@ -106,7 +117,9 @@ fn check(host: &Host<'_>) -> Result<(), String> {
         ));
     }
     say(match membership.members.len() {
-        1 => format!("WARNING: this is the only host of {scope}, so the cluster ends."),
+        1 => format!(
+            "WARNING: this is the only host of {scope}, so the cluster ends. To keep its server, use --keep-running."
+        ),
         _ => format!("WARNING: no member confirms that {name} was removed. If it was not, {scope} loses a member."),
     });
     Ok(())
@@ -127,11 +140,11 @@ pub fn is_revoked(config: &Path) -> Result<bool, String> {
     Ok(nodes(config)?.iter().any(rejects))
 }
 
-fn renaming(path: &Path, suffix: &str) -> String {
+pub(super) fn renaming(path: &Path, suffix: &str) -> String {
     format!("rename {} to {}", path.display(), path.with_added_extension(suffix).display())
 }
 
-fn set_aside(path: &Path, suffix: &str) -> Result<(), String> {
+pub(super) fn set_aside(path: &Path, suffix: &str) -> Result<(), String> {
     let renamed = durable::rename(path, &path.with_added_extension(suffix));
     renamed.map_err(|error| format!("cannot rename {}: {error}", path.display()))
 }

@@ -3,6 +3,7 @@
 
 mod address;
 mod host;
+mod keep_running;
 mod leave;
 mod recover;
 mod set_proxy;
@@ -71,7 +72,13 @@ pub enum Repair {
     /// Reset a host that was removed from its cluster, so that it can join again.
     ///
     /// Run it as root. The data directory, the secrets and the configuration are renamed, not deleted.
-    Leave(Options),
+    Leave {
+        /// On the last member: end the cluster, and leave PostgreSQL running with its data in place
+        #[arg(long)]
+        keep_running: bool,
+        #[command(flatten)]
+        options: Options,
+    },
 }
 
 fn assignment(text: &str) -> Result<(Option<String>, String), &'static str> {
@@ -97,7 +104,8 @@ impl Repair {
             Self::SetUnlistedClients { mode, options } => {
                 ("set-unlisted-clients", Host::open(options, |host| set_proxy::unlisted_clients(host, *mode)))
             }
-            Self::Leave(options) => ("leave", leave::run(options)),
+            Self::Leave { keep_running: true, options } => ("leave", Host::open(options, keep_running::run)),
+            Self::Leave { options, .. } => ("leave", leave::run(options)),
         };
         crate::setup::finish(result.map_err(|error| format!("patroni {name}: {error}")))
     }

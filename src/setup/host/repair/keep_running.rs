@@ -1,0 +1,239 @@
+//! `patroni leave --keep-running`. In maintenance mode the agent exits without stopping the server.
+
+use super::host::Host;
+use super::leave::{remove_traces, renaming, set_aside, suffix};
+use crate::config::{Global, cache, parameters};
+use crate::membership::{self, STATE_FILE, Stage, State, tls_files};
+use crate::postgres::configuration::conf_file;
+use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::session::{IN_RECOVERY, Session};
+use crate::postgres::debian;
+use crate::setup::host::adopt::{edit, value};
+use crate::setup::host::service::quoted;
+use crate::setup::host::stream::{RELOAD, retry};
+use crate::setup::host::wait::{BUDGET, Observer};
+use crate::setup::host::{block_on, files, say, text, vip};
+use crate::types::address::split_port;
+use serde_json::{Map, Value, json};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+const SYNC_NAMES: &str = "synchronous_standby_names";
+
+pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
+    let (machine, config, suffix) = (&host.machine, &host.options.config, suffix());
+    let data_dir = host.data_dir().ok_or("a witness has no server; omit --keep-running")?;
+    if host.state.stage == Stage::Removed && host.state.membership.members.len() > 1 {
+        return Err("this host was removed, and only the last member can keep running; omit --keep-running".to_owned());
+    }
+    check_alone(host, host.state.membership.members.keys().map(String::as_str))?;
+    let conn = machine.as_user(|| connection(&host.state, data_dir))?;
+    let ask = |sql: &str| machine.as_user(|| block_on(query(&conn, sql)));
+    if ask(IN_RECOVERY)? != "f" {
+        return Err("PostgreSQL is not a primary; run `patronictl explain`".to_owned());
+    }
+    let altered = "setting <> '' AND sourcefile LIKE '%/postgresql.auto.conf'";
+    if !ask(&format!("SELECT 1 FROM pg_catalog.pg_file_settings WHERE name = '{SYNC_NAMES}' AND {altered}"))?.is_empty()
+    {
+        return Err(format!("commits would wait for a standby; run `ALTER SYSTEM RESET {SYNC_NAMES}` first"));
+    }
+    check_clients(host)?;
+    let cached = machine.as_user(|| cache::load(data_dir).map_err(text))?.unwrap_or_default();
+    let global = Global::of_dynamic(&cached).0;
+    let has_agent = check_agent(host, &global)?;
+    let file = debian::outside_server(Path::new(&ask("SHOW config_file")?));
+    let duties = duties(host, data_dir, &file, ask)?;
+    let steps = [
+        format!("end the cluster {}, and leave PostgreSQL running", host.state.scope),
+        "stop the agent and the proxy, and disable the service".to_owned(),
+        format!("clear {SYNC_NAMES} in {}, so that commits wait for no standby", file.display()),
+        renaming(config, &suffix),
+    ];
+    if !host.options.confirm(&steps)? {
+        return Ok(());
+    }
+    if has_agent {
+        block_on(pause(host)).map_err(|error| format!("{error}; run this command again, or `patronictl resume`"))?;
+        say("The cluster is in maintenance mode, so stopping the agent leaves PostgreSQL running");
+    }
+    let (_lock, state) = host.stop()?;
+    files::save_state(machine, &State { stage: Stage::Removed, ..state })?;
+    host.service.control("disable")?;
+    vip::stop(&host.service)?;
+    machine.as_user(|| edit(&file, |content| unmanaged(content, &global)))?;
+    ask(RELOAD)?;
+    let is_cleared = async || match query(&conn, &format!("SHOW {SYNC_NAMES}")).await?.as_str() {
+        "" => Ok(()),
+        _ => Err(format!("{SYNC_NAMES} is still set; see the server's log, and run this command again")),
+    };
+    machine.as_user(|| block_on(retry(is_cleared)))?;
+    if data_dir.join(cache::FILE).exists() {
+        machine.as_user(|| set_aside(&data_dir.join(cache::FILE), &suffix))?;
+    }
+    remove_traces(host, &suffix)?;
+    set_aside(config, &suffix)?;
+    // The directory stays, because the server uses the certificates and pgBackRest's configuration in it.
+    machine.as_user(|| set_aside(&machine.dir.join(STATE_FILE), &suffix))?;
+    say(format!("PostgreSQL keeps running without an agent. You now own:\n  {}", duties.join("\n  ")));
+    Ok(())
+}
+
+fn connection(state: &State, data_dir: &Path) -> Result<Conninfo, String> {
+    let file = membership::read(&data_dir.join("postmaster.pid"));
+    let file = file.map_err(|_| "PostgreSQL is not running; start the agent first")?;
+    let place = ["port", "host"].into_iter().zip(file.lines().skip(3));
+    let login = [("user", state.membership.superuser.as_str()), ("dbname", "postgres")];
+    let password = state.secrets.superuser_password.as_deref().map(|password| ("password", password));
+    Ok(place.chain(login).chain(password).map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+}
+
+async fn query(conn: &Conninfo, sql: &str) -> Result<String, String> {
+    value(&Session::open(conn, &SessionOptions::unlimited()).await.map_err(text)?, sql).await
+}
+
+/// Another member could be promoted beside this server.
+fn check_alone<'a>(host: &Host<'_>, mut names: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    match names.find(|name| *name != host.state.name) {
+        Some(name) => Err(format!(
+            "only the last member can keep running, and {name} is a member too; on the primary, remove the others \
+             with `patronictl member remove`"
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_cluster(host: &Host<'_>, cluster: &crate::cluster::Cluster) -> Result<(), String> {
+    let enrolled = cluster.require_enrolled()?.members.keys().map(String::as_str);
+    check_alone(host, enrolled.chain(cluster.members.iter().map(|member| member.name.as_str())))?;
+    cluster
+        .running_operation()
+        .map_or(Ok(()), |it| Err(format!("an operation is under way ({}); wait for it", it.summary())))
+}
+
+/// Returns whether the agent is running. Unless it has ended in maintenance mode, its guard would stop the server.
+fn check_agent(host: &Host<'_>, cached: &Global) -> Result<bool, String> {
+    if std::fs::File::open(&host.machine.dir).map_err(text)?.try_lock().is_ok() {
+        let is_safe = cached.pause || host.state.stage == Stage::Removed;
+        return if is_safe { Ok(false) } else { Err("the agent is not running; start it first".to_owned()) };
+    }
+    let cluster = block_on(async { Observer::new(&host.options.config)?.dcs.load_now(BUDGET).await.map_err(text) })?;
+    check_cluster(host, &cluster).map(|()| true)
+}
+
+/// Returns when the agent has confirmed maintenance mode, in which no host can join.
+async fn pause(host: &Host<'_>) -> Result<(), String> {
+    let dcs = Observer::new(&host.options.config)?.dcs;
+    let paused = retry(async || {
+        let cluster = dcs.load_now(BUDGET).await.map_err(text)?;
+        let config = cluster.config.as_ref().ok_or("the config key is missing")?;
+        let mut data = Map::clone(&config.data);
+        if data.insert("pause".to_owned(), json!(true)) != Some(json!(true)) {
+            dcs.write_config(&data, Some(config.revision), BUDGET).await.map_err(text)?;
+        } else if cluster.member(&host.state.name).is_some_and(|member| member.data.pause == Some(true)) {
+            return Ok(cluster);
+        }
+        Err("the agent has not entered maintenance mode".to_owned())
+    });
+    check_cluster(host, &*paused.await?)
+}
+
+fn check_clients(host: &Host<'_>) -> Result<(), String> {
+    let port = |key| split_port(host.config.tree.get("proxy")?.get(key)?.as_str()?).1?.parse().ok();
+    let ports: Vec<u16> = ["primary_listen", "replica_listen", "session_listen"].into_iter().filter_map(port).collect();
+    let address = vip::configured(&host.machine);
+    let table = membership::read(Path::new("/proc/net/tcp")).map_err(text)?
+        + &std::fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
+    let mut used = table.lines().filter_map(established);
+    match used.find(|(own, port)| ports.contains(port) || Some(*own) == address) {
+        Some(place) => Err(format!(
+            "clients are connected to {}, but the proxy and the virtual IP address end with the agent; give them the \
+             string of `patronictl dsn --uri --direct` first",
+            std::net::SocketAddr::from(place)
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The local end of an established connection in the kernel's table, which prints addresses as native 32-bit words.
+fn established(line: &str) -> Option<(IpAddr, u16)> {
+    let [_, local, _, "01", ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+    let (hex, port) = local.split_once(':')?;
+    let word = |at: usize| u32::from_str_radix(hex.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let address = match hex.len() {
+        8 => IpAddr::from(word(0)?),
+        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
+    };
+    Some((address.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
+/// The agent's postgresql.conf without what depends on other members.
+fn unmanaged(content: &str, global: &Global) -> String {
+    let is_dropped = |name: &str| {
+        let is_managed = name == "synchronized_standby_slots" && global.manage_synchronized_standby_slots;
+        name == SYNC_NAMES || is_managed || parameters::is_recovery(name)
+    };
+    let lines = content.trim_start_matches(conf_file::HEADER).lines();
+    let kept = lines.filter(|line| !conf_file::parse_line(line).is_some_and(|(name, _)| is_dropped(&name)));
+    kept.flat_map(|line| [line, "\n"]).collect::<String>() + &conf_file::line(SYNC_NAMES, "")
+}
+
+/// What the agent has taken care of until now.
+fn duties(
+    host: &Host<'_>,
+    data_dir: &Path,
+    file: &Path,
+    ask: impl Fn(&str) -> Result<String, String>,
+) -> Result<Vec<String>, String> {
+    let configured = || host.config.tree.get("postgresql")?.get("bin_dir").and_then(Value::as_str).map(str::to_owned);
+    let bin_dir =
+        PathBuf::from(crate::setup::running::programs_of(data_dir).ok().or_else(configured).unwrap_or_default());
+    let option = format!("--config-file={}", quoted(file));
+    let [program, data, option] = [&bin_dir.join("pg_ctl"), data_dir, Path::new(&option)].map(quoted);
+    let slots =
+        ask("SELECT COALESCE(pg_catalog.string_agg(slot_name, ', '), 'none') FROM pg_catalog.pg_replication_slots")?;
+    let (entry, dir) = (host.state.entry().map_err(text)?, &host.machine.dir);
+    let mut duties = vec![
+        format!(
+            "the service: NOTHING STARTS THIS SERVER AT BOOT until you set one up. To start or restart it, run as {}:\n    \
+             {program} restart -D {data} -o {option}",
+            host.machine.user
+        ),
+        format!("the slots, which retain WAL until you drop them: {slots}"),
+        "the archive: archive_command is unchanged, but the agent no longer takes or expires backups".to_owned(),
+        format!(
+            "the certificates: {} expires on {}, and is not renewed",
+            tls_files(&host.state, dir).cert.display(),
+            entry.certificate.expires_at.strftime("%Y-%m-%d")
+        ),
+        format!("the directory {}: keep it while the server's settings name files in it", dir.display()),
+    ];
+    if entry.ports.raft.is_none() {
+        duties.push(format!("the keys in the DCS: delete them with `patronictl -d URL remove {}`", host.state.scope));
+    }
+    Ok(duties)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn only_established_connections_count() {
+        let own = Some((IpAddr::from([10, 0, 0, 100]), 5000));
+        assert_eq!(established(" 1: 6400000A:1388 0500000A:9C40 01 0:0"), own);
+        assert_eq!(established(" 1: 0000000000000000FFFF00006400000A:1388 0:9C40 01 0:0"), own);
+        assert_eq!(established(" 0: 6400000A:1388 00000000:0000 0A 0:0"), None);
+    }
+
+    #[test]
+    fn the_configuration_no_longer_depends_on_other_members() {
+        let global = Global { manage_synchronized_standby_slots: true, ..Global::of_dynamic(&Map::new()).0 };
+        let lines =
+            "port = '5'\nsynchronous_standby_names = '*'\nsynchronized_standby_slots = 'b'\nprimary_slot_name = 'a'\n";
+        let plain = unmanaged(&format!("{}{lines}", conf_file::HEADER), &global);
+        assert_eq!(plain, "port = '5'\nsynchronous_standby_names = ''\n");
+        assert_eq!(unmanaged(&plain, &global), plain);
+    }
+}
