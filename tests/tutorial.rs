@@ -4,6 +4,7 @@
 //! The hosts are namespaces of this machine, so the tests need root.
 //! With `--nocapture` they print a transcript, from which the pages can be updated.
 
+mod adopt;
 mod ansible;
 mod backups;
 mod defaults;

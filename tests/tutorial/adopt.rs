@@ -1,0 +1,192 @@
+//! `patroni join --adopt` and `patroni leave --keep-running`, on Debian's layout.
+
+use crate::tutorial::lab::Lab;
+use crate::tutorial::page::token_in;
+
+const SLOTS: &str = "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots";
+const STARTED: &str = "SELECT pg_postmaster_start_time()";
+const INIT: &str = "patroni init --name prod --adopt --ttl 20";
+const LOGIN: &str = "host=db1 user=replicator password=secret dbname=postgres";
+
+/// A primary on db1, and standbys with these further options of pg_basebackup.
+fn servers(standbys: &[(&str, &str)]) -> Lab {
+    let mut lab = Lab::new();
+    let major = lab.major;
+    let configure = format!(
+        "pg_ctlcluster {major} main stop; pg_conftool set listen_addresses '*'; pg_conftool set wal_level logical
+        echo 'host all,replication replicator 10.0.0.0/24 md5' >>/etc/postgresql/{major}/main/pg_hba.conf"
+    );
+    lab.install("db1");
+    lab.ok("db1", &format!("{configure}; pg_ctlcluster {major} main start"));
+    lab.sql("db1", "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'");
+    lab.sql("db1", "CREATE TABLE t (n int); GRANT ALL ON t TO replicator");
+    for (host, options) in standbys {
+        lab.install(host);
+        let script = format!(
+            "{configure}; cd /var/lib/postgresql/{major}; rm -r main
+            sudo -u postgres pg_basebackup -d '{LOGIN}' -D main -c fast -NR {options}
+            chmod 750 main; pg_ctlcluster {major} main start"
+        );
+        lab.ok(host, &script);
+        streams(&lab, host);
+    }
+    lab
+}
+
+fn shows(lab: &Lab, host: &str, sql: &str, expected: &str) {
+    lab.until(host, &format!("cd /; shown=$(sudo -u postgres psql -Atc \"{sql}\"); test \"$shown\" = '{expected}'"));
+}
+
+fn streams(lab: &Lab, host: &str) {
+    shows(lab, host, "SELECT status FROM pg_stat_wal_receiver", "streaming");
+}
+
+fn init(lab: &mut Lab, options: &str) -> String {
+    format!("patroni join db1 {} --adopt", token_in(&lab.ok("db1", &format!("{INIT} {options}"))).unwrap())
+}
+
+#[apply(system_test)]
+#[needs(Hosts)]
+#[real_time]
+fn the_page_works() {
+    let lab = &mut servers(&[("db2", "-CS standby2"), ("db3", "-CS standby3")]);
+    super::follow(lab, "docs/getting-started/adopt.md", &[]);
+    lab.sql("db1", "INSERT INTO t VALUES (1)");
+    shows(lab, "db2", "TABLE t", "1");
+    assert_eq!([lab.sql("db1", SLOTS), lab.sql("db2", SLOTS)], ["standby2", ""]);
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+fn refusals_change_nothing_and_a_pair_has_a_way_back() {
+    let lab = &mut servers(&[("db2", "-CS db2")]);
+    let (major, started) = (lab.major, lab.sql("db1", STARTED));
+    lab.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = ''");
+    lab.refused("db1", INIT, "commits wait for no standby");
+    lab.sql("db1", "ALTER SYSTEM RESET synchronous_standby_names");
+    let cache = format!("/var/lib/postgresql/{major}/main/patroni.dynamic.json");
+    let managed = format!("touch {cache}; trap 'rm {cache}' EXIT");
+    lab.refused("db1", &format!("{managed}; {INIT}"), "To another DCS");
+    let join = init(lab, "--vip 10.0.0.100");
+    lab.install("db3");
+    lab.refused("db3", &join, "it is not a standby");
+    lab.ok(
+        "db3",
+        &format!("touch /var/lib/postgresql/{major}/main/standby.signal; pg_ctlcluster {major} main restart"),
+    );
+    lab.refused("db3", &join, "system identifier");
+    lab.refused("db2", &format!("{join} --port 5440"), "must run on port 5440");
+    lab.refused("db2", &format!("{managed}; {join}"), "Patroni manages it");
+    for name in ["repmgrd", "pg_autoctl"] {
+        lab.refused(
+            "db2",
+            &format!("cp /bin/sleep {name}; ./{name} 100 & trap 'kill $!' EXIT; {join}"),
+            &format!("{name} is running"),
+        );
+    }
+    for (name, value, reason) in [
+        ("recovery_min_apply_delay", "1ms", "keep this standby outside"),
+        ("restore_command", "false", "would be lost"),
+        ("listen_addresses", "localhost", "does not listen"),
+    ] {
+        lab.sql("db2", &format!("ALTER SYSTEM SET {name} = '{value}'"));
+        lab.ok("db2", &format!("pg_ctlcluster {major} main restart"));
+        streams(lab, "db2");
+        lab.refused("db2", &join, reason);
+        lab.sql("db2", &format!("ALTER SYSTEM RESET {name}"));
+    }
+    lab.ok("db2", &format!("pg_conftool set max_wal_size 900MB; pg_ctlcluster {major} main restart"));
+    streams(lab, "db2");
+    lab.refused("db2", &join, "--witness");
+    assert!(lab.ok("db2", &format!("{join} --dry-run")).contains("override max_wal_size: 900MB becomes"));
+    lab.ok("db2", &format!("test ! -e /etc/patroni -a ! -e ~postgres/patroni -a -d /etc/postgresql/{major}/main"));
+    assert!(!lab.ok("db1", "patronictl member list").contains("db2"));
+    lab.ok("db2", &format!("echo y | {join}"));
+
+    let leave = "patroni leave --keep-running --force";
+    lab.refused("db1", leave, "db2 is a member too");
+    lab.ok("db1", "patronictl member remove db2 --force");
+    lab.refused("db2", leave, "was removed");
+    shows(lab, "db1", SLOTS, "");
+    lab.until("db1", "ip address | grep 10.0.0.100");
+    for place in ["10.0.0.1/5000", "10.0.0.100/5432"] {
+        lab.refused("db1", &format!("exec 3<>/dev/tcp/{place}; {leave}"), &place.replace('/', ":"));
+    }
+    lab.ok("db1", "patronictl edit-config --force -s synchronous_mode_strict=true");
+    shows(lab, "db1", "SELECT current_setting('synchronous_standby_names') <> ''", "t");
+    let output = lab.ok("db1", leave);
+    // No guard is left that could stop the server.
+    lab.until("db1", "! pgrep patroni");
+    lab.sql("db1", "INSERT INTO t VALUES (1)");
+    assert_eq!(lab.sql("db1", STARTED), started);
+    let restart = output.lines().find(|line| line.contains("pg_ctl restart")).unwrap();
+    lab.ok("db1", &format!("cd /; sudo -u postgres {restart}"));
+    lab.ok("db3", &format!("psql '{LOGIN} sslmode=require' -c 'INSERT INTO t VALUES (2)'"));
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+fn a_killed_join_can_be_repeated_and_other_consumers_keep_streaming() {
+    let lab = &mut servers(&[("db2", "-CS old"), ("db3", "")]);
+    let major = lab.major;
+    let data = format!("/var/lib/postgresql/{major}/main");
+    let auto = format!("{data}/postgresql.auto.conf");
+    lab.ok("db3", &format!("cat {auto} >/etc/postgresql/{major}/main/conf.d/standby.conf; : >{auto}"));
+    lab.sql("db1", "CREATE PUBLICATION p FOR TABLE t");
+    lab.sql("db4", "CREATE TABLE t (n int)");
+    lab.sql("db4", &format!("CREATE SUBSCRIPTION s CONNECTION '{LOGIN}' PUBLICATION p"));
+    let starts = |lab: &mut Lab| ["db1", "db2", "db3"].map(|host| lab.sql(host, STARTED));
+    let (before, join) = (starts(lab), init(lab, "") + " --force");
+    let steps = [
+        "This will",
+        "to accept",
+        "has the slot",
+        "to stream as",
+        "Dropped",
+        "to manual:",
+        "Moved",
+        "Wrote|already",
+        "Started",
+    ];
+    // A run can get a step further before the signal arrives, so the next one may not print its line.
+    for (count, step) in (1..).zip(steps) {
+        lab.ok(
+            "db2",
+            &format!("exec 3< <(exec {join} 2>&1); grep -Em1 '{step}|now a member' <&3; kill -KILL $! || true"),
+        );
+        lab.sql("db1", "INSERT INTO t VALUES (1)");
+        for host in ["db2", "db3", "db4"] {
+            shows(lab, host, "SELECT count(*) FROM t", &format!("{count}"));
+        }
+    }
+    lab.ok("db2", &join);
+    lab.ok("db3", &join);
+    shows(lab, "db1", "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'", "2");
+    assert_eq!((starts(lab), lab.sql("db1", SLOTS)), (before, "db2 db3 s".to_owned()));
+    assert_eq!(lab.ok("db2", &format!("stat -c %a {data}; pg_lsclusters --no-header")), "750\n");
+    lab.ok("db2", &format!("grep -qx KillMode=none /run/systemd/system/postgresql@{major}-main.service.d/*"));
+    lab.until("db1", "patronictl switchover --candidate db2 --force");
+    assert_eq!(lab.leader("db2", "db1", 2), "db2");
+    // The former connection in the included file must not apply when the agent wants none.
+    lab.ok("db3", "echo 'tags: {nostream: true}' >>/etc/patroni/patroni.yml; systemctl reload patroni");
+    shows(lab, "db3", "SELECT current_setting('primary_conninfo') = ''", "t");
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+fn a_standby_that_cannot_stream_as_a_member_keeps_its_connection_and_gets_no_agent() {
+    let lab = &mut servers(&[("db2", "-CS old")]);
+    let join = init(lab, "") + " --force";
+    // The agent's rules admit the member to databases, and reject its replication connections.
+    let rules = r#"  pg_hba: ["hostssl all patroni_replication all cert map=patroni_members"]"#;
+    lab.ok("db1", &format!("sed -i '/^membership:/a\\{rules}' /etc/patroni/patroni.yml; systemctl reload patroni"));
+    let (succeeded, output) = lab.run_within("db2", "root", &join, super::TIMEOUT * 2);
+    assert!(!succeeded && output.contains("Restored the standby's former connection"), "{output}");
+    lab.sql("db1", "INSERT INTO t VALUES (1)");
+    shows(lab, "db2", "TABLE t", "1");
+    assert_eq!(lab.sql("db1", SLOTS), "old");
+    lab.refused("db2", join.trim_end_matches(" --adopt --force"), "was interrupted");
+    lab.ok("db1", "sed -i '/^  pg_hba: .\"/d' /etc/patroni/patroni.yml; systemctl reload patroni");
+    lab.ok("db2", &format!("test ! -e /etc/patroni; {join}"));
+    assert_eq!(lab.sql("db1", SLOTS), "db2");
+}
