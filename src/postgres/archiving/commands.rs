@@ -146,8 +146,7 @@ impl Transfer<'_> {
     async fn run(&self, command: &str) -> Result<Finished, PgError> {
         let (name, (_owner, cancel)) = (self.name(), tokio::sync::watch::channel(false));
         let program = command_for(self.instance, command, &Path::new(SCRATCH).join(&name), &name);
-        // In asynchronous mode pgBackRest would share its lock and its spool directory with the server's archiver.
-        program.env("PGBACKREST_ARCHIVE_ASYNC", "n").keep_output().within(COMMAND_TIMEOUT).run(&cancel).await
+        program.keep_output().within(COMMAND_TIMEOUT).run(&cancel).await
     }
 }
 

@@ -33,8 +33,7 @@ async fn run_patiently(instance: &Instance, line: &str, segment: &str, cancel: &
     if *cancel.borrow() {
         return Err(PgError::Cancelled);
     }
-    let result =
-        Program::shell(instance, &in_data_dir(instance, line)).idle_for_at_most(SEGMENT_TIMEOUT).run(cancel).await;
+    let result = shell(instance, line).idle_for_at_most(SEGMENT_TIMEOUT).run(cancel).await;
     if matches!(result, Err(PgError::TimedOut(_) | PgError::Cancelled)) {
         interrupted::add(instance, segment).await;
     }
@@ -104,10 +103,7 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
         let line = expand(&command, &wal_dir, &segment);
         info!("Trying to archive {segment}: {line}");
         let result = if is_built_in {
-            Program::shell(instance, &in_data_dir(instance, &line))
-                .within(deadline.since(clock.mono()))
-                .run(cancel)
-                .await
+            shell(instance, &line).within(deadline.since(clock.mono())).run(cancel).await
         } else {
             run_patiently(instance, &line, &segment, cancel).await
         };
@@ -134,7 +130,13 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
 /// An archive or restore command for the file `name` at `path`, which is relative to the data directory.
 #[must_use]
 pub fn command_for(instance: &Instance, command: &str, path: &Path, name: &str) -> Program {
-    Program::shell(instance, &in_data_dir(instance, &expand_path(command, path, name)))
+    shell(instance, &expand_path(command, path, name))
+}
+
+/// Every `archive_command` of the agent runs through this. In asynchronous mode, pgBackRest would push only the files
+/// that are marked ready, and share its lock and its spool directory with the server's archiver.
+fn shell(instance: &Instance, line: &str) -> Program {
+    Program::shell(instance, &in_data_dir(instance, line)).env("PGBACKREST_ARCHIVE_ASYNC", "n")
 }
 
 /// PostgreSQL runs both commands through a shell in the data directory, so they may use relative paths.
@@ -297,6 +299,18 @@ mod tests {
             (runs, ready_segments(&dir.path().join("pg_wal/archive_status")).unwrap().len())
         };
         assert_eq!(tokio::join!(rejoin(true), rejoin(false)), ((1, 2), (2, 0)));
+    }
+
+    #[tokio::test]
+    async fn pgbackrest_never_archives_asynchronously_for_the_agent() {
+        for is_built_in in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let instance = with_backlog(dir.path(), "printf %s $PGBACKREST_ARCHIVE_ASYNC >>runs", is_built_in);
+            let (_owner, cancel) = tokio::sync::watch::channel(false);
+            archive_ready(&instance, &cancel).await.unwrap();
+            command_for(&instance, "./archiver", Path::new("file"), "file").run(&cancel).await.unwrap();
+            assert_eq!(std::fs::read_to_string(dir.path().join("runs")).unwrap(), "nnn");
+        }
     }
 
     #[tokio::test]
