@@ -208,8 +208,11 @@ pub async fn is_archived(instance: &Instance, timeline: Timeline, cancel: &Cance
 }
 
 async fn can_fetch(instance: &Instance, command: &str, timeline: Timeline, cancel: &Cancel) -> Result<bool, PgError> {
+    let remove = async || on_disk(&instance.wal_dir(), |wal_dir| remove_if_present(&wal_dir.join(FETCHED))).await;
+    // An abandoned lookup can have left the file, and WAL-G does not overwrite its target.
+    remove().await?;
     let succeeded = run(instance, command, FETCHED, &file_name(timeline), cancel).await;
-    let fetched = on_disk(&instance.wal_dir(), |wal_dir| remove_if_present(&wal_dir.join(FETCHED))).await?;
+    let fetched = remove().await?;
     Ok(succeeded? && fetched)
 }
 
@@ -228,4 +231,26 @@ async fn on_disk<T: Send + 'static>(
     let ended = timeout(COMMAND_TIMEOUT, tokio::task::spawn_blocking(move || work(&directory))).await;
     let joined = ended.map_err(|_| failed("the disk does not respond".to_owned()))?;
     joined.map_err(|e| failed(e.to_string()))?.map_err(|e| failed(e.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(dir: &Path) -> Instance {
+        let mut settings = crate::postgres::test_settings::settings(dir);
+        settings.postgresql.bin_dir = Some(dir.to_owned());
+        std::fs::create_dir_all(dir.join("pg_wal/archive_status")).unwrap();
+        Instance::new(settings.into(), crate::clock::Clock::system())
+    }
+
+    #[tokio::test]
+    async fn the_file_of_an_abandoned_lookup_does_not_affect_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let (instance, (_owner, cancel)) = (instance(dir.path()), tokio::sync::watch::channel(false));
+        for (command, is_found) in [("set -C; echo 1 >%p", true), ("true", false)] {
+            std::fs::write(instance.wal_dir().join(FETCHED), "").unwrap();
+            assert_eq!(can_fetch(&instance, command, Timeline(2), &cancel).await, Ok(is_found));
+        }
+    }
 }
