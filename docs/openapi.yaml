@@ -401,6 +401,7 @@ paths:
                   max_wal_size: {type: integer, nullable: true, description: Bytes}
                   archiver_fails_at: {type: string, nullable: true, description: The WAL segment that cannot be archived}
                   archives: {type: boolean, description: An archive_command or archive_library keeps the WAL}
+                  unarchived_placeholders: {type: array, items: {type: string}, description: The history files of skipped timelines that could not be archived}
                   archive_backlog: {type: integer, description: The number of WAL files that wait for the archiver}
                   archiver_stall_seconds: {type: integer, description: How long WAL has waited while the archiver completed no file}
                   settings: {type: object, additionalProperties: {type: string}}

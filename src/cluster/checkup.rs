@@ -60,6 +60,9 @@ pub struct ServerCheckup {
     /// The files during which the agent has terminated `archive_command`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub archive_interrupted_at: Vec<String>,
+    /// The history files of skipped timelines that the agent could not archive.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unarchived_placeholders: Vec<String>,
     /// The number of WAL files that wait for the archiver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_backlog: Option<u64>,

@@ -36,6 +36,8 @@ pub struct Instance {
     pub archive_report: RefCell<Option<ArchiveReport>>,
     /// When a rejoin last stopped waiting for `archive_command`.
     pub archiver_stalled_at: Cell<Option<crate::types::Mono>>,
+    /// The skipped timelines whose history files the archive lacked when they were last looked up.
+    pub lacking_placeholders: RefCell<Vec<crate::types::Timeline>>,
     /// The WAL to keep because it is not archived, in bytes and in segments.
     pub wal_retention: Cell<(u64, u64)>,
 }
@@ -65,6 +67,7 @@ impl Instance {
             dropped_parameters: RefCell::default(),
             archive_report: RefCell::default(),
             archiver_stalled_at: Cell::default(),
+            lacking_placeholders: RefCell::default(),
             wal_retention: Cell::default(),
         }
     }

@@ -16,6 +16,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         if let Some(checkup) = &member.checkup {
             archiver(member.name(), &checkup.server, out);
             interrupted(member.name(), &checkup.server.archive_interrupted_at, out);
+            placeholders(member.name(), &checkup.server.unarchived_placeholders, out);
         }
     }
     let Some(record) = archive_gaps::published(report.cluster) else { return };
@@ -54,6 +55,18 @@ fn interrupted(member: &str, files: &[String], out: &mut Findings) {
     out.add(Grade::Warning, Check::Archive, Some(member), text, advice);
 }
 
+/// Only a warning: `archive_command` also fails if the archive has the real file of that number.
+fn placeholders(member: &str, files: &[String], out: &mut Findings) {
+    if files.is_empty() {
+        return;
+    }
+    let text =
+        format!("{} could not be archived: a restore can end before that timeline without an error", files.join(", "));
+    let advice = "Copy the file from this member's pg_wal to the archive, unless the archive has one of that name. \
+                  Then create pg_wal/archive_status/FILE.done.";
+    out.add(Grade::Warning, Check::Archive, Some(member), text, advice);
+}
+
 fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings) {
     let names = gap.files.names(segment_size);
     if gap.is_superseded {
@@ -71,6 +84,7 @@ fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings
 
 #[cfg(test)]
 mod tests {
+    use super::super::tests::{server, sick};
     use super::*;
     use crate::cluster::archive::WalRange;
     use crate::types::{Timeline, Wall};
@@ -90,5 +104,14 @@ mod tests {
         let grades: Vec<Grade> = out.0.iter().map(|finding| finding.grade).collect();
         assert_eq!(grades, [Grade::Warning, Grade::Critical, Grade::Critical, Grade::Ok, Grade::Ok, Grade::Critical]);
         assert!(out.0[5].text.starts_with("000000010000000000000004 to 000000010000000000000005 "));
+    }
+
+    #[test]
+    fn a_placeholder_that_is_not_archived_is_named() {
+        let problems = sick(|report| {
+            server(report, 0).unarchived_placeholders = vec!["00000002.history".to_owned()];
+            assert!(super::super::examine(report).iter().any(|it| it.text.starts_with("00000002.history ")));
+        });
+        assert_eq!(problems.len(), 1, "{problems:?}");
     }
 }

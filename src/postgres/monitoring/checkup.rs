@@ -14,6 +14,7 @@ use crate::postgres::debian;
 use crate::postgres::instance::Instance;
 use crate::postgres::provision::{interrupted, rewind_marker};
 use crate::postgres::slots::reconcile::Slots;
+use crate::postgres::timelines::archiver;
 use crate::sys::vip;
 use crate::types::PgVersion;
 use indexmap::IndexMap;
@@ -133,13 +134,15 @@ pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, mem
     };
     let marker = tokio::fs::try_exists(instance.data_dir().join(rewind_marker::FILE));
     let marker = tokio::time::timeout(FILES_TIMEOUT, marker);
-    let (of_host, marker, archive_interrupted_at, versions, ()) = tokio::join!(
+    let (of_host, marker, archive_interrupted_at, placeholders, versions, ()) = tokio::join!(
         of_host,
         marker,
         interrupted::list(instance),
+        tokio::time::timeout(FILES_TIMEOUT, archiver::unarchived(instance)),
         service::versions(instance),
         read_files(instance, control, memory, &mut found)
     );
+    found.unarchived_placeholders = placeholders.unwrap_or_default();
     match of_host.transpose() {
         Ok(host) => found.host = host,
         Err(error) => found.missing.push(format!("locales and libraries: {error}")),

@@ -91,7 +91,9 @@ impl PlaceholderArchiver {
     /// Makes an attempt if one is due.
     pub async fn attempt(&self, instance: &Instance, cancel: &Cancel) {
         let (Ok(_running), Some((subject, failures))) = (self.running.try_lock(), self.due(instance)) else { return };
-        let attempt = archive_all(instance, &subject, cancel).await;
+        let mut lacking = Vec::new();
+        let attempt = archive_all(instance, &subject, &mut lacking, cancel).await;
+        instance.lacking_placeholders.replace(lacking);
         let now = instance.clock().mono();
         let progress = match attempt.unwrap_or_else(|error| Attempt::Failed(error.to_string())) {
             Attempt::Complete => Progress::Ended,
@@ -118,7 +120,24 @@ fn warn_operator(subject: &Subject, reason: &str) {
     );
 }
 
-async fn archive_all(instance: &Instance, subject: &Subject, cancel: &Cancel) -> Result<Attempt, PgError> {
+/// The names of the placeholders that the last attempt has not archived. The operator can mark one as archived.
+pub async fn unarchived(instance: &Instance) -> Vec<String> {
+    let (lacking, mut names) = (instance.lacking_placeholders.borrow().clone(), Vec::new());
+    for timeline in lacking {
+        if !tokio::fs::try_exists(marker(&instance.wal_dir(), timeline, "done")).await.unwrap_or(false) {
+            names.push(file_name(timeline));
+        }
+    }
+    names
+}
+
+/// `missing` receives the placeholders that are due and were not found in the archive.
+async fn archive_all(
+    instance: &Instance,
+    subject: &Subject,
+    missing: &mut Vec<Timeline>,
+    cancel: &Cancel,
+) -> Result<Attempt, PgError> {
     let (wal_dir, timeline) = (instance.wal_dir(), subject.timeline);
     let mut placeholders = on_disk(&wal_dir, move |wal_dir| take_over(wal_dir, timeline)).await?;
     // What a standby has streamed with `archive_mode = on` is marked as archived.
@@ -135,15 +154,17 @@ async fn archive_all(instance: &Instance, subject: &Subject, cancel: &Cancel) ->
         return Ok(end);
     }
     let restore = rewind::restore_command(instance).await.command;
-    let mut missing = Vec::new();
+    missing.extend(placeholders.iter().map(|(placeholder, _)| *placeholder));
     for (placeholder, is_done) in placeholders {
         // The mark does not prove that the former primary has archived the file.
         let is_archived = match &restore {
             Some(command) => can_fetch(instance, command, placeholder, cancel).await?,
             None => is_done,
         };
-        if !is_archived {
-            missing.push(placeholder);
+        if is_archived {
+            missing.retain(|other| *other != placeholder);
+        } else {
+            on_disk(&wal_dir, move |wal_dir| remove_if_present(&marker(wal_dir, placeholder, "done"))).await?;
         }
     }
     if missing.is_empty() {
@@ -151,13 +172,13 @@ async fn archive_all(instance: &Instance, subject: &Subject, cancel: &Cancel) ->
     }
     let names = |timelines: &[Timeline]| timelines.iter().map(|t| file_name(*t)).collect::<Vec<_>>().join(", ");
     if instance.any_version().await.at_least(150_000) && guc::offline(instance, "archive_library").await?.is_some() {
-        warn_operator(subject, &format!("archive_library cannot be called for {}", names(&missing)));
+        warn_operator(subject, &format!("archive_library cannot be called for {}", names(missing)));
         return Ok(Attempt::Complete);
     }
     let command = guc::offline(instance, "archive_command").await?;
     let command = command.ok_or_else(|| PgError::Program("archive_command is not set".to_owned()))?;
     let mut failed = Vec::new();
-    for placeholder in missing {
+    for placeholder in missing.iter().copied() {
         let name = file_name(placeholder);
         if run(instance, &command, &name, &name, cancel).await? {
             info!("Archived the placeholder history file {name}");
@@ -251,6 +272,26 @@ mod tests {
         for (command, is_found) in [("set -C; echo 1 >%p", true), ("true", false)] {
             std::fs::write(instance.wal_dir().join(FETCHED), "").unwrap();
             assert_eq!(can_fetch(&instance, command, Timeline(2), &cancel).await, Ok(is_found));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_placeholder_is_reported_until_it_is_archived() {
+        let dir = tempfile::tempdir().unwrap();
+        let (instance, (_owner, cancel)) = (instance(dir.path()), tokio::sync::watch::channel(false));
+        let postgres =
+            "#!/bin/sh\ncase $4 in archive_mode) echo on ;; archive_command) echo 'cp %p archive/%f' ;; esac";
+        let prepare = "echo \"$0\" >postgres; chmod +x postgres; echo 15 >PG_VERSION; cd pg_wal; \
+            echo 1 >00000003.history; touch 00000002.history archive_status/00000003.history.done";
+        let status = std::process::Command::new("sh").args(["-ec", prepare, postgres]).current_dir(&dir).status();
+        assert!(status.unwrap().success());
+        let subject = Subject { postmaster_start_time: None, timeline: Timeline(3), in_recovery: false };
+        for expected in ["00000002.history", ""] {
+            let mut lacking = Vec::new();
+            archive_all(&instance, &subject, &mut lacking, &cancel).await.unwrap();
+            instance.lacking_placeholders.replace(lacking);
+            assert_eq!(unarchived(&instance).await.concat(), expected);
+            std::fs::create_dir_all(dir.path().join("archive")).unwrap();
         }
     }
 }
