@@ -90,6 +90,16 @@ impl Policy {
         policy
     }
 
+    /// Refuses secrets that pgBackRest would show in an error.
+    pub fn check_secrets(&self, secrets: &Secrets) -> Result<(), String> {
+        if self.location().is_none_or(|location| location.kind != "gcs") {
+            return Ok(());
+        }
+        let variable = std::env::var("PGBACKREST_REPO1_GCS_KEY_TYPE").ok();
+        let key_type = variable.as_ref().or(self.options.get("repo1-gcs-key-type"));
+        secrets.check_gcs_key(key_type.map_or("service", String::as_str))
+    }
+
     /// Each group of a Citus cluster has its own WAL.
     pub fn add_group(&mut self, group: Option<u32>) {
         self.stanza.extend(group.map(|group| format!("-{group}")));
@@ -220,6 +230,21 @@ mod tests {
         ] {
             let problems = parsed(&section).problems;
             assert!(problems.len() == 1 && !problems[0].contains("hunter2"), "{section}: {problems:?}");
+        }
+    }
+
+    #[test]
+    fn a_google_key_is_refused_in_place_of_its_path() {
+        for (section, key, is_accepted) in [
+            (json!({"repo": "gs://b"}), "/etc/key.json", true),
+            (json!({"repo": "gs://b"}), r#"{"private_key": "hunter2"}"#, false),
+            (json!({"repo": "gs://b"}), "ewogIhunter2==", false),
+            (json!({"repo": "gs://b", "options": {"repo1-gcs-key-type": "token"}}), "hunter2", true),
+            (json!({"repo": "/a"}), "hunter2", true),
+        ] {
+            let result = parsed(&section).check_secrets(&Secrets([("repo1-gcs-key".into(), key.into())].into()));
+            assert_eq!(result.is_ok(), is_accepted, "{section} {key}");
+            assert!(!format!("{result:?}").contains("hunter2"));
         }
     }
 }

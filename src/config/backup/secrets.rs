@@ -46,6 +46,18 @@ impl Secrets {
         Ok(secrets)
     }
 
+    /// pgBackRest quotes the name of a key file that it cannot open, so it must not get the key itself instead.
+    pub(super) fn check_gcs_key(&self, key_type: &str) -> Result<(), String> {
+        match self.0.get("repo1-gcs-key") {
+            Some(key) if key.contains("PRIVATE KEY") || key_type == "service" && !key.starts_with('/') => {
+                Err("repo1-gcs-key must be the absolute path of the key file, not its content. Copy the file to all \
+                     members, and let only PostgreSQL's user read it"
+                    .to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Accepts the syntax of `pgbackrest.conf` and of environment files. An error never quotes the line.
     fn add_lines(&mut self, text: &str) -> Result<(), String> {
         for (line, number) in

@@ -58,6 +58,7 @@ pub async fn write(settings: &Settings, policy: &Policy, path: PathBuf) -> Resul
     }
     let mut secrets = distributed(settings, Some(policy)).await;
     secrets.0.extend(local_secrets(settings).await?.0);
+    policy.check_secrets(&secrets).or_else(failure)?;
     if policy.encrypt && !secrets.0.contains_key(Secrets::PASSPHRASE) {
         return failure(
             "this member lacks the passphrase of the repository. Start a member that has it, or put repo1-cipher-pass \

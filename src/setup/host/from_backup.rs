@@ -45,6 +45,7 @@ impl Source {
         if !policy.problems.is_empty() {
             return Err(policy.problems.join("; "));
         }
+        policy.check_secrets(&secrets)?;
         let mut source = Self {
             policy,
             secrets,

@@ -38,6 +38,7 @@ pub(super) async fn run(
     }
     let same_repo = earlier.filter(|earlier| earlier.repo == policy.repo);
     let mut secrets = Secrets::collect(args.secrets_file.as_deref()).map_err(CtlError::Message)?;
+    policy.check_secrets(&secrets).map_err(CtlError::Message)?;
     if args.no_encryption && secrets.0.contains_key(Secrets::PASSPHRASE) {
         return Err(CtlError::Usage(format!("--no-encryption contradicts the secret {}", Secrets::PASSPHRASE)));
     }
