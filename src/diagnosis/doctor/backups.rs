@@ -143,7 +143,7 @@ fn window(status: &BackupStatus, out: &mut Findings) {
 fn verification(status: &BackupStatus, out: &mut Findings) {
     const CHECK: Check = Check::Verification;
     let text = match status.last_verification.as_ref().map(|end| (end, &end.error)) {
-        None => "no test restore has run; see `patronictl backup verify`".to_owned(),
+        None => "no test restore has run, so no backup is verified; run `patronictl backup verify`".to_owned(),
         Some((end, None)) => format!("the test restore at {} took {:.1} s", utc(end.at), end.seconds),
         Some((end, Some(error))) => {
             let text = format!("the test restore on {} at {} has failed: {error}", end.member, utc(end.at));
@@ -230,5 +230,13 @@ mod tests {
         let run = Run { id: String::new(), job: Job::Full, member: "a".into(), marker: None, activity: String::new() };
         assert_eq!(problems(|it| *it = BackupStatus { running: Some(run), ..BackupStatus::default() }), [""; 0]);
         assert_eq!(problems(|it| *it = BackupStatus::default()), ["CRITICAL restore window"]);
+    }
+
+    #[test]
+    fn the_lack_of_a_verification_is_information() {
+        let mut out = Findings::default();
+        verification(&BackupStatus::default(), &mut out);
+        assert_eq!(out.0[0].grade, Grade::Ok);
+        assert!(out.0[0].text.ends_with("no backup is verified; run `patronictl backup verify`"));
     }
 }

@@ -87,6 +87,12 @@ pub(super) async fn run(
              patronictl restart {name} --rolling --pending"
         )),
     }
+    if policy.verify_every.is_none() {
+        context.console.line(&format!(
+            "No test restore is scheduled. It needs space for a second copy of the database. Run one, or schedule it:\n  \
+             patronictl backup verify {name}\n  patronictl backup enable {name} --verify-every 7d"
+        ));
+    }
     let (every, full) = (span(policy.every), span(policy.full_every));
     context.console.line(&format!("Backups are enabled: every {every}, a full one every {full}, {retention}."));
     Ok(())
