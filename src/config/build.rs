@@ -109,7 +109,9 @@ pub fn complaints(dynamic: &Map<String, Value>) -> Vec<String> {
     // The errors only say that the local keys are missing.
     postgresql::read(&Section::root(&merged.root, &local, &problems).section("postgresql"), "", &merged.parameters);
     lines.extend(problems.warnings.into_inner());
-    lines.extend(super::backup::Policy::of_dynamic(dynamic, "").into_iter().flat_map(|policy| policy.problems));
+    if let Some(policy) = super::backup::Policy::of_dynamic(dynamic, "") {
+        lines.extend(policy.problems.into_iter().chain(policy.scratch_parameters.err()));
+    }
     lines.extend(known::near_misses(&local.tree, dynamic));
     lines
 }

@@ -1,9 +1,11 @@
 //! The sections `backup` and `pgbackrest`.
 
 mod policy;
+mod scratch;
 mod secrets;
 
 pub use policy::{Location, Policy};
+pub use scratch::ScratchParameters;
 pub use secrets::Secrets;
 
 use std::path::{Path, PathBuf};

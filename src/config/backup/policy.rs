@@ -1,5 +1,6 @@
 //! The section `backup` of the dynamic configuration: the repository and the schedule.
 
+use super::scratch::ScratchParameters;
 use super::secrets::Secrets;
 use crate::config::loose::{parse_bool, parse_int};
 use serde_json::{Map, Value};
@@ -38,6 +39,8 @@ pub struct Policy {
     pub options: BTreeMap<String, String>,
     pub replace_archive_command: bool,
     pub secrets_id: Option<String>,
+    /// An error fails restores and verifications, but does not stop the backups.
+    pub scratch_parameters: Result<ScratchParameters, String>,
     /// With any of these, archiving continues with the last valid options, and no backup is taken or expired.
     pub problems: Vec<String>,
 }
@@ -81,6 +84,7 @@ impl Policy {
             options: reader.options(),
             replace_archive_command: reader.read("replace_archive_command", "a boolean", parse_bool).unwrap_or(false),
             secrets_id: reader.read("secrets_id", of_name, name),
+            scratch_parameters: ScratchParameters::of_section(section),
             problems: reader.problems,
         };
         if policy.location().is_none() {

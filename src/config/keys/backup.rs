@@ -27,6 +27,13 @@ pub const DYNAMIC: &[Key] = &[
         .values(INTERVAL_VALUES)
         .default_is("0"),
     key("options", DICTIONARY, "further pgBackRest options, without secrets").checked().values("a mapping"),
+    key(
+        "scratch_parameters",
+        DICTIONARY,
+        "PostgreSQL parameters for the scratch server of a restore or a verification",
+    )
+    .checked()
+    .values("a mapping"),
     key("replace_archive_command", FLAG, "overrides a configured `archive_command` or `archive_library`")
         .checked()
         .default_is("false"),

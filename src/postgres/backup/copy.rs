@@ -8,7 +8,8 @@ use super::scratch::{self, Ending, Installation, Scratch};
 use super::survey::Contents;
 use super::target::{self, Resolved, local_history};
 use super::work_directory::tablespaces;
-use super::{failure, on_disk};
+use super::{failure, on_disk, scratch_settings};
+use crate::cluster::ControlData;
 use crate::cluster::backup::{Plan, Target};
 use crate::config::settings::PgUser;
 use crate::postgres::PgError;
@@ -22,7 +23,7 @@ use crate::postgres::provision::password::{self, Commit};
 use crate::postgres::provision::users;
 use crate::postgres::upgrade::layout::{entries, remove};
 use crate::types::Timeline;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -213,15 +214,29 @@ impl<'a> Request<'a> {
             let name = row.text(0).unwrap_or_default();
             warnings.push(format!("the subscription {name} is disabled; its publisher may be ahead of this data"));
         }
+        let origins = scratch_settings::count_origins(&session).await?;
         drop(session);
         recovery.stop(server).await?;
-        let dynamic = crate::config::cache::load(self.dir).ok().flatten().unwrap_or_default();
+        let mut dynamic = crate::config::cache::load(self.dir).ok().flatten().unwrap_or_default();
+        allow_origins(&mut dynamic, origins, recovery.survey.major);
         // Standbys fetch the history file of every number.
-        let own = recovery.installation.control_data(self.dir, &self.repository.cancel).await?.timeline;
-        recovery.survey.write_histories(self.dir.join("pg_wal"), own).await?;
+        let control = recovery.installation.control_data(self.dir, &self.repository.cancel).await?;
+        recovery.survey.write_histories(self.dir.join("pg_wal"), control.timeline).await?;
         let dir = self.dir.to_owned();
-        on_disk("prepare the data directory", move || detach_files(&dir)).await?;
+        on_disk("prepare the data directory", move || detach_files(&dir, &control)).await?;
         Ok(NewCluster { plan, warnings, dynamic })
+    }
+}
+
+/// The limit can have been raised after the backup, or in a member's own configuration.
+fn allow_origins(dynamic: &mut Map<String, Value>, count: u64, major: u32) {
+    const DEFAULT: u64 = 10;
+    let name = scratch_settings::origin_limit(major);
+    let saved = dynamic.get("postgresql").and_then(|it| it.get("parameters")?.get(name));
+    let limit = saved.and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+    if limit.unwrap_or(DEFAULT) < count {
+        let change = json!({"postgresql": {"parameters": {name: count + DEFAULT}}});
+        crate::config::patch(dynamic, change.as_object().unwrap_or(&Map::new()));
     }
 }
 
@@ -237,7 +252,7 @@ fn require_empty(directories: &[PathBuf]) -> Result<(), PgError> {
 }
 
 /// Removes what ties the files to the cluster that was backed up, above all a command that writes to its archive.
-fn detach_files(dir: &Path) -> std::io::Result<()> {
+fn detach_files(dir: &Path, control: &ControlData) -> std::io::Result<()> {
     scratch::restore_configuration(dir)?;
     OF_SOURCE.iter().try_for_each(|name| remove(&dir.join(name)))?;
     let is_of_source = |name: &str| name.starts_with("archive_") || name == "synchronous_standby_names";
@@ -250,8 +265,36 @@ fn detach_files(dir: &Path) -> std::io::Result<()> {
             if is_missing { String::new() } else { String::from_utf8_lossy(&std::fs::read(dir.join(name))?).into() };
         let is_kept =
             |line: &&str| !conf_file::parse_line(line).is_some_and(|(name, _)| is_of_source(&name.to_lowercase()));
-        let kept: String = text.split_inclusive('\n').filter(is_kept).collect();
+        let mut kept: String = text.split_inclusive('\n').filter(is_kept).collect();
+        // initdb has written these to a file that was outside the data directory.
+        if is_missing && name == "postgresql.conf" {
+            kept.extend(scratch_settings::wal_sizes(control).iter().map(|(name, value)| conf_file::line(name, value)));
+        }
         crate::sys::durable::replace(&dir.join(name), kept.as_bytes(), 0o600)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_cluster_has_room_for_its_origins() {
+        let with = |limit: Value| json!({"postgresql": {"parameters": {"max_replication_slots": limit}}});
+        for (mut saved, count, expected) in
+            [(json!({}), 10, json!({})), (json!({}), 11, with(json!(21))), (with(json!("50")), 11, with(json!("50")))]
+        {
+            allow_origins(saved.as_object_mut().unwrap(), count, 17);
+            assert_eq!(saved, expected);
+        }
+    }
+
+    #[test]
+    fn a_backup_without_configuration_files_gets_a_wal_size_that_fits_its_segments() {
+        let (dir, control) =
+            (tempfile::tempdir().unwrap(), "Database cluster state: shut down\nBytes per WAL segment: 67108864");
+        detach_files(dir.path(), &crate::postgres::data_dir::controldata::parse(control).unwrap()).unwrap();
+        assert_eq!(std::fs::read_to_string(dir.path().join("postgresql.conf")).unwrap(), "min_wal_size = '128MB'\n");
+    }
 }

@@ -19,6 +19,7 @@ pub(super) mod restore;
 mod roles;
 pub(super) mod saved;
 mod scratch;
+mod scratch_settings;
 mod survey;
 mod target;
 mod wal;

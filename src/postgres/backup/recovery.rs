@@ -239,8 +239,15 @@ impl<'a> Recovery<'a> {
         self.require_safe(point)?;
         self.unpacked.iter_mut().for_each(|unpacked| unpacked.has_run = true);
         let (restore_command, timeline) = (self.repository.restore_command(&self.dir), self.timeline_for(point).await?);
-        let launch =
-            Launch { installation: &self.installation, dir: &self.dir, restore_command, timeline, point, ending };
+        let launch = Launch {
+            installation: &self.installation,
+            dir: &self.dir,
+            major: self.survey.major,
+            restore_command,
+            timeline,
+            point,
+            ending,
+        };
         launch.run(self.activity, &self.repository.cancel).await
     }
 

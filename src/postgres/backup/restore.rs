@@ -9,12 +9,14 @@ use super::scratch::{self, Ending, Installation};
 use super::survey::{Contents, Survey};
 use super::target::{self, local_history};
 use super::work_directory::WorkDirectory;
-use super::{failure, on_disk, roles};
+use super::{failure, on_disk, roles, scratch_settings};
 use crate::cluster::backup::{Plan, Target, WalPoint, utc};
 use crate::cluster::operation::{RestoreReport, RestoreTask, RestoreWork, Restored};
 use crate::cluster::{ControlState, Upstream};
 use crate::postgres::configuration::backups::restore_backups;
+use crate::postgres::configuration::parameters;
 use crate::postgres::configuration::places::postgresql_conf;
+use crate::postgres::connection::session::Session;
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::unfinished;
 use crate::postgres::instance::Instance;
@@ -93,6 +95,21 @@ async fn prove_rest(reader: Reader<'_>, proven: WalPoint, end: Lsn) -> Result<Wa
     let fork = reader.archive.ancestors.iter().rfind(|(timeline, _)| *timeline <= proven.timeline);
     let fork = fork.filter(|_| reader.archive.timeline != proven.timeline).map_or(proven.lsn, |(_, lsn)| *lsn);
     prove_wal(reader, Lsn(proven.lsn.min(fork).0.saturating_sub(1))..end).await.map_err(no_way_back)
+}
+
+/// If the limit was lowered after the target, the member would not start on the restored data.
+async fn require_origins(recovery: &Recovery<'_>, restored: &Session) -> Result<(), PgError> {
+    let name = scratch_settings::origin_limit(recovery.survey.major);
+    let limit = parameters::get(&recovery.installation.parameters, name).and_then(|it| it.parse::<u64>().ok());
+    let count = scratch_settings::count_origins(restored).await?;
+    // With 0, the server ignores the origins.
+    if limit.is_some_and(|limit| limit > 0 && limit < count) {
+        return failure(format!(
+            "the restored data has {count} replication origins; run patronictl edit-config -p {name}={count}, and \
+             repeat the restore"
+        ));
+    }
+    Ok(())
 }
 
 impl Work<'_> {
@@ -189,6 +206,7 @@ impl Work<'_> {
         }
         let server = recovery.replay(plan.point, Ending::PromoteForCluster).await?;
         let session = server.connect(&self.instance.settings().postgresql.database).await?;
+        require_origins(&recovery, &session).await?;
         let warnings = roles::carry_over(self.instance, primary, &session, is_rollback).await?;
         drop(session);
         recovery.stop(server).await?;
@@ -252,7 +270,8 @@ impl Work<'_> {
         }
         let Some(proven) = proven else { return failure("the earlier WAL has not been checked") };
         let (repository, dir) = (&Repository::of(&self.instance.settings(), self.cancel)?, &self.instance.data_dir());
-        let installation = &Installation::of(self.instance, self.instance.any_version().await.number()).await?;
+        let installation =
+            &Installation::without_parameters(self.instance, self.instance.any_version().await.number()).await?;
         let archive = &Archive::new(size, control.timeline, &local_history(dir, control.timeline).unwrap_or_default());
         let reader = Reader { repository, installation, archive, dir, activity: self.activity };
         let end = prove_rest(reader, proven, Lsn(control.checkpoint_lsn.0 - FIRST_RECORD)).await?;

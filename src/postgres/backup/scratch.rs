@@ -2,15 +2,17 @@
 //! background worker.
 
 use super::activity::Activity;
+use super::scratch_settings::{self, raise_limits};
 use super::{failure, on_disk};
 use crate::cluster::ControlData;
 use crate::cluster::backup::Point;
-use crate::postgres::configuration::parameters::{self, Parameters};
-use crate::postgres::configuration::{conf_file, guc};
+use crate::config::backup::ScratchParameters;
+use crate::postgres::configuration::conf_file;
+use crate::postgres::configuration::parameters::Parameters;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
-use crate::postgres::data_dir::{controldata, directory};
+use crate::postgres::data_dir::controldata;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::{Program, clean_environment, pause};
 use crate::postgres::process::{activity, postmaster};
@@ -29,15 +31,6 @@ use std::time::Duration;
 const PORT: &str = "50432";
 const HEADER: &str = "# Written by Patroni for a scratch server. The backup's file has the suffix .restored.\n";
 const REPLACED: [&str; 2] = ["postgresql.conf", "postgresql.auto.conf"];
-const LIBRARIES: &str = "shared_preload_libraries";
-/// The configuration files in a backup, by rising precedence. A separate `config_dir` leaves only copies.
-const SAVED: [&str; 5] = [
-    "postgresql.base.conf.backup",
-    "postgresql.conf.backup",
-    "postgresql.base.conf",
-    "postgresql.conf",
-    "postgresql.auto.conf",
-];
 const HBA: &str = "scratch_hba";
 const LOG: &str = "scratch.log";
 const POLL: Duration = Duration::from_millis(50);
@@ -47,6 +40,8 @@ pub(super) const RESERVE: u64 = 256 << 20;
 const FIXED: &str = "listen_addresses= unix_socket_permissions=0700 archive_command= max_logical_replication_workers=0 \
     autovacuum=off huge_pages=off wal_recycle=off lc_messages=C log_timezone=UTC log_line_prefix= \
     log_min_error_statement=panic restart_after_crash=off";
+const ADVICE: &str = "If a parameter is the cause, set it with patronictl edit-config -s \
+    backup.scratch_parameters.NAME=VALUE, or with --scratch-parameter of patroni init";
 
 /// What a scratch server needs to know about this host.
 #[derive(Clone, Debug)]
@@ -54,24 +49,30 @@ pub struct Installation {
     pub bin_dir: PathBuf,
     pub postgres: PathBuf,
     pub superuser: String,
-    /// Where these lack a library list or a limit, that of the backup applies.
+    /// Where these lack a setting that the recovery needs, that of the backup applies.
     pub parameters: Parameters,
+    pub overrides: ScratchParameters,
 }
 
 impl Installation {
     pub(super) async fn of(instance: &Instance, major: u32) -> Result<Self, PgError> {
+        let overrides = instance.settings().backup.policy.as_ref().map(|policy| policy.scratch_parameters.clone());
+        Ok(Self {
+            overrides: overrides.transpose().or_else(failure)?.unwrap_or_default(),
+            parameters: scratch_settings::of_member(instance, major).await,
+            ..Self::without_parameters(instance, major).await?
+        })
+    }
+
+    /// Enough to read WAL.
+    pub(super) async fn without_parameters(instance: &Instance, major: u32) -> Result<Self, PgError> {
         let bin_dir = programs::directory(instance, major).await?;
-        let mut parameters = instance.settings().postgresql.parameters.clone();
-        // ALTER SYSTEM and included files count too.
-        if let Ok(effective) = guc::offline(instance, LIBRARIES).await {
-            parameters.retain(|name, _| !name.eq_ignore_ascii_case(LIBRARIES));
-            parameters.insert(LIBRARIES.to_owned(), effective.unwrap_or_default());
-        }
         Ok(Self {
             postgres: instance.bin_in(Some(&bin_dir), "postgres"),
             bin_dir,
             superuser: instance.superuser().username.or_else(sys::user_name).unwrap_or_default(),
-            parameters,
+            parameters: Parameters::new(),
+            overrides: ScratchParameters::default(),
         })
     }
 
@@ -98,6 +99,7 @@ pub(super) enum Ending {
 pub(super) struct Launch<'a> {
     pub installation: &'a Installation,
     pub dir: &'a Path,
+    pub major: u32,
     pub restore_command: String,
     pub timeline: Timeline,
     pub point: Point,
@@ -112,39 +114,12 @@ pub(super) struct Scratch {
     superuser: String,
 }
 
-/// The settings of the primary that the control file records.
-fn recorded(control: &ControlData) -> impl Iterator<Item = (&str, &String)> {
-    control.lines.iter().filter_map(|(label, value)| match label.strip_suffix(" setting")? {
-        "max_prepared_xacts" => Some(("max_prepared_transactions", value)),
-        "max_locks_per_xact" => Some(("max_locks_per_transaction", value)),
-        other => Some((other, value)),
-    })
-}
-
-/// Returns whether the control file has a higher limit than `settings` had.
-fn raise_limits(settings: &mut Parameters, control: &ControlData) -> bool {
-    let mut is_raised = false;
-    for (name, value) in recorded(control) {
-        let current = settings.entry(name.to_owned()).or_insert_with(|| value.clone());
-        if current.parse::<u64>().ok() < value.parse().ok() {
-            current.clone_from(value);
-            is_raised = true;
-        }
-    }
-    is_raised
-}
-
-fn saved_parameters(dir: &Path) -> Parameters {
-    let read = |name: &&str| fs::read(dir.join(format!("{name}.restored"))).or_else(|_| fs::read(dir.join(name))).ok();
-    let lines = SAVED.iter().filter_map(read).flat_map(|text| conf_file::parse(&String::from_utf8_lossy(&text)));
-    lines.map(|(name, value)| (name.to_lowercase(), value)).collect()
-}
-
 impl Launch<'_> {
     fn configuration(&self, settings: &Parameters, sockets: &Path) -> String {
+        // The last line for a name applies.
         let mut lines: Vec<(&str, String)> =
-            FIXED.split_whitespace().filter_map(|it| it.split_once('=')).map(|(name, it)| (name, it.into())).collect();
-        lines.extend(settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
+            settings.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+        lines.extend(FIXED.split_whitespace().filter_map(|it| it.split_once('=')).map(|(name, it)| (name, it.into())));
         let (action, archive_mode) = match self.ending {
             Ending::Pause => ("pause", "off"),
             Ending::Shutdown => ("shutdown", "off"),
@@ -171,19 +146,15 @@ impl Launch<'_> {
     /// Starts the server, and waits until it is at the target.
     pub async fn run(&self, activity: &Activity, cancel: &Cancel) -> Result<Scratch, PgError> {
         let (control, dir) = (self.installation.control_data(self.dir, cancel).await?, self.dir.to_owned());
-        let saved = on_disk("read the configuration", move || Ok(saved_parameters(&dir))).await?;
-        let configured = |name: &str| {
-            let value = parameters::get(&self.installation.parameters, name).or(parameters::get(&saved, name))?;
-            Some((name.to_owned(), value.to_owned()))
-        };
-        let mut settings = recorded(&control).map(|(name, _)| name).chain([LIBRARIES]).filter_map(configured).collect();
+        let saved = on_disk("read the configuration", move || Ok(scratch_settings::saved(&dir))).await?;
+        let mut settings = scratch_settings::select(&self.installation.parameters, &saved, &control, self.major);
+        settings.extend(self.installation.overrides.values().clone());
         raise_limits(&mut settings, &control);
         loop {
             let result = self.attempt(&settings, activity, cancel).await;
             let Err(PgError::Program(reason)) = &result else { return result };
             // From 15 on, recovery reads ahead, and fails on a truncated segment that the target does not need.
-            let may_have_read_ahead =
-                reason.contains("has wrong size") && directory::look(self.dir).major() >= Some(15);
+            let may_have_read_ahead = reason.contains("has wrong size") && self.major >= 15;
             if may_have_read_ahead && settings.insert("recovery_prefetch".to_owned(), "off".to_owned()).is_none() {
                 continue;
             }
@@ -279,12 +250,12 @@ fn log_tail(dir: &Path) -> io::Result<String> {
 }
 
 fn explain(log: &str) -> String {
-    let is_error = |line: &&str| ["FATAL:", "PANIC:", "ERROR:", "DETAIL:"].iter().any(|it| line.contains(it));
+    // The server reports the reason for an invalid configuration file at the level LOG.
+    let marks = ["FATAL:", "PANIC:", "ERROR:", "DETAIL:", " parameter \""];
+    let is_error = |line: &&str| marks.iter().any(|it| line.contains(it));
     let errors = log.lines().filter(is_error).take(3).collect::<Vec<_>>().join(" ");
-    format!(
-        "the recovery has failed: {}",
-        if errors.is_empty() { log.lines().last().unwrap_or_default() } else { &errors }
-    )
+    let reason = if errors.is_empty() { log.lines().last().unwrap_or_default() } else { &errors };
+    format!("the recovery has failed: {}. {ADVICE}", reason.trim_end_matches('.'))
 }
 
 impl Scratch {
@@ -357,6 +328,40 @@ impl Drop for Scratch {
             && let Err(error) = fs::remove_dir_all(&self.sockets)
         {
             tracing::debug!("could not remove {}: {error}", self.sockets.display());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_agent_s_own_settings_are_reserved_and_take_precedence() {
+        let installation = &Installation {
+            bin_dir: PathBuf::new(),
+            postgres: PathBuf::new(),
+            superuser: String::new(),
+            parameters: Parameters::new(),
+            overrides: ScratchParameters::default(),
+        };
+        let (dir, point) = (Path::new("/copy"), Point::After(crate::types::Lsn(1)));
+        let launch = Launch {
+            installation,
+            dir,
+            major: 18,
+            restore_command: String::new(),
+            timeline: Timeline(1),
+            point,
+            ending: Ending::Promote,
+        };
+        let effective =
+            |given| conf_file::parse(&launch.configuration(&given, dir)).into_iter().collect::<Parameters>();
+        let own = effective(Parameters::new());
+        assert_eq!(own["max_logical_replication_workers"], "0");
+        assert_eq!(effective(own.keys().map(|name| (name.clone(), "x".to_owned())).collect()), own);
+        for name in own.keys() {
+            assert!(ScratchParameters::of_arguments(&[format!("{name}=x")]).is_err(), "{name}");
         }
     }
 }

@@ -70,6 +70,9 @@ pub struct BackupArguments {
     /// Use only this backup. Default: the newest intact one that leads to the target
     #[arg(long, value_name = "LABEL", requires = "from_backup")]
     pub backup: Option<String>,
+    /// A PostgreSQL parameter for the server that replays the WAL; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", requires = "from_backup")]
+    pub scratch_parameter: Vec<String>,
 }
 
 /// Add this host to a cluster that `patroni init` created, and wait until it streams from the primary.

@@ -6,7 +6,7 @@ use super::machine::Machine;
 use super::{say, text};
 use crate::clock::Clock;
 use crate::cluster::backup::Target;
-use crate::config::backup::{DISCARD, Policy, Secrets, add_options};
+use crate::config::backup::{DISCARD, Policy, ScratchParameters, Secrets, add_options};
 use crate::config::settings::PgUser;
 use crate::config::{patch, permanent_slots_key};
 use crate::membership::{REPLICATION_USER, REWIND_USER, State};
@@ -27,6 +27,7 @@ pub struct Source {
     target: Target,
     timeline: Option<Timeline>,
     backup: Option<String>,
+    overrides: ScratchParameters,
     pub major: u32,
 }
 
@@ -52,6 +53,7 @@ impl Source {
             target,
             timeline: args.timeline.map(Timeline),
             backup: args.backup.clone(),
+            overrides: ScratchParameters::of_arguments(&args.scratch_parameter)?,
             major: 0,
         };
         let stanzas = source.with_repository(machine, async |repository| repository.stanzas().await)?;
@@ -105,7 +107,13 @@ impl Source {
         let superuser_password = state.secrets.superuser_password.clone();
         let roles = Roles { superuser_password, replication: user(REPLICATION_USER), rewind: user(REWIND_USER) };
         let (bin_dir, postgres) = (path("bin_dir").to_owned(), path("bin_dir").join("postgres"));
-        let installation = Installation { bin_dir, postgres, superuser: machine.user.clone(), parameters: [].into() };
+        let installation = Installation {
+            bin_dir,
+            postgres,
+            superuser: machine.user.clone(),
+            parameters: [].into(),
+            overrides: self.overrides.clone(),
+        };
         let restored = self.with_repository(machine, async |repository| {
             let activity = &Activity::printed(|line| say(format!("  {line}")));
             let request = Request {
