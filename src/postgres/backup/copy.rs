@@ -207,7 +207,7 @@ impl<'a> Request<'a> {
         if let Some(secret) = &roles.superuser_password {
             password::set(&session, &recovery.installation.superuser, secret, Commit::Local).await?;
         }
-        users::create_in(&session, &roles.replication, Some(&roles.rewind)).await?;
+        users::create_in_copy(&session, &roles.replication, Some(&roles.rewind)).await?;
         // A clone would take the changes that are meant for its source.
         let sql = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled RETURNING subname";
         for row in session.query(sql).await? {

@@ -179,7 +179,7 @@ async fn at<T>(
 ) -> Result<Option<T>, PgError> {
     let server = recovery.replay(point, Ending::Pause).await?;
     let sql = format!("SELECT 1 FROM pg_catalog.pg_database WHERE datname = {}", literal(&table.database));
-    let exists = !server.connect("template1").await?.query_within(&sql, QUERY_TIMEOUT).await?.is_empty();
+    let exists = !server.connect_to_any().await?.query_within(&sql, QUERY_TIMEOUT).await?.is_empty();
     let answer = if exists { Some(ask(&server.connect(&table.database).await?).await?) } else { None };
     recovery.stop(server).await?;
     Ok(answer)

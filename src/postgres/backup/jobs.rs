@@ -4,7 +4,7 @@ use super::activity::Activity;
 use super::archive::segment_name;
 use super::pgbackrest::Repository;
 use super::recovery::{Placement, Recovery};
-use super::scratch::{self, Ending, Installation};
+use super::scratch::{self, Ending, Installation, Scratch};
 use super::survey::{Contents, Survey};
 use super::target::local_history;
 use super::work_directory::{WorkDirectory, tablespaces};
@@ -15,6 +15,7 @@ use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::{conninfo, local};
 use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
+use crate::postgres::monitoring::host::DATABASES;
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::provision::archive::ready_segments;
 use crate::types::{Lsn, PgVersion, Timeline};
@@ -201,7 +202,7 @@ pub async fn verify(
     let (dir, live) = (WorkDirectory::new(&instance.data_dir(), "verify").scratch(), Some(instance.data_dir()));
     let placement = Placement::Below(dir.with_file_name("tablespaces"));
     let recovery = Recovery::new(repository, installation, survey, (dir, placement), live, activity);
-    let result = restore_and_check(recovery, Point::After(marker.lsn)).await;
+    let result = restore_and_check(recovery, Point::After(marker.lsn), &instance.settings().postgresql.database).await;
     remove_verification(instance).await.and(result)
 }
 
@@ -212,7 +213,16 @@ pub async fn remove_verification(instance: &Instance) -> Result<(), PgError> {
     on_disk("remove the scratch directory", move || directory.remove()).await
 }
 
-async fn restore_and_check(mut recovery: Recovery<'_>, point: Point) -> Result<Duration, PgError> {
+/// For versions without the parameter `event_triggers`, in a copy that is removed afterwards.
+async fn disable_event_triggers(server: &Scratch, first: &str) -> Result<(), PgError> {
+    let sql = "UPDATE pg_catalog.pg_event_trigger SET evtenabled = 'D' WHERE evtenabled <> 'D'";
+    for row in server.connect(first).await?.query_within(DATABASES, QUERY_TIMEOUT).await? {
+        server.connect(row.text(0).unwrap_or_default()).await?.query_within(sql, QUERY_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+async fn restore_and_check(mut recovery: Recovery<'_>, point: Point, database: &str) -> Result<Duration, PgError> {
     let (activity, major) = (recovery.activity, recovery.survey.major);
     let began = activity.clock().mono();
     recovery.unpack_for(point.lsn()).await?;
@@ -225,9 +235,15 @@ async fn restore_and_check(mut recovery: Recovery<'_>, point: Point) -> Result<D
     let took = activity.clock().mono().since(began);
     if major >= 14 {
         activity.begin("running pg_amcheck");
-        let conn = conninfo::format(&server.conninfo("template1"), PgVersion(major * 10_000));
+        // pg_amcheck installs its extension. Most databases allow that, so it decides whether this is a failure.
+        if major < 17
+            && let Err(error) = disable_event_triggers(&server, database).await
+        {
+            tracing::warn!("Could not disable the event triggers in the restored copy: {error}");
+        }
+        let conn = conninfo::format(&server.conninfo(database), PgVersion(major * 10_000));
         let program = recovery.installation.program("pg_amcheck").arg(format!("--maintenance-db={conn}"));
-        let program = program.env("PGOPTIONS", "-c statement_timeout=0 -c default_transaction_read_only=off");
+        let program = program.env("PGOPTIONS", &server.options());
         let finished = program.args(["--all", "--install-missing"]).run(&recovery.repository.cancel).await?;
         if !finished.success() {
             let report: Vec<&str> =

@@ -5,7 +5,7 @@ use super::failure;
 use crate::cluster::backup::Backup;
 use crate::config::Settings;
 use crate::config::backup::{Policy, command, command_word};
-use crate::postgres::connection::local;
+use crate::postgres::connection::{local, session_defaults};
 use crate::postgres::instance::Instance;
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::process::program::Program;
@@ -79,10 +79,13 @@ impl Repository {
 
     /// A command that logs in to the local server as the agent does.
     fn with_login(&self, name: &str, instance: &Instance) -> Program {
-        local::conninfo(instance).iter().fold(self.command(name), |program, (key, value)| match key.as_str() {
-            "port" | "user" => program.arg(format!("--pg1-{key}={value}")),
-            "dbname" => program.arg(format!("--pg1-database={value}")),
-            _ => program.env(&format!("PG{}", key.to_uppercase().replace('_', "")), value),
+        let options = instance.major_version().map(|it| ("PGOPTIONS".to_owned(), session_defaults::for_program(it)));
+        local::conninfo(instance).iter().fold(self.command(name).envs(options), |program, (key, value)| {
+            match key.as_str() {
+                "port" | "user" => program.arg(format!("--pg1-{key}={value}")),
+                "dbname" => program.arg(format!("--pg1-database={value}")),
+                _ => program.env(&format!("PG{}", key.to_uppercase().replace('_', "")), value),
+            }
         })
     }
 

@@ -56,7 +56,7 @@ pub(super) async fn carry_over(
     is_rollback: bool,
 ) -> Result<Vec<String>, PgError> {
     let (superuser, rewind) = (instance.superuser(), instance.rewind_user());
-    users::create_in(restored, &instance.replication_user(), Some(&rewind).filter(|it| **it != superuser)).await?;
+    users::create_in_copy(restored, &instance.replication_user(), Some(&rewind).filter(|it| **it != superuser)).await?;
     let Some(live) = current_server(instance, primary).await? else {
         if let Some((name, secret)) = superuser.username.zip(superuser.password) {
             password::set(restored, &name, secret.reveal(), Commit::Local).await?;

@@ -12,6 +12,7 @@ use crate::postgres::configuration::parameters::Parameters;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
+use crate::postgres::connection::session_defaults;
 use crate::postgres::data_dir::controldata;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::{Program, clean_environment, pause};
@@ -112,6 +113,7 @@ pub(super) struct Scratch {
     dir: PathBuf,
     sockets: PathBuf,
     superuser: String,
+    major: u32,
 }
 
 impl Launch<'_> {
@@ -126,6 +128,8 @@ impl Launch<'_> {
             Ending::Promote => ("promote", "off"),
             Ending::PromoteForCluster => ("promote", "on"),
         };
+        // For the operator's sessions in a side copy.
+        lines.extend((self.major >= 17).then(|| ("event_triggers", "off".into())));
         if self.ending != Ending::Pause {
             lines.extend([("hot_standby", "off".into()), ("max_worker_processes", "0".into())]);
         }
@@ -180,7 +184,8 @@ impl Launch<'_> {
         let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         let child = spawned.map_err(|error| PgError::Program(format!("could not start PostgreSQL: {error}")))?;
         let superuser = self.installation.superuser.clone();
-        let mut scratch = Scratch { child: Some(child), dir: self.dir.to_owned(), sockets, superuser };
+        let mut scratch =
+            Scratch { child: Some(child), dir: self.dir.to_owned(), sockets, superuser, major: self.major };
         let awaited = match self.ending {
             Ending::Pause => "LOG:  pausing at the end of recovery",
             Ending::Shutdown => "LOG:  shutdown at recovery target",
@@ -306,8 +311,23 @@ impl Scratch {
         all.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
+    /// Overrides the settings of databases and roles.
+    pub fn options(&self) -> String {
+        session_defaults::for_private_server(self.major) + " -c session_preload_libraries= -c local_preload_libraries="
+    }
+
+    /// For the shared catalogs. Either database can have been dropped or closed.
+    pub async fn connect_to_any(&self) -> Result<Session, PgError> {
+        match self.connect("template1").await {
+            Err(_) => self.connect("postgres").await,
+            session => session,
+        }
+    }
+
     pub async fn connect(&self, database: &str) -> Result<Session, PgError> {
-        Ok(Session::open(&self.conninfo(database), &SessionOptions::unlimited()).await?)
+        let mut conn = self.conninfo(database);
+        conn.insert("options".to_owned(), self.options());
+        Ok(Session::open(&conn, &SessionOptions::unlimited()).await?)
     }
 
     pub async fn stop(mut self, activity: &Activity, cancel: &Cancel) -> Result<(), PgError> {

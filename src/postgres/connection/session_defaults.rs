@@ -33,6 +33,22 @@ pub(crate) fn startup_options(version: PgVersion) -> String {
     usable.map(|(name, value)| format!(" -c {name}={}", value.replace(' ', "\\ "))).collect()
 }
 
+/// For the superuser in a user's database, whose owner can have set a role without its privileges.
+pub(crate) const OWN_ROLE: &str = "-c role=none";
+
+/// `PGOPTIONS` for a program that connects to a member as the superuser.
+pub(crate) fn for_program(version: PgVersion) -> String {
+    format!(
+        "{OWN_ROLE} -c statement_timeout=0 -c lock_timeout=0 -c default_transaction_read_only=off -c exit_on_error=off{}",
+        startup_options(version)
+    )
+}
+
+/// The same for a server that no client can reach. Versions before 17 have no login triggers.
+pub(crate) fn for_private_server(major: u32) -> String {
+    for_program(PgVersion(major * 10_000)) + if major >= 17 { " -c event_triggers=off" } else { "" }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -44,5 +60,11 @@ mod tests {
         assert_eq!(startup_options(PgVersion(90_500)), r" -c default_transaction_isolation=read\ committed");
         assert!(!statements(PgVersion(160_004)).contains("SET transaction_timeout"));
         assert!(statements(PgVersion(170_000)).contains("SET transaction_timeout = '0';"));
+    }
+
+    #[test]
+    fn event_triggers_stay_enabled_on_a_member() {
+        let all = [for_program(PgVersion(170_000)), for_private_server(16), for_private_server(17)];
+        assert_eq!(all.map(|options| options.contains("event_triggers")), [false, false, true]);
     }
 }

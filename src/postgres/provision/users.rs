@@ -31,6 +31,17 @@ BEGIN
     GRANT EXECUTE ON function pg_catalog.{function} TO {name};
 END;$patroni$";
 
+/// The same without event triggers, for which versions before 17 have no parameter. It is one transaction, so no
+/// failure leaves them disabled.
+const GRANT_IN_COPY: &str = "DO $patroni$
+DECLARE
+    states jsonb := (SELECT pg_catalog.jsonb_object_agg(oid::text, evtenabled::text) FROM pg_catalog.pg_event_trigger);
+BEGIN
+    UPDATE pg_catalog.pg_event_trigger SET evtenabled = 'D' WHERE evtenabled <> 'D';
+    GRANT EXECUTE ON function pg_catalog.{function} TO {name};
+    UPDATE pg_catalog.pg_event_trigger SET evtenabled = states ->> oid::text WHERE states ->> oid::text <> 'D';
+END;$patroni$";
+
 /// The functions needed by pg_rewind and for copying logical slots.
 const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_ls_dir(text, boolean, boolean)",
@@ -66,12 +77,21 @@ pub async fn create_others(instance: &Instance) -> Result<(), PgError> {
 
 /// Like [`create_others`], in a superuser's session.
 pub async fn create_in(session: &Session, replication: &PgUser, rewind: Option<&PgUser>) -> Result<(), SqlError> {
+    create(session, replication, rewind, GRANT).await
+}
+
+/// The same in restored data that no member uses yet.
+pub async fn create_in_copy(session: &Session, replication: &PgUser, rewind: Option<&PgUser>) -> Result<(), SqlError> {
+    create(session, replication, rewind, GRANT_IN_COPY).await
+}
+
+async fn create(session: &Session, replication: &PgUser, rewind: Option<&PgUser>, grant: &str) -> Result<(), SqlError> {
     create_or_update(session, replication, &["REPLICATION"]).await?;
     if let Some(rewind) = rewind {
         create_or_update(session, rewind, &[]).await?;
         if let Some(name) = &rewind.username {
             for function in REWIND_FUNCTIONS {
-                let sql = GRANT.replace("{function}", function).replace("{name}", &identifier(name));
+                let sql = grant.replace("{function}", function).replace("{name}", &identifier(name));
                 session.query_within(&sql, TIMEOUT).await?;
             }
         }

@@ -10,7 +10,7 @@ use crate::cluster::operation::TaskReport;
 use crate::config::parameters::MAX_LOCKS;
 use crate::postgres::configuration::parameters;
 use crate::postgres::connection::session::{Session, literal};
-use crate::postgres::connection::{conninfo, local};
+use crate::postgres::connection::{conninfo, local, session_defaults};
 use crate::postgres::data_dir::directory;
 use crate::postgres::process::program::{Program, raised};
 use crate::postgres::{PgError, debian, files};
@@ -250,6 +250,8 @@ pub(super) fn client(work: &Work<'_>, program: Program, option: &str) -> Program
     let mut conn = local::conninfo(work.instance);
     let password = conn.shift_remove("password");
     let program = program.arg(format!("{option}={}", conninfo::format(&conn, PgVersion(work.task.from * 10_000))));
+    let version = work.instance.major_version().unwrap_or(PgVersion(work.task.from * 10_000));
+    let program = program.env("PGOPTIONS", &session_defaults::for_program(version));
     program.arg("--no-password").envs(password.map(|password| ("PGPASSWORD".to_owned(), password)))
 }
 
@@ -263,6 +265,7 @@ async fn copy_schema(work: &Work<'_>, old: &Tools<'_>, facts: &Facts, copy: &Pat
     let conn = conninfo::format(&old.start(copy, &facts.superuser).await?, PgVersion(work.task.from * 10_000));
     let restore = old
         .program("psql")
+        .env("PGOPTIONS", &session_defaults::for_private_server(work.task.from))
         .args(["-X", "-q", "-o", "/dev/null", "-v", "VERBOSITY=verbose", "-d", &conn, "-f"])
         .arg(&dump);
     let restored = old.run("psql", restore).await?;

@@ -60,7 +60,6 @@ async fn update_extensions(work: &Work<'_>) -> Result<Vec<Result<(), PgError>>, 
 async fn analyze(work: &Work<'_>) -> Result<(), PgError> {
     let mode = if work.task.to >= 18 { "--analyze-only" } else { "--analyze-in-stages" };
     let program = check::client(work, Program::of_server(work.instance, "vacuumdb"), "--maintenance-db");
-    let program =
-        program.args(["--all", mode]).env("PGOPTIONS", "-c statement_timeout=0 -c default_transaction_read_only=off");
+    let program = program.args(["--all", mode]);
     execute(work, &format!("vacuumdb --all {mode}"), program).await
 }

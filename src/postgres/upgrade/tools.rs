@@ -4,6 +4,7 @@ use super::Work;
 use crate::cluster::ControlData;
 use crate::postgres::configuration::places::postgresql_conf;
 use crate::postgres::connection::conninfo::Conninfo;
+use crate::postgres::connection::session_defaults;
 use crate::postgres::data_dir::controldata;
 use crate::postgres::process::postmaster;
 use crate::postgres::process::program::{Finished, Program};
@@ -142,6 +143,8 @@ impl<'a> Tools<'a> {
         let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(8));
         let program = self
             .program("pg_upgrade")
+            // A login trigger could write to a table, and the standbys keep their own files of that table.
+            .env("PGOPTIONS", &session_defaults::for_private_server(old.major))
             .args([
                 "--link",
                 "--username",
