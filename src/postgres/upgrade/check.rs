@@ -4,7 +4,7 @@
 //! also runs `pg_upgrade` on a copy of the schema, because `pg_upgrade --check` does not restore it and so misses errors.
 
 use super::facts::{self, Facts, column};
-use super::tools::{Purpose, Tools};
+use super::tools::{MAX_ORIGINS, Purpose, Tools};
 use super::{Work, layout, transfer};
 use crate::cluster::operation::TaskReport;
 use crate::config::parameters::MAX_LOCKS;
@@ -196,7 +196,12 @@ async fn try_out(work: &Work<'_>, facts: &Facts, is_leader: bool, report: &mut T
         other => other,
     })?;
     let before = report.obstacles.len();
-    examine_new_version(&facts::connect(&conn).await?, facts, to, report).await?;
+    let session = facts::connect(&conn).await?;
+    examine_new_version(&session, facts, to, report).await?;
+    // From 17 on, pg_upgrade keeps the origins. The trial has no subscriptions, so it would not notice.
+    let findings = if work.task.from >= 17 { &mut report.obstacles } else { &mut report.warnings };
+    findings.extend(lack_of_origins(&session, facts.subscriptions, to).await?);
+    drop(session);
     new.stop(&directory).await?;
     if is_leader && report.obstacles.len() == before {
         let (old, copy) = (Tools::of(work, work.task.from).await?, directory.with_file_name("old"));
@@ -210,6 +215,19 @@ async fn try_out(work: &Work<'_>, facts: &Facts, is_leader: bool, report: &mut T
         })?);
     }
     Ok(())
+}
+
+async fn lack_of_origins(session: &Session, count: usize, to: u32) -> Result<Option<String>, PgError> {
+    let limit = column(session, &format!("SELECT pg_catalog.current_setting('{MAX_ORIGINS}', true)")).await?;
+    let is_too_low = limit.concat().parse::<usize>().is_ok_and(|limit| limit < count);
+    // Each table that a subscription is copying needs one more.
+    Ok(is_too_low.then(|| {
+        format!(
+            "PostgreSQL {to} needs a higher limit, which versions before 18 ignore, for {count} subscriptions; run \
+             patronictl edit-config -p {MAX_ORIGINS}={}",
+            count + 10
+        )
+    }))
 }
 
 async fn examine_new_version(

@@ -72,6 +72,7 @@ pub(super) struct Facts {
     /// Name and version.
     pub collations: BTreeSet<String>,
     pub catalog_size: u64,
+    pub subscriptions: usize,
     /// A message for each subscribed table whose first copy has not finished.
     pub unready_tables: Vec<String>,
 }
@@ -93,6 +94,7 @@ impl Facts {
             has_checksums: text(7) == "on",
             segment_size: row.parse::<u64>(6).unwrap_or(16) << 20,
             collations: column(session, DEFAULT_COLLATION).await?.into_iter().collect(),
+            subscriptions: column(session, "SELECT oid FROM pg_catalog.pg_subscription").await?.len(),
             ..Self::default()
         };
         for database in databases(session).await? {

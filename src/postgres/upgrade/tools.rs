@@ -2,6 +2,7 @@
 
 use super::Work;
 use crate::cluster::ControlData;
+use crate::postgres::configuration::parameters;
 use crate::postgres::configuration::places::postgresql_conf;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::session_defaults;
@@ -19,6 +20,8 @@ use tracing::{debug, error};
 
 /// Names only the socket: these servers do not listen on TCP.
 const PORT: &str = "50432";
+/// From 18 on. Before, `max_replication_slots` limits the subscriptions too.
+pub(super) const MAX_ORIGINS: &str = "max_active_replication_origins";
 const LEFTOVER_POLL: Duration = Duration::from_millis(50);
 /// Rounds of polling after SIGQUIT, and in all.
 const QUIT_ROUNDS: u32 = 40;
@@ -103,6 +106,13 @@ impl<'a> Tools<'a> {
                 .flat_map(|text| text.split_whitespace())
                 .map(|option| format!("-c {option}")),
         );
+        // The member's file is that of the old version, which lacks this parameter.
+        if self.major >= 18 && self.work.task.from < 18 {
+            let settings = instance.settings();
+            let limit =
+                parameters::get(&settings.postgresql.parameters, MAX_ORIGINS).and_then(|it| it.parse::<u32>().ok());
+            options.extend(limit.map(|limit| format!("-c {MAX_ORIGINS}={limit}")));
+        }
         Ok(options.join(" "))
     }
 
