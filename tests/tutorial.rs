@@ -16,6 +16,7 @@ mod membership;
 mod page;
 mod red_hat;
 mod sessions;
+mod unusual;
 mod vip;
 
 use lab::{Lab, TIMEOUT};

@@ -1,6 +1,7 @@
 //! Backups of a cluster with a hand-written configuration, to an S3 server on loopback.
 
 mod damage;
+mod unusual;
 
 use super::harness::{Cluster, NodeOptions, as_postgres, shell};
 use crate::common::process::{Program, free_ports};

@@ -18,7 +18,7 @@ fn run(lab: &Lab, host: &str, command: &str) -> String {
 
 /// Repeats a command until it prints this.
 #[track_caller]
-fn wait(lab: &Lab, host: &str, command: &str, expected: &str) {
+pub fn wait(lab: &Lab, host: &str, command: &str, expected: &str) {
     let end = Instant::now() + TIMEOUT;
     loop {
         let (_, output) = lab.run(host, "postgres", command);
