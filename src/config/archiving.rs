@@ -42,6 +42,9 @@ pub(super) fn apply(local: &Section<'_>, dynamic: &Map<String, Value>, settings:
         policy.problems.push(text.to_owned());
     }
     policy.problems.iter().for_each(|problem| local.warn(format!("No backups are taken: {problem}")));
+    if let Err(problem) = &policy.scratch_parameters {
+        local.warn(format!("No backup can be restored or verified: {problem}"));
+    }
     settings.backup.policy = Some(policy);
 }
 

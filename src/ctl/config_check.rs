@@ -51,6 +51,15 @@ pub fn problems(before: &Map<String, Value>, after: &Map<String, Value>, version
     found
 }
 
+/// A mistake would fail every restore. One that is stored already does not prevent other changes.
+pub fn check_scratch_parameters(before: &Map<String, Value>, after: &Map<String, Value>) -> Result<(), String> {
+    let error = |data| config::backup::Policy::of_dynamic(data, "")?.scratch_parameters.err();
+    match error(after) {
+        Some(new) if Some(&new) != error(before).as_ref() => Err(new),
+        _ => Ok(()),
+    }
+}
+
 fn of_keys(data: &Map<String, Value>) -> Vec<String> {
     let with_hint = |complaint: String| {
         let key = complaint.split(['=', ':']).next().filter(|_| complaint.contains("a boolean"));

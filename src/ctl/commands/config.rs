@@ -45,6 +45,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
         return Ok(());
     }
     pairs::check_parameters(&stored.data, &data)?;
+    config_check::check_scratch_parameters(&stored.data, &data).map_err(CtlError::Message)?;
     if !args.quiet {
         show_diff(context, &before, &after)?;
     }
