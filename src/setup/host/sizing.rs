@@ -62,7 +62,8 @@ impl Capacity {
         let mut sizes: Sizes = memory.into_iter().flat_map(memory_sizes).collect();
         sizes.extend(self.wal_limit.filter(|own| exceeds("max_wal_size", own / 2)).into_iter().flat_map(wal_sizes));
         sizes.extend(self.wal_limit.filter(|own| exceeds(WAL_LIMIT, own * 3 / 2)).map(|own| (WAL_LIMIT, own)));
-        sizes.retain(|(name, own)| exceeds(name, *own));
+        // `min_wal_size` must be at least two segments, whose size is unknown here. `max_wal_size` limits its effect.
+        sizes.retain(|(name, own)| *name != "min_wal_size" && exceeds(name, *own));
         merge(
             postgresql,
             &announce(&format!("This host is too small for the cluster's values, so {place} has:"), &sizes),
@@ -123,7 +124,7 @@ mod tests {
         assert_eq!(own(host(2, 20_000)), memory);
         assert_eq!(
             own(host(24, 1024)),
-            json!({"max_wal_size": "256MB", "min_wal_size": "32MB", "wal_keep_size": "256MB", WAL_LIMIT: "1024MB"})
+            json!({"max_wal_size": "256MB", "wal_keep_size": "256MB", WAL_LIMIT: "1024MB"})
         );
     }
 }
