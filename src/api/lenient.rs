@@ -31,7 +31,8 @@ pub(super) fn rewrite(read: &[u8]) -> Option<Vec<u8>> {
     };
     let count = lines(read).skip(1).position(is_end_of_head)?;
     let headers = || lines(read).skip(1).take(count);
-    let start = [method, b" ", origin_form(target).as_bytes()].concat();
+    let origin = origin_form(target);
+    let start = [method, b" ", if is_url_of(target, &origin) { target } else { origin.as_bytes() }].concat();
     let is_valid = match line.strip_prefix(start.as_slice()) {
         Some(b" HTTP/1.0\r\n" | b" HTTP/1.0\n") => true,
         Some(b" HTTP/1.1\r\n" | b" HTTP/1.1\n") => headers().any(|header| is_named(header, b"host:")),
@@ -40,7 +41,7 @@ pub(super) fn rewrite(read: &[u8]) -> Option<Vec<u8>> {
     if is_valid {
         return None;
     }
-    let mut parts: Vec<&[u8]> = vec![&start, b" HTTP/1.0\r\n"];
+    let mut parts: Vec<&[u8]> = vec![method, b" ", origin.as_bytes(), b" HTTP/1.0\r\n"];
     parts.extend(headers().filter(|header| !is_named(header, b"connection:")));
     parts.extend(lines(read).skip(1 + count));
     Some(parts.concat())
@@ -71,6 +72,12 @@ fn is_end_of_head(line: &[u8]) -> bool {
 
 fn is_named(header: &[u8], name: &[u8]) -> bool {
     header.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name))
+}
+
+/// Whether `target` is a complete URL, as proxies send it, in which the parser finds this path and query.
+fn is_url_of(target: &[u8], origin: &str) -> bool {
+    !target.starts_with(b"/")
+        && Uri::try_from(target).is_ok_and(|uri| uri.path_and_query().is_some_and(|it| it == origin))
 }
 
 /// Any version below 2.0, with leading zeros too.
@@ -136,8 +143,8 @@ mod tests {
             ("OPTIONS OPTIONS/master HTTP/1.0", "OPTIONS /OPTIONS/master/"),
             ("HEAD replica?lag=1MB HTTP/1.1", "HEAD /replica/?lag=1MB"),
             (" GET \t/sync;x#y  HTTP/01.2 ", "GET /sync"),
-            ("GET http://leader:8008/replica HTTP/1.0", "GET /replica"),
-            ("GET http://replica HTTP/1.0", "GET /"),
+            ("GET http://leader:8008/replica;x HTTP/1.0", "GET /replica"),
+            ("GET http://replica", "GET /"),
             ("GET ?a=<b> HTTP/1.0", "GET /-?a=%3Cb%3E"),
             ("GET /primary", "GET /primary"),
         ] {
@@ -148,7 +155,7 @@ mod tests {
 
     #[test]
     fn other_requests_are_not_changed() {
-        let valid = ["GET /replica?tag_a=b:c;d%20 HTTP/1.1", "GET // HTTP/1.0"];
+        let valid = ["GET /replica?tag_a=b:c;d%20 HTTP/1.1", "GET // HTTP/1.0", "GET http://a:1/b?c HTTP/1.1"];
         let invalid = ["HEAD /", "GET / HTTP/2.0", "GET / x HTTP/1.0", "get x HTTP/1.0", "POST restart HTTP/1.1", ""];
         for line in valid.into_iter().chain(invalid) {
             assert_eq!(rewritten(&format!("{line}\r\nHost: x\r\n\r\n")), None, "{line}");
