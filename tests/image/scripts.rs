@@ -69,11 +69,18 @@ fn an_installation_after_a_purge_finds_the_configuration() {
     let link = host.path("etc/patroni/config.yml");
     host.program("bin/systemctl", "");
     host.run(&postinst, &["configure", ""]).unwrap();
-    std::fs::write(host.path("etc/patroni/patroni.yml"), "kept").unwrap();
+    std::fs::write(host.path("etc/patroni/patroni.yml"), "scope: a").unwrap();
+    host.run(&postinst, &["configure", ""]).unwrap();
+    assert!(!link.is_symlink(), "the file is not from init or join");
+    std::fs::write(host.path("etc/patroni/patroni.yml"), "membership:").unwrap();
+    host.program("etc/systemd/system/patroni.service", "");
+    host.run(&postinst, &["configure", ""]).unwrap();
+    assert!(!link.is_symlink(), "another unit overrides that of the package");
+    std::fs::remove_file(host.path("etc/systemd/system/patroni.service")).unwrap();
     host.run(&postinst, &["configure", "4.1.5-2"]).unwrap();
     assert!(!link.is_symlink(), "neither without the file nor in an upgrade");
     assert!(host.run(&postinst, &["configure", ""]).unwrap().contains("systemctl enable --now patroni"));
-    assert_eq!(std::fs::read_to_string(link).unwrap(), "kept");
+    assert_eq!(std::fs::read_to_string(link).unwrap(), "membership:");
 }
 
 #[apply(system_test)]
