@@ -2,17 +2,18 @@
 
 use super::process_tree::descendants;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Runs a scan of all processes on another thread. On a saturated host it can take seconds, and the actors' thread must
-/// renew the lease meanwhile.
-pub async fn scan<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down.
-        Err(_) => std::future::pending().await,
-    }
+/// renew the lease meanwhile. The runtime's few blocking threads can all be waiting for a stalled disk.
+pub async fn scan<T: Send + 'static>(work: impl Fn() -> T + Send + Sync + 'static) -> T {
+    let work = Arc::new(work);
+    let shared = Arc::clone(&work);
+    let (sender, result) = tokio::sync::oneshot::channel();
+    // A stop must also work on a host that has no thread left. The sender is then dropped.
+    drop(std::thread::Builder::new().name("scan".to_owned()).spawn(move || drop(sender.send(shared()))));
+    result.await.unwrap_or_else(|_| work())
 }
 
 /// The bytes that a process and its descendants have read and written. `None` without I/O accounting.
@@ -83,26 +84,15 @@ pub async fn unchanged_for(length: Duration, mut measure: impl AsyncFnMut() -> O
 
 #[cfg(test)]
 mod tests {
-    use crate::postgres::{PostgresControl, Server, test_settings::settings};
-    use futures_util::FutureExt;
-
     #[test]
-    fn the_scans_of_a_stop_do_not_run_on_the_actors_thread() {
-        let dir = tempfile::tempdir().unwrap();
+    fn a_scan_needs_neither_the_actors_thread_nor_a_blocking_thread() {
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build();
         runtime.unwrap().block_on(async {
-            let server = Server::new(settings(dir.path()).into(), crate::clock::Clock::system());
-            let postmaster = crate::cluster::Postmaster { pid: i32::MAX, start_ticks: 0 };
-            let (release, held) = std::sync::mpsc::channel::<()>();
+            let (_release, held) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || held.recv());
-            assert_eq!(server.no_clients(postmaster).now_or_never(), None);
-            assert_eq!(server.writes_have_ended(postmaster, &[]).now_or_never(), None);
-            assert_eq!(server.sender_progress(postmaster).now_or_never(), None);
-            assert_eq!(server.checkpointer_writes(postmaster).now_or_never(), None);
-            assert_eq!(server.shipping_io(postmaster).now_or_never(), None);
-            assert_eq!(server.startup_io(postmaster).now_or_never(), None);
-            drop(release);
-            assert!(server.no_clients(postmaster).await);
+            let scan = super::scan(|| std::thread::current().id());
+            let thread = tokio::time::timeout(std::time::Duration::from_mins(1), scan).await.unwrap();
+            assert_ne!(thread, std::thread::current().id());
         });
     }
 }

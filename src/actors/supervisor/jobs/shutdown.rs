@@ -2,7 +2,7 @@
 
 use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT, senders};
 use crate::actors::client_manager::PauseAllPools;
-use crate::actors::supervisor::server::{PROBE_TIMEOUT, bounded};
+use crate::actors::supervisor::server::bounded;
 use crate::api::facts::LONG_CHECKPOINT;
 use crate::cluster::{ControlState, PgState, Postmaster, StopMode, WorkerChange};
 use crate::ha::JobPhase;
@@ -247,8 +247,7 @@ async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
     let mut told = false;
     loop {
         tokio::time::sleep(pause).await;
-        let none = timeout(PROBE_TIMEOUT, context.control().no_clients(postmaster)).await.unwrap_or(false);
-        context.server.set_no_clients(none);
+        context.server.set_no_clients(context.control().no_clients(postmaster).await);
         if clean
             && !told
             && let Some(point) = point(context).await
