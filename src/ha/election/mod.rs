@@ -297,8 +297,11 @@ impl<'a> Election<'a> {
     /// The verdict for `entry` if `rival` comes before it.
     fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>) -> Option<Verdict> {
         let (member, is_former) = (rival.peer.name.clone(), self.is_former_leader(&rival.peer.name));
+        // Python Patroni and earlier agents go on deferring to a stalled member, so it must not defer to them forever.
+        let avoids_stalled_disks = self.left_of(self.global.usual_ttl()).is_some();
         let preference = |Entry { peer, .. }: &Entry<'_>| {
-            (!peer.disk_stalled, self.is_in_preferred_site(peer), peer.tags.failover_priority(), peer.replayed)
+            let is_stalled = peer.disk_stalled && avoids_stalled_disks;
+            (!is_stalled, self.is_in_preferred_site(peer), peer.tags.failover_priority(), peer.replayed)
         };
         let is_synchronous = self.mode() != SynchronousMode::Off;
         match rival.compare(entry)? {

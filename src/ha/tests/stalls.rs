@@ -113,6 +113,8 @@ fn a_stalled_disk_decides_the_leader_race_only_between_equal_positions() {
     assert!(wins(&healthy, stalled(1000)) && !wins(&healthy, stalled(1001)));
     let preferred = healthy.tagged(priority()).change(|v| v.server.facts.disk_stalled = true);
     assert!(!wins(&preferred, peer("b", 1000)) && wins(&preferred, peer("b", 999)));
+    let overdue = preferred.change(|v| v.memory.race.since = Some(v.now - v.global.ttl));
+    assert!(wins(&overdue, peer("b", 1000)));
 }
 
 #[test]
