@@ -74,7 +74,9 @@ fn is_secret(name: &str, value: &str) -> bool {
     let is_assignment = |word: &str| !word.contains('$') && !word.contains("=/") && mask(word) != word;
     let is_option = |(option, argument): (&str, &str)| {
         let takes_secret = option.starts_with("--") && !option.starts_with("--no-") && names_secret(option);
-        takes_secret && !argument.trim_start_matches(['"', '\'']).starts_with(['$', '`', '/', '-', '%', '<'])
+        let is_reference =
+            argument.trim_start_matches(['"', '\'']).starts_with(|first| "$`/~.@%-<>&|;".contains(first));
+        takes_secret && !is_reference && !argument.contains("://")
     };
     let words = || value.split_whitespace();
     words().any(is_assignment) || words().zip(words().skip(1)).any(is_option)
@@ -142,6 +144,9 @@ mod tests {
             ("--password-file=/etc/password host", 0),
             ("--no-password host", 0),
             ("--password -v", 0),
+            ("--token ~/.token", 0),
+            ("--ask-password && true", 0),
+            ("--use-token s3://bucket", 0),
         ] {
             let section = json!({"restore_command": format!("fetch {options} %f %p"), "port": 5432});
             assert_eq!(super::secrets(&json!({"recovery_conf": section})).len(), count, "{options}");

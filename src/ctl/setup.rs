@@ -66,7 +66,7 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
         file: None,
         extent,
         is_enrolled: config.tree.contains_key("membership"),
-        has_proxy: config.tree.contains_key("proxy"),
+        has_proxy: config.tree.get("proxy").and_then(Value::as_object).is_some_and(|section| !section.is_empty()),
         scope: config.tree.get("scope").filter(|v| !v.is_null()).map(scope_text),
         name: config.tree.get("name").filter(|v| !v.is_null()).map(scope_text),
         ctl,
