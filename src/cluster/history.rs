@@ -39,6 +39,12 @@ impl History {
         self.lines.last().map(|line| (line.timeline, line.lsn))
     }
 
+    /// Whether a line has the same timeline and switch point.
+    #[must_use]
+    pub fn has_switch(&self, other: &HistoryLine) -> bool {
+        self.lines.iter().any(|line| line.timeline == other.timeline && line.lsn == other.lsn)
+    }
+
     /// Whether the history ended before this database cluster was created. It then belongs to another cluster, such as
     /// the source of a pg_upgrade. Returns `false` if the last line has no timestamp.
     #[must_use]

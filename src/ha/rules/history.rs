@@ -1,7 +1,7 @@
 //! Maintains the `history` key.
 
-use super::{ancestry, timelines};
-use crate::cluster::{History, HistoryLine, NodeStatus, TimelineState};
+use super::{former_primary, timelines};
+use crate::cluster::{History, HistoryLine, NodeStatus, WalEnd};
 use crate::ha::Command;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, Stop};
@@ -39,34 +39,57 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(),
     Ok(())
 }
 
-/// A standby leader that streams is on the remote cluster's history. What a primary of this cluster has recorded, for
-/// example in a drill, would make all members look diverged at the next promotion. Used numbers stay reserved.
-pub(super) fn clear_stale_records(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+/// A standby leader that streams is on the remote cluster's history. If the records contradict it, as after a drill, all
+/// members would count as diverged at the next promotion. They are replaced and not removed, because they must still
+/// exclude a member that has been down since the drill.
+pub(super) fn follow_remote(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let Some(status) = &cycle.view.status else { return Ok(()) };
+    let stored = cycle.cluster.history.clone().unwrap_or_default();
+    let has_records = !stored.lines.is_empty() || cycle.cluster.lineage().published().is_some();
     // A switch between clusters can still be aborted, which needs the records.
-    if !status.is_streaming() || cycle.cluster.running_operation().is_some() {
+    if !has_records || !status.is_streaming() || cycle.cluster.running_operation().is_some() {
         return Ok(());
     }
-    let Some(timeline) = status.wal_end().timeline() else { return Ok(()) };
-    let stored = cycle.cluster.history.clone().unwrap_or_default();
-    let mut own = Vec::new();
-    if timeline.0 > 1 && !stored.lines.is_empty() {
-        match ancestry::ancestors(cycle, timeline)? {
-            Some(lines) if !lines.is_empty() => own = lines,
+    let end = status.wal_end();
+    let Some(timeline) = end.timeline() else { return Ok(()) };
+    // The primary of a twin timeline can stream too.
+    if former_primary::was_on(cycle, timeline) {
+        return Ok(());
+    }
+    let mut local = History::default();
+    if timeline.0 > 1 {
+        match cycle.ask(call::read_history(timeline))? {
+            Ok(file) if !file.lines.is_empty() => local = file,
             _ => return Ok(()),
         }
     }
-    let state = timelines::stored(cycle);
-    if state.current.is_some() || state.left.is_some() {
-        cycle.tail(Command::WriteTimeline(Box::new(TimelineState { current: None, left: None, ..state })));
+    if !are_outdated(cycle, end, &local, &stored) {
+        return Ok(());
     }
-    let mut lines = stored.lines.clone();
-    lines.retain(|line| own.contains(&(line.timeline, line.lsn)));
-    if lines != stored.lines {
-        cycle.info("Removing the timelines that the remote cluster does not have from the history key");
-        cycle.tail(Command::WriteHistory(History { lines }));
+    // This member has begun none of these timelines.
+    for line in &mut local.lines {
+        line.timestamp = None;
+        line.new_leader = None;
+    }
+    let history = merge(local, &stored, cycle.view.global.max_timelines_history);
+    if timelines::publish_remote(cycle, timeline, end.start, &history)? && history != *stored {
+        cycle.info(format!("Replacing the history key with that of the remote cluster's timeline {timeline}"));
+        cycle.tail(Command::WriteHistory(history));
     }
     Ok(())
+}
+
+/// Whether the records contradict a standby, or describe its timeline incompletely. Lag alone is no contradiction.
+fn are_outdated(cycle: &Cycle<'_>, end: WalEnd, local: &History, stored: &History) -> bool {
+    let lineage = cycle.cluster.lineage();
+    let mut passed = stored.lines.iter().filter(|line| Some(line.timeline) < end.timeline());
+    if lineage.locate(end).is_none() || !passed.all(|line| local.has_switch(line)) {
+        return true;
+    }
+    let Some(current) = lineage.published().filter(|it| Some(it.timeline) == end.timeline()) else { return false };
+    let lacks_identity =
+        end.start.is_some_and(|own| own.timeline == current.timeline && !current.starts.contains(&own));
+    lacks_identity || lineage.is_history_pending()
 }
 
 /// The last `limit` local lines (0: all). Matching lines in the DCS supply their timestamp and leader.

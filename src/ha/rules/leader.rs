@@ -58,7 +58,7 @@ fn lead_standby_cluster(cycle: &mut Cycle<'_>) -> Step {
         cycle.tail(Command::DeleteSync(revision));
     }
     if leads {
-        history::clear_stale_records(cycle)?;
+        history::follow_remote(cycle)?;
     }
     let followed = if leads { Rule::StandbyLeader } else { Rule::BecameStandbyLeader };
     replica::follow(cycle, Rule::DemotingCluster, followed)

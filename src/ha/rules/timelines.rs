@@ -157,6 +157,31 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
     }
 }
 
+/// A standby leader publishes the remote cluster's timeline, with `history` as it is about to be in the DCS. The other
+/// numbers that this cluster has used are then abandoned. Returns whether the key was written.
+pub(super) fn publish_remote(
+    cycle: &mut Cycle<'_>,
+    timeline: Timeline,
+    start: Option<TimelineStart>,
+    history: &History,
+) -> Result<bool, Stop> {
+    let state = stored(cycle);
+    let lineage = cycle.cluster.lineage();
+    let before = cycle.cluster.history.clone().unwrap_or_default();
+    let mut starts = lineage.published().map(|current| current.starts.clone()).unwrap_or_default();
+    starts.retain(|it| history.lines.iter().any(|line| line.timeline == it.timeline && before.has_switch(line)));
+    starts.extend(start.filter(|own| own.timeline == timeline));
+    let current = PublishedTimeline {
+        timeline,
+        leader: cycle.me().to_owned(),
+        parent: history.end(),
+        replaces: Some(before.end().unwrap_or_default()),
+        highest: state.reserved.max(lineage.highest()).max(timeline),
+        starts,
+    };
+    Ok(cycle.ask(call::write_timeline(TimelineState { current: Some(current), left: None, ..state }))?.is_ok())
+}
+
 /// The newest timeline that a member is on. The primary abandons it if it is a later one, so that member has diverged.
 fn newest_of_members(cycle: &Cycle<'_>, own: Timeline) -> Timeline {
     // During an upgrade, members can have the timelines of another system identifier.

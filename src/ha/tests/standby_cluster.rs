@@ -302,10 +302,15 @@ fn a_leader_that_is_fed_by_an_archive_publishes_the_timeline_that_it_replays() {
 fn after_drill(timeline: u32) -> View {
     let view = leading().history(&[(1, 100), (2, 500)]).cluster_with(|cluster| {
         let key = json!({"system_id": cluster.initialize, "reserved": 3,
-            "current": {"timeline": 3, "leader": "a", "parent": [2, 500], "highest": 3}});
+            "current": {"timeline": 3, "leader": "a", "parent": [2, 500], "highest": 3,
+                "starts": [{"timeline": 3, "crc": 7}]}});
         cluster.timeline_state = TimelineState::parse(Revision(7), key.to_string().as_bytes());
     });
-    view.change(|v| v.status.as_mut().unwrap().receiver.as_mut().unwrap().timeline = Timeline(timeline))
+    view.change(|v| {
+        let status = v.status.as_mut().unwrap();
+        status.receiver.as_mut().unwrap().timeline = Timeline(timeline);
+        status.timeline_start = (timeline > 1).then_some(TimelineStart { timeline: Timeline(timeline), crc: 8 });
+    })
 }
 
 /// The keys after one cycle. `file` has the lines of the local history file.
@@ -322,22 +327,36 @@ fn records(view: &View, file: &str) -> Cluster {
 }
 
 #[test]
-fn a_streaming_leader_clears_the_records_of_a_drill() {
-    for (timeline, file, kept) in
-        [(1, "", 0), (2, "[[1,100]]", 1), (3, "[[1,100],[2,700]]", 1), (3, "[[1,100],[2,500]]", 2)]
-    {
+fn a_streaming_leader_replaces_the_records_of_a_drill() {
+    for (timeline, file) in [(1, "[]"), (2, "[[1,100]]"), (3, "[[1,100],[2,700]]"), (4, "[[1,100],[2,700]]")] {
         let view = after_drill(timeline);
         let cluster = records(&view, file);
-        assert_eq!(cluster.history.as_ref().unwrap().lines.len(), kept, "{file}");
-        assert_eq!((&cluster.timeline_state.current, cluster.timeline_state.reserved), (&None, Timeline(3)));
-        assert!(cluster.lineage().locate(view.status.unwrap().wal_end()).is_some(), "{file}");
+        assert_eq!(cluster.history.as_ref().unwrap().end(), History::parse(file.as_bytes()).unwrap().end());
+        assert_eq!(cluster.timeline_state.reserved, Timeline(3));
+        let own = view.status.as_ref().unwrap().wal_end();
+        assert_eq!(cluster.lineage().locate(own).map(|at| at.branch), Some(Branch::Published), "{file}");
+        let start = Some(TimelineStart { timeline: Timeline(3), crc: 7 });
+        let down_since_drill = WalEnd { timeline: Some(Timeline(3)), start, ..own };
+        assert_eq!(cluster.lineage().locate(down_since_drill), None, "{file}");
+        let next = view.cluster_with(|it| *it = cluster.clone());
+        assert_eq!(records(&next, file), cluster, "{file}");
     }
 }
 
 #[test]
-fn the_records_stay_without_streaming_or_a_readable_history_file() {
-    let detached = after_drill(2).change(|v| v.status.as_mut().unwrap().receiver = None);
-    for (view, file) in [(detached, "[[1,100]]"), (after_drill(2), "unreadable"), (after_drill(2), "[]")] {
-        assert_eq!(records(&view, file), **view.cluster.as_ref().unwrap(), "{file}");
+fn the_records_stay_unless_a_streaming_leader_contradicts_them() {
+    let with =
+        |timeline, change: fn(&mut NodeStatus)| after_drill(timeline).change(|v| change(v.status.as_mut().unwrap()));
+    let was_primary = after_drill(3).change(|v| v.memory.repair.primary_timeline = Some(Timeline(3)));
+    for (case, view, file) in [
+        ("detached", with(2, |status| status.receiver = None), "[[1,100]]"),
+        ("unreadable file", after_drill(2), ""),
+        ("missing file", after_drill(2), "[]"),
+        ("lagging", with(2, |status| status.replay_lsn = Some(Lsn(400))), "[[1,100]]"),
+        ("same timeline", with(3, |status| status.timeline_start.as_mut().unwrap().crc = 7), "[[1,100],[2,500]]"),
+        ("the remote cluster continues it", after_drill(4), "[[1,100],[2,500],[3,900]]"),
+        ("primary of a twin", was_primary, "[[1,100],[2,700]]"),
+    ] {
+        assert_eq!(records(&view, file), **view.cluster.as_ref().unwrap(), "{case}");
     }
 }
