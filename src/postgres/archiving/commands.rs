@@ -7,7 +7,7 @@ use crate::postgres::configuration::restore_gate;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::Finished;
-use crate::postgres::provision::archive::command_for;
+use crate::postgres::provision::archive::{command_for, synchronous};
 use std::path::Path;
 use std::time::Duration;
 
@@ -146,7 +146,7 @@ impl Transfer<'_> {
     async fn run(&self, command: &str) -> Result<Finished, PgError> {
         let (name, (_owner, cancel)) = (self.name(), tokio::sync::watch::channel(false));
         let program = command_for(self.instance, command, &Path::new(SCRATCH).join(&name), &name);
-        program.keep_output().within(COMMAND_TIMEOUT).run(&cancel).await
+        synchronous(program).keep_output().within(COMMAND_TIMEOUT).run(&cancel).await
     }
 }
 

@@ -29,11 +29,16 @@ pub fn is_built_in(instance: &Instance, command: &str) -> bool {
 }
 
 /// Runs an `archive_command` that may leave a partial file.
-async fn run_patiently(instance: &Instance, line: &str, segment: &str, cancel: &Cancel) -> Result<Finished, PgError> {
+async fn run_patiently(
+    instance: &Instance,
+    program: Program,
+    segment: &str,
+    cancel: &Cancel,
+) -> Result<Finished, PgError> {
     if *cancel.borrow() {
         return Err(PgError::Cancelled);
     }
-    let result = shell(instance, line).idle_for_at_most(SEGMENT_TIMEOUT).run(cancel).await;
+    let result = program.idle_for_at_most(SEGMENT_TIMEOUT).run(cancel).await;
     if matches!(result, Err(PgError::TimedOut(_) | PgError::Cancelled)) {
         interrupted::add(instance, segment).await;
     }
@@ -68,7 +73,7 @@ pub async fn archive_checkpoint(instance: &Instance, control: &ControlFile, canc
     };
     let line = expand(&command, &instance.wal_dir(), segment);
     info!("Archiving {segment} with the shutdown checkpoint: {line}");
-    if run_patiently(instance, &line, segment, cancel).await?.success() {
+    if run_patiently(instance, synchronous(shell(instance, &line)), segment, cancel).await?.success() {
         return Ok(());
     }
     Err(PgError::Program("Failed to archive WAL file with the shutdown checkpoint".to_owned()))
@@ -105,7 +110,7 @@ pub async fn archive_ready(instance: &Instance, cancel: &Cancel) -> Result<(), P
         let result = if is_built_in {
             shell(instance, &line).within(deadline.since(clock.mono())).run(cancel).await
         } else {
-            run_patiently(instance, &line, &segment, cancel).await
+            run_patiently(instance, shell(instance, &line), &segment, cancel).await
         };
         match result {
             Ok(finished) if finished.success() => {
@@ -133,10 +138,16 @@ pub fn command_for(instance: &Instance, command: &str, path: &Path, name: &str) 
     shell(instance, &expand_path(command, path, name))
 }
 
-/// Every `archive_command` of the agent runs through this. In asynchronous mode, pgBackRest would push only the files
-/// that are marked ready, and share its lock and its spool directory with the server's archiver.
+/// For a file that is not marked ready. In asynchronous mode, pgBackRest would not push it, and would share its lock
+/// and its spool directory with the server's archiver. A stopped server's backlog needs the configured mode: only the
+/// asynchronous one pushes in parallel and accepts `--spool-path`.
+#[must_use]
+pub fn synchronous(program: Program) -> Program {
+    program.env("PGBACKREST_ARCHIVE_ASYNC", "n")
+}
+
 fn shell(instance: &Instance, line: &str) -> Program {
-    Program::shell(instance, &in_data_dir(instance, line)).env("PGBACKREST_ARCHIVE_ASYNC", "n")
+    Program::shell(instance, &in_data_dir(instance, line))
 }
 
 /// PostgreSQL runs both commands through a shell in the data directory, so they may use relative paths.
@@ -302,14 +313,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pgbackrest_never_archives_asynchronously_for_the_agent() {
+    async fn a_backlog_is_archived_in_pgbackrest_s_configured_mode() {
         for is_built_in in [true, false] {
             let dir = tempfile::tempdir().unwrap();
-            let instance = with_backlog(dir.path(), "printf %s $PGBACKREST_ARCHIVE_ASYNC >>runs", is_built_in);
+            let instance = with_backlog(dir.path(), "printf %s ${PGBACKREST_ARCHIVE_ASYNC-y} >>runs", is_built_in);
             let (_owner, cancel) = tokio::sync::watch::channel(false);
             archive_ready(&instance, &cancel).await.unwrap();
-            command_for(&instance, "./archiver", Path::new("file"), "file").run(&cancel).await.unwrap();
-            assert_eq!(std::fs::read_to_string(dir.path().join("runs")).unwrap(), "nnn");
+            synchronous(command_for(&instance, "./archiver", Path::new("file"), "file")).run(&cancel).await.unwrap();
+            assert_eq!(std::fs::read_to_string(dir.path().join("runs")).unwrap(), "yyn");
         }
     }
 

@@ -240,7 +240,10 @@ async fn can_fetch(instance: &Instance, command: &str, timeline: Timeline, cance
 /// Runs a command with `%p` for `file` in the WAL directory and `%f` for `name`.
 async fn run(instance: &Instance, command: &str, file: &str, name: &str, cancel: &Cancel) -> Result<bool, PgError> {
     let path = Path::new(instance.wal_dir().file_name().unwrap_or_default()).join(file);
-    Ok(archive::command_for(instance, command, &path, name).within(COMMAND_TIMEOUT).run(cancel).await?.success())
+    let program = archive::command_for(instance, command, &path, name);
+    // pgBackRest fetches a history file directly in either mode, and the command can have options that need its mode.
+    let program = if file == FETCHED { program } else { archive::synchronous(program) };
+    Ok(program.within(COMMAND_TIMEOUT).run(cancel).await?.success())
 }
 
 async fn on_disk<T: Send + 'static>(
@@ -276,11 +279,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_lookup_keeps_pgbackrest_s_configured_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let (instance, (_owner, cancel)) = (instance(dir.path()), tokio::sync::watch::channel(false));
+        let command = "test -z $PGBACKREST_ARCHIVE_ASYNC && echo 1 >%p";
+        assert_eq!(can_fetch(&instance, command, Timeline(2), &cancel).await, Ok(true));
+    }
+
+    #[tokio::test]
     async fn a_placeholder_is_reported_until_it_is_archived() {
         let dir = tempfile::tempdir().unwrap();
         let (instance, (_owner, cancel)) = (instance(dir.path()), tokio::sync::watch::channel(false));
-        let postgres =
-            "#!/bin/sh\ncase $4 in archive_mode) echo on ;; archive_command) echo 'cp %p archive/%f' ;; esac";
+        let postgres = "#!/bin/sh\ncase $4 in archive_mode) echo on ;; archive_command) \
+            echo 'test n = $PGBACKREST_ARCHIVE_ASYNC && cp %p archive/%f' ;; esac";
         let prepare = "echo \"$0\" >postgres; chmod +x postgres; echo 15 >PG_VERSION; cd pg_wal; \
             echo 1 >00000003.history; touch 00000002.history archive_status/00000003.history.done";
         let status = std::process::Command::new("sh").args(["-ec", prepare, postgres]).current_dir(&dir).status();
