@@ -244,6 +244,8 @@ mod tests {
             (json!({"repo": "gs://b"}), r#"{"private_key": "hunter2"}"#, false),
             (json!({"repo": "gs://b"}), "ewogIhunter2==", false),
             (json!({"repo": "gs://b", "options": {"repo1-gcs-key-type": "token"}}), "hunter2", true),
+            (json!({"repo": "gs://b", "options": {"repo1-gcs-key-type": "auto"}}), "PRIVATE KEY hunter2", true),
+            (json!({"repo": "gs://b"}), "../../bin/sh", true),
             (json!({"repo": "/a"}), "hunter2", true),
         ] {
             let result = parsed(&section).check_secrets(&Secrets([("repo1-gcs-key".into(), key.into())].into()));

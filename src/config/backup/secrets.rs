@@ -48,8 +48,11 @@ impl Secrets {
 
     /// pgBackRest quotes the name of a key file that it cannot open, so it must not get the key itself instead.
     pub(super) fn check_gcs_key(&self, key_type: &str) -> Result<(), String> {
-        match self.0.get("repo1-gcs-key") {
-            Some(key) if key.contains("PRIVATE KEY") || key_type == "service" && !key.starts_with('/') => {
+        // The agent runs pgBackRest in the root directory.
+        let is_path = |key: &str| key.starts_with('/') || Path::new("/").join(key).is_file();
+        // With `auto`, pgBackRest ignores the key.
+        match self.0.get("repo1-gcs-key").filter(|_| key_type != "auto") {
+            Some(key) if key.contains("PRIVATE KEY") || key_type == "service" && !is_path(key) => {
                 Err("repo1-gcs-key must be the absolute path of the key file, not its content. Copy the file to all \
                      members, and let only PostgreSQL's user read it"
                     .to_owned())
