@@ -50,7 +50,8 @@ pub(super) async fn count_origins(session: &Session) -> Result<u64, PgError> {
 
 pub(super) async fn of_member(instance: &Instance, major: u32) -> Parameters {
     let mut parameters = instance.settings().postgresql.parameters.clone();
-    for name in CARRIED.into_iter().chain([origin_limit(major)]) {
+    // The agent passes `max_replication_slots` on the command line, which overrides the files.
+    for name in CARRIED.into_iter().chain((major >= 18).then(|| origin_limit(major))) {
         // ALTER SYSTEM and included files count too.
         if let Ok(effective) = guc::offline(instance, name).await {
             parameters::set(&mut parameters, name, effective.unwrap_or_default());
@@ -113,6 +114,18 @@ mod tests {
     use super::*;
     use crate::postgres::data_dir::controldata;
     use serde_json::json;
+
+    #[tokio::test]
+    async fn the_files_do_not_override_a_limit_on_the_command_line() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/bin/echo", dir.path().join("postgres")).unwrap();
+        let mut settings = crate::postgres::test_settings::settings(dir.path());
+        settings.postgresql.bin_dir = Some(dir.path().to_owned());
+        settings.postgresql.parameters.extend([17, 18].map(|major| (origin_limit(major).to_owned(), "20".to_owned())));
+        let instance = Instance::new(settings.into(), crate::clock::Clock::system());
+        assert_eq!(of_member(&instance, 17).await[origin_limit(17)], "20");
+        assert!(of_member(&instance, 18).await[origin_limit(18)].contains("-C max_active_replication_origins"));
+    }
 
     #[test]
     fn only_what_a_recovery_needs_is_selected() {
