@@ -105,7 +105,7 @@ impl Repository {
     }
 
     pub async fn require_support(&self, major: u32) -> Result<(), PgError> {
-        let Some((_, needed)) = RELEASES.iter().rfind(|(first, _)| major >= *first) else {
+        let Some(needed) = first_release(major, std::env::var_os("PGBACKREST_PG_VERSION_FORCE").is_some()) else {
             return failure("these backups need PostgreSQL 13 or later; configure archive_command yourself");
         };
         let output = self.run(Program::new(&self.program).arg("version").keep_output().within(SHORT)).await?;
@@ -331,6 +331,12 @@ fn explain(message: &str) -> String {
     words.join(" ") + advice
 }
 
+/// With `pg-version-force`, the releases for the betas of PostgreSQL 17 accept its final version.
+fn first_release(major: u32, is_version_forced: bool) -> Option<&'static str> {
+    let (_, listed) = RELEASES.into_iter().rfind(|(first, _)| major >= *first)?;
+    Some(if major == 17 && is_version_forced { "2.52" } else { listed })
+}
+
 fn release(text: &str) -> Vec<u32> {
     text.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok()).collect()
 }
@@ -417,8 +423,9 @@ mod tests {
 
     #[test]
     fn postgresql_17_needs_a_patch_release() {
-        let needed = release(RELEASES.iter().find(|(major, _)| *major == 17).unwrap().1);
+        let needed = release(first_release(17, false).unwrap());
         let suffices = ["2.52.1", "2.53", "2.53.1", "2.54.0"].map(|it| release(&format!("pgBackRest {it}")) >= needed);
         assert_eq!(suffices, [false, false, true, true]);
+        assert_eq!([17, 18].map(|major| first_release(major, true)), [Some("2.52"), Some("2.55")]);
     }
 }
