@@ -61,9 +61,11 @@ fn the_page_works() {
 fn refusals_change_nothing_and_a_pair_has_a_way_back() {
     let lab = &mut servers(&[("db2", "-CS db2")]);
     let (major, started) = (lab.major, lab.sql("db1", STARTED));
-    lab.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = ''");
+    lab.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = '*'");
+    lab.sql("db1", "SELECT pg_reload_conf()");
     lab.refused("db1", INIT, "commits wait for no standby");
-    lab.sql("db1", "ALTER SYSTEM RESET synchronous_standby_names");
+    lab.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = ''");
+    lab.sql("db1", "SELECT pg_reload_conf()");
     let cache = format!("/var/lib/postgresql/{major}/main/patroni.dynamic.json");
     let managed = format!("touch {cache}; trap 'rm {cache}' EXIT");
     lab.refused("db1", &format!("{managed}; {INIT}"), "To another DCS");
@@ -122,6 +124,30 @@ fn refusals_change_nothing_and_a_pair_has_a_way_back() {
     let restart = output.lines().find(|line| line.contains("pg_ctl restart")).unwrap();
     lab.ok("db1", &format!("cd /; sudo -u postgres {restart}"));
     lab.ok("db3", &format!("psql '{LOGIN} sslmode=require' -c 'INSERT INTO t VALUES (2)'"));
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+fn leftover_settings_and_a_short_replay_lag_are_no_obstacle() {
+    let lab = &mut servers(&[("db2", "")]);
+    let leftovers = r"# caf\xe9\nsynchronous_standby_names = gone\nrecovery_min_apply_delay = 1h\n";
+    lab.ok("db1", &format!("printf '{leftovers}' >>/etc/postgresql/{}/main/postgresql.conf", lab.major));
+    lab.sql("db2", "ALTER SYSTEM SET max_standby_streaming_delay = -1");
+    for (host, names) in [("db1", ""), ("db2", "gone")] {
+        lab.sql(host, &format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"));
+        lab.sql(host, "SELECT pg_reload_conf()");
+    }
+    lab.ok("db2", "setsid -f sudo -u postgres psql -c 'TABLE t; SELECT pg_sleep(600)' &>/dev/null </dev/null");
+    let reader = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    shows(lab, "db2", &format!("SELECT count(*) {reader}"), "1");
+    lab.sql("db1", "TRUNCATE t");
+    let join = init(lab, "");
+    lab.sql("db1", "INSERT INTO t VALUES (1)");
+    let unblock = format!("sudo -u postgres psql -c \"SELECT pg_terminate_backend(pid) {reader}\"");
+    lab.ok("db2", &format!("{join} --force 2>&1 | {{ grep -m1 'to replay' && {unblock} && grep 'now a member'; }}"));
+    shows(lab, "db1", "SELECT sync_state FROM pg_stat_replication", "quorum");
+    shows(lab, "db2", "SHOW synchronous_standby_names", "");
+    assert_eq!(lab.sql("db2", "SHOW recovery_min_apply_delay"), "0");
 }
 
 #[apply(system_test)]

@@ -41,10 +41,11 @@ const NOT_SHARED: [&str; 15] = [
 const AUTHENTICATION_FILES: [(&str, &str); 2] = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
 
 pub const AUTO_CONF: &str = "postgresql.auto.conf";
+pub const SYNC_NAMES: &str = "synchronous_standby_names";
 /// The agent includes the old postgresql.conf, whose values apply whenever the agent omits these settings. A standby
-/// could then not disconnect from a former primary.
-const CLEARED: [(&str, &str); 3] =
-    [("primary_conninfo", ""), ("primary_slot_name", ""), ("recovery_min_apply_delay", "0")];
+/// could then not disconnect from a former primary, and a primary would wait for standbys that are gone.
+const CLEARED: [(&str, &str); 4] =
+    [("primary_conninfo", ""), ("primary_slot_name", ""), ("recovery_min_apply_delay", "0"), (SYNC_NAMES, "")];
 
 /// What the server must be.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -134,15 +135,11 @@ fn obstacle(server: &Server, role: Role, config_dir: &Path, has_own_certificate:
             Role::Standby => "if no agent can start on this host, delete patroni.dynamic.json in its data directory",
         };
         format!("Patroni manages it already; {remedy}")
-    } else if !server.get("synchronous_standby_names").is_empty() || server.is_altered("synchronous_standby_names") {
-        let effect = match role {
-            Role::Primary => "From then until the first standby has joined, commits wait for no standby",
-            Role::Standby => "The setting has no effect on a standby",
-        };
+    } else if role == Role::Primary && !server.get(SYNC_NAMES).is_empty() {
         format!(
-            "it has synchronous_standby_names, which the agent must control. Remove it from the configuration files, \
-             run `ALTER SYSTEM RESET synchronous_standby_names` and `SELECT pg_reload_conf()`, and run this command \
-             again. {effect}"
+            "it has {SYNC_NAMES}, which the agent must control. Run `ALTER SYSTEM SET {SYNC_NAMES} = ''` and \
+             `SELECT pg_reload_conf()`, and run this command again. From then until the first standby has joined, \
+             commits wait for no standby"
         )
     } else if let Some((name, ..)) = server.written.iter().find(is_overriding) {
         format!("ALTER SYSTEM has set {name}, which would override the agent; move it to postgresql.conf")
@@ -237,7 +234,8 @@ pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopt
     let controlled = controlled.filter(|name| server.shown.contains_key(*name)).map(|name| (name, server.get(name)));
     let shared = written.chain(controlled).filter(|(name, _)| !NOT_SHARED.contains(name));
     // A promoted standby may still have these.
-    let shared = shared.filter(|(name, _)| !name.starts_with("primary_") && !name.starts_with("recovery_target"));
+    let is_cleared = |name: &str| CLEARED.iter().any(|(cleared, _)| *cleared == name);
+    let shared = shared.filter(|(name, _)| !is_cleared(name) && !name.starts_with("recovery_target"));
     let shared: IndexMap<&str, &str> = shared.filter(|setting| *setting != ("wal_level", "minimal")).collect();
     // The agent drops the slots that it does not know.
     let slots: Vec<Value> = server.slots.iter().map(|name| json!({"name": name})).collect();
@@ -270,12 +268,26 @@ fn listen(current: &str, address: &str, port: u16) -> String {
 
 /// Changes a configuration file, and keeps its permissions. A missing one is created.
 pub fn edit(file: &Path, change: impl FnOnce(&str) -> String) -> Result<(), String> {
-    let (old, mode) = match file.metadata() {
-        Ok(meta) => (crate::membership::read(file).map_err(text)?, meta.mode() & 0o777),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => (String::new(), 0o600),
+    let old = if file.exists() { crate::membership::read(file).map_err(text)? } else { String::new() };
+    edit_bytes(file, |_| change(&old).into_bytes())
+}
+
+/// The operator's files can have any encoding.
+fn edit_bytes(file: &Path, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<(), String> {
+    let (old, mode) = match file.metadata().and_then(|meta| Ok((std::fs::read(file)?, meta.mode() & 0o777))) {
+        Ok(found) => found,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => (Vec::new(), 0o600),
         Err(error) => return Err(format!("{}: {error}", file.display())),
     };
-    crate::postgres::files::write(file, change(&old).as_bytes(), mode).map_err(text)
+    crate::postgres::files::write(file, &change(&old), mode).map_err(text)
+}
+
+fn without_sync_names(content: &[u8]) -> Vec<u8> {
+    let is_kept = |line: &&[u8]| {
+        conf_file::parse_line(&String::from_utf8_lossy(line))
+            .is_none_or(|(name, _)| !name.eq_ignore_ascii_case(SYNC_NAMES))
+    };
+    content.split_inclusive(|byte| *byte == b'\n').filter(is_kept).flatten().copied().collect()
 }
 
 /// The first value of the result, or an empty string.
@@ -309,6 +321,7 @@ impl Adopted {
         let mut steps = Vec::from_iter((self.role == Role::Primary).then_some(roles));
         steps.push(format!("copy pg_hba.conf and pg_ident.conf in {} to *.before-patroni", self.config_dir.display()));
         steps.extend(self.cleared().map(|(name, _)| format!("clear {name} in postgresql.conf")));
+        steps.extend(self.server.is_altered(SYNC_NAMES).then(|| format!("remove {SYNC_NAMES} from {AUTO_CONF}")));
         steps.extend(self.start_conf().map(|(file, _)| format!("set {} to manual", file.display())));
         steps.extend(self.debian.iter().flat_map(release::steps));
         steps
@@ -326,7 +339,11 @@ impl Adopted {
             }
             let lines: String = self.cleared().map(|(name, value)| conf_file::line(name, value)).collect();
             if !lines.is_empty() {
-                edit(&self.config_dir.join("postgresql.conf"), |old| format!("{old}\n{lines}"))?;
+                edit_bytes(&self.config_dir.join("postgresql.conf"), |old| [old, b"\n", lines.as_bytes()].concat())?;
+            }
+            // Even an empty value would override the agent's list. It goes last, because it can hide another value.
+            if self.server.is_altered(SYNC_NAMES) {
+                edit_bytes(&Path::new(self.server.get("data_directory")).join(AUTO_CONF), without_sync_names)?;
             }
             for (_, name) in AUTHENTICATION_FILES {
                 let file = self.config_dir.join(name);

@@ -192,7 +192,13 @@ fn check_fit(args: &JoinArguments, machine: &Machine<'_>, cluster: &Description)
         _ => {}
     }
     if !args.adopt && stream::has_begun(machine) {
-        return Err("`patroni join --adopt` was interrupted on this host; run it again".to_owned());
+        return Err(format!(
+            "`patroni join --adopt` was interrupted on this host; run it again. To get a new copy instead, stop and \
+             disable the standby, run `patronictl member remove {}` on the primary, drop the standby's slots there, \
+             and delete {} here",
+            machine.name,
+            machine.dir.display()
+        ));
     }
     match args.witness {
         true if cluster.dcs.is_some() => Err("this cluster has an external DCS, so it needs no witness".to_owned()),

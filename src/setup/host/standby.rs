@@ -14,7 +14,7 @@ use crate::membership::join::{Adoption, Description};
 use crate::net::HttpClient;
 use crate::postgres::configuration::restore_gate;
 use crate::postgres::connection::options::SessionOptions;
-use crate::postgres::connection::session::Session;
+use crate::postgres::connection::session::{Session, literal};
 use crate::setup::system::resolve;
 use crate::sys;
 use crate::types::{address, secrets};
@@ -83,16 +83,19 @@ impl Standby {
         let (leader, slot) = ((host.clone(), ports.postgres.unwrap_or_default()), slot_name(&machine.name));
         let adopted = adopt::examine(machine, address, Role::Standby)?;
         let (server, port) = (&adopted.server, adopted.port);
-        let recovery: Recovery = machine.as_user(|| {
-            block_on(async {
-                let session = Session::open(&adopted.conn, &SessionOptions::unlimited()).await.map_err(text)?;
-                serde_json::from_str(&adopt::value(&session, &RECOVERY.replace("{role}", REPLICATION_USER)).await?)
-                    .map_err(text)
-            })
-        })?;
+        let ask = async |sql: &str| {
+            adopt::value(&Session::open(&adopted.conn, &SessionOptions::unlimited()).await.map_err(text)?, sql).await
+        };
+        let recovery = || {
+            let row = machine.as_user(|| block_on(ask(&RECOVERY.replace("{role}", REPLICATION_USER))))?;
+            serde_json::from_str::<Recovery>(&row).map_err(text)
+        };
         let refuse = |reason: String| format!("the server on port {port} cannot be adopted: {reason}");
-        check_origin(server, &recovery, &cluster, described.major, &leader).map_err(refuse)?;
-        check_settings(server, &recovery, &cluster.dynamic).map_err(refuse)?;
+        check_origin(server, &recovery()?, &cluster, described.major, &leader).map_err(refuse)?;
+        if server.get("recovery_min_apply_delay") == "0" {
+            machine.as_user(|| block_on(until_replayed(&ask))).map_err(refuse)?;
+        }
+        check_settings(server, &recovery()?, &cluster.dynamic).map_err(refuse)?;
         check_host(&adopted, address, described).map_err(refuse)?;
         let primary =
             block_on(async { Ok(wait::checkup(http, host, ports.api.unwrap_or_default()).await) })?.unwrap_or_default();
@@ -131,6 +134,20 @@ impl Standby {
     }
 }
 
+/// After the reload, a standby connects again only when it has replayed all that it has received.
+async fn until_replayed(ask: &impl AsyncFn(&str) -> Result<String, String>) -> Result<(), String> {
+    let received = ask("SELECT pg_catalog.pg_last_wal_receive_lsn()").await?;
+    let sql = format!("SELECT pg_catalog.pg_last_wal_replay_lsn() >= {}", literal(&received));
+    let check = async || match ask(&sql).await?.as_str() {
+        "t" => Ok(()),
+        _ => Err("its replay is too far behind; end the queries that block it, or wait for less write load".to_owned()),
+    };
+    if check().await.is_err() {
+        say("Waiting for the standby to replay the WAL that it has received");
+    }
+    stream::retry(check).await
+}
+
 /// A standby that streams from the leader has the cluster's history, and can get the WAL that it needs.
 fn check_origin(
     server: &Server,
@@ -152,8 +169,12 @@ fn check_origin(
     let of_leader = resolve(&leader.0, leader.1)?;
     if !resolve(host, *port).unwrap_or_default().iter().any(|it| of_leader.contains(it)) {
         let (own, leader) = (address::join(host, *port), address::join(&leader.0, leader.1));
+        let slot = match server.get("primary_slot_name") {
+            "" => String::new(),
+            slot => format!("create the slot {slot} there if it is missing, "),
+        };
         return Err(format!(
-            "it streams from {own}, and the leader is {leader}; put that into primary_conninfo, and reload"
+            "it streams from {own}, and the leader is {leader}; {slot}put that address into primary_conninfo, and reload"
         ));
     }
     if recovery.is_paused {

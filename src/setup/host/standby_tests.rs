@@ -27,6 +27,8 @@ fn only_a_standby_that_follows_the_leader_is_accepted() {
     refused(|it| it.sender = None, "not streaming");
     refused(|it| it.sender = Some(("127.0.0.2".into(), 5432)), "streams from 127.0.0.2:5432");
     refused(|it| it.sender = Some(("127.0.0.1".into(), 5433)), "streams from 127.0.0.1:5433");
+    let cascading = check(&[("primary_slot_name", "s")], |it| it.sender = Some(("127.0.0.2".into(), 5432)), &json!({}));
+    assert!(cascading.unwrap_err().contains("create the slot s there"));
     refused(|it| it.is_paused = true, "paused");
     refused(|it| it.is_fixed = true, "command line");
     refused(|it| it.may_connect = None, "caught up");

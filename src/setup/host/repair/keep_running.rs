@@ -9,7 +9,7 @@ use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::{IN_RECOVERY, Session};
 use crate::postgres::debian;
-use crate::setup::host::adopt::{edit, value};
+use crate::setup::host::adopt::{SYNC_NAMES, edit, value};
 use crate::setup::host::service::quoted;
 use crate::setup::host::stream::{RELOAD, retry};
 use crate::setup::host::wait::{BUDGET, Observer};
@@ -18,8 +18,6 @@ use crate::types::address::split_port;
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-
-const SYNC_NAMES: &str = "synchronous_standby_names";
 
 pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     let (machine, config, suffix) = (&host.machine, &host.options.config, suffix());
@@ -206,10 +204,16 @@ fn duties(
             tls_files(&host.state, dir).cert.display(),
             entry.certificate.expires_at.strftime("%Y-%m-%d")
         ),
+        "pg_hba.conf: delete its lines with patroni_members, because the disks of removed hosts have the cluster's secrets"
+            .to_owned(),
         format!("the directory {}: keep it while the server's settings name files in it", dir.display()),
     ];
     if entry.ports.raft.is_none() {
-        duties.push(format!("the keys in the DCS: delete them with `patronictl -d URL remove {}`", host.state.scope));
+        duties.push(format!(
+            "the keys in the DCS: KEEP THEM until every removed host has run `patroni leave` or is erased, or such a \
+             host can start as a second primary. Then delete them with `patronictl -d URL remove {}`",
+            host.state.scope
+        ));
     }
     Ok(duties)
 }
