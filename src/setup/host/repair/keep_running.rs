@@ -142,8 +142,9 @@ fn check_clients(host: &Host<'_>) -> Result<(), String> {
     let address = vip::configured(&host.machine);
     let table = membership::read(Path::new("/proc/net/tcp")).map_err(text)?
         + &std::fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
-    let mut used = table.lines().filter_map(established);
-    match used.find(|(own, port)| ports.contains(port) || Some(*own) == address) {
+    let used = table.lines().filter_map(established);
+    // Both ends of a local connection are listed, and the client has the higher port.
+    match used.filter(|(own, port)| ports.contains(port) || Some(*own) == address).min_by_key(|(_, port)| *port) {
         Some(place) => Err(format!(
             "clients are connected to {}, but the proxy and the virtual IP address end with the agent; give them the \
              string of `patronictl dsn --uri --direct` first",
