@@ -30,7 +30,7 @@ pub use pidfd::{Process, readable};
 pub use priority::raise_priority;
 pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,
-    has_as_input, is_suspended, kernel_name, process_stats, sees_other_directory, sees_same_directory,
+    has_as_input, is_suspended, is_thread, kernel_name, process_stats, sees_other_directory, sees_same_directory,
     server_processes, start_epoch, stat, umask, with_input,
 };
 pub use run::{SYSTEM_PATH, find_program, find_program_in, output, system_program};

@@ -51,6 +51,14 @@ pub fn is_suspended(pid: i32) -> bool {
     line.rsplit_once(") ").is_some_and(|(_, tail)| tail.starts_with('T'))
 }
 
+/// Whether this is the ID of a thread other than its process's first. `/proc` shows such a thread like a process.
+#[must_use]
+pub fn is_thread(id: i32) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
+    let process = status.lines().find_map(|line| line.strip_prefix("Tgid:")?.trim().parse::<i32>().ok());
+    process.is_some_and(|process| process != id)
+}
+
 /// All visible processes.
 #[must_use]
 pub fn process_stats() -> Vec<ProcessStat> {

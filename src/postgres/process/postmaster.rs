@@ -88,7 +88,7 @@ pub fn stale_pid_variable(data_dir: &Path) -> Option<(&'static str, String)> {
 fn is_postmaster(data_dir: &Path, file: PidFile, process: ProcessStat) -> bool {
     let me = i32::try_from(std::process::id()).unwrap_or_default();
     let parent = sys::stat(me).map_or(0, |s| s.ppid);
-    if process.pid == me || process.pid == parent || process.ppid == me {
+    if process.pid == me || process.pid == parent || process.ppid == me || sys::is_thread(process.pid) {
         let (pid, ppid) = (process.pid, process.ppid);
         info!("Patroni (pid={me}, ppid={parent}), \"fake postmaster\" (pid={pid}, ppid={ppid})");
         return false;
@@ -421,6 +421,17 @@ mod tests {
         }
         child.kill().unwrap();
         child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_thread_that_has_the_stale_pid_is_no_postmaster() {
+        let check = || {
+            let dir = tempfile::tempdir().unwrap();
+            let thread = sys::stat(rustix::thread::gettid().as_raw_nonzero().get()).unwrap();
+            write_pid_file(dir.path(), thread.pid.cast_unsigned(), sys::start_epoch(thread).unwrap());
+            assert_eq!((find(&instance(dir.path())), impostor(dir.path())), (None, Some(thread.pid)));
+        };
+        std::thread::spawn(check).join().unwrap();
     }
 
     #[test]
