@@ -23,7 +23,7 @@ use tokio::sync::{Notify, watch};
 /// The minimum polling intervals for a leader that is being promoted, and for any other member.
 const LEADER_PAUSE: Duration = Duration::from_millis(10);
 const MEMBER_PAUSE: Duration = Duration::from_millis(200);
-/// The same for any member while an operation holds the clients.
+/// The minimum polling interval for any member while an operation holds the clients.
 const HELD_PAUSE: Duration = Duration::from_millis(50);
 /// Pauses grow to this while nothing changes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);

@@ -136,7 +136,7 @@ pub struct ArchiveOffer {
     pub has: Vec<WalRange>,
     /// The files that it has archived or found in the archive.
     pub archived: Vec<WalRange>,
-    /// Its last attempt has failed.
+    /// The member's last attempt has failed.
     pub is_failing: bool,
 }
 

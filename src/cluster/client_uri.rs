@@ -122,7 +122,7 @@ impl Application<'_> {
         self.string_with_timeout(cluster, None)
     }
 
-    /// The same with the seconds after which libpq gives up a lost host.
+    /// [`Self::string`] with the seconds after which libpq gives up a lost host.
     #[must_use]
     pub fn string_with_timeout(self, cluster: &Cluster, timeout: Option<u32>) -> Option<String> {
         let hosts = hosts(cluster, self);

@@ -20,7 +20,7 @@ impl Keys {
         Self { base: format!("{}/{group}", self.base) }
     }
 
-    /// The same layout under an additional prefix.
+    /// This layout under an additional prefix.
     #[must_use]
     pub fn below(&self, folder: &str) -> Self {
         Self::new(folder, &self.base)

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 /// What a server reports about the end of its WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalEnd {
-    /// Its timeline, if it reports one.
+    /// The server's timeline, if it reports one.
     pub timeline: Option<Timeline>,
     /// The identity of its timeline, if it reports one. This is read from the WAL, so it takes precedence over `timeline`.
     pub start: Option<TimelineStart>,
@@ -287,7 +287,7 @@ impl<'a> Lineage<'a> {
         }
     }
 
-    /// The same with the member's record in the `timeline` key.
+    /// [`Self::origin`] with the member's record in the `timeline` key.
     #[must_use]
     pub fn origin_of(self, member: &str, end: WalEnd) -> TimelineOrigin {
         self.origin(end, Some(member).zip(self.promoted_by_hand(member)))

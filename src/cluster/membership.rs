@@ -14,7 +14,7 @@ const MAX_REVOKED: usize = 1000;
 /// The parameter that limits the WAL which a slot retains.
 pub const WAL_LIMIT: &str = "max_slot_wal_keep_size";
 
-/// Its value in MB for a disk with this many bytes.
+/// The value of [`WAL_LIMIT`] in MB for a disk with this many bytes.
 #[must_use]
 pub fn wal_limit(total: u64, free: u64) -> u64 {
     ((total / 4).min(free / 2) >> 20).clamp(64, 1 << 30)
@@ -52,8 +52,8 @@ pub struct Membership {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Authority {
     pub certificate: String,
-    /// The same key, certified by the previous authority, followed by the cross-certificates of that one. Clients and
-    /// removed hosts that trust only an earlier authority need them.
+    /// This authority's key, certified by the previous authority, followed by the cross-certificates of that one.
+    /// Clients and removed hosts that trust only an earlier authority need them.
     pub cross_certificate: Option<String>,
 }
 
@@ -61,7 +61,7 @@ pub struct Authority {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Enrolled {
     pub address: String,
-    /// Its host names.
+    /// The host's names.
     pub names: Vec<String>,
     pub ports: Ports,
     /// The site that it joined with. A witness has no member key to publish it in.

@@ -54,7 +54,7 @@ pub(super) fn exact(answer: &Answer, time: Wall) -> (f64, f64) {
     (apart(answer.answered), apart(answer.asked))
 }
 
-/// The same from the `Date` header, which has a resolution of one second.
+/// The bounds of a member's clock offset from the `Date` header, which has a resolution of one second.
 pub(super) fn by_date(answer: &Answer) -> Option<(f64, f64)> {
     let date = answer.result.as_ref().ok()?.header("date")?;
     let time = jiff::fmt::rfc2822::parse(date).ok()?.timestamp();

@@ -117,7 +117,7 @@ pub enum Command {
     /// Start this task unless it is running or has ended, and cancel any other. [`Outcome::Task`] is immediate, and the
     /// end of the task triggers a cycle.
     RunTask(Box<UpgradeTask>),
-    /// The same for a restore. [`Outcome::RestoreTask`].
+    /// Like `RunTask`, for a restore. [`Outcome::RestoreTask`].
     RunRestoreTask(Box<RestoreTask>),
     /// Set the published role.
     SetRole(Role),
@@ -137,7 +137,7 @@ pub enum Command {
     SaveUpgrade(Box<Operation>),
     /// [`Outcome::Operation`] with the saved record of an upgrade.
     ReadSavedUpgrade,
-    /// The same two for the record of a restore.
+    /// Write the record of a restore durably to the data directory.
     SaveRestore(Box<Operation>),
     ReadSavedRestore,
     /// Read the identity of the local timeline from the data directory. [`Outcome::Identity`].

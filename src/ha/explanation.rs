@@ -37,7 +37,7 @@ pub struct Past {
     /// When it was first made.
     pub at: Wall,
     pub rule: String,
-    /// Its log line.
+    /// The decision's log line.
     pub sentence: String,
 }
 

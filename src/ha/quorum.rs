@@ -98,7 +98,7 @@ pub fn transitions(state: QuorumState, goal: Goal) -> (Vec<Transition>, Option<S
     (collapse(resolver.steps), resolver.broken)
 }
 
-/// Of consecutive steps of the same kind, only the last is needed.
+/// Keeps only the last of consecutive steps of the same kind.
 fn collapse(steps: Vec<Transition>) -> Vec<Transition> {
     let mut kept: Vec<Transition> = Vec::new();
     for step in steps {

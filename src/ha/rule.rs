@@ -71,7 +71,7 @@ pub enum Rule {
     CloningWithoutLeader,
     /// There is no member to clone from yet.
     WaitingForLeader,
-    /// The same in a standby cluster.
+    /// There is no member to clone from yet, in a standby cluster.
     WaitingForStandbyLeader,
     /// A custom bootstrap is still in recovery.
     WaitingForEndOfRecovery,

@@ -23,7 +23,7 @@ pub struct Health {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Probe {
     Serving,
-    /// Its member stops, and its last sessions still need the address.
+    /// The proxy's member stops, and its last sessions still need the address.
     Draining,
     #[default]
     Silent,

@@ -48,7 +48,7 @@ pub struct Applicant {
     /// The major version of its PostgreSQL.
     pub major: Option<u32>,
     pub time: Wall,
-    /// Its public key, or the operator's certificate with its issuers.
+    /// The host's public key, or the operator's certificate with its issuers.
     pub key: String,
 }
 

@@ -259,7 +259,8 @@ pub trait PostgresControl {
     /// Returns when the postmaster has responded to a new connection in any way, or the attempt has failed locally.
     async fn await_new_connection(&self) {}
 
-    /// The same for another member's server. It also returns if the port cannot be reached.
+    /// Returns when another member's server has responded to a new connection. It also returns if the port cannot be
+    /// reached.
     async fn await_response_of(&self, _server: &Upstream) {}
 
     /// The WAL senders. A fast shutdown waits until each client has confirmed everything.

@@ -45,7 +45,7 @@ impl PgVersion {
         self.0 / 10_000
     }
 
-    /// The same major version with minor number zero: 150018 gives 150000.
+    /// This version with minor number zero: 150018 gives 150000.
     #[must_use]
     pub fn major(self) -> Self {
         Self(if self.0 >= 100_000 { self.0 / 10_000 * 10_000 } else { self.0 / 100 * 100 })

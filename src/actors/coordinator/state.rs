@@ -53,7 +53,7 @@ pub(super) struct StoreHealth {
     pub is_silent: bool,
     /// The DCS responded quickly in the last cycle.
     pub was_quick: bool,
-    /// The same for the last renewal. A read served from a watch cache says nothing about the DCS.
+    /// The DCS responded quickly to the last renewal. A read served from a watch cache says nothing about the DCS.
     pub renewal_was_quick: bool,
 }
 

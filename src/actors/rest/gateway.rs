@@ -48,7 +48,7 @@ use tokio::sync::{oneshot, watch};
 
 /// Added to an actor's budget for the message round trip.
 const SLACK: Duration = Duration::from_millis(200);
-/// The same for the status. It is small because health checks must not wait for a busy main thread.
+/// Added to the timeout of a status request. It is small because health checks must not wait for a busy main thread.
 const STATUS_SLACK: Duration = Duration::from_millis(5);
 /// How long a restart may take beyond its start timeout, mainly for the shutdown.
 const RESTART_SLACK: Duration = Duration::from_secs(1800);

@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Requests for data that may be open at once. The other connections stay free for health checks.
 const MAX_REQUESTS: usize = 64;
-/// The same timeout as in the leader race.
+/// Timeout of a request to a member, as in the leader race.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 const DOCTOR_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVER_AGE: Duration = Duration::from_millis(100);

@@ -10,7 +10,7 @@ pub struct Process {
     pub address: Address,
     /// The configuration that the process has loaded.
     applied: Option<(PgBouncer, Server)>,
-    /// Its databases before the RELOAD of an update that has not finished.
+    /// The process's databases before the RELOAD of an update that has not finished.
     before_reload: Option<Databases>,
     /// The settings under which pools may have been paused. Otherwise an operator's own PAUSE is left alone.
     pub to_resume: Option<PgBouncer>,

@@ -24,7 +24,7 @@ pub struct Sample {
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 enum Value {
-    /// Of a counter, since the last sample.
+    /// The increase of a counter since the last sample.
     Increase(u64),
     Gauge(f64),
 }

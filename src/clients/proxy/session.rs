@@ -37,7 +37,7 @@ const BUFFER: usize = 32 * 1024;
 /// How a connection ended.
 enum End {
     Closed,
-    /// Its server lost the role.
+    /// The connection's server lost the role.
     Cut,
     Cancel,
     /// The client left before its session, or does not speak the protocol.

@@ -33,7 +33,7 @@ pub enum Failure {
     /// The body of an ErrorResponse that ends the connection.
     #[error("{}", String::from_utf8_lossy(error_field(.0, b'M')))]
     Fatal(Bytes),
-    /// The same for one after which the session is as before. Its text can quote the client's data.
+    /// The body of an ErrorResponse after which the session is as before. Its text can quote the client's data.
     #[error("SQLSTATE {}", String::from_utf8_lossy(error_field(.0, b'C')))]
     Statement(Bytes),
     #[error("{0}")]
@@ -126,7 +126,7 @@ impl Batch {
 /// The responses to a batch.
 #[derive(Default)]
 pub struct Results {
-    /// Of all commands together. NULL is empty.
+    /// The rows of all commands together. NULL is empty.
     pub rows: Vec<Vec<Vec<u8>>>,
     /// For each Describe, the bodies of ParameterDescription and RowDescription.
     pub descriptions: Vec<(Bytes, Option<Bytes>)>,

@@ -31,7 +31,7 @@ pub struct Functions {
     hash: Hash,
 }
 
-/// Of the functions that may set a setting. `None` if unknown.
+/// A hash of the functions that may set a setting. `None` if unknown.
 type Hash = Option<Vec<u8>>;
 /// The database, the user and the row versions. One user's session does not read for another's.
 type Key = (String, String, Vec<u8>);

@@ -13,7 +13,7 @@ pub struct Rotate {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Removal {
     pub member: String,
-    /// Its node of the embedded store.
+    /// The member's node of the embedded store.
     pub raft_address: Option<String>,
     /// The digest of its public key. A restored DCS must not remove a host that has joined under this name since.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -41,7 +41,7 @@ pub struct Operation {
     /// Passed on from record to record, for members that were away.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_upgrades: Vec<EarlierUpgrade>,
-    /// Likewise: how many restores have begun, and the last generation that one has produced.
+    /// Passed on from record to record: how many restores have begun, and the last generation that one has produced.
     #[serde(default, skip_serializing_if = "upgrade::is_zero")]
     pub restores: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -27,7 +27,7 @@ pub struct Switch {
 pub enum Side {
     /// The cluster that has the primary at the beginning.
     Source,
-    /// Its standby cluster.
+    /// The source's standby cluster.
     Target,
 }
 

@@ -79,7 +79,7 @@ pub enum Direction {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewCluster {
     pub system_id: String,
-    /// Its checkpoint before the first start.
+    /// The new cluster's checkpoint before the first start.
     pub checkpoint: Lsn,
     /// Seconds that `pg_upgrade` took.
     pub seconds: f64,

@@ -163,7 +163,7 @@ impl Policy {
         self.differences_for(unlisted, source, allowlist, |_| true)
     }
 
-    /// The same for some client addresses.
+    /// [`Self::differences`] for some client addresses.
     pub(super) fn differences_for(
         &self,
         unlisted: Unlisted,

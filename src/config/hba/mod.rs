@@ -91,7 +91,7 @@ impl Address {
         *self == Self::All || matches!(self, Self::Network(network) if network.is_everything())
     }
 
-    /// Its addresses, if it names one host.
+    /// The IP addresses, if this names one host.
     fn of_host(&self) -> Option<Vec<IpAddr>> {
         match self {
             Self::Network(network) => {

@@ -52,7 +52,7 @@ impl Network {
         [self.base, in_family_of(self.base, bits(self.base) | !bits(self.mask))]
     }
 
-    /// Its ends, and the addresses just before and after it.
+    /// The network's ends, and the addresses just before and after it.
     pub(super) fn borders(&self) -> [IpAddr; 4] {
         let ([first, last], step) = (self.ends(), if self.base.is_ipv4() { 1 << 96 } else { 1 });
         let before = in_family_of(first, bits(first).saturating_sub(step));

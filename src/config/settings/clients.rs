@@ -79,7 +79,7 @@ impl Proxy {
 pub enum Balance {
     /// The replica with the fewest connections.
     LeastConnections,
-    /// The same replica for the same client address.
+    /// Always the same replica for the same client address.
     Source,
 }
 

@@ -28,7 +28,7 @@ pub struct Bootstrap {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CustomMethod {
     pub name: String,
-    /// Its section: `command`, `no_params`, `no_leader`, `keep_data`, `recovery_conf` and custom keys.
+    /// The method's section: `command`, `no_params`, `no_leader`, `keep_data`, `recovery_conf` and custom keys.
     pub options: Map<String, Value>,
 }
 

@@ -15,7 +15,7 @@ pub(super) struct Observed {
     fields: [Option<String>; 5],
     /// When this record was first seen. It was written no later than that.
     since: Mono,
-    /// Its expiry has been reported as a change.
+    /// The record's expiry has been reported as a change.
     pub end_is_told: bool,
     /// The latest holder, also after its release.
     pub last_holder: Option<String>,

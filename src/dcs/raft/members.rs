@@ -21,11 +21,11 @@ const ELECTION_POLL: Duration = Duration::from_millis(200);
 /// A node that is listed in the configuration or the membership.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Its `self_addr`.
+    /// The node's `self_addr`.
     pub address: String,
     /// `None` if it is not in the membership.
     pub member: Option<StoreMember>,
-    /// Its status, or why the request failed.
+    /// The node's status, or why the request failed.
     pub status: Result<NodeStatus, String>,
 }
 

@@ -169,13 +169,13 @@ pub enum Request {
     /// Adds a node, replacing any with the same address. The response is [`Answer::Done`].
     Join {
         node: NodeId,
-        /// Its `self_addr`.
+        /// The node's `self_addr`.
         address: String,
     },
     /// Removes the node with this address. If it is restarted, it joins again like any configured node. The response is
     /// [`Answer::Done`].
     Remove {
-        /// Its `self_addr`.
+        /// The node's `self_addr`.
         address: String,
     },
     /// An openraft RPC as JSON. Only `target` accepts it, not another node that has taken its address. The response is
@@ -232,7 +232,7 @@ pub enum Failure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
     pub node: NodeId,
-    /// Its `self_addr`.
+    /// The node's `self_addr`.
     pub address: String,
     /// Whether it already belongs to a store.
     pub initialized: bool,
@@ -262,7 +262,7 @@ pub struct LogEnd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreMember {
     pub node: NodeId,
-    /// Its `self_addr`.
+    /// The node's `self_addr`.
     pub address: String,
     /// A joining node does not vote yet.
     pub voter: bool,

@@ -59,7 +59,7 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {
         None
     }
 
-    /// The same for the certificate that this side has presented.
+    /// The digest of the public key in the certificate that this side has presented.
     fn own_key(&self) -> Option<String> {
         None
     }

@@ -6,7 +6,7 @@ use crate::types::Wall;
 use serde_json::{Value, json};
 
 pub struct Post<'a> {
-    /// The same in all attempts.
+    /// Identifies the post in all attempts.
     pub id: String,
     pub scope: &'a str,
     pub sender: &'a str,

@@ -30,8 +30,8 @@ impl Election<'_> {
         refuse(entry.peer.disk_full, Obstacle::DiskFull)
     }
 
-    /// The same for the holder of the lock. Other rules decide whether it keeps the lock despite its tags, its watchdog
-    /// or its disk.
+    /// Like the check of the leader race, for the holder of the lock. Other rules decide whether it keeps the lock
+    /// despite its tags, its watchdog or its disk.
     fn as_holder(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Check {
         responds(entry)?;
         refuse(entry.is_primary(), Obstacle::NotStandby)?;

@@ -9,15 +9,15 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
-    /// Its REST API does not answer.
+    /// The member's REST API does not answer.
     NotReachable,
-    /// Its agent answers, but its PostgreSQL does not.
+    /// The member's agent answers, but its PostgreSQL does not.
     NoServer,
-    /// Its tags forbid it.
+    /// The member's tags forbid a failover.
     NoFailover,
     /// It requires a watchdog and has none that works.
     NoWatchdog,
-    /// Its disk is full.
+    /// The member's disk is full.
     DiskFull,
     /// It runs as a primary without being the leader.
     NotStandby,
@@ -149,11 +149,11 @@ impl Choice {
 pub enum WaitReason {
     /// It runs as a primary and has to step down first.
     StillPrimary,
-    /// Its agent and its guard have exited, and its PostgreSQL accepts writes.
+    /// The member's agent and its guard have exited, and its PostgreSQL accepts writes.
     Unfenced,
     /// It has a newer timeline on disk and cannot report its position yet. The wait ends after `left`.
     Starting { left: Duration },
-    /// Its server runs, but its agent could not read the position in time. The wait ends after `left`.
+    /// The member's server runs, but its agent could not read the position in time. The wait ends after `left`.
     Busy { left: Duration },
 }
 

@@ -30,7 +30,7 @@ pub enum ServerClaim {
     Restart,
     /// No other rule and no request may start or stop the server.
     Exclusive,
-    /// The same for a long time, so the leader must not retain WAL for this member.
+    /// Like `Exclusive`, but for a long time, so the leader must not retain WAL for this member.
     Parked,
 }
 

@@ -80,7 +80,7 @@ pub struct Demotion {
     pub mode: DemoteMode,
     /// The stop job, once started.
     pub stop: Option<JobId>,
-    /// Its result.
+    /// The stop job's result.
     pub stopped: Option<JobResult>,
     /// The role to pass to `on_stop`.
     pub role: Role,
@@ -102,7 +102,7 @@ pub struct ProcessEnd {
     pub since: Mono,
     /// The stop job, once started.
     pub stop: Option<JobId>,
-    /// Its result.
+    /// The stop job's result.
     pub stopped: Option<JobResult>,
     /// The first stop failed and was retried in immediate mode. There is no third attempt.
     pub escalated: bool,

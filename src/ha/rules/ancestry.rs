@@ -32,7 +32,7 @@ pub(super) enum Doubt {
     Suspect,
     /// The cluster has no identity. By LSN, the leader has all local WAL.
     SeemsContained,
-    /// The same if it has not.
+    /// The cluster has no identity. By LSN, the leader lacks some local WAL.
     SeemsForked,
 }
 

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 /// How long a fetch may make no progress before the archive is skipped, and for how long it is then skipped.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
-/// The same in the promotion of a standby that may depend on the archive for most of its missing WAL.
+/// The timeout of a fetch in the promotion of a standby that may depend on the archive for most of its missing WAL.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same while synchronous commits can be waiting for this standby to connect.
+/// The timeout of a fetch while synchronous commits can be waiting for this standby to connect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon a standby that should stream is checked for a running fetch.
 const RECHECK: Duration = Duration::from_millis(500);

@@ -59,9 +59,9 @@ use super::{Command, Level, Round, Rule, View};
 
 /// A stage of the cycle. The first stage that returns a rule ends the cycle.
 struct Stage {
-    /// Its name in the diagram.
+    /// The stage's name in the diagram.
     name: &'static str,
-    /// Its description in the diagram.
+    /// The stage's description in the diagram.
     says: &'static str,
     run: fn(&mut Cycle<'_>) -> Maybe,
 }

@@ -29,7 +29,7 @@ pub(super) fn members(cycle: &Cycle<'_>) -> Vec<Member> {
     }
 }
 
-/// The same with those members that the DCS no longer shows, whoever holds the lock.
+/// [`members`] and those that the DCS no longer shows, whoever holds the lock.
 pub(super) fn members_with_earlier(cycle: &Cycle<'_>) -> Vec<Member> {
     let in_map = |(name, url): (&String, &String)| Member {
         name: name.as_str().into(),

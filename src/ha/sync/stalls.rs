@@ -19,7 +19,7 @@ pub struct Stalls {
 
 #[derive(Clone, Copy, Debug)]
 struct Progress {
-    /// Its position while another standby is ahead.
+    /// The standby's position while another standby is ahead.
     behind: Option<UnchangedLsn>,
     /// Stays set until the standby has caught up, so that a high `sync_priority` does not bring it back earlier.
     stalled: bool,

@@ -75,7 +75,7 @@ fn unlocked(view: View) -> View {
     view.cluster_with(|cluster| cluster.leader = None).change(|v| v.memory.lease_until = None)
 }
 
-/// The same view this much later.
+/// `view`, this much later.
 fn after(view: View, world: &World, seconds: u64) -> View {
     let operation = run(&view, world).finish.memory.operation;
     view.change(|v| (v.memory.operation, v.now) = (operation, v.now + secs(seconds))).lease(20)

@@ -38,7 +38,7 @@ pub async fn mark(instance: &Instance) -> Result<ArchiveMark, PgError> {
     mark_until(instance, async |_| tokio::time::sleep(ARCHIVE_TIMEOUT).await).await
 }
 
-/// The same for as long as the archiver completes earlier segments.
+/// Like [`mark`], but waits for as long as the archiver completes earlier segments.
 pub async fn mark_after_backlog(instance: &Instance) -> Result<ArchiveMark, PgError> {
     let backlog = async |segment: &String| {
         let marks = instance.wal_dir().join("archive_status");

@@ -61,7 +61,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The same up to the first WAL that cannot be read, for a target that may lie before it.
+    /// Like [`Self::scan`], but only up to the first WAL that cannot be read, for a target that may lie before it.
     pub async fn scan_until_damage<T: Send + 'static>(
         &self,
         range: Range<Lsn>,

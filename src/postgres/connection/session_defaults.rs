@@ -27,7 +27,7 @@ pub(crate) fn statements(version: PgVersion) -> String {
     overrides(version).map(|(name, value)| format!("SET {name} = '{value}';")).collect()
 }
 
-/// The same for `PGOPTIONS`, each with a leading space.
+/// The settings of [`statements`] for `PGOPTIONS`, each with a leading space.
 pub(crate) fn startup_options(version: PgVersion) -> String {
     let usable = overrides(version).filter(|_| version.at_least(90_500));
     usable.map(|(name, value)| format!(" -c {name}={}", value.replace(' ', "\\ "))).collect()

@@ -97,7 +97,7 @@ struct Slot {
 /// What one checkup leaves for the next.
 #[derive(Default)]
 pub struct Memory {
-    /// Its files are checked again.
+    /// The configuration, whose files are checked again.
     pub config: Option<Arc<Config>>,
     reading_files: Arc<AtomicBool>,
     logins: Logins,

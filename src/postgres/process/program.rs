@@ -108,7 +108,7 @@ impl Program {
         Self::of_version(instance, instance.bin(name))
     }
 
-    /// The same for a binary of any version.
+    /// A PostgreSQL binary of any version, with the configured environment.
     #[must_use]
     pub fn of_version(instance: &Instance, program: PathBuf) -> Self {
         Self { heir: Heir::Program, ..Self::new(program).for_server(instance) }

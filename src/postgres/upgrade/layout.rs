@@ -65,7 +65,8 @@ pub(in crate::postgres) fn is_of_version(name: &str) -> bool {
     OF_VERSION.contains(&name)
 }
 
-/// The same inside the work directory, where a later version may have created further directories.
+/// Whether an entry belongs to a major version inside the work directory, where a later version may have created
+/// further directories.
 pub(super) fn is_of_any_version(name: &str) -> bool {
     let is_directory =
         name.starts_with("pg_") && !name.contains('.') && !["pg_wal", "pg_log", "pg_stat_tmp"].contains(&name);

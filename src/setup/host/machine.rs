@@ -79,7 +79,7 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Its names for certificates.
+    /// The host's names for certificates.
     pub fn host_names(&self) -> Vec<String> {
         let mut names = vec![self.name.to_ascii_lowercase(), host_name()];
         names.retain(|name| is_host(name));

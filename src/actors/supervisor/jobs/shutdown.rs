@@ -25,7 +25,8 @@ const SHORT_SESSION: Duration = Duration::from_secs(1);
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A fast stop that makes no progress for this long becomes an immediate one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// The same for a standby that accepted no connection. It may be restarting after the crash of one of its processes.
+/// [`STALL_TIMEOUT`] for a standby that accepted no connection. It may be restarting after the crash of one of its
+/// processes.
 const UNREADY_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a stopping primary is checked for crash recovery.
 const CRASH_LOOK: Duration = Duration::from_secs(1);

@@ -30,7 +30,7 @@ use tracing::debug;
 
 /// Timeout of one inspection. Later requests wait for a hung inspection instead of starting another.
 pub(super) const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same within a job, where no cycle waits for the result.
+/// Timeout of an inspection within a job, where no cycle waits for the result.
 const JOB_LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one readiness probe.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -54,7 +54,7 @@ fn placeholder(string: &[u8]) -> &[u8] {
     }
 }
 
-/// Of the white space and comments at the start.
+/// The length of the white space and comments at the start.
 fn space_length(text: &[u8]) -> Option<usize> {
     let (mut rest, mut depth) = (text, 0_usize);
     loop {

@@ -118,7 +118,7 @@ pub(in crate::config::keys) const fn bytes(min: i64) -> Rule {
     Rule::Number { min: Some(min), max: None, unit: Some("B"), multiple_of: None, spelling: Spelling::Text }
 }
 
-/// The same rule with another [`Spelling`].
+/// `rule` with another [`Spelling`].
 pub(in crate::config::keys) const fn spelled(rule: Rule, spelling: Spelling) -> Rule {
     match rule {
         Rule::Number { min, max, unit, multiple_of, .. } => Rule::Number { min, max, unit, multiple_of, spelling },
@@ -126,7 +126,7 @@ pub(in crate::config::keys) const fn spelled(rule: Rule, spelling: Spelling) -> 
     }
 }
 
-/// The same rule for a value that must be written as an integer.
+/// `rule` for a value that must be written as an integer.
 pub(in crate::config::keys) const fn strictly(rule: Rule) -> Rule {
     spelled(rule, Spelling::Integer)
 }
