@@ -26,13 +26,12 @@ impl Clock {
     /// tokio's clock, for simulation on a paused runtime. `epoch` is the current wall-clock time. Must be called within
     /// a runtime.
     #[must_use]
-    #[allow(clippy::disallowed_methods)]
+    #[expect(clippy::disallowed_methods)]
     pub fn tokio(epoch: Wall) -> Self {
         Self(Source::Tokio { start: tokio::time::Instant::now(), epoch })
     }
 
     #[must_use]
-    #[allow(clippy::disallowed_methods)]
     pub fn mono(&self) -> Mono {
         match &self.0 {
             Source::System => {
@@ -60,7 +59,7 @@ impl Clock {
     }
 
     #[must_use]
-    #[allow(clippy::disallowed_methods)]
+    #[expect(clippy::disallowed_methods)]
     pub fn wall(&self) -> Wall {
         match &self.0 {
             Source::System => Wall::now(),

@@ -1,7 +1,7 @@
 //! The REST API over real sockets, with an in-memory gateway.
 mod access;
 mod client;
-#[allow(dead_code, reason = "shared with the unit tests")]
+#[expect(dead_code, reason = "shared with the unit tests")]
 mod fixture;
 mod gateway;
 mod join;

@@ -97,7 +97,7 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Tests are exempt from the layering.
-#[allow(clippy::ptr_arg, reason = "for Vec::retain")]
+#[expect(clippy::ptr_arg, reason = "for Vec::retain")]
 fn is_no_test(file: &PathBuf) -> bool {
     let text = file.to_string_lossy();
     !text.ends_with("_tests.rs") && !["/tests/", "/tests.rs", "/testing/"].iter().any(|place| text.contains(place))

@@ -3,7 +3,7 @@
 //! `PATRONI_SIM_SEED=n` replays one seed, and `PATRONI_SIM_LOG=1` prints its event log. `PATRONI_SIM_HOURS=n` sets the
 //! total number of cluster-hours, and `PATRONI_SIM_FROM=n` the first seed.
 
-#![allow(clippy::unwrap_used)]
+#![expect(clippy::unwrap_used)]
 
 mod simulation {
     pub mod archive;

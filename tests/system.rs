@@ -1,6 +1,11 @@
 //! The tests that use real processes, sockets or files, in one program. `runner` describes how to declare one.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods, reason = "a test may fail and may wait")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::disallowed_methods,
+    reason = "a test may fail and may wait"
+)]
 
 #[macro_use]
 extern crate macro_rules_attribute;

@@ -251,7 +251,6 @@ pub fn render_findings(facts: &Facts, findings: &[Value]) -> String {
 /// Fractional seconds since the epoch in Patroni's format; `0` without a timestamp.
 fn epoch(postgres: Option<&str>) -> String {
     let moment = postgres.and_then(ScheduleTime::parse).and_then(|t| t.moment());
-    #[allow(clippy::cast_precision_loss)]
     moment.map_or_else(|| "0".to_owned(), |m| format!("{:?}", m.as_microsecond() as f64 / 1e6))
 }
 

@@ -221,7 +221,6 @@ pub struct Postmaster {
 
 /// `Database cluster state` of pg_controldata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum ControlState {
     StartingUp,
     ShutDown,
@@ -392,7 +391,6 @@ pub struct Upstream {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs)]
 pub enum CallbackEvent {
     OnStart,
     OnStop,

@@ -181,7 +181,7 @@ fn timing_is_corrected() {
 
 #[test]
 fn readers_without_local_settings_get_the_same_values() {
-    assert_eq!(Global::of_dynamic(&Map::new()), (Global::default(), Vec::new()));
+    assert_eq!(Global::of_dynamic(&Map::new()), (global_with(json!({})).0, Vec::new()));
     let dynamic = json!({"ttl": 20, "retry_timeout": 12, "pause": "on", "synchronous_mode": "quorum",
         "maximum_lag_on_failover": "x", "postgresql": {"use_pg_rewind": true}});
     let (global, warnings) = Global::of_dynamic(&map(dynamic.clone()));

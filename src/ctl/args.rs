@@ -170,7 +170,6 @@ pub enum Command {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct DemoteCluster {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -192,7 +191,6 @@ pub struct DemoteCluster {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct PromoteCluster {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -202,7 +200,6 @@ pub struct PromoteCluster {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct EditConfig {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -230,7 +227,6 @@ pub struct EditConfig {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Failover {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -249,7 +245,6 @@ pub struct Failover {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Switchover {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -274,7 +269,6 @@ pub struct Switchover {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Flush {
     /// Cluster name
     pub cluster_name: String,
@@ -290,7 +284,6 @@ pub struct Flush {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Pause {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -301,14 +294,12 @@ pub struct Pause {
 
 /// The action of `patronictl raft`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[allow(missing_docs)]
 pub enum RaftAction {
     List,
     Remove,
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Raft {
     /// List the nodes or remove one
     #[arg(default_value = "list")]
@@ -324,7 +315,6 @@ pub struct Raft {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Reinit {
     /// Cluster name
     pub cluster_name: String,
@@ -342,7 +332,6 @@ pub struct Reinit {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Reload {
     /// Cluster name
     pub cluster_name: String,
@@ -357,7 +346,6 @@ pub struct Reload {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Remove {
     /// Cluster name
     pub cluster_name: String,
@@ -367,7 +355,6 @@ pub struct Remove {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Restart {
     /// Cluster name
     pub cluster_name: String,

@@ -5,7 +5,6 @@ use clap::{Args, ValueEnum, value_parser};
 use std::path::PathBuf;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum BackupAction {
     List,
     Enable,
@@ -15,7 +14,6 @@ pub enum BackupAction {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Backup {
     /// List the backups, enable them, take one now, verify one by a test restore, or disable them
     #[arg(default_value = "list")]
@@ -36,7 +34,6 @@ pub struct Backup {
 }
 
 #[derive(Debug, Default, PartialEq, Args)]
-#[allow(missing_docs)]
 pub struct Enable {
     /// For enable: a directory that all members share, or s3://BUCKET/PATH, gs://... or azure://...
     #[arg(long, value_name = "URL")]
@@ -77,7 +74,6 @@ pub struct Enable {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Restore {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,

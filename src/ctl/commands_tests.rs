@@ -17,7 +17,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[path = "../../tests/api/gateway.rs"]
-#[allow(dead_code)]
 pub(super) mod gateway;
 
 /// A cluster in memory whose two members share one REST server.

@@ -4,14 +4,12 @@ use clap::{Args, ValueEnum};
 use clap_complete::aot;
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Completion {
     /// Shell to print the script for
     pub shell: Shell,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-#[allow(missing_docs)]
 pub enum Shell {
     Bash,
     Zsh,

@@ -4,14 +4,12 @@ use super::output::Format;
 use clap::{Args, ValueEnum};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum MemberAction {
     List,
     Remove,
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Member {
     /// List the members and witnesses, or remove one
     #[arg(default_value = "list")]
@@ -27,14 +25,12 @@ pub struct Member {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum Secrets {
     Passwords,
     Certificates,
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Rotate {
     /// The passwords of the superuser and the REST API, or the keys and certificates of all members
     pub what: Secrets,
@@ -47,7 +43,6 @@ pub struct Rotate {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum TokenAction {
     List,
     Create,
@@ -55,7 +50,6 @@ pub enum TokenAction {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Token {
     /// List the valid tokens, create one, or revoke one
     #[arg(default_value = "list")]

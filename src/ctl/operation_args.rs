@@ -4,7 +4,6 @@ use super::output::ReportFormat;
 use clap::Args;
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Operation {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -20,7 +19,6 @@ pub struct Operation {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Upgrade {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -45,7 +43,6 @@ pub struct Upgrade {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct SwitchCluster {
     /// The cluster that has the primary now
     pub source: String,

@@ -8,7 +8,6 @@ use serde_json::{Map, Value};
 
 /// `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum Format {
     Pretty,
     Tsv,
@@ -25,7 +24,6 @@ pub enum Format {
 
 /// `--format` of reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[allow(missing_docs)]
 pub enum ReportFormat {
     Pretty,
     Json,

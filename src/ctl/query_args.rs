@@ -6,7 +6,6 @@ use clap::Args;
 use std::path::PathBuf;
 
 #[derive(Clone, Copy, Debug, Args)]
-#[allow(missing_docs)]
 pub struct Watch {
     /// Repeat every 2 seconds
     #[arg(short = 'W')]
@@ -17,7 +16,6 @@ pub struct Watch {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Query {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,

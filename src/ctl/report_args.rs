@@ -6,7 +6,6 @@ use super::select::RoleChoice;
 use clap::Args;
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct ShowConfig {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -16,7 +15,6 @@ pub struct ShowConfig {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Incidents {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -26,7 +24,6 @@ pub struct Incidents {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Sessions {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -39,7 +36,6 @@ pub struct Sessions {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Dsn {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -73,7 +69,6 @@ pub struct Dsn {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Explain {
     /// Cluster name. A single argument that matches no cluster is taken as a member of the configured cluster
     pub cluster_name: Option<String>,
@@ -85,7 +80,6 @@ pub struct Explain {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Doctor {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -98,7 +92,6 @@ pub struct Doctor {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct History {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
@@ -108,7 +101,6 @@ pub struct History {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct List {
     /// Cluster names. Default: the configured scope
     pub cluster_names: Vec<String>,
@@ -129,7 +121,6 @@ pub struct List {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Topology {
     /// Cluster names. Default: the configured scope
     pub cluster_names: Vec<String>,
@@ -141,7 +132,6 @@ pub struct Topology {
 }
 
 #[derive(Debug, Args)]
-#[allow(missing_docs)]
 pub struct Version {
     /// Also print the versions of this cluster's members
     pub cluster_name: Option<String>,

@@ -180,7 +180,6 @@ fn cells(member: &MemberView, format: Format, with_port: bool, extra: &[&str]) -
 /// The receive and replay positions, each with its lag in MB. Also handles members that publish only one position.
 fn positions(member: &MemberView) -> [[Value; 2]; 2] {
     let cells = |position: Position| match position {
-        #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         Some((lsn, lag)) => [json!(lsn.to_string()), json!((lag as f64 / 1_048_576.0).round_ties_even() as u64)],
         None => [json!("unknown"), json!("")],
     };

@@ -9,7 +9,6 @@ use clap::ValueEnum;
 
 /// `--role`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum RoleChoice {
     Leader,
     Primary,

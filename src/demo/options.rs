@@ -58,7 +58,6 @@ impl Options {
 
 /// `--dcs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum StoreKind {
     Raft,
     Etcd3,
@@ -66,7 +65,6 @@ pub enum StoreKind {
 
 /// `--mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[allow(missing_docs)]
 pub enum Mode {
     Async,
     Sync,

@@ -9,7 +9,6 @@ pub fn bytes(number: u64) -> String {
     if number < 1024 {
         return if number == 1 { "1 byte".to_owned() } else { format!("{number} bytes") };
     }
-    #[allow(clippy::cast_precision_loss)]
     let mut value = number as f64 / 1024.0;
     let mut units = UNITS.iter();
     let mut unit = units.next().copied().unwrap_or_default();

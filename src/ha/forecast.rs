@@ -14,7 +14,6 @@ pub type Voters = [(String, bool)];
 /// Why no member would take over automatically.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs)]
 pub enum Standstill {
     /// Maintenance mode.
     Paused,

@@ -93,7 +93,6 @@ pub enum Job {
 
 /// A [`Job`] without its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum JobKind {
     StartPrimary,
     Follow,

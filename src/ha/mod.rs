@@ -129,7 +129,6 @@ pub struct Exit {
 
 /// The levels of Python's `logging` module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum Level {
     Debug,
     Info,

@@ -161,7 +161,6 @@ impl Spec {
     }
 }
 
-#[allow(clippy::cast_precision_loss)]
 fn number(field: &Field) -> Option<f64> {
     match field {
         Field::Text(_) => None,
@@ -170,7 +169,6 @@ fn number(field: &Field) -> Option<f64> {
     }
 }
 
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 fn magnitude(number: f64) -> u64 {
     number.abs() as u64
 }

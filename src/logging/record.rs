@@ -110,7 +110,6 @@ impl Record {
     }
 }
 
-#[allow(clippy::cast_precision_loss)]
 fn thousandth(number: i64) -> f64 {
     number as f64 / 1000.0
 }

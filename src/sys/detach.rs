@@ -33,7 +33,7 @@ pub fn hold(started: ProcessStat) -> io::Result<Option<Process>> {
     Process::open(started.pid, started.start_ticks)
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn leave_an_orphan(command: &mut Command, pipe: RawFd) {
     let step = move || -> io::Result<()> {
         // SAFETY: only setsid, fork, write and _exit run between fork and exec. None of them allocates or touches

@@ -10,7 +10,7 @@ use std::os::fd::AsRawFd;
 ///
 /// # Errors
 /// The file system does not support locks.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 pub fn try_lock(file: &File, byte: i64) -> io::Result<bool> {
     let kind = |value: i32| libc::c_short::try_from(value).map_err(io::Error::other);
     let range = libc::flock {

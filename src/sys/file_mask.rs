@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// Starts the program with this umask instead of ours.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 pub fn start_with_umask(command: &mut Command, mask: u32) {
     let step = move || -> io::Result<()> {
         // SAFETY: umask only sets a process attribute and cannot fail.

@@ -14,7 +14,7 @@ pub fn lock_memory() -> std::io::Result<()> {
 }
 
 /// Ignores the usual termination signals. Executed programs inherit this.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 pub fn ignore_polite_signals() {
     for signal in
         [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT, libc::SIGPIPE, libc::SIGUSR1, libc::SIGUSR2]

@@ -20,7 +20,7 @@ pub fn release() -> io::Result<()> {
     set_mask(libc::SIG_UNBLOCK)
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn set_mask(how: i32) -> io::Result<()> {
     let mut set = MaybeUninit::uninit();
     // SAFETY: sigemptyset initializes the whole set before it is used. The old mask is not requested.

@@ -72,7 +72,7 @@ fn wait_for_orphans(signals: &libc::sigset_t) {
     }
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn has_children() -> bool {
     // SAFETY: with WNOWAIT nothing is reaped. Only `found` is written.
     unsafe {
@@ -81,7 +81,7 @@ fn has_children() -> bool {
     }
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn signal_within(signals: &libc::sigset_t, time_limit: Duration) -> Option<i32> {
     let timeout = libc::timespec {
         tv_sec: libc::time_t::try_from(time_limit.as_secs()).unwrap_or(0),
@@ -97,7 +97,7 @@ fn exit_code(status: i32) -> u8 {
     u8::try_from(code).unwrap_or(u8::MAX)
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn signal_set() -> libc::sigset_t {
     let mut set = MaybeUninit::uninit();
     // SAFETY: sigemptyset initializes the whole set. sigaddset gets that set and valid signal numbers.
@@ -110,14 +110,14 @@ fn signal_set() -> libc::sigset_t {
     }
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn set_mask(how: i32, signals: &libc::sigset_t) -> io::Result<()> {
     // SAFETY: the set is initialized. The old mask is not requested.
     let result = unsafe { libc::sigprocmask(how, signals, std::ptr::null_mut()) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn unblock_in_child(command: &mut Command, signals: libc::sigset_t) {
     // SAFETY: between fork and exec only sigprocmask is called, which is async-signal-safe.
     unsafe {
@@ -125,7 +125,7 @@ fn unblock_in_child(command: &mut Command, signals: libc::sigset_t) {
     }
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn next_signal(signals: &libc::sigset_t) -> io::Result<i32> {
     loop {
         // SAFETY: the set is initialized. No signal details are requested.
@@ -141,7 +141,7 @@ fn next_signal(signals: &libc::sigset_t) -> io::Result<i32> {
 }
 
 /// Reaps all children that have exited. Returns the status of `child` if it was among them.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn reap(child: libc::pid_t) -> Option<i32> {
     let mut found = None;
     loop {
@@ -157,7 +157,7 @@ fn reap(child: libc::pid_t) -> Option<i32> {
     }
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn forward(pid: libc::pid_t, signal: i32) {
     // SAFETY: a plain system call. The child has not been reaped, so its pid cannot have been reused. If it has exited
     // in the meantime, SIGCHLD follows.
@@ -172,7 +172,7 @@ mod tests {
     use std::io::{BufRead, BufReader};
 
     /// Runs `supervise(sh -c script)` in a forked, single-threaded subreaper. Returns its pid and the script's output.
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn init_with(script: &str) -> (libc::pid_t, BufReader<io::PipeReader>) {
         let (reader, writer) = io::pipe().unwrap();
         let mut command = Command::new("sh");
@@ -197,7 +197,7 @@ mod tests {
         (pid, BufReader::new(reader))
     }
 
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn end_of(pid: libc::pid_t) -> i32 {
         let mut status = 0;
         // SAFETY: `status` is valid for writing.
@@ -244,7 +244,7 @@ mod tests {
     }
 
     /// Like `init_with`, but as PID 1 of a new namespace. Returns `None` if that is not permitted.
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn pid_1_with(script: &str) -> Option<(libc::pid_t, BufReader<io::PipeReader>)> {
         let (reader, writer) = io::pipe().unwrap();
         let (mut pids, pid_writer) = io::pipe().unwrap();

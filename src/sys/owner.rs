@@ -22,7 +22,7 @@ pub(super) fn look<T>(pid: i32, look: impl Fn() -> io::Result<T>) -> Option<T> {
 struct Rights;
 
 impl Rights {
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn of(uid: u32, gid: u32) -> Self {
         // SAFETY: both calls take only numbers and change only the calling thread's credentials. The group goes first,
         // because changing it needs root's privileges.
@@ -35,7 +35,7 @@ impl Rights {
 }
 
 impl Drop for Rights {
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn drop(&mut self) {
         let (uid, gid) = (geteuid().as_raw(), rustix::process::getegid().as_raw());
         // SAFETY: as above. Switching back to the effective user is always allowed.

@@ -101,7 +101,7 @@ impl Process {
 ///
 /// # Errors
 /// The registration fails.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 pub fn readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an OwnedFd is open, is always the same descriptor, and is closed only when the AsyncFd drops it.
     unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }.map_err(Into::into)

@@ -21,7 +21,7 @@ fn may_be_allowed() -> bool {
 }
 
 /// Returns whether the flag was set. It is not under another scheduling policy than the default.
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn reset_on_fork() -> bool {
     let (this_thread, parameter): (libc::c_long, libc::c_int) = (0, 0);
     let policy = libc::c_long::from(libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK);

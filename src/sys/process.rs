@@ -220,7 +220,7 @@ pub fn umask() -> u32 {
     mask.and_then(|m| u32::from_str_radix(m.trim(), 8).ok()).unwrap_or(0o022)
 }
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn ticks_per_second() -> u64 {
     // SAFETY: sysconf only reads a constant of the system.
     let ticks = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };

@@ -91,7 +91,7 @@ impl OpenWatchdog for WatchdogDevice {
         self.file.write_all(bytes)
     }
 
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn support(&self) -> io::Result<WatchdogSupport> {
         // SAFETY: this ioctl fills one `struct watchdog_info`, which `Info` matches. Any bit pattern is valid for it.
         let info: Info = unsafe { ioctl(self.file.as_fd(), Getter::<GET_SUPPORT, Info>::new()) }?;
@@ -100,7 +100,7 @@ impl OpenWatchdog for WatchdogDevice {
         Ok(WatchdogSupport { options: info.options, firmware: info.firmware, identity })
     }
 
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn set_timeout(&mut self, seconds: i32) -> io::Result<()> {
         let mut value: c_int = seconds;
         // SAFETY: this ioctl reads and writes one int, which lives until the call returns.
@@ -108,7 +108,7 @@ impl OpenWatchdog for WatchdogDevice {
         Ok(())
     }
 
-    #[allow(unsafe_code)]
+    #[expect(unsafe_code)]
     fn timeout(&self) -> io::Result<i32> {
         // SAFETY: this ioctl writes one int.
         Ok(unsafe { ioctl(self.file.as_fd(), Getter::<GET_TIMEOUT, c_int>::new()) }?)

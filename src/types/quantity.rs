@@ -86,13 +86,11 @@ fn convert(number: f64, unit: &str, base: BaseUnit) -> Option<f64> {
     })
 }
 
-#[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss)]
 fn rounded(number: f64) -> Option<i64> {
     let rounded = number.round_ties_even();
     (rounded.abs() < i64::MAX as f64).then_some(rounded as i64)
 }
 
-#[allow(clippy::cast_precision_loss)]
 fn leading_integer(text: &str) -> Option<(f64, &str)> {
     let body = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = if text.starts_with('-') { -1.0 } else { 1.0 };

@@ -143,8 +143,6 @@ fn the_recovery_settings_of_a_restore_tool_are_kept() {
         "host all all 127.0.0.1/32 md5\nhost replication all 127.0.0.1/32 md5\nlocal all all trust\n",
     )
     .unwrap();
-    let (code, text) = shell(&dir, "true");
-    assert_eq!(code, 0, "{text}");
     let new = restore(
         &mut cluster,
         &json!({"no_params": true, "keep_existing_recovery_conf": true, "then": then}),

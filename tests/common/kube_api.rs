@@ -22,7 +22,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A server closes each watch after a while.
 const WATCH_LENGTH: Duration = Duration::from_secs(20);
 
-#[allow(dead_code)]
 pub struct KubeApi {
     shared: Arc<Shared>,
     pub port: u16,
@@ -70,7 +69,6 @@ struct Change {
 
 struct Refusal(u16, &'static str, String);
 
-#[allow(dead_code)]
 impl KubeApi {
     /// Starts the server on this port. It runs until the process exits.
     pub fn start(port: u16) -> Self {

@@ -50,7 +50,7 @@ impl Drop for Program {
 
 /// Linux divides CPU time among sessions (autogroups), and each process of PostgreSQL has its own. In the session of the
 /// test runner, all agents and DCS servers together would get as much as one backend, and miss their deadlines.
-#[allow(unsafe_code, reason = "no safe interface starts a session")]
+#[expect(unsafe_code, reason = "no safe interface starts a session")]
 fn own_session(command: &mut Command) {
     let prepare = || {
         rustix::process::setsid()?;

@@ -22,7 +22,7 @@ pub fn make_site(name: &str, nodes: &[usize], delay: Duration) -> Result<(), Str
     nodes.iter().try_for_each(|node| run("ip", &["link", "set", &format!("node{node}"), "master", name], ""))
 }
 
-#[allow(unsafe_code, reason = "no safe interface creates a TAP device")]
+#[expect(unsafe_code, reason = "no safe interface creates a TAP device")]
 fn open_tap(name: &str) -> std::io::Result<File> {
     let file = File::options().read(true).write(true).open("/dev/net/tun")?;
     // A `struct ifreq`: the name, then the flags.

@@ -42,7 +42,7 @@ impl<S: Subscriber> Layer<S> for Print {
 pub fn print() -> Option<tracing::subscriber::DefaultGuard> {
     let target = std::env::var("PATRONI_RAFT_LOG").ok()?;
     let target = if target == "1" { "patroni".to_owned() } else { target };
-    #[allow(clippy::disallowed_methods, reason = "virtual time")]
+    #[expect(clippy::disallowed_methods, reason = "virtual time")]
     let start = tokio::time::Instant::now();
     Some(tracing::subscriber::set_default(tracing_subscriber::registry().with(Print { target, start })))
 }

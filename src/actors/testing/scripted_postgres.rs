@@ -62,7 +62,7 @@ pub struct ScriptedPostgres {
 }
 
 impl ScriptedPostgres {
-    #[allow(clippy::disallowed_methods)]
+    #[expect(clippy::disallowed_methods)]
     pub fn new() -> Rc<Self> {
         Rc::new(Self {
             calls: RefCell::default(),
@@ -113,7 +113,7 @@ impl ScriptedPostgres {
     }
 
     /// Simulates a server that is already running when the agent starts.
-    #[allow(clippy::disallowed_methods)]
+    #[expect(clippy::disallowed_methods)]
     pub fn run(&self) {
         let pid = self.next_pid.get();
         self.next_pid.set(pid + 1);
@@ -141,7 +141,7 @@ impl ScriptedPostgres {
 }
 
 #[async_trait(?Send)]
-#[allow(clippy::disallowed_methods)]
+#[expect(clippy::disallowed_methods)]
 impl PostgresControl for ScriptedPostgres {
     fn configure(&self, settings: Arc<Settings>) {
         self.note("configure");

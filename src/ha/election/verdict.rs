@@ -28,26 +28,21 @@ pub enum Obstacle {
     /// It is on an earlier timeline and has WAL left to replay, which may lead past the switch point.
     StillReplaying,
     /// It is `behind` bytes behind the position that the leader published, and `maximum_lag_on_failover` is `allowed`.
-    #[allow(missing_docs)]
     Lagging { behind: u64, allowed: u64 },
     /// It has not received the shutdown checkpoint of the leader.
     NotCaughtUp,
     /// It is on timeline `own` (0: unknown), and the cluster has been on `cluster`.
-    #[allow(missing_docs)]
     OldTimeline { own: Timeline, cluster: Timeline },
     /// The `sync` key does not name it.
     NotSynchronous,
     /// It lacks `behind` bytes of the WAL that synchronous standbys have confirmed.
-    #[allow(missing_docs)]
     LacksConfirmedCommits { behind: u64 },
     /// It has `votes` votes and needs more than `quorum`.
-    #[allow(missing_docs)]
     NoQuorum { votes: u32, quorum: u32 },
 }
 
 /// What the election says about one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Verdict {
     /// It can take over, and no member of its rank comes before it.
     Eligible,
@@ -119,7 +114,6 @@ pub struct Candidate {
 
 /// The next leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Choice {
     One(String),
     /// Any of these. The leader lock decides.
@@ -145,7 +139,6 @@ impl Choice {
 
 /// Why an election waits for a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum WaitReason {
     /// It runs as a primary and has to step down first.
     StillPrimary,

@@ -1,6 +1,6 @@
 //! Keeps the diagram in `docs/internals/rules.md` in sync with the stages.
 
-#![allow(clippy::expect_used, reason = "a test may fail")]
+#![expect(clippy::expect_used, reason = "a test may fail")]
 
 const HEAD: &str = "# The rules in their order\n\nEach HA cycle runs these stages from the top. The first stage that \
 applies ends the cycle. The diagram is\ngenerated from `STAGES` in `src/ha/rules/mod.rs` \

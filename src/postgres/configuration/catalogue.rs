@@ -108,7 +108,6 @@ impl Bounds {
     }
 
     fn number(&self, text: &str) -> Option<f64> {
-        #[allow(clippy::cast_precision_loss, reason = "bounds are far below what loses a bit")]
         match self.kind {
             "integer" => parse_int(text, self.unit).map(|number| number as f64),
             _ => parse_real(text, self.unit),

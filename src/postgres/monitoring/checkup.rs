@@ -214,7 +214,6 @@ async fn ask(instance: &Instance, logins: &Logins, found: &mut ServerCheckup) ->
     Ok(session)
 }
 
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a difference of positions, at least 0")]
 fn slot(row: SlotRow) -> SlotUse {
     let Slot { slot_name, slot_type, active, wal_status } = row.slot;
     let held = row.held.map(|bytes| bytes.max(0.0) as u64);

@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 const PROBES: usize = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
-#[allow(unsafe_code)]
+#[expect(unsafe_code)]
 fn open(interface: u32, address: IpAddr) -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, flags, None)?;

@@ -47,7 +47,7 @@ impl Disk {
         run(Command::new("mount").args(["-t", "ext4", "-o", options]).args([&self.image, &self.at]));
     }
 
-    #[allow(unsafe_code, reason = "no safe interface shuts a file system down")]
+    #[expect(unsafe_code, reason = "no safe interface shuts a file system down")]
     fn shut_down(&self, loss: Loss) {
         let (directory, flags) = (File::open(&self.at).unwrap(), loss as u32);
         // SAFETY: the descriptor is open, and the request only reads one u32.

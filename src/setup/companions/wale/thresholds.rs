@@ -12,7 +12,6 @@ pub struct Thresholds {
 
 impl Thresholds {
     /// Returns whether to use the backup, and the log message.
-    #[allow(clippy::cast_precision_loss, reason = "sizes within a percentage")]
     pub fn judge(self, size: u64, written: u64) -> (bool, String) {
         let most = i128::from(self.megabytes) << 20;
         let part = size as f64 * self.percent as f64 / 100.0;
