@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// The timeout per attempt, the number of attempts and the delay between them.
-const RELEASE_BUDGET: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_TRIES: usize = 3;
 const BETWEEN_TRIES: Duration = Duration::from_millis(500);
 /// How long the report of a stop waits for an unreachable DCS.
@@ -57,13 +57,13 @@ pub fn run() -> Option<ExitCode> {
 fn release_leader(version: Option<OsString>, config: Option<OsString>) -> anyhow::Result<()> {
     let version = version.and_then(|text| text.to_str()?.parse().ok()).context("the version of the key is missing")?;
     as_deputy(config, async |store, _| {
-        let mut result = store.release_leader_at(Revision(version), RELEASE_BUDGET).await;
+        let mut result = store.release_leader_at(Revision(version), RELEASE_TIMEOUT).await;
         for _ in 1..RELEASE_TRIES {
             if !matches!(result, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))) {
                 break;
             }
             tokio::time::sleep(BETWEEN_TRIES).await;
-            result = store.release_leader_at(Revision(version), RELEASE_BUDGET).await;
+            result = store.release_leader_at(Revision(version), RELEASE_TIMEOUT).await;
         }
         match result {
             // The key has changed: another member is the leader, or this one is again.
@@ -77,7 +77,7 @@ fn report_fencing(config: Option<OsString>) -> anyhow::Result<()> {
     as_deputy(config, async |store, member| {
         let report = async {
             // The event refers to the member's pod, which must be read first.
-            while store.load_now(RELEASE_BUDGET).await.is_err() {
+            while store.load_now(RELEASE_TIMEOUT).await.is_err() {
                 tokio::time::sleep(BETWEEN_TRIES).await;
             }
             let message = format!("the guard of {member} has stopped PostgreSQL: its agent is frozen or has exited");

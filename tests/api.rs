@@ -304,15 +304,15 @@ fn restarts_are_handed_to_the_coordinator() {
 fn a_switchover_is_written_and_followed() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
-    let wish = json!({"leader": "a", "candidate": "b"});
-    let reply = ask(&server, "POST", "/switchover", Some(wish.clone()));
+    let requested = json!({"leader": "a", "candidate": "b"});
+    let reply = ask(&server, "POST", "/switchover", Some(requested.clone()));
     assert_eq!(
         (reply.code, reply.body.as_str()),
         (412, "switchover is not possible: no good candidates have been found")
     );
     fake.with(|s| s.peers = vec![PeerStatus { reachable: true, ..PeerStatus::unreachable("b") }]);
     fake.with(|s| s.switches_to = Some("b"));
-    let reply = ask(&server, "POST", "/switchover", Some(wish));
+    let reply = ask(&server, "POST", "/switchover", Some(requested));
     assert_eq!((reply.code, reply.body.as_str()), (200, "Successfully switched over to \"b\""));
     let (request, expect) = fake.with(|s| s.written_failover.take()).unwrap();
     assert_eq!((request.leader.as_deref(), request.candidate.as_deref(), expect), (Some("a"), Some("b"), None));

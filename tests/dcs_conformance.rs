@@ -23,7 +23,7 @@ mod watch_cases;
 mod zookeeper;
 mod zookeeper_access;
 
-use bench::{BUDGET, EtcdBench, MemoryBench};
+use bench::{EtcdBench, MemoryBench, TIME_LIMIT};
 use patroni::clock::Clock;
 use patroni::cluster::Keys;
 use patroni::dcs::Dcs;
@@ -51,13 +51,13 @@ fn the_store_in_memory_serves_threads_with_runtimes_of_their_own() {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
                 runtime.block_on(async {
                     for _ in 0..50 {
-                        while session.acquire_leader(BUDGET).await.is_err() {
-                            session.load(BUDGET).await.unwrap();
-                            tokio::select! { () = session.changed() => {}, () = tokio::time::sleep(BUDGET) => {} }
+                        while session.acquire_leader(TIME_LIMIT).await.is_err() {
+                            session.load(TIME_LIMIT).await.unwrap();
+                            tokio::select! { () = session.changed() => {}, () = tokio::time::sleep(TIME_LIMIT) => {} }
                         }
                         assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0);
                         holders.fetch_sub(1, Ordering::SeqCst);
-                        session.release_leader(BUDGET).await.unwrap();
+                        session.release_leader(TIME_LIMIT).await.unwrap();
                     }
                 });
             });

@@ -3,7 +3,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use patroni::cluster::{Cluster, ClusterView, Failover, History, Keys, MemberData, Modes, RawKey, Revision, Status, SyncState};
-use patroni::config::Global;
+use patroni::config::DynamicConfig;
 
 const NAMES: [&str; 11] = [
     "initialize", "config", "leader", "status", "optime/leader", "failover", "sync", "history", "failsafe",
@@ -34,7 +34,7 @@ fuzz_target!(|data: &[u8]| {
     }
     let _ = ClusterView::of(&cluster).to_json();
     if let Some(config) = &cluster.config {
-        let _ = Global::of_dynamic(&config.data);
+        let _ = DynamicConfig::of_dynamic(&config.data);
     }
 });
 

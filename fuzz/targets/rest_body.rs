@@ -2,10 +2,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use patroni::api::bodies::{Action, Wish, operation, reinitialization, restart};
+use patroni::api::bodies::{Action, SwitchoverRequest, operation, reinitialization, restart};
 use patroni::api::call::{Body, parse_object};
 use patroni::cluster::{FailsafeCall, PeerStatus, compact_json, json_text};
-use patroni::config::{self, Global};
+use patroni::config::{self, DynamicConfig};
 use patroni::types::Wall;
 use serde_json::{Map, Value};
 
@@ -13,10 +13,10 @@ fuzz_target!(|data: &[u8]| {
     let now = Wall::UNIX_EPOCH;
     let _ = PeerStatus::parse("a", data, now);
     let Ok(body) = parse_object(data, Body::Optional) else { return };
-    let wish = Wish::read(&body);
+    let requested = SwitchoverRequest::read(&body);
     for action in [Action::Switchover, Action::Failover] {
         for paused in [false, true] {
-            let _ = wish.check(action, paused, now);
+            let _ = requested.check(action, paused, now);
         }
     }
     let _ = restart(body.clone(), now);
@@ -41,5 +41,5 @@ fn configure(body: &Map<String, Value>) {
     let mut fresh = Map::new();
     config::patch(&mut fresh, body);
     let _ = config::same(&fresh, body);
-    let _ = Global::of_dynamic(&fresh);
+    let _ = DynamicConfig::of_dynamic(&fresh);
 }

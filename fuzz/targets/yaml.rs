@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use patroni::config::{Config, Global, for_editing, yaml};
+use patroni::config::{Config, DynamicConfig, for_editing, yaml};
 use serde_json::Value;
 
 fuzz_target!(|text: &str| {
@@ -17,7 +17,7 @@ fuzz_target!(|text: &str| {
     let narrow = yaml::dump_narrow(&value);
     assert_eq!(yaml::load(&narrow, "narrow").as_ref(), Ok(&value), "{narrow}");
     if let Value::Object(dynamic) = &value {
-        let _ = Global::of_dynamic(dynamic);
+        let _ = DynamicConfig::of_dynamic(dynamic);
         let edited = for_editing(dynamic);
         assert_eq!(yaml::load(&edited, "edited").as_ref(), Ok(&value), "{edited}");
     }

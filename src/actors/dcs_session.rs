@@ -1,4 +1,4 @@
-//! The DCS session: owns the DCS client, runs its operations within their budgets, and turns DCS changes into wake-ups.
+//! The DCS session: owns the DCS client, runs its operations within their timeouts, and turns DCS changes into wake-ups.
 //! It never renews the lease on its own, because a hung coordinator must lose the lock.
 
 use super::messages::{
@@ -43,7 +43,7 @@ pub struct CheckStore(pub Duration);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReadStore {
-    pub budget: Duration,
+    pub time_limit: Duration,
     pub answer: oneshot::Sender<Result<Arc<Cluster>, DcsError>>,
 }
 
@@ -63,13 +63,19 @@ pub enum StoreWrite {
 }
 
 impl StoreWrite {
-    async fn send(&self, dcs: &dyn Dcs, budget: Duration) -> Result<(), DcsError> {
+    async fn send(&self, dcs: &dyn Dcs, time_limit: Duration) -> Result<(), DcsError> {
         match self {
-            Self::Failover(request, expect) => within(budget, dcs.write_failover(request, *expect, budget)).await,
-            Self::Config(data, expect) => within(budget, dcs.write_config(data, *expect, budget)).await,
-            Self::Operation(operation) => within(budget, dcs.write_operation(operation, budget)).await.map(drop),
-            Self::Backup(backup) => within(budget, dcs.write_backup(backup, budget)).await.map(drop),
-            Self::Membership(membership) => within(budget, dcs.write_membership(membership, budget)).await.map(drop),
+            Self::Failover(request, expect) => {
+                within(time_limit, dcs.write_failover(request, *expect, time_limit)).await
+            }
+            Self::Config(data, expect) => within(time_limit, dcs.write_config(data, *expect, time_limit)).await,
+            Self::Operation(operation) => {
+                within(time_limit, dcs.write_operation(operation, time_limit)).await.map(drop)
+            }
+            Self::Backup(backup) => within(time_limit, dcs.write_backup(backup, time_limit)).await.map(drop),
+            Self::Membership(membership) => {
+                within(time_limit, dcs.write_membership(membership, time_limit)).await.map(drop)
+            }
         }
     }
 }
@@ -79,7 +85,7 @@ impl StoreWrite {
 #[rtype(result = "()")]
 pub struct WriteStore {
     pub write: StoreWrite,
-    pub budget: Duration,
+    pub time_limit: Duration,
     pub answer: oneshot::Sender<Result<(), DcsError>>,
 }
 
@@ -88,7 +94,7 @@ pub struct WriteStore {
 #[rtype(result = "()")]
 pub struct AwaitStore {
     /// Timeout of each attempt.
-    pub budget: Duration,
+    pub time_limit: Duration,
     pub answer: oneshot::Sender<Arc<Cluster>>,
 }
 
@@ -145,7 +151,7 @@ impl Handler<LoadCluster> for DcsSession {
     fn handle(&mut self, msg: LoadCluster, _ctx: &mut Self::Context) {
         let (dcs, told) = (self.dcs.clone(), Rc::clone(&self.told));
         actix::spawn(async move {
-            let result = load(dcs.as_ref(), msg.budget).await;
+            let result = load(dcs.as_ref(), msg.time_limit).await;
             told.replace(result.as_ref().ok().cloned());
             msg.reply.do_send(ClusterLoaded { ticket: msg.ticket, result });
         });
@@ -160,9 +166,9 @@ impl Handler<Execute> for DcsSession {
         actix::spawn(async move {
             let outcome = match msg.command {
                 Command::RenewLeader if lease_until.get().is_none_or(|until| until <= clock.mono()) => {
-                    renew_if_present(dcs.as_ref(), &clock, msg.budget).await
+                    renew_if_present(dcs.as_ref(), &clock, msg.time_limit).await
                 }
-                command => execute(dcs.as_ref(), command, msg.budget).await,
+                command => execute(dcs.as_ref(), command, msg.time_limit).await,
             };
             if let Outcome::Leased { until, .. } = outcome {
                 lease_until.set(Some(until));
@@ -178,7 +184,7 @@ impl Handler<ReadStore> for DcsSession {
     fn handle(&mut self, msg: ReadStore, _ctx: &mut Self::Context) {
         let (dcs, told, listener) = (self.dcs.clone(), Rc::clone(&self.told), self.listener.clone());
         actix::spawn(async move {
-            let result = load_now(dcs.as_ref(), msg.budget).await;
+            let result = load_now(dcs.as_ref(), msg.time_limit).await;
             // The watch does not report a change that has already been read, even if no cycle has seen it.
             if let (Ok(read), Some(told), Some(listener)) = (&result, &*told.borrow(), listener)
                 && crate::dcs::is_news(told, read)
@@ -213,9 +219,9 @@ impl Handler<WriteStore> for DcsSession {
     type Result = ();
 
     fn handle(&mut self, msg: WriteStore, _ctx: &mut Self::Context) {
-        let (dcs, budget) = (self.dcs.clone(), msg.budget);
+        let (dcs, time_limit) = (self.dcs.clone(), msg.time_limit);
         actix::spawn(async move {
-            let result = msg.write.send(dcs.as_ref(), budget).await;
+            let result = msg.write.send(dcs.as_ref(), time_limit).await;
             answer(msg.answer, result);
         });
     }
@@ -229,7 +235,7 @@ impl Handler<AwaitStore> for DcsSession {
         actix::spawn(async move {
             let mut pause = START_PAUSE / 32;
             loop {
-                match load(dcs.as_ref(), msg.budget).await {
+                match load(dcs.as_ref(), msg.time_limit).await {
                     Ok(cluster) => return answer(msg.answer, cluster),
                     Err(error) => {
                         tracing::error!("{error}");
@@ -329,60 +335,62 @@ impl Handler<ConfirmReload> for DcsSession {
     }
 }
 
-async fn load(dcs: &dyn Dcs, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-    within(budget, dcs.load(budget)).await
+async fn load(dcs: &dyn Dcs, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+    within(time_limit, dcs.load(time_limit)).await
 }
 
-async fn load_now(dcs: &dyn Dcs, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-    within(budget, dcs.load_now(budget)).await
+async fn load_now(dcs: &dyn Dcs, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+    within(time_limit, dcs.load_now(time_limit)).await
 }
 
-/// By contract the DCS client meets its budget and does not panic. This guards against a client that breaks the
+/// By contract the DCS client meets its timeout and does not panic. This guards against a client that breaks the
 /// contract.
-async fn within<T>(budget: Duration, verb: impl Future<Output = Result<T, DcsError>>) -> Result<T, DcsError> {
-    let late = || DcsError::Unknown(format!("no response from the DCS within {} s", budget.as_secs_f32()));
-    match tokio::time::timeout(budget + OWN_TIMEOUT_FIRST, AssertUnwindSafe(verb).catch_unwind()).await {
+async fn within<T>(time_limit: Duration, verb: impl Future<Output = Result<T, DcsError>>) -> Result<T, DcsError> {
+    let late = || DcsError::Unknown(format!("no response from the DCS within {} s", time_limit.as_secs_f32()));
+    match tokio::time::timeout(time_limit + OWN_TIMEOUT_FIRST, AssertUnwindSafe(verb).catch_unwind()).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(DcsError::Unknown("the DCS client has panicked".to_owned())),
         Err(_) => Err(late()),
     }
 }
 
-pub(super) async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -> Outcome {
+pub(super) async fn execute(dcs: &dyn Dcs, command: Command, time_limit: Duration) -> Outcome {
     match command {
-        Command::ReloadCluster => load_now(dcs, budget).await.map_or_else(failure, Outcome::Cluster),
-        Command::AcquireLeader => lease(within(budget, dcs.acquire_leader(budget))).await,
-        Command::RenewLeader => lease(within(budget, dcs.renew_leader(budget))).await,
-        Command::TouchMember(data) => plain(within(budget, dcs.touch_member(&data, budget)).await),
-        Command::WriteStatus(status) => plain(within(budget, dcs.write_status(&status, budget)).await),
-        Command::ReleaseLeader { optime } => release(dcs, optime, budget).await,
+        Command::ReloadCluster => load_now(dcs, time_limit).await.map_or_else(failure, Outcome::Cluster),
+        Command::AcquireLeader => lease(within(time_limit, dcs.acquire_leader(time_limit))).await,
+        Command::RenewLeader => lease(within(time_limit, dcs.renew_leader(time_limit))).await,
+        Command::TouchMember(data) => plain(within(time_limit, dcs.touch_member(&data, time_limit)).await),
+        Command::WriteStatus(status) => plain(within(time_limit, dcs.write_status(&status, time_limit)).await),
+        Command::ReleaseLeader { optime } => release(dcs, optime, time_limit).await,
         Command::Initialize { system_id, create_only } => {
-            plain(within(budget, dcs.initialize(system_id, create_only, budget)).await)
+            plain(within(time_limit, dcs.initialize(system_id, create_only, time_limit)).await)
         }
-        Command::CancelInitialize => plain(within(budget, dcs.cancel_initialize(budget)).await),
-        Command::WriteConfig { data, expect } => plain(within(budget, dcs.write_config(&data, expect, budget)).await),
+        Command::CancelInitialize => plain(within(time_limit, dcs.cancel_initialize(time_limit)).await),
+        Command::WriteConfig { data, expect } => {
+            plain(within(time_limit, dcs.write_config(&data, expect, time_limit)).await)
+        }
         Command::WriteFailover { leader, candidate, site, scheduled_at, expect } => {
             let request = FailoverRequest { leader, candidate, site, scheduled_at };
-            plain(within(budget, dcs.write_failover(&request, expect, budget)).await)
+            plain(within(time_limit, dcs.write_failover(&request, expect, time_limit)).await)
         }
         Command::WriteSync(state) => {
-            within(budget, dcs.write_sync(&state, budget)).await.map_or_else(failure, Outcome::Written)
+            within(time_limit, dcs.write_sync(&state, time_limit)).await.map_or_else(failure, Outcome::Written)
         }
         Command::WriteTimeline(state) => {
-            within(budget, dcs.write_timeline(&state, budget)).await.map_or_else(failure, Outcome::Written)
+            within(time_limit, dcs.write_timeline(&state, time_limit)).await.map_or_else(failure, Outcome::Written)
         }
         Command::WriteOperation(operation) => {
-            within(budget, dcs.write_operation(&operation, budget)).await.map_or_else(failure, Outcome::Written)
+            within(time_limit, dcs.write_operation(&operation, time_limit)).await.map_or_else(failure, Outcome::Written)
         }
-        Command::WriteMembership(membership) => {
-            within(budget, dcs.write_membership(&membership, budget)).await.map_or_else(failure, Outcome::Written)
-        }
+        Command::WriteMembership(membership) => within(time_limit, dcs.write_membership(&membership, time_limit))
+            .await
+            .map_or_else(failure, Outcome::Written),
         Command::WriteFailsafe(members) => {
             let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
-            plain(within(budget, dcs.write_failsafe(&map, budget)).await)
+            plain(within(time_limit, dcs.write_failsafe(&map, time_limit)).await)
         }
-        Command::DeleteSync(expect) => plain(within(budget, dcs.delete_sync(expect, budget)).await),
-        Command::WriteHistory(history) => plain(within(budget, dcs.write_history(&history, budget)).await),
+        Command::DeleteSync(expect) => plain(within(time_limit, dcs.delete_sync(expect, time_limit)).await),
+        Command::WriteHistory(history) => plain(within(time_limit, dcs.write_history(&history, time_limit)).await),
         other => Outcome::Failed(format!("not a command for the DCS session: {other:?}")),
     }
 }
@@ -390,9 +398,9 @@ pub(super) async fn execute(dcs: &dyn Dcs, command: Command, budget: Duration) -
 /// A renewal creates a missing leader key. Without a valid lease that would bypass the election: the agent may have
 /// been suspended since its cycle read the key, and another member may have been the leader meanwhile. If the key
 /// is missing, the outcome is the cluster as it was read.
-async fn renew_if_present(dcs: &dyn Dcs, clock: &Clock, budget: Duration) -> Outcome {
-    let deadline = clock.mono() + budget;
-    let read = load_now(dcs, budget).await;
+async fn renew_if_present(dcs: &dyn Dcs, clock: &Clock, time_limit: Duration) -> Outcome {
+    let deadline = clock.mono() + time_limit;
+    let read = load_now(dcs, time_limit).await;
     let left = deadline.since(clock.mono());
     match read {
         Err(error) => failure(error),
@@ -403,8 +411,8 @@ async fn renew_if_present(dcs: &dyn Dcs, clock: &Clock, budget: Duration) -> Out
 }
 
 /// Writes the WAL position first, so that the next leader knows it. The lock is released even if that write fails.
-async fn release(dcs: &dyn Dcs, optime: Option<Lsn>, budget: Duration) -> Outcome {
-    let half = budget / 2;
+async fn release(dcs: &dyn Dcs, optime: Option<Lsn>, time_limit: Duration) -> Outcome {
+    let half = time_limit / 2;
     if optime.is_some() {
         let status = Status { optime, ..Status::default() };
         if let Err(error) = within(half, dcs.write_status(&status, half)).await {

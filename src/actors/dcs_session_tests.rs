@@ -8,7 +8,7 @@ use crate::dcs::memory::MemoryStore;
 use crate::types::Wall;
 use tokio::sync::mpsc;
 
-const BUDGET: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 struct Probe(mpsc::UnboundedSender<Outcome>, mpsc::UnboundedSender<Wake>);
 
@@ -58,7 +58,7 @@ impl Rig {
     async fn execute(&mut self, command: Command) -> Outcome {
         let ticket = Ticket { cycle: 1, index: 0 };
         let reply = self.probe.clone().recipient();
-        self.session.do_send(Execute { ticket, command, budget: BUDGET, reply });
+        self.session.do_send(Execute { ticket, command, time_limit: TIME_LIMIT, reply });
         self.outcomes.recv().await.unwrap()
     }
 }
@@ -119,7 +119,7 @@ fn changes_by_others_wake_and_the_start_waits_for_the_store() {
         let mut rig = rig();
         rig.store.cut("a", true);
         let (answer, mut cluster) = oneshot::channel();
-        rig.session.do_send(AwaitStore { budget: BUDGET, answer });
+        rig.session.do_send(AwaitStore { time_limit: TIME_LIMIT, answer });
         assert!(tokio::time::timeout(Duration::from_secs(120), &mut cluster).await.is_err());
         assert!(rig.session.send(AskStartError).await.unwrap().is_some());
         rig.store.cut("a", false);
@@ -140,7 +140,7 @@ fn what_the_api_reads_first_wakes_all_the_same() {
         let mut rig = rig();
         rig.session.do_send(WatchStore(rig.probe.clone().recipient()));
         let reply = rig.probe.clone().recipient();
-        rig.session.do_send(LoadCluster { ticket: Ticket { cycle: 1, index: 0 }, budget: BUDGET, reply });
+        rig.session.do_send(LoadCluster { ticket: Ticket { cycle: 1, index: 0 }, time_limit: TIME_LIMIT, reply });
         tokio::time::sleep(Duration::from_secs(1)).await;
         while rig.wakes.try_recv().is_ok() {}
         // The watch pauses briefly after a change.
@@ -148,7 +148,7 @@ fn what_the_api_reads_first_wakes_all_the_same() {
         assert_eq!(rig.wakes.recv().await, Some(Wake::Store));
         rig.store.put(&rig.keys.key("leader"), "b");
         let (answer, read) = oneshot::channel();
-        rig.session.do_send(ReadStore { budget: BUDGET, answer });
+        rig.session.do_send(ReadStore { time_limit: TIME_LIMIT, answer });
         assert!(!read.await.unwrap().unwrap().is_unlocked());
         let woken = tokio::time::timeout(Duration::from_secs(5), rig.wakes.recv()).await;
         assert_eq!(woken, Ok(Some(Wake::Store)));

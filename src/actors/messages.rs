@@ -27,7 +27,7 @@ pub struct Execute {
     pub ticket: Ticket,
     pub command: Command,
     /// The time within which the outcome must be sent.
-    pub budget: Duration,
+    pub time_limit: Duration,
     pub reply: Recipient<Executed>,
 }
 
@@ -45,7 +45,7 @@ pub struct Executed {
 pub struct LoadCluster {
     pub ticket: Ticket,
     /// The time within which the reply must be sent.
-    pub budget: Duration,
+    pub time_limit: Duration,
     pub reply: Recipient<ClusterLoaded>,
 }
 

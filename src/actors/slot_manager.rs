@@ -54,9 +54,9 @@ impl Actor for SlotManager {
 impl Handler<Execute> for SlotManager {
     type Result = ();
 
-    /// A pass that exceeds its budget continues, and the next one waits for it.
+    /// A pass that exceeds its timeout continues, and the next one waits for it.
     fn handle(&mut self, message: Execute, _: &mut Self::Context) {
-        let Execute { ticket, command, budget, reply } = message;
+        let Execute { ticket, command, time_limit, reply } = message;
         let Command::SyncSlots(plan) = command else {
             let outcome = Outcome::Failed(format!("not a command for the slot manager: {command:?}"));
             return reply.do_send(Executed { ticket, outcome });
@@ -79,8 +79,8 @@ impl Handler<Execute> for SlotManager {
             }
         });
         actix::spawn(async move {
-            let silence = || Outcome::Unknown(format!("slots: no response within {} s", budget.as_secs_f32()));
-            let outcome = timeout(budget, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
+            let silence = || Outcome::Unknown(format!("slots: no response within {} s", time_limit.as_secs_f32()));
+            let outcome = timeout(time_limit, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
             reply.do_send(Executed { ticket, outcome });
         });
     }

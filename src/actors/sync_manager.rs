@@ -44,9 +44,9 @@ impl Actor for SyncManager {
 impl Handler<Execute> for SyncManager {
     type Result = ();
 
-    /// A change that exceeds its budget continues with an unknown outcome, and the next command waits for it.
+    /// A change that exceeds its timeout continues with an unknown outcome, and the next command waits for it.
     fn handle(&mut self, message: Execute, _: &mut Self::Context) {
-        let Execute { ticket, command, budget, reply } = message;
+        let Execute { ticket, command, time_limit, reply } = message;
         let (answer, outcome) = oneshot::channel();
         let change = Rc::clone(&self.change);
         actix::spawn(async move {
@@ -62,8 +62,8 @@ impl Handler<Execute> for SyncManager {
             }
         });
         actix::spawn(async move {
-            let silence = || Outcome::Unknown(format!("PostgreSQL timed out after {} s", budget.as_secs_f32()));
-            let outcome = timeout(budget, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
+            let silence = || Outcome::Unknown(format!("PostgreSQL timed out after {} s", time_limit.as_secs_f32()));
+            let outcome = timeout(time_limit, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
             reply.do_send(Executed { ticket, outcome });
         });
     }

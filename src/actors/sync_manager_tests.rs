@@ -34,9 +34,9 @@ impl Rig {
         Self { manager: SyncManager::new(postgres.clone()).start(), probe: Probe(sender).start(), postgres, got }
     }
 
-    fn send(&self, command: Command, budget: Duration) {
+    fn send(&self, command: Command, time_limit: Duration) {
         let ticket = Ticket { cycle: 1, index: 0 };
-        self.manager.do_send(Execute { ticket, command, budget, reply: self.probe.clone().recipient() });
+        self.manager.do_send(Execute { ticket, command, time_limit, reply: self.probe.clone().recipient() });
     }
 
     async fn ask(&mut self, names: &str) -> Outcome {

@@ -18,7 +18,7 @@ pub const LATE_ANSWERS: &str = "patroni_late_answers_total";
 pub const JOURNAL_LINES_LOST: &str = "patroni_journal_lines_lost_total";
 /// Duration of an HA cycle in seconds, from its start to its last command.
 pub const CYCLE_DURATION: &str = "patroni_cycle_duration_seconds";
-/// Cycles by the `rule` that ended them (the names of [`crate::ha::Rule`]).
+/// Cycles by the `rule` that ended them (the names of [`crate::ha::Decision`]).
 pub const DECISIONS: &str = "patroni_decisions_total";
 /// Completed REST requests by `method`, `endpoint` and `code`.
 pub const REST_REQUESTS: &str = "patroni_rest_requests_total";

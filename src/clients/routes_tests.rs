@@ -118,7 +118,7 @@ fn the_own_server_gets_clients_while_the_lease_lasts() {
 fn a_standby_cluster_is_led_by_its_standby_leader() {
     let mut case = Case::new();
     case.settings().global =
-        crate::config::Global::of_dynamic(&fixture::object(json!({"standby_cluster": {"host": "x"}}))).0;
+        crate::config::DynamicConfig::of_dynamic(&fixture::object(json!({"standby_cluster": {"host": "x"}}))).0;
     assert_eq!(case.leader(), "(a)");
     case.read().members[0].data.role = Some(Role::StandbyLeader);
     assert_eq!(case.leader(), "a");

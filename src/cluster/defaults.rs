@@ -72,13 +72,13 @@ pub fn sizes_in(dynamic: &serde_json::Map<String, Value>) -> std::collections::B
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Global;
+    use crate::config::DynamicConfig;
 
     #[test]
     fn every_ttl_gives_a_timing_that_needs_no_adjustment() {
         for ttl in 3..=3600 {
             let dynamic = timing(ttl).into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-            let (global, warnings) = Global::of_dynamic(&dynamic);
+            let (global, warnings) = DynamicConfig::of_dynamic(&dynamic);
             let effective = global.short_leases.map_or(global.ttl, |short| short.ttl);
             assert_eq!((effective.as_secs(), warnings), (ttl.into(), Vec::new()));
         }

@@ -14,7 +14,7 @@ use super::protection;
 use super::python;
 use super::reader::{Problems, Section};
 use super::sections;
-use super::settings::{Global, STRICT_PLACEHOLDER_NAME, Settings};
+use super::settings::{DynamicConfig, STRICT_PLACEHOLDER_NAME, Settings};
 use super::store::{self, StoreKind};
 use super::unsupported;
 use serde_json::{Map, Value};
@@ -103,7 +103,7 @@ pub(super) fn settings(
 /// about the values of server parameters are left out, because they depend on the version.
 #[must_use]
 pub fn complaints(dynamic: &Map<String, Value>) -> Vec<String> {
-    let (_, mut lines) = Global::of_dynamic(dynamic);
+    let (_, mut lines) = DynamicConfig::of_dynamic(dynamic);
     let (local, problems) = (Local::default(), Problems::default());
     let merged = effective::merge(dynamic, &local.tree, &mut Vec::new());
     // The errors only say that the local keys are missing.

@@ -114,13 +114,13 @@ fn needed_by_server(before: &Postgresql, after: &Postgresql) -> Words {
 }
 
 /// The rules read them in each cycle.
-fn needed_by_cluster(before: &Global, after: &Global) -> Words {
+fn needed_by_cluster(before: &DynamicConfig, after: &DynamicConfig) -> Words {
     let methods =
-        |global: &Global| global.standby_cluster.clone().map(|s| s.create_replica_methods).unwrap_or_default();
-    let rest = |global: &Global| {
+        |global: &DynamicConfig| global.standby_cluster.clone().map(|s| s.create_replica_methods).unwrap_or_default();
+    let rest = |global: &DynamicConfig| {
         let standby_cluster = global.standby_cluster.clone();
         let standby_cluster = standby_cluster.map(|s| StandbyCluster { create_replica_methods: Vec::new(), ..s });
-        Global { standby_cluster, ..global.clone() }
+        DynamicConfig { standby_cluster, ..global.clone() }
     };
     let mut words = Words::new();
     if methods(before) != methods(after) {

@@ -2,12 +2,12 @@
 
 use super::config_tests::{MINIMAL, SAMPLE, load, map};
 use super::settings::SynchronousMode;
-use super::{Global, StandbyCluster, parameters};
+use super::{DynamicConfig, StandbyCluster, parameters};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-fn global_with(dynamic: Value) -> (Global, Value) {
+fn global_with(dynamic: Value) -> (DynamicConfig, Value) {
     let (mut config, _) = load(MINIMAL).unwrap();
     config.set_dynamic(&map(dynamic)).unwrap();
     (config.settings().global.clone(), json!(config.dynamic().as_ref()))
@@ -15,9 +15,9 @@ fn global_with(dynamic: Value) -> (Global, Value) {
 
 #[test]
 fn dynamic_values_have_defaults_and_bounds() {
-    assert_eq!(global_with(json!({"x": 1})).0, Global::default());
+    assert_eq!(global_with(json!({"x": 1})).0, DynamicConfig::default());
     let seconds = Duration::from_secs;
-    type Case = (Value, fn(&mut Global));
+    type Case = (Value, fn(&mut DynamicConfig));
     let cases: Vec<Case> = vec![
         (json!({"ttl": "40"}), |g| g.ttl = Duration::from_secs(40)),
         (json!({"ttl": "1min"}), |g| g.ttl = Duration::from_secs(60)),
@@ -64,7 +64,7 @@ fn dynamic_values_have_defaults_and_bounds() {
         (json!({"slots": "x", "ignore_slots": 3}), |g| g.ignore_slots = vec![json!({})]),
     ];
     for (dynamic, change) in cases {
-        let mut wanted = Global::default();
+        let mut wanted = DynamicConfig::default();
         change(&mut wanted);
         let (global, kept) = global_with(dynamic.clone());
         assert_eq!(global, wanted, "{dynamic}");
@@ -95,7 +95,7 @@ fn no_slot_is_dropped_by_a_value_that_cannot_be_used() {
         (json!({"slots": {}, "ignore_slots": []}), vec![]),
         (json!({"slots": {"a": "nonsense"}}), vec![]),
     ] {
-        let (global, warnings) = Global::of_dynamic(&map(dynamic.clone()));
+        let (global, warnings) = DynamicConfig::of_dynamic(&map(dynamic.clone()));
         let ignored = if unusable.is_empty() { vec![] } else { vec![json!({})] };
         assert_eq!(global.ignore_slots, ignored, "{dynamic}");
         let texts: Vec<&str> =
@@ -181,14 +181,14 @@ fn timing_is_corrected() {
 
 #[test]
 fn readers_without_local_settings_get_the_same_values() {
-    assert_eq!(Global::of_dynamic(&Map::new()), (global_with(json!({})).0, Vec::new()));
+    assert_eq!(DynamicConfig::of_dynamic(&Map::new()), (global_with(json!({})).0, Vec::new()));
     let dynamic = json!({"ttl": 20, "retry_timeout": 12, "pause": "on", "synchronous_mode": "quorum",
         "maximum_lag_on_failover": "x", "postgresql": {"use_pg_rewind": true}});
-    let (global, warnings) = Global::of_dynamic(&map(dynamic.clone()));
+    let (global, warnings) = DynamicConfig::of_dynamic(&map(dynamic.clone()));
     assert_eq!(global, global_with(dynamic).0);
     assert!(global.pause && global.use_pg_rewind && global.synchronous_mode == SynchronousMode::Quorum);
     assert!(warnings.len() == 2 && warnings.iter().any(|w| w.contains("Violated the rule")), "{warnings:?}");
-    let (_, warnings) = Global::of_dynamic(&map(json!({"postgresql": 5})));
+    let (_, warnings) = DynamicConfig::of_dynamic(&map(json!({"postgresql": 5})));
     assert!(warnings[0].contains("postgresql"), "{warnings:?}");
 }
 
@@ -204,17 +204,24 @@ fn invalid_dynamic_values_are_reported_in_advance() {
 fn an_invalid_boolean_allows_no_removal_of_data() {
     for cause in ["rewind_failure", "diverged_timelines", "missing_wal"] {
         let key = format!("remove_data_directory_on_{cause}");
-        let (global, warnings) = Global::of_dynamic(&map(json!({"postgresql": {&key: "flase"}})));
-        assert!(global == Global::default() && warnings.len() == 1 && warnings[0].contains(&key), "{warnings:?}");
+        let (global, warnings) = DynamicConfig::of_dynamic(&map(json!({"postgresql": {&key: "flase"}})));
+        assert!(
+            global == DynamicConfig::default() && warnings.len() == 1 && warnings[0].contains(&key),
+            "{warnings:?}"
+        );
         let (config, warnings) =
             load(&MINIMAL.replace("postgresql:\n", &format!("postgresql:\n  {key}: flase\n"))).unwrap();
-        assert!(config.settings().global == Global::default() && warnings.concat().contains(&key), "{warnings:?}");
+        assert!(
+            config.settings().global == DynamicConfig::default() && warnings.concat().contains(&key),
+            "{warnings:?}"
+        );
     }
 }
 
 #[test]
 fn short_leases_lower_the_bounds_and_keep_patronis_beside_them() {
-    let times = |global: &Global| [global.ttl, global.loop_wait, global.retry_timeout].map(|time| time.as_secs());
+    let times =
+        |global: &DynamicConfig| [global.ttl, global.loop_wait, global.retry_timeout].map(|time| time.as_secs());
     for (dynamic, usual, short, warnings) in [
         (json!({"ttl": 3, "loop_wait": 1, "retry_timeout": 1}), [20, 1, 3], None, 2),
         (json!({"short_leases": true, "ttl": 3, "loop_wait": 1, "retry_timeout": 1}), [20, 1, 3], Some([3, 1, 1]), 0),
@@ -222,7 +229,7 @@ fn short_leases_lower_the_bounds_and_keep_patronis_beside_them() {
         (json!({"short_leases": true, "ttl": 5}), [20, 1, 9], Some([5, 1, 2]), 1),
         (json!({"short_leases": true}), [30, 10, 10], Some([30, 10, 10]), 0),
     ] {
-        let (global, said) = Global::of_dynamic(dynamic.as_object().unwrap());
+        let (global, said) = DynamicConfig::of_dynamic(dynamic.as_object().unwrap());
         assert_eq!(
             (times(&global), global.shortened().as_ref().map(times), said.len()),
             (usual, short, warnings),

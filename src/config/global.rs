@@ -6,7 +6,7 @@ use super::layers::Local;
 use super::loose::{parse_bool, parse_int};
 use super::python;
 use super::reader::{Problems, Section};
-use super::settings::{CrossSite, Global, SynchronousMode, Timing};
+use super::settings::{CrossSite, DynamicConfig, SynchronousMode, Timing};
 use super::standby_cluster::StandbyCluster;
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(super) fn read(
     postgresql: &Section<'_>,
     strict_placeholder: bool,
     warnings: &mut Vec<String>,
-) -> Global {
+) -> DynamicConfig {
     let mut reader = Reader { dynamic, warnings, short_leases: false };
     reader.short_leases = reader.switch(SHORT_LEASES);
     let wanted = timing(&mut reader);
@@ -42,7 +42,7 @@ pub(super) fn read(
         None | Some(Value::Null) => strict_placeholder,
         Some(_) => reader.switch(STRICT_PLACEHOLDER.name),
     };
-    Global {
+    DynamicConfig {
         ttl,
         loop_wait,
         retry_timeout,
@@ -82,13 +82,13 @@ pub(super) fn read(
 }
 
 /// The values for an empty dynamic configuration.
-impl Default for Global {
+impl Default for DynamicConfig {
     fn default() -> Self {
         Self::of_dynamic(&Map::new()).0
     }
 }
 
-impl Global {
+impl DynamicConfig {
     /// The values and warnings from the dynamic configuration alone, for callers without a member's settings.
     #[must_use]
     pub fn of_dynamic(dynamic: &Map<String, Value>) -> (Self, Vec<String>) {

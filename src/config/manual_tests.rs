@@ -2,7 +2,7 @@
 
 use super::config_tests::{load, map, settings_with, with};
 use super::keys::{self, Key as Row, Layer, Rule, dynamic, postgresql};
-use super::settings::{Global, Settings};
+use super::settings::{DynamicConfig, Settings};
 use super::{environment, parameters, unsupported, yaml};
 use crate::dcs::consul::ConsulSettings;
 use crate::dcs::etcd3::EtcdSettings;
@@ -170,9 +170,9 @@ fn the_defaults_of_the_manual_are_those_of_the_program() {
         checked += 1;
         let other = other(&default, &row.values);
         if is_dynamic(&key) {
-            let global = |value: &Value| Global::of_dynamic(&only(&key, value.clone()));
-            assert_eq!(global(&default), Global::of_dynamic(&Map::new()), "{key}");
-            assert_ne!(global(&other).0, Global::of_dynamic(&Map::new()).0, "{key}: {other}");
+            let global = |value: &Value| DynamicConfig::of_dynamic(&only(&key, value.clone()));
+            assert_eq!(global(&default), DynamicConfig::of_dynamic(&Map::new()), "{key}");
+            assert_ne!(global(&other).0, DynamicConfig::of_dynamic(&Map::new()).0, "{key}: {other}");
             continue;
         }
         let beside = match key.as_str() {
@@ -261,7 +261,7 @@ fn lower_dynamic_values_become_the_bound_of_the_manual() {
             continue;
         };
         checked += 1;
-        let of = |number: i64| Global::of_dynamic(&only(&key, json!(number)));
+        let of = |number: i64| DynamicConfig::of_dynamic(&only(&key, json!(number)));
         assert_eq!(of(least - 1).0, of(least).0, "{key}");
         let warned = |number| of(number).1.iter().any(|line| line.contains("can't be smaller than"));
         assert_eq!((warned(least - 1), warned(least)), (true, false), "{key}");
@@ -319,7 +319,7 @@ fn the_slots_of_the_example_are_taken() {
         .skip_while(|l| *l != "    slots:")
         .take_while(|l| l.starts_with("    "))
         .fold(String::new(), |text, line| text + line + "\n");
-    let (global, warnings) = Global::of_dynamic(&map(yaml::load(&example, "example").unwrap()));
+    let (global, warnings) = DynamicConfig::of_dynamic(&map(yaml::load(&example, "example").unwrap()));
     assert_eq!((global.slots.len(), warnings), (2, vec![]));
     assert!(load("scope: x").is_err());
 }

@@ -49,7 +49,7 @@ pub use error::ConfigError;
 pub use global::permanent_slots_key;
 pub use patch::{patch, same};
 pub use reader::Section;
-pub use settings::{ByRole, Citus, Global, PgRole, RoleSettings, Settings};
+pub use settings::{ByRole, Citus, DynamicConfig, PgRole, RoleSettings, Settings};
 pub use standby_cluster::StandbyCluster;
 pub use store::{Store, StoreKind};
 

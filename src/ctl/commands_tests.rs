@@ -88,7 +88,7 @@ impl World {
             scope: Some("batman".into()),
             extent: extent(&cli, self.citus),
             ctl: Ctl::default(),
-            budget: Duration::from_secs(5),
+            time_limit: Duration::from_secs(5),
             loop_wait: Duration::from_secs(10),
             open: Box::new(move |scope, group| {
                 let keys = Keys::new("service", scope);

@@ -3,7 +3,7 @@
 use super::pairs::PARAMETERS;
 use crate::config::keys::{self, Layer, ROOT};
 use crate::config::python::{repr, truth};
-use crate::config::{self, Global, parameters};
+use crate::config::{self, DynamicConfig, parameters};
 use crate::ha::permanent_slots;
 use crate::postgres::configuration::catalogue::{self, Verdict};
 use crate::postgres::configuration::contexts::needs_restart;
@@ -88,7 +88,7 @@ fn of_keys(data: &Map<String, Value>) -> Vec<String> {
     let is_given = |name| data.get("postgresql").is_some_and(|section| section.get(name).is_some());
     let local = keys::postgresql::KEYS.iter().filter(|row| row.layer == Layer::Local && is_given(row.name));
     found.extend(local.map(|row| local_only(&format!("postgresql.{}", row.name))));
-    let (global, _) = Global::of_dynamic(data);
+    let (global, _) = DynamicConfig::of_dynamic(data);
     let has_values = |section: &Value| section.as_object().map_or(truth(section), |map| map.values().any(truth));
     if global.standby_cluster.is_none() && data.get("standby_cluster").is_some_and(has_values) {
         found.push("standby_cluster has no host, port or restore_command, so this would be a primary cluster".into());

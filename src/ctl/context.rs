@@ -46,8 +46,8 @@ pub struct Setup {
     pub has_proxy: bool,
     pub extent: Extent,
     pub ctl: Ctl,
-    /// The time budget of a DCS operation (`retry_timeout`).
-    pub budget: Duration,
+    /// The time timeout of a DCS operation (`retry_timeout`).
+    pub time_limit: Duration,
     /// `loop_wait` of the local configuration.
     pub loop_wait: Duration,
     pub open: OpenStore,
@@ -126,8 +126,8 @@ impl<'a> Context<'a> {
     }
 
     #[must_use]
-    pub fn budget(&self) -> Duration {
-        self.setup.budget
+    pub fn time_limit(&self) -> Duration {
+        self.setup.time_limit
     }
 
     /// The cluster's `loop_wait`, else the configured one.
@@ -177,7 +177,7 @@ impl<'a> Context<'a> {
     /// The DCS request failed.
     pub async fn load(&mut self, cluster: &str) -> Result<Cluster, CtlError> {
         let store = self.store(cluster)?;
-        store.load(self.setup.budget).await.map(Arc::unwrap_or_clone).map_err(store_error)
+        store.load(self.setup.time_limit).await.map(Arc::unwrap_or_clone).map_err(store_error)
     }
 
     /// Sends a request to a member.

@@ -59,7 +59,7 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
     };
     let mut ctl = config.ctl.clone();
     ctl.insecure |= insecure;
-    let (budget, loop_wait) = (seconds("retry_timeout"), seconds("loop_wait"));
+    let (time_limit, loop_wait) = (seconds("retry_timeout"), seconds("loop_wait"));
     let config = Rc::new(config);
     let (of_groups, of_nodes) = (Rc::clone(&config), Rc::clone(&config));
     Setup {
@@ -70,13 +70,13 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
         scope: config.tree.get("scope").filter(|v| !v.is_null()).map(scope_text),
         name: config.tree.get("name").filter(|v| !v.is_null()).map(scope_text),
         ctl,
-        budget,
+        time_limit,
         loop_wait,
         open: Box::new(move |scope, group| {
             let opened = dcs::connect_for_ctl(store(&config)?, &config.namespace, scope, group, Clock::system());
             opened.map_err(|e| CtlError::message(e.to_string()))
         }),
-        groups: read_groups(of_groups, budget),
+        groups: read_groups(of_groups, time_limit),
         nodes: Box::new(move || match store(&of_nodes)? {
             raft if raft.name() == "raft" => {
                 Nodes::new(&RaftSettings::of(raft), &Clock::system()).map_err(|e| CtlError::message(e.to_string()))
@@ -110,7 +110,7 @@ pub fn extent(cli: &Cli, configured: Option<u32>) -> Extent {
 }
 
 /// Caches the DCS connection per cluster, because `--watch` repeats the read.
-fn read_groups(config: Rc<CtlConfig>, budget: Duration) -> ReadGroups {
+fn read_groups(config: Rc<CtlConfig>, time_limit: Duration) -> ReadGroups {
     let connect = move |scope: &str| {
         let opened = dcs::connect_to_groups(store(&config)?, &config.namespace, scope, &Clock::system());
         opened.map(Rc::new).map_err(|e| CtlError::message(e.to_string()))
@@ -122,7 +122,7 @@ fn read_groups(config: Rc<CtlConfig>, budget: Duration) -> ReadGroups {
         if let Ok(groups) = &groups {
             opened.borrow_mut().insert(scope.to_owned(), Rc::clone(groups));
         }
-        Box::pin(async move { groups?.load(budget).await.map_err(store_error) })
+        Box::pin(async move { groups?.load(time_limit).await.map_err(store_error) })
     })
 }
 

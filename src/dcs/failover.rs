@@ -3,7 +3,7 @@
 use crate::types::Mono;
 use std::time::Duration;
 
-/// The minimum timeout of an attempt, as long as the budget allows it.
+/// The minimum timeout of an attempt, as long as the timeout allows it.
 const MIN_TRY: Duration = Duration::from_secs(1);
 /// No attempt is started with less time left than this.
 const TOO_LITTLE: Duration = Duration::from_millis(5);
@@ -16,8 +16,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 pub enum Retries {
     /// Try every endpoint once (two or three times if there are few), then give up.
     OneRound,
-    /// Repeat rounds until the budget is spent.
-    Budget,
+    /// Repeat rounds until the timeout is spent.
+    UntilTimeout,
 }
 
 /// Whether a request that got no response may have changed something.
@@ -48,10 +48,10 @@ pub struct Attempts {
 
 impl Attempts {
     #[must_use]
-    pub fn new(now: Mono, budget: Duration, endpoints: usize, retries: Retries) -> Self {
+    pub fn new(now: Mono, time_limit: Duration, endpoints: usize, retries: Retries) -> Self {
         let endpoints = endpoints.max(1);
-        let left_in_round = tries_in_round(endpoints, budget);
-        Self { deadline: now + budget, endpoints, retries, left_in_round, pause: MIN_PAUSE }
+        let left_in_round = tries_in_round(endpoints, time_limit);
+        Self { deadline: now + time_limit, endpoints, retries, left_in_round, pause: MIN_PAUSE }
     }
 
     /// Returns the next step. Call it at the start, and after each failed attempt or pause.
@@ -87,9 +87,9 @@ impl Attempts {
 
 /// A round tries a single endpoint three times, two endpoints twice each, and more endpoints once each. It has fewer
 /// attempts if they would otherwise be too short.
-fn tries_in_round(endpoints: usize, budget: Duration) -> usize {
+fn tries_in_round(endpoints: usize, time_limit: Duration) -> usize {
     let per_endpoint = 4 - endpoints.min(3);
-    let affordable = usize::try_from(budget.as_millis() / MIN_TRY.as_millis()).unwrap_or(usize::MAX);
+    let affordable = usize::try_from(time_limit.as_millis() / MIN_TRY.as_millis()).unwrap_or(usize::MAX);
     (per_endpoint * endpoints).min(affordable).max(1)
 }
 
@@ -230,9 +230,9 @@ mod tests {
     }
 
     /// The steps of an operation whose attempts all time out (`mute`) or all fail immediately.
-    fn course(budget: f64, endpoints: usize, retries: Retries, mute: bool) -> Vec<Next> {
+    fn course(time_limit: f64, endpoints: usize, retries: Retries, mute: bool) -> Vec<Next> {
         let mut now = Mono(seconds(100.0));
-        let mut attempts = Attempts::new(now, seconds(budget), endpoints, retries);
+        let mut attempts = Attempts::new(now, seconds(time_limit), endpoints, retries);
         let mut course = Vec::new();
         loop {
             let next = attempts.next(now);
@@ -248,9 +248,9 @@ mod tests {
     }
 
     #[test]
-    fn silent_endpoints_share_the_budget() {
-        let tries = |budget, endpoints| {
-            let all = course(budget, endpoints, Retries::OneRound, true);
+    fn silent_endpoints_share_the_timeout() {
+        let tries = |time_limit, endpoints| {
+            let all = course(time_limit, endpoints, Retries::OneRound, true);
             all.iter()
                 .filter_map(|n| if let Next::Try(t) = n { Some(t.as_secs_f64()) } else { None })
                 .collect::<Vec<_>>()
@@ -258,7 +258,7 @@ mod tests {
         assert_eq!(tries(10.0, 5), [2.0; 5]);
         assert_eq!(tries(10.0, 2), [2.5; 4]);
         assert_eq!(tries(9.0, 1), [3.0; 3]);
-        // The budget is too short for all endpoints: the first ones get a second each.
+        // The timeout is too short for all endpoints: the first ones get a second each.
         assert_eq!(tries(3.0, 5), [1.0; 3]);
         assert_eq!(tries(2.0, 1), [1.0; 2]);
         assert_eq!(tries(0.5, 3), [0.5]);
@@ -268,16 +268,16 @@ mod tests {
     #[test]
     fn the_budget_is_never_overrun() {
         for endpoints in 1..7 {
-            for budget in [0.2, 1.0, 3.0, 7.7, 10.0] {
-                for retries in [Retries::OneRound, Retries::Budget] {
-                    let total: Duration = course(budget, endpoints, retries, true)
+            for time_limit in [0.2, 1.0, 3.0, 7.7, 10.0] {
+                for retries in [Retries::OneRound, Retries::UntilTimeout] {
+                    let total: Duration = course(time_limit, endpoints, retries, true)
                         .iter()
                         .map(|n| match n {
                             Next::Try(t) | Next::Pause(t) => *t,
                             Next::GiveUp => Duration::ZERO,
                         })
                         .sum();
-                    assert!(total <= seconds(budget), "{endpoints} {budget} {total:?}");
+                    assert!(total <= seconds(time_limit), "{endpoints} {time_limit} {total:?}");
                 }
             }
         }
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn dead_endpoints_are_asked_again_with_growing_pauses() {
-        let all = course(3.0, 2, Retries::Budget, false);
+        let all = course(3.0, 2, Retries::UntilTimeout, false);
         let pauses: Vec<f64> =
             all.iter().filter_map(|n| if let Next::Pause(t) = n { Some(t.as_secs_f64()) } else { None }).collect();
         assert_eq!(pauses[..4], [0.1, 0.2, 0.4, 0.8]);

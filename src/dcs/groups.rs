@@ -22,8 +22,8 @@ impl AllGroups {
     ///
     /// # Errors
     /// As [`super::Dcs::load`].
-    pub async fn load(&self, budget: Duration) -> Result<Groups, DcsError> {
-        let entries = self.store.read_groups(budget).await?;
+    pub async fn load(&self, time_limit: Duration) -> Result<Groups, DcsError> {
+        let entries = self.store.read_groups(time_limit).await?;
         let raw = entries.iter().map(|entry| RawKey { own_session: false, ..entry.raw() });
         Ok(groups_from_keys(&self.keys, raw))
     }

@@ -90,103 +90,103 @@ impl Drop for Stopwatch<'_> {
 
 #[async_trait]
 impl Dcs for Measured {
-    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        self.time("load", self.inner.load(budget)).await
+    async fn load(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        self.time("load", self.inner.load(time_limit)).await
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        self.time("load", self.inner.load_now(budget)).await
+    async fn load_now(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        self.time("load", self.inner.load_now(time_limit)).await
     }
 
-    async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError> {
-        self.time("touch_member", self.inner.touch_member(data, budget)).await
+    async fn touch_member(&self, data: &MemberData, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("touch_member", self.inner.touch_member(data, time_limit)).await
     }
 
-    async fn acquire_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        self.time("acquire_leader", self.inner.acquire_leader(budget)).await
+    async fn acquire_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.time("acquire_leader", self.inner.acquire_leader(time_limit)).await
     }
 
-    async fn renew_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        self.time("renew_leader", self.inner.renew_leader(budget)).await
+    async fn renew_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.time("renew_leader", self.inner.renew_leader(time_limit)).await
     }
 
-    async fn release_leader(&self, budget: Duration) -> Result<(), DcsError> {
-        self.time("release_leader", self.inner.release_leader(budget)).await
+    async fn release_leader(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("release_leader", self.inner.release_leader(time_limit)).await
     }
 
-    async fn release_leader_at(&self, version: Revision, budget: Duration) -> Result<(), DcsError> {
-        self.time("release_leader", self.inner.release_leader_at(version, budget)).await
+    async fn release_leader_at(&self, version: Revision, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("release_leader", self.inner.release_leader_at(version, time_limit)).await
     }
 
     async fn initialize(
         &self,
         system_id: Option<SystemId>,
         create_only: bool,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
-        self.time("write_initialize", self.inner.initialize(system_id, create_only, budget)).await
+        self.time("write_initialize", self.inner.initialize(system_id, create_only, time_limit)).await
     }
 
-    async fn cancel_initialize(&self, budget: Duration) -> Result<(), DcsError> {
-        self.time("delete_initialize", self.inner.cancel_initialize(budget)).await
+    async fn cancel_initialize(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("delete_initialize", self.inner.cancel_initialize(time_limit)).await
     }
 
     async fn write_config(
         &self,
         data: &Map<String, Value>,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
-        self.time("write_config", self.inner.write_config(data, expect, budget)).await
+        self.time("write_config", self.inner.write_config(data, expect, time_limit)).await
     }
 
     async fn write_failover(
         &self,
         request: &FailoverRequest,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
-        self.time("write_failover", self.inner.write_failover(request, expect, budget)).await
+        self.time("write_failover", self.inner.write_failover(request, expect, time_limit)).await
     }
 
-    async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError> {
-        self.time("write_status", self.inner.write_status(status, budget)).await
+    async fn write_status(&self, status: &Status, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("write_status", self.inner.write_status(status, time_limit)).await
     }
 
-    async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError> {
-        self.time("write_history", self.inner.write_history(history, budget)).await
+    async fn write_history(&self, history: &History, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("write_history", self.inner.write_history(history, time_limit)).await
     }
 
-    async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
-        self.time("write_sync", self.inner.write_sync(state, budget)).await
+    async fn write_sync(&self, state: &SyncState, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.time("write_sync", self.inner.write_sync(state, time_limit)).await
     }
 
-    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
-        self.time("write_membership", self.inner.write_membership(membership, budget)).await
+    async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.time("write_membership", self.inner.write_membership(membership, time_limit)).await
     }
 
-    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
-        self.time("write_backup", self.inner.write_backup(backup, budget)).await
+    async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.time("write_backup", self.inner.write_backup(backup, time_limit)).await
     }
 
-    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
-        self.time("write_operation", self.inner.write_operation(operation, budget)).await
+    async fn write_operation(&self, operation: &Operation, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.time("write_operation", self.inner.write_operation(operation, time_limit)).await
     }
 
-    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
-        self.time("write_timeline", self.inner.write_timeline(state, budget)).await
+    async fn write_timeline(&self, state: &TimelineState, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.time("write_timeline", self.inner.write_timeline(state, time_limit)).await
     }
 
-    async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {
-        self.time("delete_sync", self.inner.delete_sync(expect, budget)).await
+    async fn delete_sync(&self, expect: Revision, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("delete_sync", self.inner.delete_sync(expect, time_limit)).await
     }
 
-    async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError> {
-        self.time("write_failsafe", self.inner.write_failsafe(map, budget)).await
+    async fn write_failsafe(&self, map: &Map<String, Value>, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("write_failsafe", self.inner.write_failsafe(map, time_limit)).await
     }
 
-    async fn delete_cluster(&self, budget: Duration) -> Result<(), DcsError> {
-        self.time("delete_cluster", self.inner.delete_cluster(budget)).await
+    async fn delete_cluster(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.time("delete_cluster", self.inner.delete_cluster(time_limit)).await
     }
 
     fn set_ttl(&self, ttl: Duration) {
@@ -209,24 +209,24 @@ impl Dcs for Measured {
         self.inner.lost().await;
     }
 
-    async fn close(&self, budget: Duration) {
-        self.inner.close(budget).await;
+    async fn close(&self, time_limit: Duration) {
+        self.inner.close(time_limit).await;
     }
 
     fn last_seen(&self) -> Option<Wall> {
         self.inner.last_seen()
     }
 
-    async fn check_write(&self, budget: Duration) -> Option<Result<(), DcsError>> {
-        self.inner.check_write(budget).await
+    async fn check_write(&self, time_limit: Duration) -> Option<Result<(), DcsError>> {
+        self.inner.check_write(time_limit).await
     }
 
-    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
-        self.inner.server_clusters(budget).await
+    async fn server_clusters(&self, time_limit: Duration) -> ServerClusters {
+        self.inner.server_clusters(time_limit).await
     }
 
-    async fn server(&self, budget: Duration) -> Option<StoreServer> {
-        self.inner.server(budget).await
+    async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
+        self.inner.server(time_limit).await
     }
 
     fn report(&self, event: &StoreEvent) {

@@ -43,7 +43,7 @@ pub enum DcsError {
     /// The DCS was not reached or reported that it is unavailable. The request was certainly not applied.
     #[error("{0}")]
     Unreachable(String),
-    /// There was no conclusive response within the budget. The request may have been applied.
+    /// There was no conclusive response within the timeout. The request may have been applied.
     #[error("{0}")]
     Unknown(String),
     /// A condition failed: another client wrote first or holds the lock.
@@ -92,53 +92,53 @@ pub struct FailoverRequest {
     pub scheduled_at: Option<String>,
 }
 
-/// One cluster's keys in the DCS, and this member's session. Every operation returns within its `budget`.
+/// One cluster's keys in the DCS, and this member's session. Every operation returns within its `time_limit`.
 ///
 /// An instance serves one member, or `patronictl`, which has no session and calls no operation that needs one.
 /// Operations may run concurrently. Writes are limited to the keys of [`crate::cluster::Keys`].
 #[async_trait]
 pub trait Dcs: Send + Sync {
     /// Reads all keys of the cluster at once.
-    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError>;
+    async fn load(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError>;
 
     /// Like [`Dcs::load`], but the result is at least as recent as this call. `load` may use a cache that a watch
     /// maintains.
-    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError>;
+    async fn load_now(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError>;
 
     /// Writes the member key, bound to the session. Skipped when neither value nor session changed.
-    async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError>;
+    async fn touch_member(&self, data: &MemberData, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Creates the leader key, bound to the session, only if it does not exist.
-    async fn acquire_leader(&self, budget: Duration) -> Result<Lease, DcsError>;
+    async fn acquire_leader(&self, time_limit: Duration) -> Result<Lease, DcsError>;
 
     /// Renews the session and ensures that the leader key has our name and is bound to the session. Rebinds the key if
     /// it has our name under another session, and creates it if it is missing. `Conflict` if another member holds it.
-    async fn renew_leader(&self, budget: Duration) -> Result<Lease, DcsError>;
+    async fn renew_leader(&self, time_limit: Duration) -> Result<Lease, DcsError>;
 
     /// Deletes the leader key if its value is our name.
-    async fn release_leader(&self, budget: Duration) -> Result<(), DcsError>;
+    async fn release_leader(&self, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Deletes this version of the leader key if its value is our name, on behalf of a member whose agent has exited.
     /// `Conflict` if the key has another version, which means that there is a leader.
-    async fn release_leader_at(&self, version: Revision, budget: Duration) -> Result<(), DcsError>;
+    async fn release_leader_at(&self, version: Revision, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Writes `initialize`, with an empty value for `None`. With `create_only`, `Conflict` if it exists.
     async fn initialize(
         &self,
         system_id: Option<SystemId>,
         create_only: bool,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError>;
 
     /// Deletes the `initialize` key.
-    async fn cancel_initialize(&self, budget: Duration) -> Result<(), DcsError>;
+    async fn cancel_initialize(&self, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Writes `config`. With `expect`, only if it has that version.
     async fn write_config(
         &self,
         data: &Map<String, Value>,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError>;
 
     /// Writes `failover`. With `expect`, only if it has that version.
@@ -146,37 +146,37 @@ pub trait Dcs: Send + Sync {
         &self,
         request: &FailoverRequest,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError>;
 
     /// Writes `status` if it changed. Fields that are `None` keep their last known value; empty fields are removed.
-    async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError>;
+    async fn write_status(&self, status: &Status, time_limit: Duration) -> Result<(), DcsError>;
 
-    async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError>;
+    async fn write_history(&self, history: &History, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Writes `sync` if it has the version in `state` (`None`: if it is absent). Returns the new version.
-    async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError>;
+    async fn write_sync(&self, state: &SyncState, time_limit: Duration) -> Result<Revision, DcsError>;
 
     /// Writes `timeline` if it has the version in `state` (`None`: if it is absent). Returns the new version.
-    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError>;
+    async fn write_timeline(&self, state: &TimelineState, time_limit: Duration) -> Result<Revision, DcsError>;
 
     /// Writes `operation` if it has the version in `operation` (`None`: if it is absent). Returns the new version.
-    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError>;
+    async fn write_operation(&self, operation: &Operation, time_limit: Duration) -> Result<Revision, DcsError>;
 
     /// Writes `backup` if it has the version in `backup` (`None`: if it is absent). Returns the new version.
-    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError>;
+    async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError>;
 
     /// Writes `membership` if it has the version in `membership` (`None`: if it is absent). Returns the new version.
-    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError>;
+    async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError>;
 
     /// Deletes `sync` if it has this version.
-    async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError>;
+    async fn delete_sync(&self, expect: Revision, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Writes `failsafe` if it changed.
-    async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError>;
+    async fn write_failsafe(&self, map: &Map<String, Value>, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Deletes every key of the cluster (`patronictl remove`).
-    async fn delete_cluster(&self, budget: Duration) -> Result<(), DcsError>;
+    async fn delete_cluster(&self, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Sets the TTL after a configuration change. It takes effect with the next renewal.
     fn set_ttl(&self, ttl: Duration);
@@ -200,23 +200,23 @@ pub trait Dcs: Send + Sync {
 
     /// Ends the session, which removes the member key and the lease. Release the leader key first: if it is still bound
     /// to the session (a shutdown in maintenance mode), the session is left to expire.
-    async fn close(&self, budget: Duration);
+    async fn close(&self, time_limit: Duration);
 
     /// The wall-clock time of the last successful [`Dcs::load`] (`dcs_last_seen`).
     fn last_seen(&self) -> Option<Wall>;
 
     /// Tests that the DCS accepts a write, with a key that no member reads. `None`: this client cannot test it.
-    async fn check_write(&self, _budget: Duration) -> Option<Result<(), DcsError>> {
+    async fn check_write(&self, _time_limit: Duration) -> Option<Result<(), DcsError>> {
         None
     }
 
     /// `None` for the embedded store, and if the server does not report its version.
-    async fn server(&self, _budget: Duration) -> Option<StoreServer> {
+    async fn server(&self, _time_limit: Duration) -> Option<StoreServer> {
         None
     }
 
     /// Queries all configured servers. Empty if the DCS has no cluster IDs.
-    async fn server_clusters(&self, _budget: Duration) -> ServerClusters {
+    async fn server_clusters(&self, _time_limit: Duration) -> ServerClusters {
         ServerClusters::default()
     }
 
@@ -344,7 +344,7 @@ impl<'a> Scope<'a> {
 
     /// For a client that never requests a lease.
     fn for_reading(namespace: &'a str, scope: &'a str, group: Option<u32>) -> Self {
-        Self { namespace, scope, group, ttl: crate::config::Global::default().ttl, joined_data_dir: None }
+        Self { namespace, scope, group, ttl: crate::config::DynamicConfig::default().ttl, joined_data_dir: None }
     }
 
     fn keys(&self) -> Keys {
@@ -375,11 +375,11 @@ fn connect_store(
     }
 }
 
-/// Returns a function that gives the remainder of a budget that starts now.
-fn countdown(clock: &Clock, budget: Duration) -> impl Fn() -> Duration + Send + Sync + use<> {
+/// Returns a function that gives the remainder of a timeout that starts now.
+fn countdown(clock: &Clock, time_limit: Duration) -> impl Fn() -> Duration + Send + Sync + use<> {
     let clock = clock.clone();
     let started = clock.mono();
-    move || budget.saturating_sub(clock.mono().since(started))
+    move || time_limit.saturating_sub(clock.mono().since(started))
 }
 
 /// Locks a mutex and ignores poisoning. Only for data that a panic cannot leave half updated.

@@ -46,7 +46,7 @@ const WRONG_OPTIONS: u8 = 2;
 /// Refresh interval.
 const PERIOD: Duration = Duration::from_millis(500);
 /// Timeout of each DCS read.
-const STORE_BUDGET: Duration = Duration::from_secs(2);
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the demo until it is stopped, and returns the exit code.
 #[must_use]
@@ -122,7 +122,7 @@ async fn show(
         for news in members.check()? {
             screen.say(&news)?;
         }
-        let cluster: Option<Cluster> = store.load(STORE_BUDGET).await.ok().map(std::sync::Arc::unwrap_or_clone);
+        let cluster: Option<Cluster> = store.load(STORE_TIMEOUT).await.ok().map(std::sync::Arc::unwrap_or_clone);
         let view = cluster.as_ref().map(ClusterView::of);
         let postmasters: Vec<_> = plan.members.iter().map(|member| scene::postmaster(&member.data_dir)).collect();
         let agents = members.agents();

@@ -66,7 +66,7 @@ pub(super) fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
     let mut report = ClusterReport {
         sites: Vec::new(),
         cluster: &cluster,
-        global: Global::default(),
+        global: DynamicConfig::default(),
         complaints: Vec::new(),
         members: cluster
             .members
@@ -192,7 +192,7 @@ fn absent(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
             expected: None,
             succession: w.succession.clone(),
             sites: Vec::new(),
-            global: Global::default(),
+            global: DynamicConfig::default(),
             complaints: Vec::new(),
             store: Duration::ZERO,
             dcs: DcsReport::default(),
@@ -276,7 +276,7 @@ fn the_succession_is_examined() {
                 expected: None,
                 succession: w.succession.clone(),
                 sites: Vec::new(),
-                global: Global::default(),
+                global: DynamicConfig::default(),
                 complaints: Vec::new(),
                 store: Duration::ZERO,
                 dcs: DcsReport::default(),
@@ -395,7 +395,7 @@ fn short_leases_are_checked_against_members_and_store() {
         let found = sick(|w| {
             slow(w);
             let dynamic = serde_json::json!({"short_leases": true, "ttl": ttl});
-            w.global = crate::config::Global::of_dynamic(dynamic.as_object().unwrap()).0;
+            w.global = crate::config::DynamicConfig::of_dynamic(dynamic.as_object().unwrap()).0;
         });
         let has = |text: &str| found.iter().any(|line| line.contains(text));
         assert!(has("WARNING ttl a: the member does not support short_leases, so ttl is 20"), "{found:?}");

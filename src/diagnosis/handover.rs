@@ -4,7 +4,7 @@
 
 use super::succession::reason;
 use crate::cluster::{Cluster, Member, Modes, PeerStatus};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::ha::election::{Choice, Election, ElectionResult, Obstacle, Occasion, Request, WaitReason, elect};
 use indexmap::IndexMap;
 use serde_json::Map;
@@ -58,7 +58,7 @@ pub fn successors(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_
 /// The election that would follow the request.
 #[must_use]
 pub fn election(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> ElectionResult {
-    let (global, _) = &Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
+    let (global, _) = &DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
     let occasion = match cluster.is_unlocked() {
         true => Occasion::Vacancy { former_leader: None, elapsed: Duration::ZERO },
         false => Occasion::Handover { reached: None },

@@ -1,7 +1,7 @@
 //! One pass through the rules: its inputs, the commands it issues, and its results.
 //!
 //! The n-th command of a pass gets its outcome from the n-th entry of [`View::done`]. A command without an outcome ends
-//! the pass with [`Stop::Need`]. The next pass reaches the same command and finds the outcome.
+//! the pass with [`EarlyExit::Need`]. The next pass reaches the same command and finds the outcome.
 
 use super::call::{self, Batch, Failure};
 use super::facts::Facts;
@@ -9,8 +9,8 @@ use super::failsafe::with_caller;
 use super::invariant::{self, Violation};
 use super::memory::StopEvent;
 use super::{
-    Answer, AnswerKind, Cause, Command, Event, Exit, Finish, Job, JobId, JobPhase, Level, LogLine, MAX_ROUNDS, Memory,
-    Outcome, RequestId, Round, Rule, View, sentence::sentence,
+    Answer, AnswerKind, Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, JobPhase, Level, LogLine,
+    MAX_ROUNDS, Memory, Outcome, RequestId, Round, View, sentence::sentence,
 };
 use crate::cluster::{CallbackEvent, Cluster, NodeStatus, PeerStatus, Role, WantedSlot};
 use crate::types::{Lsn, Mono};
@@ -19,13 +19,13 @@ use std::time::Duration;
 
 /// Why a pass ends early.
 #[derive(Debug, PartialEq)]
-pub(super) enum Stop {
+pub(super) enum EarlyExit {
     /// The outcomes of these commands are needed.
     Need(Vec<Command>),
     /// The DCS neither confirmed nor refused a command on the leader lock.
     Silent,
     /// This rule ends the cycle.
-    End(Box<Rule>),
+    End(Box<Decision>),
     /// The recorded outcomes do not match the commands.
     Bug(String),
     /// A job would violate an invariant.
@@ -33,10 +33,10 @@ pub(super) enum Stop {
 }
 
 /// The rule that ends the cycle, or why there is none yet.
-pub(super) type Step = Result<Rule, Stop>;
+pub(super) type Step = Result<Decision, EarlyExit>;
 
 /// The rule that ends the cycle. `None`: continue with the next stage.
-pub(super) type Maybe = Result<Option<Rule>, Stop>;
+pub(super) type StageResult = Result<Option<Decision>, EarlyExit>;
 
 /// Proof that the leader lock was acquired or renewed in this cycle. A promotion requires it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub(super) struct Cycle<'a> {
     pub refused: Option<Violation>,
     log: Vec<LogLine>,
     events: Vec<Event>,
-    tail: Vec<Command>,
+    deferred: Vec<Command>,
     answers: Vec<(RequestId, Answer)>,
     asked: usize,
     rounds: usize,
@@ -110,7 +110,7 @@ impl<'a> Cycle<'a> {
             refused: None,
             log: Vec::new(),
             events: Vec::new(),
-            tail: Vec::new(),
+            deferred: Vec::new(),
             answers: Vec::new(),
             asked: 0,
             rounds: 0,
@@ -154,23 +154,23 @@ impl<'a> Cycle<'a> {
     // --- commands ---
 
     /// Issues the calls of a batch in parallel, and returns their results.
-    pub fn ask<B: Batch>(&mut self, batch: B) -> Result<B::Results, Stop> {
+    pub fn ask<B: Batch>(&mut self, batch: B) -> Result<B::Results, EarlyExit> {
         let first = self.asked;
         self.require_outcomes(&batch.commands())?;
         Ok(batch.read(&mut self.view.done.iter().skip(first).map(|(_, outcome)| outcome)))
     }
 
-    fn require_outcomes(&mut self, commands: &[&Command]) -> Result<(), Stop> {
+    fn require_outcomes(&mut self, commands: &[&Command]) -> Result<(), EarlyExit> {
         for (at, command) in commands.iter().copied().enumerate() {
             match self.view.done.get(self.asked + at) {
                 Some((done, _)) if done == command => {}
                 Some((done, _)) => {
-                    return Err(Stop::Bug(format!("expected the outcome of {command:?}, found that of {done:?}")));
+                    return Err(EarlyExit::Bug(format!("expected the outcome of {command:?}, found that of {done:?}")));
                 }
                 None if self.rounds + 1 >= MAX_ROUNDS => {
-                    return Err(Stop::Bug(format!("the cycle exceeded {MAX_ROUNDS} rounds at {command:?}")));
+                    return Err(EarlyExit::Bug(format!("the cycle exceeded {MAX_ROUNDS} rounds at {command:?}")));
                 }
-                None => return Err(Stop::Need(commands.iter().skip(at).copied().cloned().collect())),
+                None => return Err(EarlyExit::Need(commands.iter().skip(at).copied().cloned().collect())),
             }
         }
         self.asked += commands.len();
@@ -184,7 +184,7 @@ impl<'a> Cycle<'a> {
     }
 
     /// Renews the leader lock. `None`: it is lost. If the DCS does not respond, the pass ends (see `rules::silent`).
-    pub fn renew(&mut self) -> Result<Option<Lease>, Stop> {
+    pub fn renew(&mut self) -> Result<Option<Lease>, EarlyExit> {
         // Without a lease in memory, the lock was acquired by an earlier agent process of this member.
         let continued = self.memory.lease_until.is_some();
         let outcome = self.ask(call::renew_leader())?;
@@ -196,7 +196,7 @@ impl<'a> Cycle<'a> {
     }
 
     /// Tries to acquire the leader lock. `None`: another member holds it. If the DCS does not respond, the pass ends.
-    pub fn acquire(&mut self) -> Result<Option<Lease>, Stop> {
+    pub fn acquire(&mut self) -> Result<Option<Lease>, EarlyExit> {
         let outcome = self.ask(call::acquire_leader())?;
         let lease = self.leased(&outcome)?;
         if lease.is_some() {
@@ -213,7 +213,7 @@ impl<'a> Cycle<'a> {
         self.memory.slots.retained = kept.map(|slot| (slot.clone(), now)).collect();
     }
 
-    fn leased(&mut self, outcome: &Result<Outcome, Failure>) -> Result<Option<Lease>, Stop> {
+    fn leased(&mut self, outcome: &Result<Outcome, Failure>) -> Result<Option<Lease>, EarlyExit> {
         self.is_lock_attended = true;
         let consent = self.memory.failsafe.until.map_or(Duration::ZERO, |until| until.since(self.view.now));
         match outcome {
@@ -226,14 +226,14 @@ impl<'a> Cycle<'a> {
             Ok(Outcome::Cluster(_)) if !consent.is_zero() => {
                 self.forget_lock();
                 self.wake_within(Duration::ZERO);
-                Err(Stop::End(Box::new(Rule::LeaseOutlastsStore(consent.as_secs()))))
+                Err(EarlyExit::End(Box::new(Decision::LeaseOutlastsStore(consent.as_secs()))))
             }
             Err(Failure::Conflict) | Ok(Outcome::Cluster(_)) => {
                 self.forget_lease();
                 Ok(None)
             }
             // No other failure proves that another member holds the lock.
-            _ => Err(Stop::Silent),
+            _ => Err(EarlyExit::Silent),
         }
     }
 
@@ -257,7 +257,7 @@ impl<'a> Cycle<'a> {
     }
 
     /// Releases the leader lock. If the DCS does not confirm that, the lock is no longer renewed and expires.
-    pub fn release(&mut self, optime: Option<Lsn>) -> Result<(), Stop> {
+    pub fn release(&mut self, optime: Option<Lsn>) -> Result<(), EarlyExit> {
         let outcome = self.ask(call::release_leader(optime))?;
         self.is_lock_attended = true;
         self.forget_lease();
@@ -269,7 +269,7 @@ impl<'a> Cycle<'a> {
     }
 
     /// Reads the DCS again. On failure the previous state is kept.
-    pub fn reload(&mut self) -> Result<(), Stop> {
+    pub fn reload(&mut self) -> Result<(), EarlyExit> {
         if let Ok(cluster) = self.ask(call::reload_cluster())? {
             self.cluster = with_caller(self.view, cluster);
             let is_leader = self.facts.is_leader;
@@ -280,12 +280,12 @@ impl<'a> Cycle<'a> {
     }
 
     /// Starts a job that the log calls `action`. The inner `Err` means that it could not be started.
-    pub fn start(&mut self, action: &str, job: Job) -> Result<Result<JobId, Rule>, Stop> {
+    pub fn start(&mut self, action: &str, job: Job) -> Result<Result<JobId, Decision>, EarlyExit> {
         // A later pass only repeats the path to a job that has been started.
         if self.asked == self.view.done.len()
             && let Some(violation) = invariant::forbids(self.view, &job)
         {
-            return Err(Stop::Refused(violation));
+            return Err(EarlyExit::Refused(violation));
         }
         let stops = job.kind().stops_on_its_way();
         match self.ask(call::start_job(job))? {
@@ -298,16 +298,16 @@ impl<'a> Cycle<'a> {
                 }
                 Ok(Ok(id))
             }
-            Err(Failure::Conflict) => Ok(Err(Rule::JobRefused(action.to_owned(), self.action()))),
+            Err(Failure::Conflict) => Ok(Err(Decision::JobRefused(action.to_owned(), self.action()))),
             Err(failure) => {
                 self.log(Level::Error, format!("failed to start {action}: {failure}"));
-                Ok(Err(Rule::JobRefused(action.to_owned(), self.action())))
+                Ok(Err(Decision::JobRefused(action.to_owned(), self.action())))
             }
         }
     }
 
     /// Like [`Self::start`], for a job that stops or restarts the server without a demotion.
-    pub fn stop_for(&mut self, cause: Cause, action: &str, job: Job) -> Result<Result<JobId, Rule>, Stop> {
+    pub fn stop_for(&mut self, cause: Cause, action: &str, job: Job) -> Result<Result<JobId, Decision>, EarlyExit> {
         let started = self.start(action, job)?;
         if started.is_ok() {
             self.emit(Event::Stopping(cause));
@@ -333,19 +333,19 @@ impl<'a> Cycle<'a> {
     // --- deferred commands ---
 
     /// Defers a command to the end of the cycle. Its outcome is only logged.
-    pub fn tail(&mut self, command: Command) {
-        self.tail.push(command);
+    pub fn defer(&mut self, command: Command) {
+        self.deferred.push(command);
     }
 
     /// Whether a matching command has been deferred.
     pub fn will(&self, which: impl Fn(&Command) -> bool) -> bool {
-        self.tail.iter().any(which)
+        self.deferred.iter().any(which)
     }
 
     pub fn set_role(&mut self, role: Role) {
         if self.role != role {
             self.role = role;
-            self.tail(Command::SetRole(role));
+            self.defer(Command::SetRole(role));
         }
     }
 
@@ -358,11 +358,11 @@ impl<'a> Cycle<'a> {
             self.memory.callbacks.joined = true;
         }
         let role = if role == Role::Promoted { Role::Primary } else { role };
-        self.tail(Command::Callback { event, role });
+        self.defer(Command::Callback { event, role });
     }
 
     /// Activates the watchdog if one is configured. `false`: it is required and cannot be activated.
-    pub fn activate_watchdog(&mut self) -> Result<bool, Stop> {
+    pub fn activate_watchdog(&mut self) -> Result<bool, EarlyExit> {
         let watchdog = self.view.watchdog;
         if watchdog.active || !watchdog.wanted {
             return Ok(true);
@@ -374,7 +374,7 @@ impl<'a> Cycle<'a> {
     /// Disables an active watchdog. Call this only when no primary is left to fence.
     pub fn disable_watchdog(&mut self) {
         if self.view.watchdog.active && !self.will(|command| *command == Command::WatchdogDisable) {
-            self.tail(Command::WatchdogDisable);
+            self.defer(Command::WatchdogDisable);
         }
     }
 
@@ -404,17 +404,17 @@ impl<'a> Cycle<'a> {
     }
 
     /// Ends the cycle. `member_key` is written last.
-    pub fn into_finish(mut self, rule: Rule, member_key: Option<Command>) -> Round {
-        self.tail.extend(member_key);
+    pub fn into_finish(mut self, rule: Decision, member_key: Option<Command>) -> Round {
+        self.deferred.extend(member_key);
         self.events.extend(Event::of_rule(&rule));
         let sentence = sentence(&rule, &self.view.me.name, self.facts.paused && self.exit.is_none());
-        Round::Done(Box::new(Finish {
+        Round::Done(Box::new(CycleResult {
             rule,
             sentence,
             log: self.log,
             events: self.events,
             memory: self.memory,
-            commands: self.tail,
+            commands: self.deferred,
             answers: self.answers,
             wake_in: self.wake_in,
             exit: self.exit,

@@ -1,6 +1,6 @@
 //! What the rules have decided, and why. The history, Kubernetes Events and incidents render these events.
 
-use super::Rule;
+use super::Decision;
 use super::election::ElectionResult;
 use crate::types::Lsn;
 use serde::{Deserialize, Serialize};
@@ -39,47 +39,47 @@ pub enum Event {
 
 impl Event {
     /// The event that a rule emits by ending the cycle.
-    pub(crate) fn of_rule(rule: &Rule) -> Option<Self> {
-        use Rule as R;
+    pub(crate) fn of_rule(rule: &Decision) -> Option<Self> {
+        use Decision as D;
         match rule {
-            R::Promoted | R::PromotedWithLock | R::AcquiredStandbyLock => Some(Self::Promoting),
-            R::BecameStandbyLeader => Some(Self::Promoting),
-            R::AcquiredLock | R::Initialized => Some(Self::Leading),
-            R::PromotionTimedOut | R::PromotionCancelled | R::LostLeaderBeforePromote => Some(Self::PromotionFailed),
-            R::NotPromotedWithoutWatchdog | R::NotPromotedDiskFull => Some(Self::PromotionFailed),
-            R::NotPromotedAfterFailures | R::LostLockNotPromoting => Some(Self::PromotionFailed),
-            R::ResignedWithoutProgress | R::ReleasedWithoutData(_) => Some(Self::Resigned),
-            R::LostLockPaused | R::ReleasedNotPrimary | R::ReleasedSystemIdMismatch => Some(Self::LockEndedInPause),
-            R::PausedReleasedNotRunning => Some(Self::LockEndedInPause),
-            R::StoreSilent | R::LeaseOutlastsStore(_) => Some(Self::DcsUnreachable),
-            R::FailsafeLeader => Some(Self::Failsafe),
-            R::StartingPrimary => Some(Self::RestartingPrimary),
-            R::StartingSecondary | R::StartingReadOnly | R::StartingStandbyLeader => Some(Self::Starting),
-            R::StartingBehindRemote | R::StartingAfterDemotion => Some(Self::Starting),
-            R::CrashRecovery | R::Rewinding(_) | R::ReinitializingDiverged => Some(Self::Repairing),
-            R::ReinitializingMissingWal => Some(Self::Repairing),
-            R::FailedStart | R::ReleasedAfterFailedStart | R::StartTimedOut => Some(Self::StartFailed),
-            R::StartTimedOutAlone | R::CrashRecoveryTimedOut | R::BootstrapFailed => Some(Self::StartFailed),
-            R::SystemIdMismatch(..) | R::InvalidSystemId | R::DataDirInaccessible(_) => Some(Self::StartFailed),
-            R::JobRefused(..) | R::NotAllowedFollowing | R::NotHealthiestFollowing => Some(Self::Blocked),
-            R::AwaitingMembers | R::RecoveryTargetPending(_) | R::Bug | R::ServerSilent => Some(Self::Blocked),
-            R::JoinAborted | R::WalStalled => Some(Self::Blocked),
+            D::Promoted | D::PromotedWithLock | D::AcquiredStandbyLock => Some(Self::Promoting),
+            D::BecameStandbyLeader => Some(Self::Promoting),
+            D::AcquiredLock | D::Initialized => Some(Self::Leading),
+            D::PromotionTimedOut | D::PromotionCancelled | D::LostLeaderBeforePromote => Some(Self::PromotionFailed),
+            D::NotPromotedWithoutWatchdog | D::NotPromotedDiskFull => Some(Self::PromotionFailed),
+            D::NotPromotedAfterFailures | D::LostLockNotPromoting => Some(Self::PromotionFailed),
+            D::ResignedWithoutProgress | D::ReleasedWithoutData(_) => Some(Self::Resigned),
+            D::LostLockPaused | D::ReleasedNotPrimary | D::ReleasedSystemIdMismatch => Some(Self::LockEndedInPause),
+            D::PausedReleasedNotRunning => Some(Self::LockEndedInPause),
+            D::StoreSilent | D::LeaseOutlastsStore(_) => Some(Self::DcsUnreachable),
+            D::FailsafeLeader => Some(Self::Failsafe),
+            D::StartingPrimary => Some(Self::RestartingPrimary),
+            D::StartingSecondary | D::StartingReadOnly | D::StartingStandbyLeader => Some(Self::Starting),
+            D::StartingBehindRemote | D::StartingAfterDemotion => Some(Self::Starting),
+            D::CrashRecovery | D::Rewinding(_) | D::ReinitializingDiverged => Some(Self::Repairing),
+            D::ReinitializingMissingWal => Some(Self::Repairing),
+            D::FailedStart | D::ReleasedAfterFailedStart | D::StartTimedOut => Some(Self::StartFailed),
+            D::StartTimedOutAlone | D::CrashRecoveryTimedOut | D::BootstrapFailed => Some(Self::StartFailed),
+            D::SystemIdMismatch(..) | D::InvalidSystemId | D::DataDirInaccessible(_) => Some(Self::StartFailed),
+            D::JobRefused(..) | D::NotAllowedFollowing | D::NotHealthiestFollowing => Some(Self::Blocked),
+            D::AwaitingMembers | D::RecoveryTargetPending(_) | D::Bug | D::ServerSilent => Some(Self::Blocked),
+            D::JoinAborted | D::WalStalled => Some(Self::Blocked),
             // These have emitted their event with its cause.
-            R::DemotedOffline | R::DemotedMute | R::DemotedWalStalled | R::DemotedDiskFull => None,
-            R::LostRaceDemoted | R::NotAllowedDemoted | R::NotHealthiestDemoted | R::DemotingCluster => None,
-            R::LostLockDemoted | R::DemotingFor(_) | R::DemotedWithoutWatchdog | R::DemotedWithoutLock => None,
-            R::DemotedInStandbyCluster | R::FailedOverAfterCrash | R::LostLeaderDuringJob(_) => None,
-            R::LostLeaderWhileStarting | R::RestartInitiated | R::Stopping => None,
+            D::DemotedOffline | D::DemotedMute | D::DemotedWalStalled | D::DemotedDiskFull => None,
+            D::LostRaceDemoted | D::NotAllowedDemoted | D::NotHealthiestDemoted | D::DemotingCluster => None,
+            D::LostLockDemoted | D::DemotingFor(_) | D::DemotedWithoutWatchdog | D::DemotedWithoutLock => None,
+            D::DemotedInStandbyCluster | D::FailedOverAfterCrash | D::LostLeaderDuringJob(_) => None,
+            D::LostLeaderWhileStarting | D::RestartInitiated | D::Stopping => None,
             // Steady states and intermediate steps.
-            R::PromotionUnfinished | R::LeaderDuringJob(_) | R::JobInProgress(_) | R::StillStarting(_) => None,
-            R::AwaitingNewLeader | R::Bootstrapping | R::InitializeLost | R::BootstrappingStandbyLeader => None,
-            R::Cloning(_) | R::CloningWithoutLeader | R::WaitingForLeader | R::WaitingForStandbyLeader => None,
-            R::WaitingForEndOfRecovery | R::PostBootstrap | R::PausedWithoutData | R::PausedNotRunning => None,
-            R::RewindPending(_) | R::CheckingPgRewind | R::RemovingData | R::RaceBackoff(_) => None,
-            R::LostRaceFollowing | R::Leader | R::StandbyLeader | R::WaitingForPromotion => None,
-            R::PromotionPostponed | R::AwaitingVotes | R::CatchingUp(_) | R::Replica(_) => None,
-            R::StandbyReplica(_) | R::KeepsOldStandbyLeader | R::PausedPrimaryWithoutLock => None,
-            R::PausedNoUpstream | R::CopyingSlots(_) | R::Operation(_) => None,
+            D::PromotionUnfinished | D::LeaderDuringJob(_) | D::JobInProgress(_) | D::StillStarting(_) => None,
+            D::AwaitingNewLeader | D::Bootstrapping | D::InitializeLost | D::BootstrappingStandbyLeader => None,
+            D::Cloning(_) | D::CloningWithoutLeader | D::WaitingForLeader | D::WaitingForStandbyLeader => None,
+            D::WaitingForEndOfRecovery | D::PostBootstrap | D::PausedWithoutData | D::PausedNotRunning => None,
+            D::RewindPending(_) | D::CheckingPgRewind | D::RemovingData | D::RaceBackoff(_) => None,
+            D::LostRaceFollowing | D::Leader | D::StandbyLeader | D::WaitingForPromotion => None,
+            D::PromotionPostponed | D::AwaitingVotes | D::CatchingUp(_) | D::Replica(_) => None,
+            D::StandbyReplica(_) | D::KeepsOldStandbyLeader | D::PausedPrimaryWithoutLock => None,
+            D::PausedNoUpstream | D::CopyingSlots(_) | D::Operation(_) => None,
         }
     }
 }

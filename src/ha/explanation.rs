@@ -1,7 +1,7 @@
 //! The response to GET /explain: what a member is doing and why, derived from its latest cycles.
 
 use super::plain::plain;
-use super::{Finish, Outcome, Rule, View};
+use super::{CycleResult, Decision, Outcome, View};
 use crate::types::{Mono, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -43,7 +43,7 @@ pub struct Past {
 
 impl Past {
     #[must_use]
-    pub fn new(at: Wall, rule: &Rule, sentence: String) -> Self {
+    pub fn new(at: Wall, rule: &Decision, sentence: String) -> Self {
         Self { at, rule: rule_name(rule), sentence: corrected(rule, sentence) }
     }
 }
@@ -52,7 +52,7 @@ impl Explanation {
     /// Explains a finished cycle. `history` has the earlier decisions, oldest first. `complete` says that it goes back
     /// to the first cycle of the process.
     #[must_use]
-    pub fn new(view: &View, finish: &Finish, history: Vec<Past>, complete: bool) -> Self {
+    pub fn new(view: &View, finish: &CycleResult, history: Vec<Past>, complete: bool) -> Self {
         let rule = rule_name(&finish.rule);
         let (doing, why) = plain(&finish.rule);
         let mut before = changes(history);
@@ -75,8 +75,12 @@ impl Explanation {
 }
 
 /// The log line, unless Patroni's wording reports something that has not happened.
-fn corrected(rule: &Rule, sentence: String) -> String {
-    if let Rule::RewindPending(leader) = rule { format!("waiting to run pg_rewind from {leader}") } else { sentence }
+fn corrected(rule: &Decision, sentence: String) -> String {
+    if let Decision::RewindPending(leader) = rule {
+        format!("waiting to run pg_rewind from {leader}")
+    } else {
+        sentence
+    }
 }
 
 /// The first of each run of equal rules.
@@ -91,12 +95,12 @@ fn changes(history: Vec<Past>) -> Vec<Past> {
 }
 
 /// The name of a rule without its values.
-fn rule_name(rule: &Rule) -> String {
+fn rule_name(rule: &Decision) -> String {
     format!("{rule:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 /// The inputs of the decision. Those that do not apply are omitted.
-fn facts(view: &View, finish: &Finish) -> Map<String, Value> {
+fn facts(view: &View, finish: &CycleResult) -> Map<String, Value> {
     let mut out = Map::new();
     let mut add = |key: &str, value: Value| drop(out.insert(key.to_owned(), value));
     if let Some(group) = view.me.citus_group {

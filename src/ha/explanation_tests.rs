@@ -4,8 +4,8 @@ use crate::ha::testing::view;
 use crate::ha::{Command, Memory, StoreFailure, decide};
 use crate::types::SystemId;
 
-fn finish(rule: Rule, sentence: &str) -> Finish {
-    Finish {
+fn finish(rule: Decision, sentence: &str) -> CycleResult {
+    CycleResult {
         rule,
         sentence: sentence.to_owned(),
         log: Vec::new(),
@@ -23,21 +23,22 @@ fn at(minute: u32) -> Wall {
     format!("2026-05-01T12:{minute:02}:00Z").parse().unwrap()
 }
 
-fn past(minute: u32, rule: Rule) -> Past {
+fn past(minute: u32, rule: Decision) -> Past {
     Past::new(at(minute), &rule, format!("at {minute}"))
 }
 
 #[test]
 fn since_is_the_first_cycle_of_the_present_rule() {
     let view = View { wall: at(9), ..view() };
-    let leader = || Rule::Replica("b".to_owned());
-    let history = vec![past(1, Rule::StartingSecondary), past(2, leader()), past(5, Rule::Replica("c".to_owned()))];
+    let leader = || Decision::Replica("b".to_owned());
+    let history =
+        vec![past(1, Decision::StartingSecondary), past(2, leader()), past(5, Decision::Replica("c".to_owned()))];
     let told = Explanation::new(&view, &finish(leader(), "no action"), history.clone(), false);
     assert_eq!((told.since, told.since_is_known, told.rule.as_str()), (at(2), true, "Replica"));
     assert_eq!(told.before, history[..1]);
     assert_eq!((told.doing.as_str(), told.why.as_str()), ("is following the leader", "b holds the leader lock"));
 
-    let told = Explanation::new(&view, &finish(Rule::Leader, ""), history, false);
+    let told = Explanation::new(&view, &finish(Decision::Leader, ""), history, false);
     assert_eq!((told.since, told.since_is_known, told.before.len()), (at(9), true, 2), "it has just begun");
     let forgotten = Explanation::new(&view, &finish(leader(), ""), vec![past(3, leader())], false);
     assert_eq!((forgotten.since, forgotten.since_is_known), (at(3), false));
@@ -51,7 +52,7 @@ fn facts_say_what_the_decision_rested_on() {
     view.global.pause = true;
     let peer = PeerStatus::unreachable("c");
     view.done.push((Command::PollPeers(Vec::new()), Outcome::Peers(vec![peer])));
-    let mut end = finish(Rule::Leader, "");
+    let mut end = finish(Decision::Leader, "");
     end.memory.lease_until = Some(view.now + std::time::Duration::from_secs(20));
     let told = facts(&view, &end);
     assert_eq!(told.get("lease_seconds"), Some(&json!(20.0)));
@@ -85,23 +86,23 @@ fn a_real_decision_can_be_explained_and_read_back() {
 fn rules_with_parts_have_a_reason_too() {
     let text = || "x".to_owned();
     for rule in [
-        Rule::LeaderDuringJob(text()),
-        Rule::JobInProgress(text()),
-        Rule::JobRefused(text(), text()),
-        Rule::LostLeaderDuringJob(text()),
-        Rule::StillStarting(7),
-        Rule::Cloning(text()),
-        Rule::DataDirInaccessible(text()),
-        Rule::SystemIdMismatch(SystemId(1), SystemId(2)),
-        Rule::Rewinding(text()),
-        Rule::RewindPending(text()),
-        Rule::CheckingPgRewind,
-        Rule::RaceBackoff(7),
-        Rule::DemotingFor(text()),
-        Rule::Replica(text()),
-        Rule::StandbyReplica(text()),
-        Rule::CopyingSlots(vec![text()]),
-        Rule::ReleasedWithoutData(true),
+        Decision::LeaderDuringJob(text()),
+        Decision::JobInProgress(text()),
+        Decision::JobRefused(text(), text()),
+        Decision::LostLeaderDuringJob(text()),
+        Decision::StillStarting(7),
+        Decision::Cloning(text()),
+        Decision::DataDirInaccessible(text()),
+        Decision::SystemIdMismatch(SystemId(1), SystemId(2)),
+        Decision::Rewinding(text()),
+        Decision::RewindPending(text()),
+        Decision::CheckingPgRewind,
+        Decision::RaceBackoff(7),
+        Decision::DemotingFor(text()),
+        Decision::Replica(text()),
+        Decision::StandbyReplica(text()),
+        Decision::CopyingSlots(vec![text()]),
+        Decision::ReleasedWithoutData(true),
     ] {
         let (doing, why) = plain(&rule);
         assert!(!doing.is_empty() && !why.is_empty() && !why.contains("()"), "{rule:?}: {doing}: {why}");
@@ -113,7 +114,7 @@ fn rules_with_parts_have_a_reason_too() {
 fn each_rule_without_parts_has_a_reason() {
     let variants = include_str!("rule.rs").lines().filter_map(|line| line.trim().strip_suffix(','));
     for name in variants.filter(|name| name.bytes().all(|b| b.is_ascii_alphabetic())) {
-        let rule: Rule = serde_json::from_value(json!(name)).unwrap();
+        let rule: Decision = serde_json::from_value(json!(name)).unwrap();
         let (doing, why) = plain(&rule);
         assert!(!doing.is_empty() && !why.is_empty(), "{name}");
     }

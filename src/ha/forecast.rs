@@ -2,7 +2,7 @@
 
 use super::election::{Choice, Election, Obstacle, Occasion, WaitReason, elect};
 use crate::cluster::{Cluster, PeerStatus};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::types::Lsn;
 use serde::{Deserialize, Serialize};
@@ -86,13 +86,18 @@ impl Succession {
 /// Runs the election without the leader. `position` is where the leader writes now. A member that is not in `peers` is
 /// unreachable.
 #[must_use]
-pub fn succession(cluster: &Cluster, global: &Global, position: Option<Lsn>, peers: &[PeerStatus]) -> Succession {
+pub fn succession(
+    cluster: &Cluster,
+    global: &DynamicConfig,
+    position: Option<Lsn>,
+    peers: &[PeerStatus],
+) -> Succession {
     let former_leader = cluster.leader_name().map(|name| name.as_str());
     let names = cluster.members.iter().map(|member| member.name.as_str()).filter(|name| Some(*name) != former_leader);
     let answer = |name| peers.iter().find(|peer| peer.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
     // A busy member delays the result by one `loop_wait` at most.
     let answers: Vec<PeerStatus> = names.map(|name| PeerStatus { is_busy: false, ..answer(name) }).collect();
-    let unpaused = Global { pause: false, ..global.clone() };
+    let unpaused = DynamicConfig { pause: false, ..global.clone() };
     let occasion = Occasion::Vacancy { former_leader, elapsed: Duration::ZERO };
     let election = Election { cluster, global: &unpaused, answers: &answers, request: None, occasion };
     let result = elect(&election);

@@ -30,8 +30,8 @@ fn cluster() -> Cluster {
     }
 }
 
-fn global() -> Global {
-    Global { maximum_lag_on_failover: 1000, ..Global::default() }
+fn global() -> DynamicConfig {
+    DynamicConfig { maximum_lag_on_failover: 1000, ..DynamicConfig::default() }
 }
 
 fn obstacles(succession: &Succession) -> Vec<Option<Obstacle>> {
@@ -68,7 +68,7 @@ fn priority_breaks_a_tie() {
 
 #[test]
 fn no_failover_when_paused_or_alone() {
-    let paused = Global { pause: true, ..global() };
+    let paused = DynamicConfig { pause: true, ..global() };
     let found = succession(&cluster(), &paused, None, &[peer("b", 5000)]);
     assert_eq!((found.standstill, found.next.as_deref()), (Some(Standstill::Paused), Some("b")));
     let mut alone = cluster();
@@ -84,7 +84,7 @@ fn in_synchronous_modes_the_sync_key_decides() {
         quorum,
         revision: Some(Revision(1)),
     };
-    let on = Global { synchronous_mode: SynchronousMode::On, ..global() };
+    let on = DynamicConfig { synchronous_mode: SynchronousMode::On, ..global() };
     let key = |state| Cluster { sync: state, ..cluster() };
     let peers = [peer("b", 4000), peer("c", 5000), peer("d", 5000)];
     let found = succession(&key(sync(&["b"], 0)), &on, None, &peers);
@@ -95,7 +95,7 @@ fn in_synchronous_modes_the_sync_key_decides() {
     let off = succession(&key(sync(&["b"], 0)), &global(), None, &peers);
     assert_eq!(off.tied, ["c", "d"], "a leftover key has no effect");
 
-    let quorum = Global { synchronous_mode: SynchronousMode::Quorum, ..global() };
+    let quorum = DynamicConfig { synchronous_mode: SynchronousMode::Quorum, ..global() };
     let two_of_three = key(sync(&["b", "c", "d"], 1));
     let found = succession(&two_of_three, &quorum, None, &[peer("b", 5000)]);
     assert_eq!(found.standstill, Some(Standstill::NoQuorum { votes: 1, quorum: 1 }));
@@ -115,7 +115,7 @@ fn a_tie_is_named_and_a_delayed_standby_is_no_part_of_it() {
 #[test]
 fn check_timeline_refuses_an_ancestor_and_an_unknown_timeline() {
     let near = Cluster { status: Status { optime: Some(Lsn(200)), ..Status::default() }, ..cluster() };
-    let strict = Global { check_timeline: true, ..global() };
+    let strict = DynamicConfig { check_timeline: true, ..global() };
     for timeline in [Some(Timeline(2)), None] {
         let peers = [PeerStatus { timeline, ..peer("b", 200) }];
         assert_eq!(obstacles(&succession(&near, &global(), None, &peers))[0], None);
@@ -138,7 +138,7 @@ fn the_leader_s_host_can_hold_the_majority_of_the_embedded_store() {
     let lost = Some(Standstill::DcsLosesMajority { left: 1, total: 3 });
     for (up, expected) in [(&["a:1", "b:1", "w:1"][..], None), (&["a:1", "b:1"], lost), (&["b:1", "w:1"], None)] {
         let voters = ["a:1", "b:1", "w:1"].map(|address| (address.to_owned(), up.contains(&address)));
-        let found = succession(&cluster, &Global::default(), None, &[super::super::testing::peer("b", 1000)]);
+        let found = succession(&cluster, &DynamicConfig::default(), None, &[super::super::testing::peer("b", 1000)]);
         assert_eq!(found.with_voters(&cluster, &voters).standstill, expected, "{up:?}");
     }
 }

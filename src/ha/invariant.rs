@@ -1,7 +1,7 @@
 //! Safety invariants. They are checked in tests, in the simulation and at run time. A promotion, rewind or deletion
 //! that violates one is refused. Any other violation is only logged, so that no stop is ever prevented.
 
-use super::{Command, Job, Outcome, Round, Rule, View, failsafe};
+use super::{Command, Decision, Job, Outcome, Round, View, failsafe};
 use crate::cluster::{DataDir, Role, Unfinished};
 use serde::{Deserialize, Serialize};
 
@@ -115,7 +115,7 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
         let agreed = |(c, o): &(Command, Outcome)| {
             matches!(c, Command::CallFailsafe { .. }) && o.right_to_lead().is_some_and(|until| until > view.now)
         };
-        if finish.rule == Rule::FailsafeLeader && !view.done.iter().any(agreed) {
+        if finish.rule == Decision::FailsafeLeader && !view.done.iter().any(agreed) {
             broken(Invariant::FailsafeTakesAll, "a primary continues without the DCS and without consent");
         }
         if lock_lost(view) && writes(view) && !view.global.pause && !stops(view) {

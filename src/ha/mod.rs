@@ -48,7 +48,7 @@ pub use event::{Cause, Event, Victory};
 pub use job::{Job, JobEnd, JobId, JobKind, JobPhase, JobReport, JobResult};
 pub use memory::Memory;
 pub use request::{Answer, AnswerKind, PendingRequest, Request, RequestId};
-pub use rule::Rule;
+pub use rule::Decision;
 pub use view::{
     FlushState, Me, ReplicationClient, ServerReport, StatusError, StoreFailure, View, WatchdogReport, WritesEnded,
 };
@@ -87,14 +87,14 @@ pub enum Round {
         /// All lines logged so far in this cycle (a prefix of those of the next round).
         log: Vec<LogLine>,
     },
-    Done(Box<Finish>),
+    Done(Box<CycleResult>),
 }
 
 /// The result of a cycle.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Finish {
+pub struct CycleResult {
     /// The rule that ended the cycle.
-    pub rule: Rule,
+    pub rule: Decision,
     /// The cycle's log line (Patroni's text), rendered from the rule; empty for none.
     pub sentence: String,
     /// The other log lines of this cycle.
@@ -117,7 +117,7 @@ pub struct Finish {
     pub refused: Option<invariant::Violation>,
 }
 
-/// Makes the agent exit after the commands of [`Finish`] have been executed.
+/// Makes the agent exit after the commands of [`CycleResult`] have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     pub code: i32,

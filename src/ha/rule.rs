@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// Which rule ended a cycle.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Rule {
+pub enum Decision {
     // --- the DCS or the server is unavailable ---
     /// The DCS is unreachable, and no action is needed.
     StoreSilent,

@@ -4,7 +4,7 @@
 
 use super::WatchdogReport;
 use crate::cluster::{Cluster, GuardState};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use std::time::Duration;
 
 /// DCS types that can expire a lease after a few seconds, and in which a late renewal cannot shorten a longer lease
@@ -34,7 +34,7 @@ pub fn obstacle(cluster: &Cluster, me: &str, store: &str, watchdog: &WatchdogRep
 
 /// The effective `ttl` of a cluster, for a DCS client that is not a member.
 #[must_use]
-pub fn ttl_in_force(cluster: &Cluster, global: &Global) -> Duration {
+pub fn ttl_in_force(cluster: &Cluster, global: &DynamicConfig) -> Duration {
     let supported = cluster.members.iter().all(|member| member.data.short_leases.is_some());
     match global.short_leases {
         Some(timing) if supported => timing.ttl,

@@ -4,7 +4,7 @@ pub use super::forecast::Voters;
 use super::forecast::{Succession, succession};
 use super::sync::SitePolicy;
 use crate::cluster::{Cluster, Member, PeerStatus};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::{CrossSite, SynchronousMode};
 use crate::types::Lsn;
 use serde::Serialize;
@@ -68,7 +68,7 @@ fn sites<'c>(cluster: &'c Cluster, voters: &Voters) -> BTreeSet<&'c str> {
 #[must_use]
 pub fn site_losses(
     cluster: &Cluster,
-    global: &Global,
+    global: &DynamicConfig,
     position: Option<Lsn>,
     peers: &[PeerStatus],
     voters: &Voters,
@@ -91,7 +91,7 @@ pub fn site_losses(
     sites(cluster, voters).into_iter().map(loss).collect()
 }
 
-fn is_synchronous(global: &Global) -> bool {
+fn is_synchronous(global: &DynamicConfig) -> bool {
     global.synchronous_mode != SynchronousMode::Off && global.standby_cluster.is_none()
 }
 
@@ -104,7 +104,7 @@ pub fn dcs_depends_on_one_site(cluster: &Cluster, voters: &Voters) -> Option<boo
 
 /// Whether every acknowledged commit is in a second site. `None`: the settings and the layout do not call for that.
 #[must_use]
-pub fn commits_are_protected(cluster: &Cluster, global: &Global) -> Option<bool> {
+pub fn commits_are_protected(cluster: &Cluster, global: &DynamicConfig) -> Option<bool> {
     let is_expected = match global.synchronous_cross_site {
         CrossSite::Any => cluster.sites().len() > 1,
         CrossSite::LocalOnly | CrossSite::PreferLocal => false,

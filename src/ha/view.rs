@@ -7,7 +7,7 @@ use crate::cluster::operation::Restored;
 use crate::cluster::{
     Cluster, GuardState, MemberTags, NodeStatus, PendingRestart, PgState, Readiness, Role, ServerFacts,
 };
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::types::{Mono, PgVersion, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub struct View {
     pub wall: Wall,
     pub me: Me,
     /// The effective dynamic settings.
-    pub global: Global,
+    pub global: DynamicConfig,
     /// The DCS as read at the start of this cycle. A failed read does not mean that the lock is lost.
     pub cluster: Result<Arc<Cluster>, StoreFailure>,
     pub server: ServerReport,

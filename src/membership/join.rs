@@ -3,7 +3,7 @@
 use super::{Secrets, State, pki};
 use crate::cluster::membership::{Certificate, Enrolled, Membership, Ports};
 use crate::cluster::{Cluster, slot_name};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::types::Wall;
 use crate::types::address::join;
 use serde::{Deserialize, Serialize};
@@ -187,7 +187,7 @@ impl Reception<'_> {
         if self.cluster.is_unlocked() {
             return Err("the cluster has no leader; run patronictl explain on a member".to_owned());
         }
-        match self.cluster.config.as_ref().is_some_and(|config| Global::of_dynamic(&config.data).0.pause) {
+        match self.cluster.config.as_ref().is_some_and(|config| DynamicConfig::of_dynamic(&config.data).0.pause) {
             true => Err("the cluster is in maintenance mode; run patronictl resume on a member".to_owned()),
             false => Ok(()),
         }

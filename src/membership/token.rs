@@ -83,14 +83,14 @@ fn is_current(token: &Token, now: Wall) -> bool {
 /// Applies a change to the `membership` key by compare-and-swap.
 pub async fn change(
     dcs: &dyn Dcs,
-    budget: Duration,
+    time_limit: Duration,
     change: impl Fn(&mut Membership) -> Result<(), String>,
 ) -> Result<(), String> {
     for _ in 0..TRIES {
-        let cluster = dcs.load_now(budget).await.map_err(|error| error.to_string())?;
+        let cluster = dcs.load_now(time_limit).await.map_err(|error| error.to_string())?;
         let mut membership = cluster.require_enrolled()?.clone();
         change(&mut membership)?;
-        match dcs.write_membership(&membership, budget).await {
+        match dcs.write_membership(&membership, time_limit).await {
             Err(DcsError::Conflict(_)) => {}
             result => return result.map(drop).map_err(|error| error.to_string()),
         }

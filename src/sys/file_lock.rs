@@ -45,10 +45,10 @@ mod tests {
         let (first, second) = (open(), open());
         assert!(try_lock(&first, 0).unwrap() && try_lock(&first, 0).unwrap());
         assert!(!try_lock(&second, 0).unwrap() && try_lock(&second, 1).unwrap());
-        let mut heir = Command::new("sleep").arg("60").stdin(Stdio::from(first)).spawn().unwrap();
+        let mut child_kind = Command::new("sleep").arg("60").stdin(Stdio::from(first)).spawn().unwrap();
         assert!(!try_lock(&second, 0).unwrap());
-        heir.kill().unwrap();
-        heir.wait().unwrap();
+        child_kind.kill().unwrap();
+        child_kind.wait().unwrap();
         assert!(try_lock(&second, 0).unwrap());
     }
 }

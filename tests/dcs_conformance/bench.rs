@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Enough for any request to a healthy DCS.
-pub const BUDGET: Duration = Duration::from_secs(10);
+pub const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Short, but not so short that a busy machine misses it.
 pub const TTL: Duration = Duration::from_secs(5);
 /// No case waits longer for anything.
@@ -103,7 +103,7 @@ impl Case<'_> {
     pub async fn until(&self, dcs: &dyn Dcs, wanted: impl Fn(&Cluster) -> bool) -> Cluster {
         let watch = async {
             loop {
-                let cluster = dcs.load(BUDGET).await.unwrap();
+                let cluster = dcs.load(TIME_LIMIT).await.unwrap();
                 if wanted(&cluster) {
                     return cluster;
                 }

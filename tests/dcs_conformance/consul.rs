@@ -1,7 +1,7 @@
 //! Tests on a private Consul: restarts, tokens, TLS and service registration.
 
 use crate::common::ports::free_ports;
-use crate::dcs_conformance::bench::{BUDGET, Bench, TTL, data, soon};
+use crate::dcs_conformance::bench::{Bench, TIME_LIMIT, TTL, data, soon};
 use crate::dcs_conformance::etcd_faults::certificate;
 use crate::dcs_conformance::proxy::Proxy;
 use crate::test_settings;
@@ -74,7 +74,7 @@ impl Server {
         let mark = if path.contains('?') { '&' } else { '?' };
         let url = format!("http://127.0.0.1:{}{path}{mark}token={}", self.port, self.token);
         let body = Some(body).filter(|body| !body.is_null());
-        let request = HttpRequest { method: method.parse().unwrap(), url: &url, body, timeout: BUDGET };
+        let request = HttpRequest { method: method.parse().unwrap(), url: &url, body, timeout: TIME_LIMIT };
         http.send(request).await.ok()
     }
 
@@ -188,10 +188,10 @@ impl Bench for ConsulBench {
 async fn consul_keeps_the_lock_as_long_as_the_lease_lasts() {
     let server = Server::start(json!({})).await;
     let (a, b) = (server.member("lease", "a", TTL), server.member("lease", "b", TTL));
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     tokio::time::sleep(TTL / 2).await;
-    let lease = a.renew_leader(BUDGET).await.unwrap();
-    while !b.load(BUDGET).await.unwrap().is_unlocked() {
+    let lease = a.renew_leader(TIME_LIMIT).await.unwrap();
+    while !b.load(TIME_LIMIT).await.unwrap().is_unlocked() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let late = Clock::system().mono().since(lease.until);
@@ -204,7 +204,7 @@ async fn a_time_to_live_below_the_minimum_is_raised() {
     let server = Server::start(json!({"session_ttl_min": "10s"})).await;
     let a = server.member("short", "a", Duration::from_secs(8));
     let before = Clock::system().mono();
-    assert!(a.acquire_leader(BUDGET).await.unwrap().until >= before + Duration::from_secs(20));
+    assert!(a.acquire_leader(TIME_LIMIT).await.unwrap().until >= before + Duration::from_secs(20));
     let sessions = server.json("GET", "/v1/session/list", &Value::Null).await;
     let session = &sessions[0];
     assert_eq!((&session["TTL"], &session["Behavior"]), (&json!("10s"), &json!("delete")));
@@ -217,21 +217,21 @@ async fn a_time_to_live_below_the_minimum_is_raised() {
 async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
     let mut server = Server::start(json!({})).await;
     let a = server.member("faults", "a", Duration::from_secs(60));
-    a.load(BUDGET).await.unwrap();
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.load(TIME_LIMIT).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     server.signal("STOP");
-    let budget = Duration::from_secs(2);
-    let silent = a.renew_leader(budget).await;
+    let time_limit = Duration::from_secs(2);
+    let silent = a.renew_leader(time_limit).await;
     assert!(matches!(silent, Err(DcsError::Unreachable(_))), "{silent:?}");
-    let silent = a.write_config(&serde_json::Map::new(), None, budget).await;
+    let silent = a.write_config(&serde_json::Map::new(), None, time_limit).await;
     assert!(matches!(silent, Err(DcsError::Unknown(_))), "{silent:?}");
     server.signal("CONT");
-    a.renew_leader(BUDGET).await.unwrap();
+    a.renew_leader(TIME_LIMIT).await.unwrap();
     // Opens the watch. The abandoned write may be applied late and then counts as a change.
     let quiet = async {
-        a.load(BUDGET).await.unwrap();
+        a.load(TIME_LIMIT).await.unwrap();
         while tokio::time::timeout(Duration::from_millis(300), a.changed()).await.is_ok() {
-            a.load(BUDGET).await.unwrap();
+            a.load(TIME_LIMIT).await.unwrap();
         }
     };
     soon(quiet).await;
@@ -240,11 +240,11 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
         tokio::select! { () = a.changed() => panic!("it woke"), () = a.lost() => {} }
     };
     soon(lost).await;
-    let dead = a.write_config(&serde_json::Map::new(), None, budget).await;
+    let dead = a.write_config(&serde_json::Map::new(), None, time_limit).await;
     assert!(matches!(dead, Err(DcsError::Unreachable(_))), "{dead:?}");
     soon(async { tokio::join!(a.changed(), server.restart()) }).await;
-    a.renew_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+    a.renew_leader(TIME_LIMIT).await.unwrap();
+    assert!(a.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
 /// Consul deregisters a node whose agent leaves, and a server that the others cannot reach.
@@ -253,17 +253,17 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
 async fn a_node_that_consul_forgets_costs_no_lock() {
     let server = Server::start(json!({})).await;
     let a = server.member("far away", "a", Duration::from_secs(60));
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     // With checks, the session is bound to the node that has them.
     let b = connect(&json!({"host": server.host(), "checks": ["serfHealth"]}), "checked", Some(("b", TTL * 30)));
-    b.acquire_leader(BUDGET).await.unwrap();
+    b.acquire_leader(TIME_LIMIT).await.unwrap();
     let sessions = server.json("GET", "/v1/session/list", &Value::Null).await;
     let mut nodes: Vec<&str> = sessions.as_array().unwrap().iter().map(|s| s["Node"].as_str().unwrap()).collect();
     nodes.sort_unstable();
     assert_eq!(nodes, ["n", "patroni-far-away"]);
     server.json("PUT", "/v1/catalog/deregister", &json!({"Node": "n"})).await;
-    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
-    assert!(b.load(BUDGET).await.unwrap().leader.is_none());
+    assert!(a.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+    assert!(b.load(TIME_LIMIT).await.unwrap().leader.is_none());
 }
 
 #[apply(system_test)]
@@ -272,15 +272,15 @@ async fn an_answer_that_was_lost_is_found_out() {
     let server = Server::start(json!({})).await;
     let proxy = Proxy::start(server.host()).await;
     let a = connect(&json!({"host": proxy.host()}), "lost", Some(("a", Duration::from_secs(60))));
-    a.touch_member(&data("x"), BUDGET).await.unwrap();
-    let budget = Duration::from_secs(2);
+    a.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    let time_limit = Duration::from_secs(2);
     proxy.swallow(true);
     let id = Some(patroni::types::SystemId(7_123_456_789_012_345_678));
-    let unknown = a.initialize(id, true, budget).await;
+    let unknown = a.initialize(id, true, time_limit).await;
     assert!(matches!(unknown, Err(DcsError::Unknown(_))), "{unknown:?}");
     proxy.swallow(false);
-    assert!(a.load(BUDGET).await.unwrap().system_id().is_some());
-    a.delete_cluster(BUDGET).await.unwrap();
+    assert!(a.load(TIME_LIMIT).await.unwrap().system_id().is_some());
+    a.delete_cluster(TIME_LIMIT).await.unwrap();
     // The connection is restored before the timeout.
     for _ in 0..3 {
         proxy.swallow(true);
@@ -288,11 +288,11 @@ async fn an_answer_that_was_lost_is_found_out() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             proxy.swallow(false);
         };
-        let (taken, written, ()) = tokio::join!(a.acquire_leader(BUDGET), a.initialize(id, true, BUDGET), heal);
+        let (taken, written, ()) = tokio::join!(a.acquire_leader(TIME_LIMIT), a.initialize(id, true, TIME_LIMIT), heal);
         taken.unwrap();
         written.unwrap();
-        a.release_leader(BUDGET).await.unwrap();
-        a.delete_cluster(BUDGET).await.unwrap();
+        a.release_leader(TIME_LIMIT).await.unwrap();
+        a.delete_cluster(TIME_LIMIT).await.unwrap();
     }
 }
 
@@ -313,11 +313,11 @@ fn busy(refusals: usize) -> u16 {
 
 #[apply(system_test)]
 async fn a_request_that_a_busy_consul_rejected_is_retried() {
-    let load = async |refusals: usize, budget| {
+    let load = async |refusals: usize, time_limit| {
         let section = json!({"port": busy(refusals)});
-        connect(&section, "busy", None).load(budget).await
+        connect(&section, "busy", None).load(time_limit).await
     };
-    assert!(load(4, BUDGET).await.unwrap().is_empty());
+    assert!(load(4, TIME_LIMIT).await.unwrap().is_empty());
     let refused = load(usize::MAX, Duration::from_secs(1)).await;
     assert!(matches!(&refused, Err(DcsError::Unreachable(text)) if text.contains("429")), "{refused:?}");
 }
@@ -340,19 +340,19 @@ async fn members_are_services() {
     let services = async || server.json("GET", "/v1/agent/services", &Value::Null).await;
     // Consul's first anti-entropy sync can undo a change of tags, which the next cycle repairs.
     let tags = async || {
-        a.touch_member(&serving(Role::Primary, PgState::Running), BUDGET).await.unwrap();
+        a.touch_member(&serving(Role::Primary, PgState::Running), TIME_LIMIT).await.unwrap();
         services().await["My_Cluster/a"]["Tags"].clone()
     };
-    a.touch_member(&serving(Role::Replica, PgState::Starting), BUDGET).await.unwrap();
+    a.touch_member(&serving(Role::Replica, PgState::Starting), TIME_LIMIT).await.unwrap();
     assert_eq!(services().await, json!({}));
-    a.touch_member(&serving(Role::Replica, PgState::Running), BUDGET).await.unwrap();
+    a.touch_member(&serving(Role::Replica, PgState::Running), TIME_LIMIT).await.unwrap();
     let service = services().await["My_Cluster/a"].clone();
     assert_eq!((&service["Service"], &service["Port"]), (&json!("my-cluster"), &json!(5439)));
     assert_eq!((&service["Address"], &service["Tags"]), (&json!("127.0.0.1"), &json!(["own", "replica"])));
     let checks = server.json("GET", "/v1/agent/checks", &Value::Null).await;
     let check = &checks["service:My_Cluster/a"]["Definition"];
     assert_eq!(checks["service:My_Cluster/a"]["Status"], "critical", "{check}");
-    a.touch_member(&serving(Role::Primary, PgState::Running), BUDGET).await.unwrap();
+    a.touch_member(&serving(Role::Primary, PgState::Running), TIME_LIMIT).await.unwrap();
     assert_eq!(tags().await, json!(["own", "primary", "master"]));
     // New settings take effect in the next cycle.
     let with = |change: Value| {
@@ -361,15 +361,15 @@ async fn members_are_services() {
         store(&Value::Object(section))
     };
     a.adopt(&with(json!({"service_tags": ["new"]})));
-    a.touch_member(&serving(Role::Primary, PgState::Running), BUDGET).await.unwrap();
+    a.touch_member(&serving(Role::Primary, PgState::Running), TIME_LIMIT).await.unwrap();
     assert_eq!(tags().await, json!(["new", "primary", "master"]));
     a.adopt(&with(json!({"register_service": false})));
-    a.touch_member(&serving(Role::Primary, PgState::Running), BUDGET).await.unwrap();
+    a.touch_member(&serving(Role::Primary, PgState::Running), TIME_LIMIT).await.unwrap();
     assert_eq!(services().await, json!({}));
     a.adopt(&with(json!({})));
-    a.touch_member(&serving(Role::Primary, PgState::Running), BUDGET).await.unwrap();
+    a.touch_member(&serving(Role::Primary, PgState::Running), TIME_LIMIT).await.unwrap();
     assert_eq!(tags().await, json!(["own", "primary", "master"]));
-    a.touch_member(&serving(Role::Primary, PgState::Stopped), BUDGET).await.unwrap();
+    a.touch_member(&serving(Role::Primary, PgState::Stopped), TIME_LIMIT).await.unwrap();
     assert_eq!(services().await, json!({}));
 }
 
@@ -380,7 +380,7 @@ async fn the_catalog_cannot_override_the_role_tags() {
     let section = json!({"host": server.host(), "register_service": true});
     let a = connect(&section, "c", Some(("a", Duration::from_secs(30))));
     for role in [Role::Primary, Role::Replica] {
-        a.touch_member(&serving(role, PgState::Running), BUDGET).await.unwrap();
+        a.touch_member(&serving(role, PgState::Running), TIME_LIMIT).await.unwrap();
     }
     let service = &server.json("GET", "/v1/agent/services", &Value::Null).await["c/a"];
     assert_eq!((&service["Tags"], &service["EnableTagOverride"]), (&json!(["replica"]), &json!(false)));
@@ -409,16 +409,16 @@ async fn tokens_and_certificates_are_used_and_reloaded() {
     };
     let ttl = Duration::from_secs(30);
     let a = connect(&section(&token), "secure", Some(("a", ttl)));
-    a.touch_member(&data("x"), BUDGET).await.unwrap();
-    a.acquire_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+    a.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
+    assert!(a.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
     // A list that omits keys the token cannot read must not be taken for an empty cluster.
     for (token, scope) in [(&Value::Null, "secure"), (&json!("unknown"), "secure"), (&token, "other")] {
-        let refused = connect(&section(token), scope, None).load(BUDGET).await;
+        let refused = connect(&section(token), scope, None).load(TIME_LIMIT).await;
         assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
     }
     let config = serde_json::Map::new();
-    let refused = connect(&section(&token), "other", None).write_config(&config, None, BUDGET).await;
+    let refused = connect(&section(&token), "other", None).write_config(&config, None, TIME_LIMIT).await;
     assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
     // Without a certificate there is no connection, so the write certainly did not happen.
     let anonymous = json!({"url": section(&token)["url"], "verify": false, "token": token});
@@ -427,12 +427,12 @@ async fn tokens_and_certificates_are_used_and_reloaded() {
     // A new token is adopted once Consul accepts it. The old one can then be deleted.
     let next = new_token().await["SecretID"].clone();
     a.adopt(&store(&section(&json!("unknown"))));
-    a.renew_leader(BUDGET).await.unwrap();
+    a.renew_leader(TIME_LIMIT).await.unwrap();
     a.adopt(&store(&section(&next)));
     tokio::time::sleep(Duration::from_secs(2)).await;
     let former = format!("/v1/acl/token/{}", first["AccessorID"].as_str().unwrap());
     assert_eq!(server.ask("DELETE", &former, &Value::Null).await.unwrap().status, 200);
-    a.renew_leader(BUDGET).await.unwrap();
+    a.renew_leader(TIME_LIMIT).await.unwrap();
 }
 
 #[apply(system_test)]
@@ -452,9 +452,9 @@ async fn a_member_leads_in_another_datacenter_than_its_agent() {
     })
     .await;
     let a = connect(&json!({"host": near.host(), "dc": "far"}), "remote", Some(("a", TTL * 12)));
-    a.touch_member(&data("x"), BUDGET).await.unwrap();
-    a.acquire_leader(BUDGET).await.unwrap();
-    a.renew_leader(BUDGET).await.unwrap();
+    a.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
+    a.renew_leader(TIME_LIMIT).await.unwrap();
     assert_eq!(far.json("GET", "/v1/session/list", &Value::Null).await[0]["Node"], "patroni-remote");
     assert_eq!(near.json("GET", "/v1/catalog/node/patroni-remote", &Value::Null).await, Value::Null);
 }

@@ -1,6 +1,6 @@
 //! etcd through its API v2.
 
-use crate::dcs_conformance::bench::{BUDGET, Bench, soon};
+use crate::dcs_conformance::bench::{Bench, TIME_LIMIT, soon};
 use crate::dcs_conformance::etcd::{self, Server};
 use crate::dcs_conformance::etcd_faults::{certificate, with_login};
 use patroni::clock::Clock;
@@ -26,7 +26,7 @@ impl Etcd2Bench {
 
     async fn ask(&self, method: &str, key: &str, query: &str) -> HttpResponse {
         let url = format!("http://{}/v2/keys{key}?{query}", self.server.host());
-        let request = HttpRequest { method: method.parse().unwrap(), url: &url, body: None, timeout: BUDGET };
+        let request = HttpRequest { method: method.parse().unwrap(), url: &url, body: None, timeout: TIME_LIMIT };
         self.http.send(request).await.unwrap()
     }
 }
@@ -80,15 +80,15 @@ async fn the_lock_of_a_lost_agent_is_not_released() {
     let bench = Etcd2Bench::start().await;
     let settings = bench.settings("lost", "a");
     let agent = patroni::dcs::connect(&settings, Clock::system()).unwrap();
-    agent.acquire_leader(BUDGET).await.unwrap();
-    let version = agent.load(BUDGET).await.unwrap().leader.clone().unwrap().revision;
+    agent.acquire_leader(TIME_LIMIT).await.unwrap();
+    let version = agent.load(TIME_LIMIT).await.unwrap().leader.clone().unwrap().revision;
     // The next agent takes the key over.
     let next = patroni::dcs::connect(&settings, Clock::system()).unwrap();
-    next.renew_leader(BUDGET).await.unwrap();
+    next.renew_leader(TIME_LIMIT).await.unwrap();
     let guard = patroni::dcs::connect_as_deputy(&settings, Clock::system()).unwrap();
-    let released = guard.release_leader_at(version, BUDGET).await;
+    let released = guard.release_leader_at(version, TIME_LIMIT).await;
     assert!(matches!(released, Err(DcsError::Refused(_))), "{released:?}");
-    assert!(next.load(BUDGET).await.unwrap().leader.is_some());
+    assert!(next.load(TIME_LIMIT).await.unwrap().leader.is_some());
 }
 
 #[apply(system_test)]
@@ -127,7 +127,7 @@ async fn logins_and_certificates_are_used_and_reloaded() {
     };
     // Credentials are harmless if authentication is disabled.
     let a = member("a", &access("one", "first"));
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     for (user, password) in [("root", "secret"), ("one", "first"), ("two", "second")] {
         done(&["user", "add", &format!("{user}:{password}")]);
     }
@@ -136,19 +136,19 @@ async fn logins_and_certificates_are_used_and_reloaded() {
     }
     done(&["auth", "enable"]);
     done(&["--username", "root:secret", "role", "revoke", "guest", "--path", "/*", "--readwrite"]);
-    a.renew_leader(BUDGET).await.unwrap();
+    a.renew_leader(TIME_LIMIT).await.unwrap();
     for (user, password) in [("one", "wrong"), ("nobody", "first")] {
-        let refused = member("b", &access(user, password)).load(BUDGET).await;
+        let refused = member("b", &access(user, password)).load(TIME_LIMIT).await;
         assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
     }
     // New credentials are adopted once etcd accepts them. The old ones can then be deleted.
     a.adopt(&etcd::section("etcd", &access("two", "wrong")));
-    a.renew_leader(BUDGET).await.unwrap();
+    a.renew_leader(TIME_LIMIT).await.unwrap();
     a.adopt(&etcd::section("etcd", &access("two", "second")));
     tokio::time::sleep(Duration::from_secs(2)).await;
     done(&["--username", "root:secret", "user", "remove", "one"]);
-    soon(async { while a.renew_leader(BUDGET).await.is_err() {} }).await;
-    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+    soon(async { while a.renew_leader(TIME_LIMIT).await.is_err() {} }).await;
+    assert!(a.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
 #[apply(system_test)]
@@ -160,9 +160,9 @@ async fn an_answer_that_was_lost_is_found_out() {
     settings.global.ttl = Duration::from_secs(60);
     let a = patroni::dcs::connect(&settings, Clock::system()).unwrap();
     proxy.lose_answer_to("PUT /v2/keys/service/lost/leader");
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
     proxy.lose_answer_to("7123456789");
-    a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, BUDGET).await.unwrap();
+    a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
 }

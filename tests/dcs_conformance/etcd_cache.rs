@@ -1,6 +1,6 @@
 //! When an etcd v3 member reads the DCS, and when it uses the cache that its watch maintains.
 
-use crate::dcs_conformance::bench::{BUDGET, data, soon};
+use crate::dcs_conformance::bench::{TIME_LIMIT, data, soon};
 use crate::dcs_conformance::etcd::{Server, settings, store};
 use crate::dcs_conformance::proxy::Proxy;
 use patroni::clock::Clock;
@@ -13,9 +13,9 @@ const BRIEF: Duration = Duration::from_millis(500);
 /// A leader that has opened its watch and then read the DCS.
 async fn leader(proxy: &Proxy, other: &dyn Dcs, ttl: u64) -> Arc<dyn Dcs> {
     let dcs = member(proxy.host(), "a", ttl);
-    dcs.acquire_leader(BUDGET).await.unwrap();
-    dcs.load(BUDGET).await.unwrap();
-    other.touch_member(&data("first"), BUDGET).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
+    other.touch_member(&data("first"), TIME_LIMIT).await.unwrap();
     soon(dcs.changed()).await;
     let watching = Arc::clone(&dcs);
     tokio::spawn(async move {
@@ -23,7 +23,7 @@ async fn leader(proxy: &Proxy, other: &dyn Dcs, ttl: u64) -> Arc<dyn Dcs> {
             watching.changed().await;
         }
     });
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     dcs
 }
 
@@ -41,9 +41,9 @@ async fn a_quiet_cycle_needs_no_read_until_a_request_fails() {
         let server = Server::start(&[]).await;
         let (proxy, other) = (Proxy::start(server.host()).await, member(server.host(), "b", 60));
         let dcs = leader(&proxy, &*other, ttl).await;
-        other.touch_member(&data("second"), BUDGET).await.unwrap();
+        other.touch_member(&data("second"), TIME_LIMIT).await.unwrap();
         soon(async {
-            while dcs.load(BUDGET).await.unwrap().member("b").unwrap().data.api_url.as_deref() != Some("second") {
+            while dcs.load(TIME_LIMIT).await.unwrap().member("b").unwrap().data.api_url.as_deref() != Some("second") {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         })
@@ -61,25 +61,25 @@ async fn a_member_reads_what_it_has_written() {
     let (proxy, other) = (Proxy::start(server.host()).await, member(server.host(), "b", 60));
     let dcs = leader(&proxy, &*other, 60).await;
     for round in 0..50 {
-        dcs.touch_member(&data(&round.to_string()), BUDGET).await.unwrap();
-        assert_eq!(dcs.load(BUDGET).await.unwrap().member("a").unwrap().data.api_url, Some(round.to_string()));
+        dcs.touch_member(&data(&round.to_string()), TIME_LIMIT).await.unwrap();
+        assert_eq!(dcs.load(TIME_LIMIT).await.unwrap().member("a").unwrap().data.api_url, Some(round.to_string()));
     }
-    dcs.release_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().is_unlocked());
+    dcs.release_leader(TIME_LIMIT).await.unwrap();
+    assert!(dcs.load(TIME_LIMIT).await.unwrap().is_unlocked());
 }
 
 #[apply(system_test)]
 async fn a_standby_sees_the_end_of_the_lock_without_an_event() {
     let server = Server::start(&[]).await;
     let (leader, standby) = (member(server.host(), "a", 60), member(server.host(), "b", 60));
-    standby.touch_member(&data("x"), BUDGET).await.unwrap();
-    standby.load(BUDGET).await.unwrap();
-    leader.acquire_leader(BUDGET).await.unwrap();
+    standby.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    standby.load(TIME_LIMIT).await.unwrap();
+    leader.acquire_leader(TIME_LIMIT).await.unwrap();
     // The watch stays open, but its events are no longer applied.
     soon(standby.changed()).await;
-    assert!(!standby.load(BUDGET).await.unwrap().is_unlocked());
-    leader.release_leader(BUDGET).await.unwrap();
-    assert!(standby.load(BUDGET).await.unwrap().is_unlocked());
+    assert!(!standby.load(TIME_LIMIT).await.unwrap().is_unlocked());
+    leader.release_leader(TIME_LIMIT).await.unwrap();
+    assert!(standby.load(TIME_LIMIT).await.unwrap().is_unlocked());
 }
 
 #[apply(system_test)]
@@ -87,12 +87,12 @@ async fn an_idle_standby_reads_no_values_and_misses_no_change() {
     let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let (leader, standby) = (member(server.host(), "a", 60), member(proxy.host(), "b", 60));
-    leader.touch_member(&data("first"), BUDGET).await.unwrap();
-    standby.load(BUDGET).await.unwrap();
-    leader.acquire_leader(BUDGET).await.unwrap();
+    leader.touch_member(&data("first"), TIME_LIMIT).await.unwrap();
+    standby.load(TIME_LIMIT).await.unwrap();
+    leader.acquire_leader(TIME_LIMIT).await.unwrap();
     // The watch stays open, but its events are no longer applied.
     soon(standby.changed()).await;
-    let url = async || standby.load(BUDGET).await.unwrap().member("a").unwrap().data.api_url.clone().unwrap();
+    let url = async || standby.load(TIME_LIMIT).await.unwrap().member("a").unwrap().data.api_url.clone().unwrap();
     assert_eq!(url().await, "first");
     let before = proxy.times_carried("first");
     for _ in 0..3 {
@@ -100,8 +100,8 @@ async fn an_idle_standby_reads_no_values_and_misses_no_change() {
         assert_eq!(url().await, "first");
     }
     assert_eq!(proxy.times_carried("first"), before);
-    leader.touch_member(&data("second"), BUDGET).await.unwrap();
+    leader.touch_member(&data("second"), TIME_LIMIT).await.unwrap();
     assert_eq!(url().await, "second");
-    leader.release_leader(BUDGET).await.unwrap();
-    assert!(standby.load(BUDGET).await.unwrap().is_unlocked());
+    leader.release_leader(TIME_LIMIT).await.unwrap();
+    assert!(standby.load(TIME_LIMIT).await.unwrap().is_unlocked());
 }

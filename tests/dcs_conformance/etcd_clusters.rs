@@ -1,6 +1,6 @@
 //! Configured etcd servers that belong to separate clusters.
 
-use crate::dcs_conformance::bench::{BUDGET, data, soon};
+use crate::dcs_conformance::bench::{TIME_LIMIT, data, soon};
 use crate::dcs_conformance::etcd::{Server, free_port, section, settings, store};
 use crate::dcs_conformance::proxy::Proxy;
 use patroni::clock::Clock;
@@ -18,7 +18,7 @@ fn member(api: &'static str, name: &str, hosts: &[String]) -> Arc<dyn Dcs> {
 }
 
 async fn assert_refused(dcs: &dyn Dcs) {
-    let read = dcs.load(BUDGET).await;
+    let read = dcs.load(TIME_LIMIT).await;
     assert!(matches!(&read, Err(DcsError::Refused(text)) if text.contains("separate clusters")), "{read:?}");
 }
 
@@ -41,22 +41,22 @@ async fn members_use_only_the_etcd_cluster_that_has_their_keys() {
         assert!(doctor(api, &hosts).contains("separate clusters"));
 
         let first = member(api, "b", &hosts[..1]);
-        first.initialize(None, true, BUDGET).await.unwrap();
+        first.initialize(None, true, TIME_LIMIT).await.unwrap();
         // etcd stands in for the member's REST API, and answers 404.
-        first.touch_member(&data(&format!("http://{}/patroni", old.host())), BUDGET).await.unwrap();
+        first.touch_member(&data(&format!("http://{}/patroni", old.host())), TIME_LIMIT).await.unwrap();
         let second = member(api, "a", &hosts);
         assert_refused(&*second).await;
-        assert!(second.load(BUDGET).await.unwrap().member("b").is_some());
-        second.acquire_leader(BUDGET).await.unwrap();
+        assert!(second.load(TIME_LIMIT).await.unwrap().member("b").is_some());
+        second.acquire_leader(TIME_LIMIT).await.unwrap();
         let report = doctor(api, &hosts);
         assert!(report.lines().any(|line| line.contains("CRITICAL") && line.contains("store servers")), "{report}");
 
         // An outage of the server with the keys is not a move. After a reload it is.
         old.kill();
-        assert!(second.load_now(BUDGET).await.is_err());
+        assert!(second.load_now(TIME_LIMIT).await.is_err());
         second.adopt(&section(api, &store(&hosts)));
-        assert!(second.load_now(BUDGET).await.unwrap().initialize.is_none());
-        second.acquire_leader(BUDGET).await.unwrap();
+        assert!(second.load_now(TIME_LIMIT).await.unwrap().initialize.is_none());
+        second.acquire_leader(TIME_LIMIT).await.unwrap();
     }
 }
 
@@ -67,9 +67,9 @@ async fn etcd_servers_with_equal_ids_are_compared_by_their_data() {
     let (one, other) = tokio::join!(Server::start(&args), Server::start(&args));
     let proxy = Proxy::start(one.host()).await;
     let dcs = member("etcd3", "a", &[one.host(), proxy.host(), other.host()]);
-    let servers = soon(dcs.server_clusters(BUDGET)).await.0;
+    let servers = soon(dcs.server_clusters(TIME_LIMIT)).await.0;
     assert!(servers.iter().all(|server| server.id == servers[0].id), "{servers:?}");
     assert_eq!(servers.iter().map(|server| server.is_duplicate).collect::<Vec<_>>(), [false, false, true]);
     assert_refused(&*dcs).await;
-    member("etcd3", "a", &[one.host(), proxy.host()]).load(BUDGET).await.unwrap();
+    member("etcd3", "a", &[one.host(), proxy.host()]).load(TIME_LIMIT).await.unwrap();
 }

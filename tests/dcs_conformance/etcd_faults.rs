@@ -1,6 +1,6 @@
 //! etcd that is dead, unresponsive or frozen, with authentication or TLS, and with lost responses.
 
-use crate::dcs_conformance::bench::{BUDGET, TTL, data, soon};
+use crate::dcs_conformance::bench::{TIME_LIMIT, TTL, data, soon};
 use crate::dcs_conformance::etcd::{Server, free_port, settings, store};
 use crate::dcs_conformance::proxy::Proxy;
 use etcd_client::{CompactionOptions, PermissionType};
@@ -24,14 +24,14 @@ fn unanswered<T: std::fmt::Debug>(result: Result<T, DcsError>) {
 }
 
 /// Every kind of request, all of which must work.
-async fn full_round(dcs: &dyn Dcs, budget: Duration) {
-    dcs.load(budget).await.unwrap();
-    dcs.touch_member(&data("x"), budget).await.unwrap();
-    dcs.acquire_leader(budget).await.unwrap();
-    dcs.renew_leader(budget).await.unwrap();
-    dcs.write_config(&serde_json::Map::new(), None, budget).await.unwrap();
-    dcs.release_leader(budget).await.unwrap();
-    dcs.delete_cluster(budget).await.unwrap();
+async fn full_round(dcs: &dyn Dcs, time_limit: Duration) {
+    dcs.load(time_limit).await.unwrap();
+    dcs.touch_member(&data("x"), time_limit).await.unwrap();
+    dcs.acquire_leader(time_limit).await.unwrap();
+    dcs.renew_leader(time_limit).await.unwrap();
+    dcs.write_config(&serde_json::Map::new(), None, time_limit).await.unwrap();
+    dcs.release_leader(time_limit).await.unwrap();
+    dcs.delete_cluster(time_limit).await.unwrap();
 }
 
 #[apply(system_test)]
@@ -70,17 +70,17 @@ async fn a_mute_endpoint_beside_a_living_one_costs_one_wait() {
 #[apply(system_test)]
 async fn without_any_endpoint_nothing_is_done_and_the_budget_is_kept() {
     let dcs = member("a", store(&[format!("127.0.0.1:{}", free_port())]));
-    let (clock, budget) = (Clock::system(), Duration::from_millis(1500));
+    let (clock, time_limit) = (Clock::system(), Duration::from_millis(1500));
     let before = clock.mono();
-    assert!(matches!(dcs.load(budget).await, Err(DcsError::Unreachable(_))));
-    assert!(matches!(dcs.acquire_leader(budget).await, Err(DcsError::Unreachable(_))));
-    assert!(matches!(dcs.renew_leader(budget).await, Err(DcsError::Unreachable(_))));
-    assert!(matches!(dcs.initialize(None, true, budget).await, Err(DcsError::Unreachable(_))));
-    assert!(matches!(dcs.touch_member(&data("x"), budget).await, Err(DcsError::Unreachable(_))));
-    let config = dcs.write_config(&serde_json::Map::new(), None, budget).await;
+    assert!(matches!(dcs.load(time_limit).await, Err(DcsError::Unreachable(_))));
+    assert!(matches!(dcs.acquire_leader(time_limit).await, Err(DcsError::Unreachable(_))));
+    assert!(matches!(dcs.renew_leader(time_limit).await, Err(DcsError::Unreachable(_))));
+    assert!(matches!(dcs.initialize(None, true, time_limit).await, Err(DcsError::Unreachable(_))));
+    assert!(matches!(dcs.touch_member(&data("x"), time_limit).await, Err(DcsError::Unreachable(_))));
+    let config = dcs.write_config(&serde_json::Map::new(), None, time_limit).await;
     assert!(matches!(config, Err(DcsError::Unreachable(_))), "{config:?}");
-    dcs.close(budget).await;
-    assert!(clock.mono().since(before) < budget * 7 + Duration::from_secs(5));
+    dcs.close(time_limit).await;
+    assert!(clock.mono().since(before) < time_limit * 7 + Duration::from_secs(5));
     assert_eq!(dcs.last_seen(), None);
 }
 
@@ -88,32 +88,32 @@ async fn without_any_endpoint_nothing_is_done_and_the_budget_is_kept() {
 async fn a_frozen_etcd_times_out_and_works_again_when_it_resumes() {
     let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
-    dcs.acquire_leader(BUDGET).await.unwrap();
-    dcs.load(BUDGET).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     server.signal("STOP");
-    let (clock, budget) = (Clock::system(), Duration::from_secs(2));
+    let (clock, time_limit) = (Clock::system(), Duration::from_secs(2));
     for turn in 0..4 {
         let before = clock.mono();
         match turn {
-            0 => assert!(matches!(dcs.renew_leader(budget).await, Err(DcsError::Unknown(_)))),
-            1 => assert!(matches!(dcs.load(budget).await, Err(DcsError::Unreachable(_)))),
-            2 => unanswered(dcs.write_config(&serde_json::Map::new(), None, budget).await),
-            _ => unanswered(dcs.release_leader(budget).await),
+            0 => assert!(matches!(dcs.renew_leader(time_limit).await, Err(DcsError::Unknown(_)))),
+            1 => assert!(matches!(dcs.load(time_limit).await, Err(DcsError::Unreachable(_)))),
+            2 => unanswered(dcs.write_config(&serde_json::Map::new(), None, time_limit).await),
+            _ => unanswered(dcs.release_leader(time_limit).await),
         }
         // The margin is for a busy machine. A request without a timeout would take far longer.
-        assert!(clock.mono().since(before) < budget + Duration::from_secs(20), "turn {turn}");
+        assert!(clock.mono().since(before) < time_limit + Duration::from_secs(20), "turn {turn}");
     }
     server.signal("CONT");
-    dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
+    assert!(dcs.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
 #[apply(system_test)]
 async fn the_return_of_etcd_wakes_and_nothing_was_lost() {
     let mut server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
-    dcs.acquire_leader(BUDGET).await.unwrap();
-    dcs.load(BUDGET).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     // Opens the watch.
     assert!(tokio::time::timeout(Duration::from_millis(200), dcs.changed()).await.is_err());
     server.kill();
@@ -121,8 +121,8 @@ async fn the_return_of_etcd_wakes_and_nothing_was_lost() {
     assert!(tokio::time::timeout(Duration::from_millis(300), dcs.changed()).await.is_err());
     let back = async { tokio::join!(dcs.changed(), server.restart()) };
     soon(back).await;
-    dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
+    assert!(dcs.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
 }
 
 /// An etcd that is recreated at the same addresses has the old cluster ID, but its terms and revisions start over.
@@ -136,10 +136,10 @@ async fn a_recreated_etcd_is_used() {
     }
     let dcs = member("a", store(&[server.host()]));
     for _ in 0..10 {
-        dcs.write_config(&serde_json::Map::new(), None, BUDGET).await.unwrap();
+        dcs.write_config(&serde_json::Map::new(), None, TIME_LIMIT).await.unwrap();
     }
-    dcs.acquire_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.is_some());
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+    assert!(dcs.load(TIME_LIMIT).await.unwrap().leader.is_some());
     // Opens the watch.
     assert!(tokio::time::timeout(Duration::from_millis(200), dcs.changed()).await.is_err());
     server.kill();
@@ -153,7 +153,7 @@ async fn a_recreated_etcd_is_used() {
         }
     };
     assert!(soon(read).await.leader.is_none());
-    dcs.acquire_leader(BUDGET).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
     let quiet = async { while tokio::time::timeout(Duration::from_secs(1), dcs.changed()).await.is_ok() {} };
     soon(quiet).await;
     let mut client = server.client().await;
@@ -165,31 +165,31 @@ async fn a_recreated_etcd_is_used() {
 async fn a_lost_answer_is_unknown_and_with_a_second_endpoint_found_out() {
     let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
-    let budget = Duration::from_secs(2);
+    let time_limit = Duration::from_secs(2);
     let alone = EtcdSettings { use_proxies: true, ..store(&[proxy.host()]) };
     let a = member("a", alone.clone());
-    a.load(BUDGET).await.unwrap();
+    a.load(TIME_LIMIT).await.unwrap();
     proxy.swallow(true);
     assert!(matches!(
-        a.initialize(Some(SystemId(7_123_456_789_012_345_678)), true, budget).await,
+        a.initialize(Some(SystemId(7_123_456_789_012_345_678)), true, time_limit).await,
         Err(DcsError::Unknown(_))
     ));
-    assert!(matches!(a.renew_leader(budget).await, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))));
+    assert!(matches!(a.renew_leader(time_limit).await, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))));
     proxy.swallow(false);
-    assert!(a.load(BUDGET).await.unwrap().system_id().is_some());
-    a.delete_cluster(BUDGET).await.unwrap();
+    assert!(a.load(TIME_LIMIT).await.unwrap().system_id().is_some());
+    a.delete_cluster(TIME_LIMIT).await.unwrap();
     // Repeat with a second endpoint. The member name determines which one is tried first.
     for (name, hosts) in [("b", [proxy.host(), server.host()]), ("c", [server.host(), proxy.host()])] {
         let dcs = member(name, EtcdSettings { use_proxies: true, ..store(&hosts) });
-        dcs.touch_member(&data("x"), BUDGET).await.unwrap();
-        dcs.load(BUDGET).await.unwrap();
+        dcs.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+        dcs.load(TIME_LIMIT).await.unwrap();
         proxy.swallow(true);
-        dcs.acquire_leader(BUDGET).await.unwrap();
-        dcs.initialize(Some(SystemId(7_123_456_789_012_345_678)), true, BUDGET).await.unwrap();
-        dcs.renew_leader(BUDGET).await.unwrap();
+        dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+        dcs.initialize(Some(SystemId(7_123_456_789_012_345_678)), true, TIME_LIMIT).await.unwrap();
+        dcs.renew_leader(TIME_LIMIT).await.unwrap();
         proxy.swallow(false);
-        dcs.release_leader(BUDGET).await.unwrap();
-        dcs.delete_cluster(BUDGET).await.unwrap();
+        dcs.release_leader(TIME_LIMIT).await.unwrap();
+        dcs.delete_cluster(TIME_LIMIT).await.unwrap();
     }
 }
 
@@ -198,7 +198,7 @@ async fn the_members_of_etcd_are_found_out() {
     let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let dcs = member("a", store(&[proxy.host()]));
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     let found = async {
         // The member list is requested concurrently with the first read.
         while !proxy.has_carried(&server.host()) {
@@ -209,7 +209,7 @@ async fn the_members_of_etcd_are_found_out() {
         proxy.swallow(true);
         // A request that began before the list was read knows only the proxy.
         while dcs.touch_member(&data("x"), Duration::from_secs(2)).await.is_err() {}
-        dcs.acquire_leader(BUDGET).await.unwrap();
+        dcs.acquire_leader(TIME_LIMIT).await.unwrap();
     };
     soon(found).await;
 }
@@ -219,7 +219,7 @@ async fn a_dead_watch_is_detected_within_the_minimum_ttl() {
     let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let dcs = member("a", EtcdSettings { use_proxies: true, ..store(&[proxy.host()]) });
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(300), dcs.changed()).await.is_err());
     // Existing connections stay open but carry nothing. New ones work.
     proxy.swallow(true);
@@ -236,7 +236,7 @@ async fn a_watch_follows_when_requests_beside_it_fail() {
     let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let dcs = member("a", EtcdSettings { use_proxies: true, ..store(&[proxy.host()]) });
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(300), dcs.changed()).await.is_err());
     proxy.swallow(true);
     let mut client = server.client().await;
@@ -255,7 +255,7 @@ async fn a_watch_follows_when_requests_beside_it_fail() {
 async fn a_watch_on_a_quiet_server_is_left_in_peace() {
     let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     // Longer than the keep-alive interval. A reopened watch would report a change.
     assert!(tokio::time::timeout(Duration::from_secs(14), dcs.changed()).await.is_err());
 }
@@ -282,16 +282,16 @@ async fn the_lock_outlives_elections_within_etcd() {
     let hosts: Vec<String> = servers.iter().map(Server::host).collect();
     let clock = Clock::system();
     let dcs = member("a", store(&hosts));
-    dcs.acquire_leader(BUDGET).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
     for _ in 0..3 {
         let index = leading(&servers).await;
         servers[index].signal("STOP");
-        let mut lease = dcs.renew_leader(BUDGET).await;
+        let mut lease = dcs.renew_leader(TIME_LIMIT).await;
         if lease.is_err() {
             // The remaining servers may be slow to elect a leader.
-            lease = dcs.renew_leader(BUDGET).await;
+            lease = dcs.renew_leader(TIME_LIMIT).await;
         }
-        let seen = dcs.load(BUDGET).await;
+        let seen = dcs.load(TIME_LIMIT).await;
         servers[index].signal("CONT");
         assert!(lease.unwrap().until <= clock.mono() + TTL * 6);
         assert!(seen.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
@@ -299,14 +299,14 @@ async fn the_lock_outlives_elections_within_etcd() {
     // Two of three are needed.
     servers[0].signal("STOP");
     servers[1].signal("STOP");
-    let budget = Duration::from_secs(4);
-    let (renewed, seen) = (dcs.renew_leader(budget).await, dcs.load(budget).await);
+    let time_limit = Duration::from_secs(4);
+    let (renewed, seen) = (dcs.renew_leader(time_limit).await, dcs.load(time_limit).await);
     servers[0].signal("CONT");
     servers[1].signal("CONT");
     assert!(matches!(renewed, Err(DcsError::Unknown(_) | DcsError::Unreachable(_))), "{renewed:?}");
     assert!(matches!(seen, Err(DcsError::Unreachable(_))), "{seen:?}");
     // The servers have to elect a leader first.
-    soon(async { while dcs.renew_leader(BUDGET).await.is_err() {} }).await;
+    soon(async { while dcs.renew_leader(TIME_LIMIT).await.is_err() {} }).await;
 }
 
 /// An etcd leader that was replaced while its disk stalled revokes, when it resumes, the leases that it considers
@@ -316,20 +316,20 @@ async fn the_lock_outlives_the_end_of_a_lease_from_before_an_election() {
     let servers = Server::start_three().await;
     let hosts: Vec<String> = servers.iter().map(Server::host).collect();
     let dcs = member("a", store(&hosts));
-    dcs.touch_member(&data("x"), BUDGET).await.unwrap();
-    dcs.acquire_leader(BUDGET).await.unwrap();
-    dcs.load(BUDGET).await.unwrap();
+    dcs.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     let index = leading(&servers).await;
     let mut client = servers[index].client().await;
     let old = client.get("/service/demo/leader", None).await.unwrap().kvs()[0].lease();
     let other = other_than(&mut client).await;
     client.move_leader(other).await.unwrap();
     // What a cycle does.
-    dcs.load(BUDGET).await.unwrap();
-    dcs.renew_leader(BUDGET).await.unwrap();
-    dcs.touch_member(&data("x"), BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
+    dcs.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
     client.lease_revoke(old).await.unwrap();
-    let cluster = dcs.load(BUDGET).await.unwrap();
+    let cluster = dcs.load(TIME_LIMIT).await.unwrap();
     assert!(cluster.leader.as_ref().is_some_and(|l| l.own_session) && cluster.members.len() == 1);
 }
 
@@ -344,7 +344,7 @@ async fn other_than(client: &mut etcd_client::Client) -> u64 {
 async fn the_watch_survives_compaction() {
     let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     let mut client = server.client().await;
     let mut revision = 0;
     for n in 0..5 {
@@ -354,7 +354,7 @@ async fn the_watch_survives_compaction() {
     client.compact(revision, Some(CompactionOptions::new().with_physical())).await.unwrap();
     // The watch's start revision has been compacted, which counts as one change.
     soon(dcs.changed()).await;
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     let put = async { drop(client.put("/service/demo/config", "{}", None).await.unwrap()) };
     soon(async { tokio::join!(dcs.changed(), put) }).await;
 }
@@ -363,15 +363,15 @@ async fn the_watch_survives_compaction() {
 async fn a_revoked_lease_is_replaced() {
     let server = Server::start(&[]).await;
     let dcs = member("a", store(&[server.host()]));
-    dcs.touch_member(&data("x"), BUDGET).await.unwrap();
-    dcs.acquire_leader(BUDGET).await.unwrap();
+    dcs.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
     let mut client = server.client().await;
     let lease = client.get("/service/demo/leader", None).await.unwrap().kvs()[0].lease();
     client.lease_revoke(lease).await.unwrap();
     // The session still considers its lease valid.
-    dcs.touch_member(&data("y"), BUDGET).await.unwrap();
-    dcs.renew_leader(BUDGET).await.unwrap();
-    let cluster = dcs.load(BUDGET).await.unwrap();
+    dcs.touch_member(&data("y"), TIME_LIMIT).await.unwrap();
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
+    let cluster = dcs.load(TIME_LIMIT).await.unwrap();
     assert!(cluster.leader.as_ref().is_some_and(|l| l.own_session) && cluster.members.iter().all(|m| m.own_session));
     assert_eq!(cluster.members.len(), 1);
 }
@@ -386,7 +386,7 @@ async fn a_login_is_made_and_made_again() {
     let mut server = Server::start(&[]).await;
     let good = with_login(&[server.host()], "root", "secret");
     // Credentials are harmless if authentication is disabled.
-    full_round(&*member("a", good.clone()), BUDGET).await;
+    full_round(&*member("a", good.clone()), TIME_LIMIT).await;
     let mut admin = server.client().await;
     admin.user_add("root", "secret", None).await.unwrap();
     admin.role_add("root").await.unwrap();
@@ -394,22 +394,22 @@ async fn a_login_is_made_and_made_again() {
     admin.auth_enable().await.unwrap();
 
     let dcs = member("a", good);
-    full_round(&*dcs, BUDGET).await;
+    full_round(&*dcs, TIME_LIMIT).await;
     for bad in [store(&[server.host()]), with_login(&[server.host()], "root", "wrong")] {
-        let refused = member("b", bad).load(BUDGET).await;
+        let refused = member("b", bad).load(TIME_LIMIT).await;
         assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
     }
     // Tokens do not outlive the server.
     server.kill();
     server.restart().await;
-    full_round(&*dcs, BUDGET).await;
+    full_round(&*dcs, TIME_LIMIT).await;
     // Changing the users invalidates tokens.
     let options = etcd_client::ConnectOptions::new().with_user("root", "secret");
     let mut admin = etcd_client::Client::connect([server.host()], Some(options)).await.unwrap();
     admin.role_add("r").await.unwrap();
     let permission = etcd_client::Permission::new(PermissionType::Read, "/nothing");
     admin.role_grant_permission("r", permission).await.unwrap();
-    full_round(&*dcs, BUDGET).await;
+    full_round(&*dcs, TIME_LIMIT).await;
 }
 
 /// A self-signed certificate for 127.0.0.1.
@@ -446,16 +446,16 @@ async fn a_client_with_a_certificate_logs_in_once_etcd_requires_it() {
         ..etcd
     };
     let dcs = member("a", tls(with_login(&[server.host()], "root", "secret")));
-    full_round(&*dcs, BUDGET).await;
-    dcs.acquire_leader(BUDGET).await.unwrap();
+    full_round(&*dcs, TIME_LIMIT).await;
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
     for step in ["user add root:secret", "role add root", "user grant-role root root", "auth enable"] {
         assert!(etcdctl(step), "{step}");
     }
-    dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
-    full_round(&*dcs, BUDGET).await;
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
+    assert!(dcs.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|l| l.own_session));
+    full_round(&*dcs, TIME_LIMIT).await;
     // A client without credentials is refused.
-    let refused = member("b", tls(store(&[server.host()]))).load(BUDGET).await;
+    let refused = member("b", tls(store(&[server.host()]))).load(TIME_LIMIT).await;
     assert!(matches!(refused, Err(DcsError::Refused(_))), "{refused:?}");
 }
 
@@ -473,16 +473,16 @@ async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
         key: Some(key),
         ..store(&[server.host()])
     };
-    full_round(&*member("a", tls.clone()), BUDGET).await;
-    let budget = Duration::from_secs(2);
+    full_round(&*member("a", tls.clone()), TIME_LIMIT).await;
+    let time_limit = Duration::from_secs(2);
     let stranger = EtcdSettings { cacert: Some(others.path().join("cert.pem")), ..tls.clone() };
     // There was no connection, so the write certainly did not happen.
-    let unconnected = member("a", stranger).write_config(&serde_json::Map::new(), None, budget).await;
+    let unconnected = member("a", stranger).write_config(&serde_json::Map::new(), None, time_limit).await;
     assert!(matches!(unconnected, Err(DcsError::Unreachable(_))), "{unconnected:?}");
     let anonymous = EtcdSettings { cert: None, key: None, ..tls.clone() };
-    unanswered(member("a", anonymous).load(budget).await);
+    unanswered(member("a", anonymous).load(time_limit).await);
     let plain = EtcdSettings { https: false, ..tls };
-    unanswered(member("a", plain).load(budget).await);
+    unanswered(member("a", plain).load(time_limit).await);
 }
 
 #[apply(system_test)]

@@ -1,6 +1,6 @@
 //! What etcd's own monitoring sees of a member, and what `patronictl doctor` sees of etcd.
 
-use crate::dcs_conformance::bench::{BUDGET, data, soon};
+use crate::dcs_conformance::bench::{TIME_LIMIT, data, soon};
 use crate::dcs_conformance::etcd::{Server, settings, store};
 use patroni::clock::Clock;
 use patroni::dcs::connect;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The number of closed keep-alive streams: with status OK, and in total.
 async fn ended_keep_alives(server: &Server) -> (u32, u32) {
     let url = format!("http://{}/metrics", server.host());
-    let request = HttpRequest { method: "GET".parse().unwrap(), url: &url, body: None, timeout: BUDGET };
+    let request = HttpRequest { method: "GET".parse().unwrap(), url: &url, body: None, timeout: TIME_LIMIT };
     let page = HttpClient::new(HttpOptions::default()).send(request).await.unwrap().text();
     let count = |code: &str| {
         let lines = page.lines().filter(|line| line.starts_with("grpc_server_handled_total{"));
@@ -25,9 +25,9 @@ async fn ended_keep_alives(server: &Server) -> (u32, u32) {
 async fn etcd_counts_keep_alives_as_successful() {
     let server = Server::start(&[]).await;
     let dcs = connect(&settings("demo", "a", store(&[server.host()])), Clock::system()).unwrap();
-    dcs.acquire_leader(BUDGET).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
     for _ in 0..5 {
-        dcs.renew_leader(BUDGET).await.unwrap();
+        dcs.renew_leader(TIME_LIMIT).await.unwrap();
     }
     soon(async {
         while ended_keep_alives(&server).await.1 < 5 {
@@ -46,7 +46,7 @@ async fn the_doctor_finds_that_etcd_is_out_of_space() {
     settings.global.ttl = Duration::from_secs(300);
     // etcd stands in for the member's REST API, and answers 404.
     let member = data(&format!("http://{}/patroni", server.host()));
-    connect(&settings, Clock::system()).unwrap().touch_member(&member, BUDGET).await.unwrap();
+    connect(&settings, Clock::system()).unwrap().touch_member(&member, TIME_LIMIT).await.unwrap();
     let home = tempfile::tempdir().unwrap();
     let finding = || {
         let mut doctor = std::process::Command::new(env!("CARGO_BIN_EXE_patronictl"));

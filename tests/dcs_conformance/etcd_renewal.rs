@@ -1,6 +1,6 @@
 //! Changing etcd credentials and certificates during a session.
 
-use crate::dcs_conformance::bench::{BUDGET, TTL, data, soon};
+use crate::dcs_conformance::bench::{TIME_LIMIT, TTL, data, soon};
 use crate::dcs_conformance::etcd::{Server, section, store};
 use crate::dcs_conformance::etcd_faults::{certificate, member, with_login};
 use etcd_client::{Client, ConnectOptions, Permission, PermissionType};
@@ -40,16 +40,16 @@ async fn goes_on(dcs: &dyn Dcs, revision: Revision) {
 /// Checks that the lock is held and renews it. A restart of etcd is an election, after which the lock has a new lease
 /// and version.
 async fn held(dcs: &dyn Dcs) -> Revision {
-    dcs.renew_leader(BUDGET).await.unwrap();
-    dcs.touch_member(&data("x"), BUDGET).await.unwrap();
-    let leader = dcs.load_now(BUDGET).await.unwrap().leader.clone().unwrap();
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
+    dcs.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    let leader = dcs.load_now(TIME_LIMIT).await.unwrap().leader.clone().unwrap();
     assert!(leader.own_session, "{leader:?}");
     leader.revision
 }
 
 /// Waits until the member has access again. Credentials are adopted in the background, which is slow on a busy machine.
 async fn let_in(dcs: &dyn Dcs) {
-    soon(async { while dcs.renew_leader(BUDGET).await.is_err() {} }).await;
+    soon(async { while dcs.renew_leader(TIME_LIMIT).await.is_err() {} }).await;
 }
 
 async fn pass(time: Duration) {
@@ -74,8 +74,8 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
     let mut root = admin(&server, "secret").await;
     let login = |user: &str, password: &str| with_login(&[server.host()], user, password);
     let dcs = member("a", login("one", "old"));
-    dcs.acquire_leader(BUDGET).await.unwrap();
-    let revision = dcs.load_now(BUDGET).await.unwrap().leader.clone().unwrap().revision;
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+    let revision = dcs.load_now(TIME_LIMIT).await.unwrap().leader.clone().unwrap().revision;
     // Opens the watch, which stays open for the rest of the test.
     assert!(tokio::time::timeout(Duration::from_millis(200), dcs.changed()).await.is_err());
 
@@ -94,7 +94,7 @@ async fn another_login_counts_as_soon_as_etcd_takes_it() {
         loop {
             pass(Duration::from_millis(50)).await;
             root.user_delete("one").await.ok();
-            if dcs.renew_leader(BUDGET).await.is_ok() {
+            if dcs.renew_leader(TIME_LIMIT).await.is_ok() {
                 break;
             }
         }
@@ -170,7 +170,7 @@ async fn renewed_certificates_are_taken_up() {
         ..store(&[server.host()])
     };
     let dcs = member("a", settings.clone());
-    dcs.acquire_leader(BUDGET).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
     // Unusable files change nothing.
     let key = std::fs::read(path("client.key")).unwrap();
     std::fs::write(path("client.key"), "half written").unwrap();

@@ -8,7 +8,7 @@ mod services;
 mod side;
 
 use crate::common::kube_api::{KubeApi, joined};
-use crate::dcs_conformance::bench::{self, BUDGET, Bench, TTL, conflict, of_group, soon};
+use crate::dcs_conformance::bench::{self, Bench, TIME_LIMIT, TTL, conflict, of_group, soon};
 use crate::dcs_conformance::{cases, group_cases, watch_cases};
 use crate::runner::{block_on, run_again};
 use crate::test_settings;
@@ -68,7 +68,8 @@ async fn order(what: &str) -> Vec<u8> {
     let server = std::env::var(INNER).unwrap();
     let http = patroni::net::HttpClient::new(patroni::net::HttpOptions::default());
     let url = format!("{server}/test/{what}");
-    let request = patroni::net::HttpRequest { method: "POST".parse().unwrap(), url: &url, body: None, timeout: BUDGET };
+    let request =
+        patroni::net::HttpRequest { method: "POST".parse().unwrap(), url: &url, body: None, timeout: TIME_LIMIT };
     let answer = http.send(request).await.unwrap();
     assert_eq!(answer.status, 200);
     answer.body
@@ -105,8 +106,8 @@ fn with_members(name: &'static str, test: impl AsyncFnOnce(Arc<dyn Dcs>, Arc<dyn
 #[needs(KubernetesMock)]
 fn a_late_renewal_counts_from_when_it_came() {
     with_members("a_late_renewal_counts_from_when_it_came", async |a, b| {
-        a.acquire_leader(BUDGET).await.unwrap();
-        assert!(!b.load(BUDGET).await.unwrap().is_unlocked());
+        a.acquire_leader(TIME_LIMIT).await.unwrap();
+        assert!(!b.load(TIME_LIMIT).await.unwrap().is_unlocked());
         order("freeze").await;
         let lost = a.renew_leader(Duration::from_secs(1)).await;
         assert!(matches!(lost, Err(DcsError::Unknown(_))), "{lost:?}");
@@ -114,22 +115,22 @@ fn a_late_renewal_counts_from_when_it_came() {
         let thawed = Clock::system().mono();
         order("thaw").await;
         conflict(until_acquired_or_locked(&*b).await);
-        while b.acquire_leader(BUDGET).await.is_err() {
-            drop(b.load(BUDGET).await);
+        while b.acquire_leader(TIME_LIMIT).await.is_err() {
+            drop(b.load(TIME_LIMIT).await);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let passed = Clock::system().mono().since(thawed);
         assert!(passed >= TTL, "{passed:?}");
-        conflict(a.renew_leader(BUDGET).await);
+        conflict(a.renew_leader(TIME_LIMIT).await);
     });
 }
 
 /// When the server returns, the member learns that the late write holds the lock.
 async fn until_acquired_or_locked(dcs: &dyn Dcs) -> Result<Lease, DcsError> {
-    while dcs.load(BUDGET).await.is_ok_and(|cluster| cluster.is_unlocked()) {
+    while dcs.load(TIME_LIMIT).await.is_ok_and(|cluster| cluster.is_unlocked()) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    dcs.acquire_leader(BUDGET).await
+    dcs.acquire_leader(TIME_LIMIT).await
 }
 
 /// A silent watch hides a change of `sync`, which a member must see before it takes over.
@@ -137,21 +138,21 @@ async fn until_acquired_or_locked(dcs: &dyn Dcs) -> Result<Lease, DcsError> {
 #[needs(KubernetesMock)]
 fn a_candidate_has_read_the_current_objects() {
     with_members("a_candidate_has_read_the_current_objects", async |a, b| {
-        a.acquire_leader(BUDGET).await.unwrap();
+        a.acquire_leader(TIME_LIMIT).await.unwrap();
         let state = |names: &[&str], revision| SyncState {
             revision,
             leader: Some("a".into()),
             sync_standby: names.iter().map(|name| (*name).to_owned()).collect(),
             quorum: 0,
         };
-        let first = a.write_sync(&state(&["b"], None), BUDGET).await.unwrap();
-        while !b.load(BUDGET).await.unwrap().sync.matches("b", false) {
+        let first = a.write_sync(&state(&["b"], None), TIME_LIMIT).await.unwrap();
+        while !b.load(TIME_LIMIT).await.unwrap().sync.matches("b", false) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         order("deafen").await;
-        a.write_sync(&state(&["c"], Some(first)), BUDGET).await.unwrap();
+        a.write_sync(&state(&["c"], Some(first)), TIME_LIMIT).await.unwrap();
         let cluster = loop {
-            let cluster = b.load(BUDGET).await.unwrap();
+            let cluster = b.load(TIME_LIMIT).await.unwrap();
             if cluster.is_unlocked() {
                 break cluster;
             }
@@ -166,13 +167,13 @@ fn a_candidate_has_read_the_current_objects() {
 #[needs(KubernetesMock)]
 fn a_silent_watch_is_replaced() {
     with_members("a_silent_watch_is_replaced", async |a, b| {
-        a.acquire_leader(BUDGET).await.unwrap();
-        a.load(BUDGET).await.unwrap();
+        a.acquire_leader(TIME_LIMIT).await.unwrap();
+        a.load(TIME_LIMIT).await.unwrap();
         order("deafen").await;
         let config = json!({"ttl": 5}).as_object().cloned().unwrap();
-        b.write_config(&config, None, BUDGET).await.unwrap();
-        while a.load(BUDGET).await.unwrap().config.is_none() {
-            a.renew_leader(BUDGET).await.unwrap();
+        b.write_config(&config, None, TIME_LIMIT).await.unwrap();
+        while a.load(TIME_LIMIT).await.unwrap().config.is_none() {
+            a.renew_leader(TIME_LIMIT).await.unwrap();
             tokio::time::sleep(TTL / 5).await;
         }
     });
@@ -183,7 +184,7 @@ fn a_silent_watch_is_replaced() {
 #[needs(KubernetesMock)]
 fn a_reload_takes_up_another_login() {
     with_members("a_reload_takes_up_another_login", async |a, _| {
-        a.acquire_leader(BUDGET).await.unwrap();
+        a.acquire_leader(TIME_LIMIT).await.unwrap();
         let file = std::env::var("KUBECONFIG").unwrap();
         let change = |from: &str, to: &str| {
             let text = std::fs::read_to_string(&file).unwrap();
@@ -194,9 +195,9 @@ fn a_reload_takes_up_another_login() {
         let bench = KubernetesBench { use_endpoints: true, client: client().await };
         a.adopt(&bench.settings("a_reload_takes_up_another_login", "a").store);
         tokio::time::sleep(Duration::from_millis(300)).await;
-        a.renew_leader(BUDGET).await.unwrap();
+        a.renew_leader(TIME_LIMIT).await.unwrap();
         order("token/next").await;
-        while a.renew_leader(BUDGET).await.is_err() {
+        while a.renew_leader(TIME_LIMIT).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
@@ -207,11 +208,11 @@ fn a_reload_takes_up_another_login() {
 #[needs(KubernetesMock)]
 fn watches_restart_when_their_version_has_expired() {
     with_members("watches_restart_when_their_version_has_expired", async |a, b| {
-        a.load(BUDGET).await.unwrap();
+        a.load(TIME_LIMIT).await.unwrap();
         order("forget").await;
         let config = json!({"ttl": 5}).as_object().cloned().unwrap();
-        tokio::join!(a.changed(), async { b.write_config(&config, None, BUDGET).await.unwrap() });
-        while a.load(BUDGET).await.unwrap().config.is_none() {
+        tokio::join!(a.changed(), async { b.write_config(&config, None, TIME_LIMIT).await.unwrap() });
+        while a.load(TIME_LIMIT).await.unwrap().config.is_none() {
             a.changed().await;
         }
     });
@@ -222,7 +223,7 @@ fn watches_restart_when_their_version_has_expired() {
 #[needs(KubernetesMock)]
 fn watches_that_end_at_once_are_opened_with_pauses() {
     with_members("watches_that_end_at_once_are_opened_with_pauses", async |a, _| {
-        a.load(BUDGET).await.unwrap();
+        a.load(TIME_LIMIT).await.unwrap();
         order("brief").await;
         order("forget").await;
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -236,28 +237,28 @@ fn watches_that_end_at_once_are_opened_with_pauses() {
 #[needs(KubernetesMock)]
 fn a_slow_server_costs_no_lock() {
     with_members("a_slow_server_costs_no_lock", async |a, b| {
-        a.acquire_leader(BUDGET).await.unwrap();
+        a.acquire_leader(TIME_LIMIT).await.unwrap();
         order("delay/1500").await;
         for _ in 0..3 {
             let asked = Clock::system().mono();
-            let lease = a.renew_leader(BUDGET).await.unwrap();
+            let lease = a.renew_leader(TIME_LIMIT).await.unwrap();
             assert!(
                 lease.until <= asked + TTL + Duration::from_millis(100),
                 "the lease counts from before the request"
             );
-            assert!(!b.load(BUDGET).await.unwrap().is_unlocked());
+            assert!(!b.load(TIME_LIMIT).await.unwrap().is_unlocked());
         }
     });
 }
 
-/// The budget allows three attempts, and the response takes longer than each of them.
+/// The timeout allows three attempts, and the response takes longer than each of them.
 #[apply(system_test)]
 #[needs(KubernetesMock)]
 fn an_answer_counts_after_the_next_try_has_begun() {
     with_members("an_answer_counts_after_the_next_try_has_begun", async |a, _| {
-        a.acquire_leader(BUDGET).await.unwrap();
+        a.acquire_leader(TIME_LIMIT).await.unwrap();
         order("delay/4000").await;
-        let (lease, _) = tokio::try_join!(a.renew_leader(BUDGET), a.load_now(BUDGET)).unwrap();
+        let (lease, _) = tokio::try_join!(a.renew_leader(TIME_LIMIT), a.load_now(TIME_LIMIT)).unwrap();
         let left = lease.until.since(Clock::system().mono());
         assert!(left + Duration::from_secs(4) <= TTL, "the lease counts from the try that was answered: {left:?}");
     });
@@ -459,103 +460,103 @@ struct InPod {
 
 #[async_trait]
 impl Dcs for InPod {
-    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        self.dcs.load_now(budget).await
+    async fn load(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        self.dcs.load_now(time_limit).await
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        self.dcs.load_now(budget).await
+    async fn load_now(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        self.dcs.load_now(time_limit).await
     }
 
-    async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError> {
+    async fn touch_member(&self, data: &MemberData, time_limit: Duration) -> Result<(), DcsError> {
         let (namespace, cluster, name) = &self.pod;
         if ask(&self.client, namespace, "GET", &format!("pods/{name}"), Value::Null).await.is_none() {
             let body = json!({"metadata": {"name": name, "labels": labels(cluster)}, "spec": pod_spec()});
             ask(&self.client, namespace, "POST", "pods", body).await;
         }
-        self.dcs.touch_member(data, budget).await
+        self.dcs.touch_member(data, time_limit).await
     }
 
-    async fn acquire_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        self.dcs.acquire_leader(budget).await
+    async fn acquire_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.dcs.acquire_leader(time_limit).await
     }
 
-    async fn renew_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        self.dcs.renew_leader(budget).await
+    async fn renew_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.dcs.renew_leader(time_limit).await
     }
 
-    async fn release_leader(&self, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.release_leader(budget).await
+    async fn release_leader(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.release_leader(time_limit).await
     }
 
-    async fn release_leader_at(&self, version: Revision, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.release_leader_at(version, budget).await
+    async fn release_leader_at(&self, version: Revision, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.release_leader_at(version, time_limit).await
     }
 
-    async fn initialize(&self, id: Option<SystemId>, create_only: bool, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.initialize(id, create_only, budget).await
+    async fn initialize(&self, id: Option<SystemId>, create_only: bool, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.initialize(id, create_only, time_limit).await
     }
 
-    async fn cancel_initialize(&self, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.cancel_initialize(budget).await
+    async fn cancel_initialize(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.cancel_initialize(time_limit).await
     }
 
     async fn write_config(
         &self,
         data: &Map<String, Value>,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
-        self.dcs.write_config(data, expect, budget).await
+        self.dcs.write_config(data, expect, time_limit).await
     }
 
     async fn write_failover(
         &self,
         request: &FailoverRequest,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
-        self.dcs.write_failover(request, expect, budget).await
+        self.dcs.write_failover(request, expect, time_limit).await
     }
 
-    async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.write_status(status, budget).await
+    async fn write_status(&self, status: &Status, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.write_status(status, time_limit).await
     }
 
-    async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.write_history(history, budget).await
+    async fn write_history(&self, history: &History, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.write_history(history, time_limit).await
     }
 
-    async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
-        self.dcs.write_sync(state, budget).await
+    async fn write_sync(&self, state: &SyncState, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_sync(state, time_limit).await
     }
 
-    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
-        self.dcs.write_membership(membership, budget).await
+    async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_membership(membership, time_limit).await
     }
 
-    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
-        self.dcs.write_backup(backup, budget).await
+    async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_backup(backup, time_limit).await
     }
 
-    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
-        self.dcs.write_operation(operation, budget).await
+    async fn write_operation(&self, operation: &Operation, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_operation(operation, time_limit).await
     }
 
-    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
-        self.dcs.write_timeline(state, budget).await
+    async fn write_timeline(&self, state: &TimelineState, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.dcs.write_timeline(state, time_limit).await
     }
 
-    async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.delete_sync(expect, budget).await
+    async fn delete_sync(&self, expect: Revision, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.delete_sync(expect, time_limit).await
     }
 
-    async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.write_failsafe(map, budget).await
+    async fn write_failsafe(&self, map: &Map<String, Value>, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.write_failsafe(map, time_limit).await
     }
 
-    async fn delete_cluster(&self, budget: Duration) -> Result<(), DcsError> {
-        self.dcs.delete_cluster(budget).await
+    async fn delete_cluster(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.dcs.delete_cluster(time_limit).await
     }
 
     fn set_ttl(&self, ttl: Duration) {
@@ -574,19 +575,19 @@ impl Dcs for InPod {
         self.dcs.lost().await;
     }
 
-    async fn close(&self, budget: Duration) {
-        self.dcs.close(budget).await;
+    async fn close(&self, time_limit: Duration) {
+        self.dcs.close(time_limit).await;
     }
 
     fn last_seen(&self) -> Option<Wall> {
         self.dcs.last_seen()
     }
 
-    async fn check_write(&self, budget: Duration) -> Option<Result<(), DcsError>> {
-        self.dcs.check_write(budget).await
+    async fn check_write(&self, time_limit: Duration) -> Option<Result<(), DcsError>> {
+        self.dcs.check_write(time_limit).await
     }
 
-    async fn server(&self, budget: Duration) -> Option<StoreServer> {
-        self.dcs.server(budget).await
+    async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
+        self.dcs.server(time_limit).await
     }
 }

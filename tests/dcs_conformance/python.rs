@@ -1,6 +1,6 @@
 //! Python Patroni reads what we wrote, and we read what it wrote.
 
-use crate::dcs_conformance::bench::{BUDGET, TTL};
+use crate::dcs_conformance::bench::{TIME_LIMIT, TTL};
 use crate::dcs_conformance::etcd::{Server, settings, store};
 use patroni::clock::Clock;
 use patroni::cluster::{History, MemberData, MemberTags, PgState, Role, Status, SyncState};
@@ -52,31 +52,31 @@ async fn python_members_and_we_understand_each_other() {
         timeline: Some(Timeline(2)),
         ..MemberData::default()
     };
-    dcs.touch_member(&member, BUDGET).await.unwrap();
-    dcs.acquire_leader(BUDGET).await.unwrap();
-    dcs.initialize(Some(SystemId(7_123_456_789_012_345_678)), true, BUDGET).await.unwrap();
+    dcs.touch_member(&member, TIME_LIMIT).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+    dcs.initialize(Some(SystemId(7_123_456_789_012_345_678)), true, TIME_LIMIT).await.unwrap();
     let config = json!({"ttl": 30, "postgresql": {"parameters": {"é": "x"}}});
-    dcs.write_config(config.as_object().unwrap(), None, BUDGET).await.unwrap();
+    dcs.write_config(config.as_object().unwrap(), None, TIME_LIMIT).await.unwrap();
     let status = Status {
         optime: Some(Lsn(5)),
         slots: Some([("s".to_owned(), Lsn(4))].into()),
         retain_slots: Some(vec!["s".into()]),
         ..Status::default()
     };
-    dcs.write_status(&status, BUDGET).await.unwrap();
+    dcs.write_status(&status, TIME_LIMIT).await.unwrap();
     let request = FailoverRequest {
         leader: Some("a".into()),
         candidate: Some("py".into()),
         site: None,
         scheduled_at: Some("2030-01-01T00:00:00+02:00".into()),
     };
-    dcs.write_failover(&request, None, BUDGET).await.unwrap();
+    dcs.write_failover(&request, None, TIME_LIMIT).await.unwrap();
     let sync =
         SyncState { leader: Some("a".into()), sync_standby: vec!["z".into(), "y".into()], ..SyncState::default() };
-    dcs.write_sync(&sync, BUDGET).await.unwrap();
+    dcs.write_sync(&sync, TIME_LIMIT).await.unwrap();
     let history = History { lines: parse("1\t0/3000060\tno recovery target specified\n") };
-    dcs.write_history(&history, BUDGET).await.unwrap();
-    dcs.write_failsafe(json!({"a": "u"}).as_object().unwrap(), BUDGET).await.unwrap();
+    dcs.write_history(&history, TIME_LIMIT).await.unwrap();
+    dcs.write_failsafe(json!({"a": "u"}).as_object().unwrap(), TIME_LIMIT).await.unwrap();
 
     let output = Command::new(python).args(["-c", SCRIPT, &server.host()]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -95,7 +95,7 @@ async fn python_members_and_we_understand_each_other() {
     }
     assert_eq!((&a[1], &a[2], &a[3], &a[4]), (&conn, &json!("http://[::1]:8008/patroni"), &json!(false), &json!(2)));
 
-    let cluster = dcs.load(BUDGET).await.unwrap();
+    let cluster = dcs.load(TIME_LIMIT).await.unwrap();
     let py = cluster.member("py").unwrap();
     assert!(py.is_running() && py.clonefrom() && !py.own_session);
     assert_eq!((py.data.xlog_location, py.data.timeline), (Some(Lsn(77)), Some(Timeline(2))));
@@ -103,5 +103,5 @@ async fn python_members_and_we_understand_each_other() {
     assert_eq!(cluster.status.to_json(), r#"{"optime":88,"slots":{"py":80},"retain_slots":["py"]}"#);
     assert_eq!(cluster.config.clone().unwrap().data["ttl"], json!(31));
     assert!(cluster.sync.matches("PY", false) && cluster.sync.quorum == 1);
-    dcs.renew_leader(BUDGET).await.unwrap();
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
 }

@@ -1,7 +1,7 @@
 //! The embedded store: nodes in this process, as agents keep them, with real files and sockets.
 
 use crate::common::ports::free_ports;
-use crate::dcs_conformance::bench::{BUDGET, Bench, soon};
+use crate::dcs_conformance::bench::{Bench, TIME_LIMIT, soon};
 use crate::test_settings;
 use patroni::clock::Clock;
 use patroni::config::Settings;
@@ -43,7 +43,7 @@ impl RaftBench {
         }
         // The first election may take longer than the request timeout.
         let first = || Request::Read { prefix: "/".to_owned() };
-        soon(async { while bench.client.ask(first(), Retries::Budget, BUDGET).await.is_err() {} }).await;
+        soon(async { while bench.client.ask(first(), Retries::UntilTimeout, TIME_LIMIT).await.is_err() {} }).await;
         bench
     }
 
@@ -59,7 +59,7 @@ impl RaftBench {
 
     async fn write(&self, action: Action) {
         let command = Command { id: fastrand::u64(1..), writer: 0, session: None, action };
-        let answer = self.client.ask(Request::Write(command), Retries::Budget, BUDGET).await;
+        let answer = self.client.ask(Request::Write(command), Retries::UntilTimeout, TIME_LIMIT).await;
         assert!(matches!(answer, Ok(Answer::Applied(Ok(_)))), "{answer:?}");
     }
 }
@@ -131,7 +131,7 @@ impl Bench for RaftBench {
     fn get<'a>(&'a self, key: &'a str) -> Pin<Box<dyn Future<Output = Option<String>> + 'a>> {
         Box::pin(async move {
             let request = Request::Read { prefix: key.to_owned() };
-            let answer = self.client.ask(request, Retries::Budget, BUDGET).await;
+            let answer = self.client.ask(request, Retries::UntilTimeout, TIME_LIMIT).await;
             let Ok(Answer::Items { items, .. }) = answer else { panic!("{answer:?}") };
             items.into_iter().find(|item| item.key == key).map(|item| item.value)
         })

@@ -1,7 +1,7 @@
 //! The embedded store in separate processes: `patroni_raft_controller`, managed with `patronictl raft`.
 
 use crate::common::ports::free_ports;
-use crate::dcs_conformance::bench::{BUDGET, TIMEOUT};
+use crate::dcs_conformance::bench::{TIME_LIMIT, TIMEOUT};
 use crate::test_settings;
 use patroni::clock::Clock;
 use patroni::config::Store;
@@ -113,12 +113,12 @@ async fn voters_without_postgresql_keep_the_store() {
     let mut all = Controllers::start();
     all.until("one leads", || has(&all.nodes(), 1, 2)).await;
     let member = all.member("a");
-    member.acquire_leader(BUDGET).await.unwrap();
+    member.acquire_leader(TIME_LIMIT).await.unwrap();
 
     // One node is killed. Its file stays usable, and the others keep working.
     all.children[2].kill().unwrap();
     all.children[2].wait().unwrap();
-    member.renew_leader(BUDGET).await.unwrap();
+    member.renew_leader(TIME_LIMIT).await.unwrap();
     all.children[2] = all.spawn(2);
     all.until("the killed one is back", || {
         let list = all.ctl(&["raft", "--format", "json"]).stdout;
@@ -127,7 +127,7 @@ async fn voters_without_postgresql_keep_the_store() {
     .await;
 
     // What the guard of a killed agent does, in a process of its own.
-    let version = member.load(BUDGET).await.unwrap().leader.clone().unwrap().revision;
+    let version = member.load(TIME_LIMIT).await.unwrap().leader.clone().unwrap().revision;
     let agent = json!({"scope": "batman", "name": "a", "raft": all.section(0), "restapi": {"listen": "127.0.0.1:8008"},
         "postgresql": {"listen": "127.0.0.1:5432", "data_dir": "/nonexistent/data",
             "authentication": {"replication": {"username": "replicator"}}}});
@@ -137,7 +137,7 @@ async fn voters_without_postgresql_keep_the_store() {
         .output()
         .unwrap();
     assert!(released.status.success(), "{released:?}");
-    assert!(member.load(BUDGET).await.unwrap().is_unlocked());
+    assert!(member.load(TIME_LIMIT).await.unwrap().is_unlocked());
 
     // Stop it cleanly and permanently.
     terminate(&all.children[2]);
@@ -149,7 +149,7 @@ async fn voters_without_postgresql_keep_the_store() {
     let removed = all.ctl(&["raft", "remove", &gone, "--force"]);
     assert!(removed.status.success(), "{removed:?}");
     all.until("two are left", || all.nodes().iter().all(|(node, _)| *node != gone)).await;
-    member.acquire_leader(BUDGET).await.unwrap();
+    member.acquire_leader(TIME_LIMIT).await.unwrap();
     let stranger = all.ctl(&["raft", "remove", "127.0.0.1:1", "--force"]);
     assert_eq!(stranger.status.code(), Some(1), "{stranger:?}");
 }
@@ -207,7 +207,7 @@ async fn the_doctor_names_a_dead_voter() {
     all.until("one leads", || has(&all.nodes(), 1, 2)).await;
     let member = all.member("a");
     member.set_ttl(Duration::from_secs(300));
-    member.touch_member(&crate::dcs_conformance::bench::data(&rest_api("a")), BUDGET).await.unwrap();
+    member.touch_member(&crate::dcs_conformance::bench::data(&rest_api("a")), TIME_LIMIT).await.unwrap();
     let finds = |all: &Controllers, grade: &str, words: &str| {
         let report: Value = serde_json::from_slice(&all.ctl(&["doctor", "batman", "-f", "json"]).stdout).unwrap();
         let is_it = |found: &Value| found["grade"] == grade && found["text"].as_str().unwrap().contains(words);

@@ -2,7 +2,7 @@
 
 use crate::common::ports::free_ports;
 use crate::common::zookeeper as client;
-use crate::dcs_conformance::bench::{BUDGET, Bench, TTL, data, soon};
+use crate::dcs_conformance::bench::{Bench, TIME_LIMIT, TTL, data, soon};
 use crate::test_settings;
 use client::Client;
 use patroni::clock::Clock;
@@ -186,7 +186,7 @@ async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
     let ttl = Duration::from_secs(30);
     let section = json!({"hosts": ["127.0.0.1"], "port": exhibitor(server.port, 1), "poll_interval": 1});
     let a = connect("exhibitor", &section, "named", Some(("a", ttl)));
-    a.touch_member(&data("x"), BUDGET).await.unwrap();
+    a.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
     assert!(Client::connect(server.port).unwrap().get("/service/named/members/a").unwrap().is_some());
     // The second response is not awaited.
     tokio::time::sleep(Duration::from_millis(1100)).await;
@@ -195,17 +195,17 @@ async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
     }
     let section = json!({"hosts": format!("{}/my/root", server.host())});
     let b = connect("zookeeper", &section, "below", Some(("b", ttl)));
-    b.touch_member(&data("x"), BUDGET).await.unwrap();
-    b.acquire_leader(BUDGET).await.unwrap();
+    b.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
+    b.acquire_leader(TIME_LIMIT).await.unwrap();
     assert_eq!(
         Client::connect(server.port).unwrap().get("/my/root/service/below/leader").unwrap().as_deref(),
         Some("b")
     );
-    let cluster = b.load(BUDGET).await.unwrap();
+    let cluster = b.load(TIME_LIMIT).await.unwrap();
     assert!(cluster.leader.as_ref().is_some_and(|leader| leader.own_session) && cluster.members.len() == 1);
     let config = json!({"ttl": 30}).as_object().cloned().unwrap();
     let ctl = connect("zookeeper", &section, "below", None);
-    let write = async { ctl.write_config(&config, None, BUDGET).await.unwrap() };
+    let write = async { ctl.write_config(&config, None, TIME_LIMIT).await.unwrap() };
     soon(async { tokio::join!(b.changed(), write) }).await;
 }
 
@@ -213,11 +213,11 @@ async fn exhibitor_names_the_servers_and_a_chroot_stands_before_all_keys() {
 async fn a_lock_acquired_after_an_idle_period_has_the_full_lease() {
     let server = Server::start();
     let a = connect("zookeeper", &json!({"hosts": server.host()}), "quiet", Some(("a", TTL)));
-    a.touch_member(&data("x"), BUDGET).await.unwrap();
+    a.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
     tokio::time::sleep(TTL / 2).await;
     let before = Clock::system().mono();
-    assert!(a.acquire_leader(BUDGET).await.unwrap().until >= before + TTL);
-    assert!(a.load(BUDGET).await.unwrap().members.iter().all(|member| member.own_session));
+    assert!(a.acquire_leader(TIME_LIMIT).await.unwrap().until >= before + TTL);
+    assert!(a.load(TIME_LIMIT).await.unwrap().members.iter().all(|member| member.own_session));
 }
 
 #[apply(system_test)]
@@ -225,18 +225,18 @@ async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
     let mut server = Server::start();
     let section = json!({"hosts": server.host()});
     let a = connect("zookeeper", &section, "faults", Some(("a", Duration::from_secs(60))));
-    a.load(BUDGET).await.unwrap();
-    let lease = a.acquire_leader(BUDGET).await.unwrap();
+    a.load(TIME_LIMIT).await.unwrap();
+    let lease = a.acquire_leader(TIME_LIMIT).await.unwrap();
     server.signal("STOP");
     let silent = a.renew_leader(Duration::from_secs(2)).await;
     assert!(matches!(silent, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))), "{silent:?}");
     server.signal("CONT");
-    assert!(a.renew_leader(BUDGET).await.unwrap().until >= lease.until);
+    assert!(a.renew_leader(TIME_LIMIT).await.unwrap().until >= lease.until);
     // The session continues on a new connection, and the watch wakes because it may have missed events.
     server.restart();
     soon(a.changed()).await;
-    a.renew_leader(BUDGET).await.unwrap();
-    assert!(a.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+    a.renew_leader(TIME_LIMIT).await.unwrap();
+    assert!(a.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
 #[apply(system_test)]
@@ -256,8 +256,8 @@ async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
         // The member name determines which server is tried first.
         for name in ["a", "b"] {
             let dcs = member(&json!({"hosts": [other, server.host()]}), &format!("{name}{number}"), name);
-            dcs.acquire_leader(BUDGET).await.unwrap();
-            assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+            dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+            assert!(dcs.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
         }
     }
 }
@@ -267,14 +267,14 @@ async fn an_answer_that_was_lost_is_found_out() {
     let server = Server::start();
     let proxy = crate::dcs_conformance::proxy::Proxy::start(server.host()).await;
     let a = member(&json!({"hosts": proxy.host()}), "lost", "a");
-    a.touch_member(&data("x"), BUDGET).await.unwrap();
+    a.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
     proxy.lose_answer_to("/lost/leader");
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
     proxy.lose_answer_to("7123456789");
-    a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, BUDGET).await.unwrap();
+    a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
-    let cluster = a.load(BUDGET).await.unwrap();
+    let cluster = a.load(TIME_LIMIT).await.unwrap();
     assert!(cluster.system_id().is_some() && cluster.leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
@@ -282,9 +282,9 @@ async fn an_answer_that_was_lost_is_found_out() {
 async fn cycles(dcs: &dyn Dcs, mut renew: impl AsyncFnMut()) {
     let end = Clock::system().mono() + Duration::from_secs(11);
     while Clock::system().mono() < end {
-        dcs.load(BUDGET).await.unwrap();
+        dcs.load(TIME_LIMIT).await.unwrap();
         renew().await;
-        dcs.touch_member(&data("x"), BUDGET).await.unwrap();
+        dcs.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
         drop(tokio::time::timeout(Duration::from_secs(20), dcs.changed()).await);
     }
 }
@@ -294,16 +294,16 @@ async fn members_renew_by_the_session_timeout_that_the_server_grants() {
     let server = Server::with(&["maxSessionTimeout=8000".to_owned()]);
     let section = json!({"hosts": server.host()});
     let (a, b) = (member(&section, "capped", "a"), member(&section, "capped", "b"));
-    let mut lease = a.acquire_leader(BUDGET).await.unwrap();
+    let mut lease = a.acquire_leader(TIME_LIMIT).await.unwrap();
     let margin = patroni::types::lease::margin(Duration::from_secs(300));
     let leading = cycles(&*a, async || {
         assert!(Clock::system().mono() + margin < lease.until, "the primary is fenced before its next cycle");
-        lease = a.renew_leader(BUDGET).await.unwrap();
+        lease = a.renew_leader(TIME_LIMIT).await.unwrap();
         assert!(lease.until <= Clock::system().mono() + Duration::from_secs(8));
     });
     tokio::join!(leading, cycles(&*b, async || {}));
     for (dcs, name) in [(a, "a"), (b, "b")] {
-        let cluster = dcs.load(BUDGET).await.unwrap();
+        let cluster = dcs.load(TIME_LIMIT).await.unwrap();
         assert!(cluster.member(name).is_some_and(|member| member.own_session) && !cluster.is_unlocked(), "{name}");
     }
 }
@@ -311,7 +311,7 @@ async fn members_renew_by_the_session_timeout_that_the_server_grants() {
 #[apply(system_test)]
 async fn a_session_timeout_that_is_too_short_to_lead_is_named() {
     let server = Server::with(&["maxSessionTimeout=4000".to_owned()]);
-    let refused = member(&json!({"hosts": server.host()}), "short", "a").acquire_leader(BUDGET).await;
+    let refused = member(&json!({"hosts": server.host()}), "short", "a").acquire_leader(TIME_LIMIT).await;
     let is_named = |text: &str| text.contains("timeout of 4 s") && text.contains("maxSessionTimeout to 300000");
     assert!(matches!(&refused, Err(DcsError::Refused(text)) if is_named(text)), "{refused:?}");
     assert_eq!(server.client().get("/service/short/leader").unwrap(), None);

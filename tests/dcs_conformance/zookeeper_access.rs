@@ -1,7 +1,7 @@
 //! ZooKeeper with permissions, logins and TLS, and what a reload does with them.
 
 use crate::common::ports::free_ports;
-use crate::dcs_conformance::bench::{BUDGET, data, soon};
+use crate::dcs_conformance::bench::{TIME_LIMIT, data, soon};
 use crate::dcs_conformance::zookeeper::{Server, member};
 use base64::Engine as _;
 use patroni::config::Store;
@@ -24,7 +24,7 @@ fn refused<T: std::fmt::Debug>(result: Result<T, DcsError>, words: &str) {
 
 /// Reloads, and waits for the next connection: the watch wakes for it.
 async fn reload(dcs: &dyn Dcs, section: &Value) {
-    dcs.load(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
     while tokio::time::timeout(Duration::from_millis(300), dcs.changed()).await.is_ok() {}
     dcs.adopt(&Store::new("zookeeper", section.as_object().cloned().unwrap()));
     soon(dcs.changed()).await;
@@ -32,10 +32,10 @@ async fn reload(dcs: &dyn Dcs, section: &Value) {
 
 /// The member renews its lock, reads, and writes in both of its sessions.
 async fn leads(dcs: &dyn Dcs) {
-    dcs.renew_leader(BUDGET).await.unwrap();
-    assert!(dcs.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
-    dcs.touch_member(&data(&fastrand::u64(..).to_string()), BUDGET).await.unwrap();
-    dcs.write_config(json!({"ttl": 30}).as_object().unwrap(), None, BUDGET).await.unwrap();
+    dcs.renew_leader(TIME_LIMIT).await.unwrap();
+    assert!(dcs.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+    dcs.touch_member(&data(&fastrand::u64(..).to_string()), TIME_LIMIT).await.unwrap();
+    dcs.write_config(json!({"ttl": 30}).as_object().unwrap(), None, TIME_LIMIT).await.unwrap();
 }
 
 /// An administrator gives all nodes of the cluster to one principal.
@@ -54,11 +54,11 @@ async fn a_login_counts_when_it_has_permission() {
         let acls = json!({format!("digest:{}", digest("one:first")): ["all"], "world:anyone": of_others});
         let section = |login: Value| json!({"hosts": server.host(), "set_acls": acls, "auth_data": login});
         let a = member(&section(json!({"digest": "one:first"})), scope, "a");
-        a.acquire_leader(BUDGET).await.unwrap();
+        a.acquire_leader(TIME_LIMIT).await.unwrap();
         leads(&*a).await;
         let b = member(&section(json!({"digest": "one:typo"})), scope, "b");
-        refused(b.touch_member(&data("x"), BUDGET).await, "no permission");
-        assert_eq!(b.load(BUDGET).await.is_ok(), scope == "readable");
+        refused(b.touch_member(&data("x"), TIME_LIMIT).await, "no permission");
+        assert_eq!(b.load(TIME_LIMIT).await.is_ok(), scope == "readable");
         // ZooKeeper accepts any password, and refuses the requests afterwards.
         for login in [json!({"digest": "one:typo"}), json!({"typo": "one:first"}), json!({"digest": "two:second"})] {
             reload(&*a, &section(login)).await;
@@ -76,18 +76,18 @@ async fn a_sasl_login_gives_its_permissions() {
     let server = Server::with_jaas(&[provider], Some(jaas));
     let section = |login: Value| json!({"hosts": server.host(), "set_acls": {"sasl:one": ["all"]}, "auth_data": login});
     let a = member(&section(json!({"sasl": "one:fü:nf"})), "sasl", "a");
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     leads(&*a).await;
-    refused(member(&section(json!({})), "sasl", "b").load(BUDGET).await, "no permission");
-    refused(member(&section(json!({"sasl": "one:typo"})), "sasl", "b").load(BUDGET).await, "credential for sasl");
+    refused(member(&section(json!({})), "sasl", "b").load(TIME_LIMIT).await, "no permission");
+    refused(member(&section(json!({"sasl": "one:typo"})), "sasl", "b").load(TIME_LIMIT).await, "credential for sasl");
 }
 
 #[apply(system_test)]
 async fn permissions_that_the_server_rejects_are_named() {
     let server = Server::start();
     let a = member(&json!({"hosts": server.host(), "set_acls": {"typo:me": ["all"]}}), "invalid", "a");
-    refused(a.touch_member(&data("x"), BUDGET).await, "set_acls");
-    refused(a.acquire_leader(BUDGET).await, "set_acls");
+    refused(a.touch_member(&data("x"), TIME_LIMIT).await, "set_acls");
+    refused(a.acquire_leader(TIME_LIMIT).await, "set_acls");
 }
 
 #[apply(system_test)]
@@ -96,12 +96,12 @@ async fn a_namespace_without_permission_is_a_refusal() {
     server.client().put("/service", "").unwrap();
     server.client().set_acl("/service", ALL, "digest", &digest("one:first")).unwrap();
     let a = member(&json!({"hosts": server.host()}), "new", "a");
-    refused(a.touch_member(&data("x"), BUDGET).await, "no permission");
-    refused(a.initialize(None, true, BUDGET).await, "no permission");
+    refused(a.touch_member(&data("x"), TIME_LIMIT).await, "no permission");
+    refused(a.initialize(None, true, TIME_LIMIT).await, "no permission");
     // A member needs no access to the parents of its own path.
     server.client().set_acl("/", 1, "world", "anyone").unwrap();
     let b = member(&json!({"hosts": server.host(), "auth_data": {"digest": "one:first"}}), "new", "b");
-    b.touch_member(&data("x"), BUDGET).await.unwrap();
+    b.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
 }
 
 /// Writes NAME.crt and NAME.key, and returns the certificate.
@@ -138,10 +138,10 @@ async fn certificates_are_checked_used_and_reloaded() {
     };
     let a = member(&section("one"), "tls", "a");
     // The first handshake of a Java server is slow.
-    a.load(BUDGET * 6).await.unwrap();
-    a.acquire_leader(BUDGET).await.unwrap();
+    a.load(TIME_LIMIT * 6).await.unwrap();
+    a.acquire_leader(TIME_LIMIT).await.unwrap();
     leads(&*a).await;
-    refused(member(&section("two"), "tls", "b").load(BUDGET).await, "no permission");
+    refused(member(&section("two"), "tls", "b").load(TIME_LIMIT).await, "no permission");
     let mut other_ca = section("one");
     other_ca["cacert"] = json!(file("unknown.crt"));
     for section in [&section("unknown"), &other_ca] {
@@ -149,7 +149,7 @@ async fn certificates_are_checked_used_and_reloaded() {
         assert!(matches!(failed, Err(DcsError::Unreachable(_))), "{failed:?}");
     }
     other_ca["verify"] = json!(false);
-    member(&other_ca, "tls", "b").load(BUDGET).await.unwrap();
+    member(&other_ca, "tls", "b").load(TIME_LIMIT).await.unwrap();
     // The files are replaced in place.
     for name in ["unknown", "two"] {
         for kind in ["crt", "key"] {

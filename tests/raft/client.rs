@@ -19,15 +19,15 @@ impl Client {
         Self { world: world.clone(), addresses }
     }
 
-    async fn ask(&self, request: Request, budget: Duration) -> Result<Answer, Failure> {
-        let deadline = self.world.clock.mono() + budget;
+    async fn ask(&self, request: Request, time_limit: Duration) -> Result<Answer, Failure> {
+        let deadline = self.world.clock.mono() + time_limit;
         let mut is_unclear = false;
         for address in self.addresses.iter().cycle() {
             let left = deadline.since(self.world.clock.mono());
             if left.is_zero() {
                 break;
             }
-            let part = (budget / 2).min(left);
+            let part = (time_limit / 2).min(left);
             match self.world.ask(&self.addresses[0], address, &Question::new(part, request.clone())).await {
                 Ok(Answer::Failed(Failure::Unknown(_))) | Err(TransportError::Lost(_)) => is_unclear = true,
                 Ok(Answer::Failed(Failure::NotDone(_))) | Err(TransportError::NotSent(_)) => {}
@@ -40,8 +40,8 @@ impl Client {
         Err(if is_unclear { Failure::Unknown(reason) } else { Failure::NotDone(reason) })
     }
 
-    pub async fn write(&self, command: Command, budget: Duration) -> Result<Applied, Failure> {
-        match self.ask(Request::Write(command), budget).await? {
+    pub async fn write(&self, command: Command, time_limit: Duration) -> Result<Applied, Failure> {
+        match self.ask(Request::Write(command), time_limit).await? {
             Answer::Applied(applied) => Ok(applied),
             answer => panic!("{answer:?}"),
         }
@@ -51,15 +51,15 @@ impl Client {
         &self,
         session: Option<SessionLife>,
         action: Action,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Applied, Failure> {
         let writer = session.map_or(0, |session| session.id);
-        self.write(Command { id: fastrand::u64(..), writer, session, action }, budget).await
+        self.write(Command { id: fastrand::u64(..), writer, session, action }, time_limit).await
     }
 
     /// Revision and keys.
-    pub async fn read(&self, budget: Duration) -> Result<(u64, Vec<Item>), Failure> {
-        match self.ask(Request::Read { prefix: "/".to_owned() }, budget).await? {
+    pub async fn read(&self, time_limit: Duration) -> Result<(u64, Vec<Item>), Failure> {
+        match self.ask(Request::Read { prefix: "/".to_owned() }, time_limit).await? {
             Answer::Items { revision, items } => Ok((revision, items)),
             answer => panic!("{answer:?}"),
         }

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(8);
-const BUDGET: Duration = Duration::from_secs(3);
+const TIME_LIMIT: Duration = Duration::from_secs(3);
 /// The duration of the fault phase.
 const STORM: Duration = Duration::from_secs(180);
 /// After the last fault, the store must reopen failed files and elect a leader within this time.
@@ -76,20 +76,20 @@ async fn locker(client: Client, number: usize, checker: Checker, mut chance: Cha
         let (key, value) = (member_key(number), chance.u8(..3).to_string());
         let before = clock.mono();
         let touch = Action::Put { key, value, expect: Expect::Anything, bound: true };
-        match client.act(Some(session), touch, BUDGET).await {
+        match client.act(Some(session), touch, TIME_LIMIT).await {
             Ok(Ok(_)) => checker.renewed(number, before + TTL),
             Ok(refusal) => panic!("{refusal:?}"),
             Err(_) => checker.failed(),
         }
         let before = clock.mono();
         let hold = Action::Hold { key: LOCK.to_owned(), value: number.to_string() };
-        match client.act(Some(session), hold, BUDGET).await {
+        match client.act(Some(session), hold, TIME_LIMIT).await {
             Ok(Ok(version)) => {
                 checker.locked(number, before + TTL, clock.mono());
                 if chance.u8(..5) == 0 {
                     checker.unlocked(number);
                     let delete = Action::Delete { key: LOCK.to_owned(), value: None, version: Some(version) };
-                    if client.act(None, delete, BUDGET).await.is_err() {
+                    if client.act(None, delete, TIME_LIMIT).await.is_err() {
                         // The release may still be in flight and must not affect a newly acquired lock.
                         checker.forgot(number);
                         session.id = chance.u64(1..);
@@ -107,7 +107,7 @@ async fn counter(client: Client, checker: Checker, mut chance: Chance) {
     loop {
         sleep(Duration::from_millis(chance.u64(100..1500))).await;
         let before = checker.look();
-        let Ok((revision, items)) = client.read(BUDGET).await else {
+        let Ok((revision, items)) = client.read(TIME_LIMIT).await else {
             checker.failed();
             continue;
         };
@@ -117,7 +117,7 @@ async fn counter(client: Client, checker: Checker, mut chance: Chance) {
         let expect = known.map_or(Expect::Absent, |item| Expect::Version(item.version));
         let before = checker.look();
         let count = Action::Put { key: COUNTER.to_owned(), value: next.to_string(), expect, bound: false };
-        if let Ok(Ok(_)) = client.act(None, count, BUDGET).await {
+        if let Ok(Ok(_)) = client.act(None, count, TIME_LIMIT).await {
             checker.counted(next, &before);
         }
     }
@@ -217,14 +217,14 @@ pub async fn life(world: World, nodes: usize, seed: u64) -> Tally {
 async fn all_see(world: &World, all: &[String]) {
     for beside in 0..all.len() {
         let client = Client::new(world, all, beside);
-        let (revision, _) = client.read(BUDGET).await.unwrap();
+        let (revision, _) = client.read(TIME_LIMIT).await.unwrap();
         let key = "/seen".to_owned();
         let put = Action::Put { key: key.clone(), value: beside.to_string(), expect: Expect::Anything, bound: false };
-        client.act(None, put, BUDGET).await.unwrap().unwrap();
+        client.act(None, put, TIME_LIMIT).await.unwrap().unwrap();
         for address in all {
             let request = Request::Watch { prefix: key.clone(), after: revision };
-            let question = Question::new(BUDGET, request);
-            let answer = timeout(BUDGET, world.ask(address, address, &question)).await.unwrap();
+            let question = Question::new(TIME_LIMIT, request);
+            let answer = timeout(TIME_LIMIT, world.ask(address, address, &question)).await.unwrap();
             let Ok(Answer::Changes { changes, .. }) = answer else { panic!("{answer:?}") };
             assert!(changes.is_none_or(|changes| !changes.is_empty()), "{address} did not hear of it");
         }

@@ -11,7 +11,7 @@ use patroni::dcs::raft::types::Types;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const BUDGET: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 const SOON: Duration = Duration::from_secs(20);
 
 fn addresses(count: usize) -> Vec<String> {
@@ -20,11 +20,11 @@ fn addresses(count: usize) -> Vec<String> {
 
 pub async fn write(client: &Client, key: &str) {
     let put = Action::Put { key: key.to_owned(), value: "x".to_owned(), expect: Expect::Anything, bound: false };
-    client.act(None, put, BUDGET).await.unwrap().unwrap();
+    client.act(None, put, TIME_LIMIT).await.unwrap().unwrap();
 }
 
 pub async fn keys(client: &Client) -> Vec<String> {
-    client.read(BUDGET).await.unwrap().1.into_iter().map(|item| item.key).collect()
+    client.read(TIME_LIMIT).await.unwrap().1.into_iter().map(|item| item.key).collect()
 }
 
 pub async fn formed(world: &World, count: usize) -> Vec<String> {
@@ -81,7 +81,7 @@ fn a_fourth_node_joins_and_leaves() {
         let gone = members.into_iter().find(|member| member.node == leader).unwrap().address;
         all.retain(|address| *address != gone);
         let request = Request::Remove { address: gone.clone() };
-        let answer = world.ask(&all[0], &all[0], &Question::new(BUDGET, request)).await.unwrap();
+        let answer = world.ask(&all[0], &all[0], &Question::new(TIME_LIMIT, request)).await.unwrap();
         assert!(matches!(answer, Answer::Done), "{answer:?}");
         world.settled(&all, SOON).await;
         // The removed node keeps running but does not rejoin or disturb the others.
@@ -103,7 +103,7 @@ fn nodes_that_were_removed_while_they_were_down_join_again_together() {
         }
         for address in &all[..2] {
             let request = Request::Remove { address: address.clone() };
-            let answer = world.ask(&all[2], &all[2], &Question::new(BUDGET, request)).await.unwrap();
+            let answer = world.ask(&all[2], &all[2], &Question::new(TIME_LIMIT, request)).await.unwrap();
             assert!(matches!(answer, Answer::Done), "{answer:?}");
         }
         world.settled(&all[2..], SOON).await;
@@ -119,7 +119,7 @@ fn the_last_node_is_not_removed() {
     run(4, async |world| {
         let all = formed(&world, 1).await;
         let request = Request::Remove { address: all[0].clone() };
-        let answer = world.ask(&all[0], &all[0], &Question::new(BUDGET, request)).await.unwrap();
+        let answer = world.ask(&all[0], &all[0], &Question::new(TIME_LIMIT, request)).await.unwrap();
         assert!(matches!(answer, Answer::Failed(Failure::Refused(_))), "{answer:?}");
     });
 }
@@ -183,7 +183,7 @@ fn no_hole_gets_into_a_log() {
             let request = AppendEntriesRequest::<Types> { vote, prev_log_id: before, entries, leader_commit: None };
             let content = serde_json::value::to_raw_value(&request).unwrap();
             let request = Request::Raft { target: status.node, call: "append".to_owned(), content };
-            let answer = world.ask(&all[0], &all[0], &Question::new(BUDGET, request)).await.unwrap();
+            let answer = world.ask(&all[0], &all[0], &Question::new(TIME_LIMIT, request)).await.unwrap();
             assert!(matches!(answer, Answer::Failed(Failure::Refused(_))), "{answer:?}");
         }
         assert_eq!(world.status(&all[0]).await.unwrap().term, status.term);
@@ -240,8 +240,8 @@ fn without_a_majority_nothing_is_promised_and_all_end_in_time() {
         }
         let left = left.unwrap();
         let ask = async |request| {
-            let question = Question::new(BUDGET, request);
-            timeout(BUDGET, world.ask(&left, &left, &question)).await.unwrap().unwrap()
+            let question = Question::new(TIME_LIMIT, request);
+            timeout(TIME_LIMIT, world.ask(&left, &left, &question)).await.unwrap().unwrap()
         };
         let read = || Request::Read { prefix: "/".to_owned() };
         assert!(matches!(ask(read()).await, Answer::Failed(Failure::NotDone(_))));
@@ -322,8 +322,9 @@ fn a_full_disk_stops_a_node_until_there_is_room() {
         write(&client, "/a").await;
         world.disk(&all[0]).fill(true);
         let put = Action::Put { key: "/b".to_owned(), value: "x".to_owned(), expect: Expect::Anything, bound: false };
-        client.act(None, put, BUDGET).await.unwrap_err();
-        let Answer::Failed(failure) = world.ask("", &all[0], &Question::new(BUDGET, Request::Status)).await.unwrap()
+        client.act(None, put, TIME_LIMIT).await.unwrap_err();
+        let Answer::Failed(failure) =
+            world.ask("", &all[0], &Question::new(TIME_LIMIT, Request::Status)).await.unwrap()
         else {
             panic!("it goes on without a disk")
         };
@@ -340,7 +341,7 @@ fn watchers_are_notified_when_the_node_stalls() {
         let all = formed(&world, 1).await;
         let client = Client::new(&world, &all, 0);
         write(&client, "/a").await;
-        let (after, _) = client.read(BUDGET).await.unwrap();
+        let (after, _) = client.read(TIME_LIMIT).await.unwrap();
         // The time that an agent waits on its local node.
         let watch = Question::new(Duration::from_secs(300), Request::Watch { prefix: "/".to_owned(), after });
         let failing = async {
@@ -348,9 +349,9 @@ fn watchers_are_notified_when_the_node_stalls() {
             world.disk(&all[0]).fill(true);
             let put =
                 Action::Put { key: "/b".to_owned(), value: String::new(), expect: Expect::Anything, bound: false };
-            client.act(None, put, BUDGET).await.unwrap_err();
+            client.act(None, put, TIME_LIMIT).await.unwrap_err();
         };
-        let (answer, ()) = tokio::join!(timeout(BUDGET, world.ask(&all[0], &all[0], &watch)), failing);
+        let (answer, ()) = tokio::join!(timeout(TIME_LIMIT, world.ask(&all[0], &all[0], &watch)), failing);
         assert!(matches!(answer, Ok(Ok(Answer::Failed(_)))), "{answer:?}");
     });
 }

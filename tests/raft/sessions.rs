@@ -7,17 +7,17 @@ use patroni::dcs::raft::protocol::{Action, Expect, SessionLife};
 use std::time::Duration;
 use tokio::time::sleep;
 
-const BUDGET: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 const TTL: SessionLife = SessionLife { id: 0, ttl_ms: 20_000 };
 
 async fn renew(client: &Client, id: u64) {
     let action = Action::Put { key: format!("/{id}"), value: "x".to_owned(), expect: Expect::Anything, bound: true };
-    client.act(Some(SessionLife { id, ..TTL }), action, BUDGET).await.unwrap().unwrap();
+    client.act(Some(SessionLife { id, ..TTL }), action, TIME_LIMIT).await.unwrap().unwrap();
 }
 
 /// The keys with their versions.
 async fn keys(client: &Client) -> Vec<(String, u64)> {
-    client.read(BUDGET).await.unwrap().1.into_iter().map(|item| (item.key, item.version)).collect()
+    client.read(TIME_LIMIT).await.unwrap().1.into_iter().map(|item| (item.key, item.version)).collect()
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-const BUDGET: Duration = Duration::from_secs(30);
+const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 struct Nobody;
 
@@ -56,12 +56,12 @@ fn it_serves_other_threads_and_its_file_is_free_when_it_is_closed() {
             let put =
                 Action::Put { key: format!("/{life}"), value: String::new(), expect: Expect::Absent, bound: false };
             let command = Command { id: life, writer: 0, session: None, action: put };
-            let answer = node.serve(Question::new(BUDGET, Request::Write(command))).await;
+            let answer = node.serve(Question::new(TIME_LIMIT, Request::Write(command))).await;
             assert!(matches!(answer, Answer::Applied(Ok(revision)) if revision == life + 1), "{answer:?}");
             end.send(()).unwrap();
             thread.join().unwrap();
             // Requests to the stopped node fail immediately.
-            let answer = node.serve(Question::new(BUDGET, Request::Status)).await;
+            let answer = node.serve(Question::new(TIME_LIMIT, Request::Status)).await;
             assert!(matches!(answer, Answer::Failed(Failure::NotDone(_) | Failure::Unknown(_))), "{answer:?}");
         });
     }

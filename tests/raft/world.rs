@@ -197,7 +197,7 @@ impl World {
             let lost = || TransportError::Lost(format!("{to}: no answer"));
             parts.raft_calls_left = parts.raft_calls_left.checked_sub(1).ok_or_else(lost)?;
         }
-        let budget = question.budget();
+        let time_limit = question.time_limit();
         let question: Question = serde_json::from_str(&serde_json::to_string(question).unwrap()).unwrap();
         let begun = self.parts().lives.get(to).copied();
         let exchange = async {
@@ -231,7 +231,7 @@ impl World {
                 end = end => end,
             }
         };
-        timeout(budget, answer).await.unwrap_or_else(|_| Err(TransportError::Lost(format!("{to}: no answer"))))
+        timeout(time_limit, answer).await.unwrap_or_else(|_| Err(TransportError::Lost(format!("{to}: no answer"))))
     }
 
     pub async fn status(&self, address: &str) -> Option<NodeStatus> {
@@ -256,17 +256,17 @@ impl World {
     }
 
     /// Waits until [`Self::is_settled`].
-    pub async fn settled(&self, all: &[String], budget: Duration) {
+    pub async fn settled(&self, all: &[String], time_limit: Duration) {
         let settled = async {
             while !self.is_settled(all).await {
                 sleep(Duration::from_millis(200)).await;
             }
         };
-        if timeout(budget, settled).await.is_err() {
+        if timeout(time_limit, settled).await.is_err() {
             for address in all {
                 eprintln!("{address}: {:?}", self.status(address).await);
             }
-            panic!("the store did not settle within {budget:?}");
+            panic!("the store did not settle within {time_limit:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The episodes of a run: faults, switchovers and pauses. The cluster must recover after each.
 
 use super::faults::Fault;
-use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP, StandbyLife};
+use super::life::{Cluster, HEAL_BOUND, STEP, StandbyLife, TIME_LIMIT};
 use patroni::dcs::FailoverRequest;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -88,7 +88,7 @@ impl Cluster {
     /// Waits until the DCS lists every member again. Member keys may have expired in an outage.
     pub(super) async fn members_known(&self) {
         for _ in 0..150 {
-            if self.operator.load(BUDGET).await.is_ok_and(|c| c.members.len() == self.nodes()) {
+            if self.operator.load(TIME_LIMIT).await.is_ok_and(|c| c.members.len() == self.nodes()) {
                 return;
             }
             sleep(STEP).await;
@@ -133,7 +133,7 @@ impl Cluster {
     pub(super) async fn ask_for_switchover(&self, delay: Option<Duration>) -> Option<usize> {
         let leader = self.leader()?;
         let name = self.world.lock().name(leader);
-        let shown = self.operator.load(BUDGET).await.ok()?;
+        let shown = self.operator.load(TIME_LIMIT).await.ok()?;
         if shown.leader_name().is_none_or(|n| n.as_str() != name) {
             return None;
         }
@@ -208,7 +208,7 @@ impl Cluster {
         }
         self.world.log(format!("pause: {pause}"));
         let now = self.world.now();
-        let result = self.operator.write_config(&data, None, BUDGET).await;
+        let result = self.operator.write_config(&data, None, TIME_LIMIT).await;
         let mut world = self.world.lock();
         if let Err(error) = result {
             world.violate(now, format!("the operator failed: {error}"));

@@ -1,7 +1,7 @@
 //! Several faults and operator actions in a row, without time to heal between them.
 
 use super::faults::Fault;
-use super::life::{BUDGET, Cluster, HEAL_BOUND};
+use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::service::TAKEOVER_BOUND;
 use patroni::dcs::FailoverRequest;
 use std::time::Duration;
@@ -69,8 +69,8 @@ impl Cluster {
             (1, _) => drop(self.ask_for_switchover(None).await),
             (2, _) => self.fail_over(node).await,
             (3 | 4, _) if self.options.synchronous => {
-                let wish = self.draw_sync();
-                self.set_sync(wish).await;
+                let requested = self.draw_sync();
+                self.set_sync(requested).await;
             }
             (5 | 6, _) if self.options.wipes => self.wipe().await,
             (7..=10, Some(leader)) => return Some(Fault::NodeLost(leader)),
@@ -125,7 +125,7 @@ impl Cluster {
             self.excuse_failover();
         }
         self.world.log(format!("operator writes {request:?}"));
-        if let Err(error) = self.operator.write_failover(&request, None, BUDGET).await {
+        if let Err(error) = self.operator.write_failover(&request, None, TIME_LIMIT).await {
             self.violate(format!("the operator failed: {error}"));
         }
     }
@@ -137,7 +137,7 @@ impl Cluster {
         }
         self.world.log("the DCS is wiped".to_owned());
         self.excuse_failover();
-        self.operator.delete_cluster(BUDGET).await.unwrap();
+        self.operator.delete_cluster(TIME_LIMIT).await.unwrap();
         self.world.lock().note_wipe();
         // The model's agents have no cache file from which they could restore the configuration.
         self.write_config().await;

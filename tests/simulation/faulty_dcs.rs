@@ -31,13 +31,13 @@ enum Fate {
 }
 
 impl FaultyDcs {
-    fn fate(&self, budget: Duration) -> Fate {
+    fn fate(&self, time_limit: Duration) -> Fate {
         let mut world = self.world.lock();
         let node = &world.nodes[self.node];
         let (fault, off) = (node.store, node.off);
         if fault.cut || off {
             // The request is sometimes refused but mostly times out.
-            let least = if world.rng.bool() { Duration::from_millis(5) } else { budget };
+            let least = if world.rng.bool() { Duration::from_millis(5) } else { time_limit };
             return Fate::Cut(least);
         }
         let most = u64::try_from(fault.slow.as_millis()).unwrap().max(2);
@@ -49,14 +49,14 @@ impl FaultyDcs {
     /// Sends a request through the faults. `applied` receives the result at the moment when the DCS applies it.
     async fn send<T: Send>(
         &self,
-        budget: Duration,
+        time_limit: Duration,
         request: impl Future<Output = Result<T, DcsError>> + Send,
         applied: impl FnOnce(&Self, &Result<T, DcsError>) + Send,
     ) -> Result<T, DcsError> {
         let unreachable = || DcsError::Unreachable("the store is not reached".to_owned());
-        match self.fate(budget) {
+        match self.fate(time_limit) {
             Fate::Cut(wait) => {
-                sleep(wait.min(budget)).await;
+                sleep(wait.min(time_limit)).await;
                 Err(unreachable())
             }
             Fate::Go { there, back, lost } => {
@@ -73,7 +73,9 @@ impl FaultyDcs {
                     }
                     result
                 };
-                timeout(budget, whole).await.unwrap_or_else(|_| Err(DcsError::Unknown("no answer in time".to_owned())))
+                timeout(time_limit, whole)
+                    .await
+                    .unwrap_or_else(|_| Err(DcsError::Unknown("no answer in time".to_owned())))
             }
         }
     }
@@ -122,32 +124,32 @@ fn on_success<T>(
 
 #[async_trait]
 impl Dcs for FaultyDcs {
-    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        self.send(budget, self.inner.load(budget), nothing).await
+    async fn load(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        self.send(time_limit, self.inner.load(time_limit), nothing).await
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        self.load(budget).await
+    async fn load_now(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        self.load(time_limit).await
     }
 
-    async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError> {
+    async fn touch_member(&self, data: &MemberData, time_limit: Duration) -> Result<(), DcsError> {
         // The model's guards are no processes, so the agent does not announce them.
         let state = if data.role == Some(Role::Primary) { GuardState::Armed } else { GuardState::Idle };
         let data = MemberData { guard: self.world.lock().guards.then_some(state), ..data.clone() };
-        self.send(budget, self.inner.touch_member(&data, budget), nothing).await
+        self.send(time_limit, self.inner.touch_member(&data, time_limit), nothing).await
     }
 
-    async fn acquire_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        let request = async { self.or_granted_twice(self.inner.acquire_leader(budget).await) };
-        self.send(budget, request, Self::note_lease).await
+    async fn acquire_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        let request = async { self.or_granted_twice(self.inner.acquire_leader(time_limit).await) };
+        self.send(time_limit, request, Self::note_lease).await
     }
 
-    async fn renew_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        let request = async { self.or_granted_twice(self.inner.renew_leader(budget).await) };
-        self.send(budget, request, Self::note_lease).await
+    async fn renew_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        let request = async { self.or_granted_twice(self.inner.renew_leader(time_limit).await) };
+        self.send(time_limit, request, Self::note_lease).await
     }
 
-    async fn release_leader(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn release_leader(&self, time_limit: Duration) -> Result<(), DcsError> {
         let released = |me: &Self, result: &Result<(), DcsError>| {
             if result.is_ok() {
                 let now = me.world.now();
@@ -158,90 +160,90 @@ impl Dcs for FaultyDcs {
                 }
             }
         };
-        self.send(budget, self.inner.release_leader(budget), released).await
+        self.send(time_limit, self.inner.release_leader(time_limit), released).await
     }
 
-    async fn release_leader_at(&self, version: Revision, budget: Duration) -> Result<(), DcsError> {
+    async fn release_leader_at(&self, version: Revision, time_limit: Duration) -> Result<(), DcsError> {
         let released = |me: &Self, result: &Result<(), DcsError>| {
             if result.is_ok() {
                 me.world.lock().nodes[me.node].lease = None;
             }
         };
-        self.send(budget, self.inner.release_leader_at(version, budget), released).await
+        self.send(time_limit, self.inner.release_leader_at(version, time_limit), released).await
     }
 
-    async fn initialize(&self, id: Option<SystemId>, create_only: bool, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.initialize(id, create_only, budget), nothing).await
+    async fn initialize(&self, id: Option<SystemId>, create_only: bool, time_limit: Duration) -> Result<(), DcsError> {
+        self.send(time_limit, self.inner.initialize(id, create_only, time_limit), nothing).await
     }
 
-    async fn cancel_initialize(&self, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.cancel_initialize(budget), nothing).await
+    async fn cancel_initialize(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.send(time_limit, self.inner.cancel_initialize(time_limit), nothing).await
     }
 
     async fn write_config(
         &self,
         data: &Map<String, Value>,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
-        self.send(budget, self.inner.write_config(data, expect, budget), nothing).await
+        self.send(time_limit, self.inner.write_config(data, expect, time_limit), nothing).await
     }
 
     async fn write_failover(
         &self,
         request: &FailoverRequest,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
         // A manual failover that another member has rejected accepts no loss.
         let written = on_success(|world, node, _| {
             world.promise.forced.take_if(|forced| *forced != node && request.candidate.is_none());
         });
-        self.send(budget, self.inner.write_failover(request, expect, budget), written).await
+        self.send(time_limit, self.inner.write_failover(request, expect, time_limit), written).await
     }
 
-    async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError> {
+    async fn write_status(&self, status: &Status, time_limit: Duration) -> Result<(), DcsError> {
         self.send(
-            budget,
-            self.inner.write_status(status, budget),
+            time_limit,
+            self.inner.write_status(status, time_limit),
             on_success(|world, node, _| world.note_status(node, status)),
         )
         .await
     }
 
-    async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.write_history(history, budget), on_success(Inner::note_timeline)).await
+    async fn write_history(&self, history: &History, time_limit: Duration) -> Result<(), DcsError> {
+        self.send(time_limit, self.inner.write_history(history, time_limit), on_success(Inner::note_timeline)).await
     }
 
-    async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_sync(&self, state: &SyncState, time_limit: Duration) -> Result<Revision, DcsError> {
         let written = on_success(|world, node, now| world.note_sync(node, state, now));
-        self.send(budget, self.inner.write_sync(state, budget), written).await
+        self.send(time_limit, self.inner.write_sync(state, time_limit), written).await
     }
 
-    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
-        self.send(budget, self.inner.write_membership(membership, budget), on_success(|_, _, _| ())).await
+    async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.send(time_limit, self.inner.write_membership(membership, time_limit), on_success(|_, _, _| ())).await
     }
 
-    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
-        self.send(budget, self.inner.write_backup(backup, budget), on_success(|_, _, _| ())).await
+    async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.send(time_limit, self.inner.write_backup(backup, time_limit), on_success(|_, _, _| ())).await
     }
 
-    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_operation(&self, operation: &Operation, time_limit: Duration) -> Result<Revision, DcsError> {
         let written = on_success(|world, node, now| world.note_operation(node, operation, now));
-        self.send(budget, self.inner.write_operation(operation, budget), written).await
+        self.send(time_limit, self.inner.write_operation(operation, time_limit), written).await
     }
 
-    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_timeline(&self, state: &TimelineState, time_limit: Duration) -> Result<Revision, DcsError> {
         let written = on_success(|world, node, now| world.note_timeline_key(node, state, now));
-        self.send(budget, self.inner.write_timeline(state, budget), written).await
+        self.send(time_limit, self.inner.write_timeline(state, time_limit), written).await
     }
 
-    async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {
+    async fn delete_sync(&self, expect: Revision, time_limit: Duration) -> Result<(), DcsError> {
         let deleted = on_success(|world, node, now| world.note_sync(node, &SyncState::default(), now));
-        self.send(budget, self.inner.delete_sync(expect, budget), deleted).await
+        self.send(time_limit, self.inner.delete_sync(expect, time_limit), deleted).await
     }
 
-    async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError> {
+    async fn write_failsafe(&self, map: &Map<String, Value>, time_limit: Duration) -> Result<(), DcsError> {
         let names: Vec<String> = map.keys().cloned().collect();
         let written = |me: &Self, result: &Result<(), DcsError>| {
             if result.is_ok() {
@@ -249,11 +251,11 @@ impl Dcs for FaultyDcs {
                 world.failsafe.map = names.iter().filter_map(|name| world.find(name)).collect();
             }
         };
-        self.send(budget, self.inner.write_failsafe(map, budget), written).await
+        self.send(time_limit, self.inner.write_failsafe(map, time_limit), written).await
     }
 
-    async fn delete_cluster(&self, budget: Duration) -> Result<(), DcsError> {
-        self.send(budget, self.inner.delete_cluster(budget), nothing).await
+    async fn delete_cluster(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.send(time_limit, self.inner.delete_cluster(time_limit), nothing).await
     }
 
     fn set_ttl(&self, ttl: Duration) {
@@ -282,9 +284,9 @@ impl Dcs for FaultyDcs {
         self.inner.lost().await;
     }
 
-    async fn close(&self, budget: Duration) {
+    async fn close(&self, time_limit: Duration) {
         if !self.world.lock().nodes[self.node].store.cut {
-            self.inner.close(budget).await;
+            self.inner.close(time_limit).await;
         }
     }
 

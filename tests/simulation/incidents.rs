@@ -4,7 +4,7 @@
 use super::wal::Position;
 use super::world::{Inner, World};
 use patroni::diagnosis::incident::{Fact, Incident, Note, Observer, incidents, merge};
-use patroni::ha::{Finish, Outcome, Rule, View};
+use patroni::ha::{CycleResult, Decision, Outcome, View};
 use patroni::types::{Timeline, Wall};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ struct Run {
     has_commits: bool,
 }
 
-pub fn cycle(view: &View, finish: &Finish) {
+pub fn cycle(view: &View, finish: &CycleResult) {
     STATE.with_borrow_mut(|state| {
         let cluster = view.cluster.as_ref().ok();
         if view.done.iter().any(|(_, outcome)| matches!(outcome, Outcome::Leased { .. })) {
@@ -162,11 +162,11 @@ pub fn check_records(world: &World) {
 }
 
 impl State {
-    fn extend_holder(&mut self, view: &View, finish: &Finish) {
+    fn extend_holder(&mut self, view: &View, finish: &CycleResult) {
         if self.holders.last().is_none_or(|last| last.name != view.me.name) {
             self.holders.push(Holder { name: view.me.name.clone(), since: view.wall, standby_cycles: 0 });
         }
-        self.holders.last_mut().unwrap().standby_cycles += u32::from(finish.rule == Rule::StandbyLeader);
+        self.holders.last_mut().unwrap().standby_cycles += u32::from(finish.rule == Decision::StandbyLeader);
     }
 
     fn extend_run(&mut self, inner: &Inner, node: usize, began: Wall) {

@@ -5,7 +5,7 @@ use super::checked_rules::take_violations;
 use super::checker::check;
 use super::faulty_dcs::FaultyDcs;
 use super::incidents;
-use super::model_config::{NO_SYNC, Preset, SyncWish};
+use super::model_config::{NO_SYNC, Preset, SyncSettings};
 use super::node::{Agent, Build};
 use super::operator::CATCH_UP;
 use super::standby::REMOTE;
@@ -27,7 +27,7 @@ pub(super) const STEP: Duration = Duration::from_millis(200);
 pub(super) const HEAL_BOUND: Duration = Duration::from_secs(3 * 10 + 30);
 /// The first bootstrap with two copies.
 const BOOTSTRAP_BOUND: Duration = Duration::from_secs(120);
-pub const BUDGET: Duration = Duration::from_secs(5);
+pub const TIME_LIMIT: Duration = Duration::from_secs(5);
 
 /// Creates a DCS client for a member, or for the operator (`None`).
 pub type StoreClients = Rc<dyn Fn(Option<&str>) -> Arc<dyn Dcs>>;
@@ -111,7 +111,7 @@ pub struct Cluster {
     clients: StoreClients,
     pub operator: Arc<dyn Dcs>,
     pub options: Options,
-    pub sync: Cell<SyncWish>,
+    pub sync: Cell<SyncSettings>,
     pub short_ttl: Cell<Option<u64>>,
     slowest_heal: RefCell<Duration>,
 }
@@ -244,7 +244,7 @@ impl Cluster {
             let dcs = FaultyDcs { inner, world, node, grants_twice: false };
             actix::spawn(async move {
                 for _ in 0..3 {
-                    match dcs.release_leader_at(version, BUDGET).await {
+                    match dcs.release_leader_at(version, TIME_LIMIT).await {
                         Err(DcsError::Unreachable(_) | DcsError::Unknown(_)) => sleep(STEP).await,
                         Ok(()) | Err(_) => return,
                     }

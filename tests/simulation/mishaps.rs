@@ -3,7 +3,7 @@
 
 use super::faults::Fault;
 use super::faulty_dcs::FaultyDcs;
-use super::life::{BUDGET, Cluster, HEAL_BOUND};
+use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::model_config::Preset;
 use super::model_peers::facts;
 use super::promise::Level;
@@ -169,7 +169,7 @@ impl Cluster {
 
     /// The DCS is restored to the time before a switchover, so its leader key names a standby that lags.
     pub async fn restore_dcs(&self) -> Option<()> {
-        let (former, backup) = (self.primary()?, self.operator.load(BUDGET).await.ok()?);
+        let (former, backup) = (self.primary()?, self.operator.load(TIME_LIMIT).await.ok()?);
         self.request_switchover(former, None, None).await;
         self.wait_for(HEAL_BOUND, || self.primary().filter(|next| *next != former)).await?;
         self.heal("the switchover before a restore", HEAL_BOUND).await;
@@ -180,21 +180,21 @@ impl Cluster {
 
         Fault::StoreDown.begin(self);
         self.world.log("the DCS is restored".to_owned());
-        self.operator.delete_cluster(BUDGET).await.unwrap();
+        self.operator.delete_cluster(TIME_LIMIT).await.unwrap();
         self.world.lock().note_wipe();
         self.write_config().await;
-        self.operator.initialize(backup.system_id(), true, BUDGET).await.unwrap();
-        self.operator.write_status(&backup.status, BUDGET).await.unwrap();
-        self.operator.write_history(&backup.history.as_deref().cloned().unwrap_or_default(), BUDGET).await.unwrap();
+        self.operator.initialize(backup.system_id(), true, TIME_LIMIT).await.unwrap();
+        self.operator.write_status(&backup.status, TIME_LIMIT).await.unwrap();
+        self.operator.write_history(&backup.history.as_deref().cloned().unwrap_or_default(), TIME_LIMIT).await.unwrap();
         let timeline = TimelineState { revision: None, ..backup.timeline_state.clone() };
-        self.operator.write_timeline(&timeline, BUDGET).await.unwrap();
+        self.operator.write_timeline(&timeline, TIME_LIMIT).await.unwrap();
         if !backup.sync.is_empty() {
-            self.operator.write_sync(&SyncState { revision: None, ..backup.sync.clone() }, BUDGET).await.unwrap();
+            self.operator.write_sync(&SyncState { revision: None, ..backup.sync.clone() }, TIME_LIMIT).await.unwrap();
         }
         let inner = self.client_of(former);
         let session = FaultyDcs { inner, world: Arc::clone(&self.world), node: former, grants_twice: false };
         self.world.lock().nodes[former].store.cut = false;
-        session.acquire_leader(BUDGET).await.ok();
+        session.acquire_leader(TIME_LIMIT).await.ok();
         Fault::StoreDown.end(self);
 
         sleep(Duration::from_secs(15)).await;

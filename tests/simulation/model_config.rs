@@ -6,7 +6,7 @@ use crate::test_settings;
 use patroni::actors::config_store::ConfigSource;
 use patroni::cluster::defaults;
 use patroni::config::settings::{Bootstrap, SynchronousMode};
-use patroni::config::{Global, Settings};
+use patroni::config::{DynamicConfig, Settings};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub fn shorten(data: &mut Map<String, Value>, ttl: u64) {
 
 /// The synchronous replication settings that the operator has requested.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct SyncWish {
+pub struct SyncSettings {
     pub mode: SynchronousMode,
     pub strict: bool,
     pub count: u32,
@@ -63,15 +63,15 @@ pub struct SyncWish {
     pub sites: &'static str,
 }
 
-pub const NO_SYNC: SyncWish = SyncWish { mode: SynchronousMode::Off, strict: false, count: 1, sites: "any" };
+pub const NO_SYNC: SyncSettings = SyncSettings { mode: SynchronousMode::Off, strict: false, count: 1, sites: "any" };
 
-impl Default for SyncWish {
+impl Default for SyncSettings {
     fn default() -> Self {
         NO_SYNC
     }
 }
 
-impl SyncWish {
+impl SyncSettings {
     pub fn draw(rng: &mut fastrand::Rng) -> Self {
         let mode = match rng.u32(0..7) {
             0..3 => SynchronousMode::On,
@@ -110,8 +110,8 @@ impl SyncWish {
     }
 }
 
-fn global(data: &Map<String, Value>) -> Global {
-    Global::of_dynamic(data).0
+fn global(data: &Map<String, Value>) -> DynamicConfig {
+    DynamicConfig::of_dynamic(data).0
 }
 
 /// The layers of one member.

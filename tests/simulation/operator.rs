@@ -1,8 +1,8 @@
 //! Operator actions and checks for synchronous replication.
 
 use super::faults::Fault;
-use super::life::{BUDGET, Cluster, HEAL_BOUND, STEP};
-use super::model_config::{Preset, REMOVE_DIVERGED, SyncWish};
+use super::life::{Cluster, HEAL_BOUND, STEP, TIME_LIMIT};
+use super::model_config::{Preset, REMOVE_DIVERGED, SyncSettings};
 use super::world::DEFAULT_TTL;
 use patroni::ha::sync::names;
 use serde_json::{Map, Value};
@@ -124,27 +124,27 @@ impl Cluster {
         // Until the cluster has healed, members may have either value.
         self.world.lock().ttl = DEFAULT_TTL;
         self.world.log(format!("operator wants a short ttl of {ttl:?}"));
-        self.operator.write_config(&self.config(), None, BUDGET).await.unwrap();
+        self.operator.write_config(&self.config(), None, TIME_LIMIT).await.unwrap();
     }
 
     /// Changes the synchronous mode at run time.
     pub async fn change_sync(&self) {
-        let wish = self.draw_sync();
-        self.set_sync(wish).await;
+        let requested = self.draw_sync();
+        self.set_sync(requested).await;
         self.heal("another synchronous mode", HEAL_BOUND).await;
     }
 
     /// Sets the mode without waiting for the members to apply it.
-    pub async fn set_sync(&self, wish: SyncWish) {
-        self.sync.set(wish);
-        self.world.log(format!("operator wants {wish:?}"));
-        self.world.lock().promise.request(wish);
+    pub async fn set_sync(&self, requested: SyncSettings) {
+        self.sync.set(requested);
+        self.world.log(format!("operator wants {requested:?}"));
+        self.world.lock().promise.request(requested);
         self.write_config().await;
     }
 
     /// Writes the dynamic configuration.
     pub async fn write_config(&self) {
-        if let Err(error) = self.operator.write_config(&self.config(), None, BUDGET).await {
+        if let Err(error) = self.operator.write_config(&self.config(), None, TIME_LIMIT).await {
             self.violate(format!("the operator failed: {error}"));
         }
     }
@@ -152,7 +152,7 @@ impl Cluster {
     /// Members that a switchover may name.
     pub async fn candidates(&self, leader: usize) -> Vec<String> {
         if self.sync.get().on() {
-            return self.operator.load(BUDGET).await.map(|c| c.sync.sync_standby.clone()).unwrap_or_default();
+            return self.operator.load(TIME_LIMIT).await.map(|c| c.sync.sync_standby.clone()).unwrap_or_default();
         }
         let world = self.world.lock();
         (0..world.members()).filter(|n| *n != leader).map(|n| world.name(n)).collect()
@@ -160,19 +160,19 @@ impl Cluster {
 
     /// Checks the `sync` key and `synchronous_standby_names` of a cluster in which all standbys stream.
     pub async fn sync_settled(&self) -> Result<(), String> {
-        let wish = self.sync.get();
-        let state = self.operator.load(BUDGET).await.map_err(|e| e.to_string())?.sync.clone();
+        let requested = self.sync.get();
+        let state = self.operator.load(TIME_LIMIT).await.map_err(|e| e.to_string())?.sync.clone();
         let Some(leader) = self.primary() else { return Err("no leader".to_owned()) };
         let world = self.world.lock();
         let list = world.nodes[leader].server.data.as_ref().map(|d| d.sync_names.clone()).unwrap_or_default();
         let Ok(listed) = names::parse(&list) else { return Err(format!("an unreadable list {list}")) };
-        let (waits, voters, preferred) = world.expected_standbys(wish, leader);
+        let (waits, voters, preferred) = world.expected_standbys(requested, leader);
         let chosen = preferred.iter().filter(|name| state.sync_standby.contains(name)).count();
         if chosen < voters.min(preferred.len()) {
             return Err(format!("the sync key names {:?} although {preferred:?} are preferred", state.sync_standby));
         }
         let key = (state.leader, state.sync_standby.len(), state.quorum as usize);
-        let wanted = (wish.on().then(|| world.name(leader)), voters, voters - waits);
+        let wanted = (requested.on().then(|| world.name(leader)), voters, voters - waits);
         let same = listed.names == state.sync_standby.iter().collect();
         if (key.clone(), listed.num, same) == (wanted.clone(), waits, true) {
             return Ok(());

@@ -3,7 +3,7 @@
 use super::checked_rules::checked;
 use super::checker::check;
 use super::faults::Fault;
-use super::life::{BUDGET, Cluster, GuardLife, HEAL_BOUND, Options, Outcome, STEP, StoreClients, on_paused_clock};
+use super::life::{Cluster, GuardLife, HEAL_BOUND, Options, Outcome, STEP, StoreClients, TIME_LIMIT, on_paused_clock};
 use super::world::World;
 use patroni::cluster::Keys;
 use patroni::dcs::Dcs;
@@ -56,10 +56,10 @@ fn run(seed: u64, decide: fn(&View) -> Round, removal: Removal) -> Outcome {
         }
         cluster.write_config().await;
         // Only the map may keep the standby from taking over, as in an idle cluster.
-        let mut config = Map::clone(&cluster.operator.load(BUDGET).await.unwrap().config.as_ref().unwrap().data);
+        let mut config = Map::clone(&cluster.operator.load(TIME_LIMIT).await.unwrap().config.as_ref().unwrap().data);
         config.insert("maximum_lag_on_failover".to_owned(), u32::MAX.into());
         cluster.world.lock().published.maximum_lag = Some(u32::MAX.into());
-        cluster.operator.write_config(&config, None, BUDGET).await.unwrap();
+        cluster.operator.write_config(&config, None, TIME_LIMIT).await.unwrap();
         cluster.cut_off_standby(removal, |name| store.delete(&keys.member(name))).await;
         steps.abort();
         cluster.outcome()

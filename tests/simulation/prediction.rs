@@ -1,7 +1,7 @@
 //! What `patronictl explain` predicts for the loss of the leader, with its site, is what happens.
 
 use super::faults::Fault;
-use super::life::{BUDGET, Cluster, HEAL_BOUND};
+use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::model_peers::answer;
 use super::service::TAKEOVER_BOUND;
 use patroni::cluster::PeerStatus;
@@ -12,7 +12,7 @@ use std::time::Duration;
 impl Cluster {
     /// The members that may take over according to `explain`. Empty if it predicts no failover.
     async fn predict(&self, leader: usize) -> Vec<String> {
-        let cluster = self.operator.load(BUDGET).await.unwrap();
+        let cluster = self.operator.load(TIME_LIMIT).await.unwrap();
         let ask = |node| {
             let name = self.world.lock().name(node);
             PeerStatus::parse(&name, &answer(&self.world, node).ok()?, self.world.clock.wall())

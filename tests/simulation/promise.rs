@@ -1,7 +1,7 @@
 //! Tracks the commits that PostgreSQL would acknowledge under `synchronous_standby_names`. In a synchronous mode, every
 //! member that is promoted later must have all of them.
 
-use super::model_config::{MAXIMUM_LAG, SyncWish};
+use super::model_config::{MAXIMUM_LAG, SyncSettings};
 use super::replication::Connection;
 use super::wal::{BranchId, Position};
 use super::world::Inner;
@@ -38,7 +38,7 @@ pub struct Promise {
     pub slow: bool,
     pub level: Level,
     /// The mode in the dynamic configuration.
-    wish: SyncWish,
+    requested: SyncSettings,
     /// Quorum mode is in force, or may still be.
     quorum: bool,
     /// Since the cluster last healed, a member may have been promoted that the former primary does not wait for.
@@ -59,8 +59,8 @@ pub struct Promise {
 
 impl Promise {
     /// The operator sets a mode. Leaving the synchronous modes ends the promise at once.
-    pub fn request(&mut self, wish: SyncWish) {
-        let (before, mode) = (std::mem::replace(&mut self.wish, wish).mode, wish.mode);
+    pub fn request(&mut self, requested: SyncSettings) {
+        let (before, mode) = (std::mem::replace(&mut self.requested, requested).mode, requested.mode);
         if mode == before {
             return;
         }
@@ -80,15 +80,15 @@ impl Promise {
 
     /// The primary has written a `sync` key that names a standby.
     pub fn note_sync_standby(&mut self) {
-        if self.wish.on() {
+        if self.requested.on() {
             self.level = Level::NoLoss;
         }
     }
 
     /// The cluster has healed and runs in the configured mode.
     pub fn settle(&mut self) {
-        self.level = if self.wish.on() { Level::NoLoss } else { Level::BoundedLoss };
-        (self.quorum, self.unsettled) = (self.wish.mode == SynchronousMode::Quorum, false);
+        self.level = if self.requested.on() { Level::NoLoss } else { Level::BoundedLoss };
+        (self.quorum, self.unsettled) = (self.requested.mode == SynchronousMode::Quorum, false);
     }
 }
 
@@ -139,7 +139,7 @@ impl Inner {
         for node in 0..self.members() {
             let healthy = |leader: &usize| {
                 self.could_replicate(node, *leader, now - self.grace(HEALTHY))
-                    && self.may_be_synchronous(self.promise.wish.sites, node, *leader)
+                    && self.may_be_synchronous(self.promise.requested.sites, node, *leader)
             };
             let term = leader.filter(healthy).map(|leader| (leader, self.nodes[leader].acquired));
             // A key that is written ahead of a promotion, or needs the votes of all, says nothing about commits yet.

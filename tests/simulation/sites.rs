@@ -1,8 +1,8 @@
 //! Members in several sites, and the loss of a whole site.
 
 use super::faults::Fault;
-use super::life::{BUDGET, Cluster, HEAL_BOUND};
-use super::model_config::{Preset, SyncWish};
+use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
+use super::model_config::{Preset, SyncSettings};
 use super::service::TAKEOVER_BOUND;
 use super::world::Inner;
 use patroni::config::settings::SynchronousMode;
@@ -40,13 +40,13 @@ impl Inner {
     }
 
     /// While all standbys stream: how many a commit waits for, how many the key names, and which are preferred.
-    pub fn expected_standbys(&self, wish: SyncWish, leader: usize) -> (usize, usize, Vec<String>) {
+    pub fn expected_standbys(&self, requested: SyncSettings, leader: usize) -> (usize, usize, Vec<String>) {
         let others = || (0..self.members()).filter(|node| *node != leader);
-        let allowed = others().filter(|node| self.may_be_synchronous(wish.sites, *node, leader)).count();
-        let preferred = others().filter(|node| self.is_preferred(wish.sites, *node, leader));
+        let allowed = others().filter(|node| self.may_be_synchronous(requested.sites, *node, leader)).count();
+        let preferred = others().filter(|node| self.is_preferred(requested.sites, *node, leader));
         let preferred: Vec<String> = preferred.map(|node| self.name(node)).collect();
-        let count = (wish.count as usize).min(allowed);
-        let (waits, voters) = match wish.mode {
+        let count = (requested.count as usize).min(allowed);
+        let (waits, voters) = match requested.mode {
             SynchronousMode::Off => (0, 0),
             SynchronousMode::On => (count, count),
             SynchronousMode::Quorum => (count, count.max(preferred.len())),
@@ -56,20 +56,24 @@ impl Inner {
 }
 
 impl Cluster {
-    pub fn draw_sync(&self) -> SyncWish {
+    pub fn draw_sync(&self) -> SyncSettings {
         if self.options.preset == Preset::Init {
-            return SyncWish::of(&self.config());
+            return SyncSettings::of(&self.config());
         }
         let rng = &mut self.world.lock().rng;
-        let wish = SyncWish::draw(rng);
-        if self.options.sites { SyncWish { sites: POLICIES[rng.usize(..POLICIES.len())], ..wish } } else { wish }
+        let requested = SyncSettings::draw(rng);
+        if self.options.sites {
+            SyncSettings { sites: POLICIES[rng.usize(..POLICIES.len())], ..requested }
+        } else {
+            requested
+        }
     }
 
     /// A site, mostly the primary's, is switched off or cut off under load. If commits were said to be in a second
     /// site, that one must take over.
     pub async fn lose_site(&self) {
         let Some(primary) = self.primary() else { return };
-        let is_protected = self.operator.load(BUDGET).await.is_ok_and(|cluster| cluster.commits_cross_sites());
+        let is_protected = self.operator.load(TIME_LIMIT).await.is_ok_and(|cluster| cluster.commits_cross_sites());
         let (lost, is_cut) = {
             let mut world = self.world.lock();
             world.faults = true;

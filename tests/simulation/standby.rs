@@ -245,7 +245,7 @@ impl Cluster {
             world.standby.settled = false;
         }
         let config = self.world.lock().first_config(section);
-        if let Err(error) = self.operator.write_config(&config, None, super::life::BUDGET).await {
+        if let Err(error) = self.operator.write_config(&config, None, super::life::TIME_LIMIT).await {
             let now = self.world.now();
             self.world.lock().violate(now, format!("the operator failed: {error}"));
         }

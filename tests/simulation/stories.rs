@@ -3,14 +3,14 @@
 use super::events::TOMORROW;
 use super::faults::Fault;
 use super::life::{Cluster, HEAL_BOUND};
-use super::model_config::SyncWish;
+use super::model_config::SyncSettings;
 use super::requests::Lost;
 use patroni::cluster::ControlState;
 use patroni::config::settings::SynchronousMode;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const SYNC: SyncWish = SyncWish { mode: SynchronousMode::On, strict: false, count: 1, sites: "any" };
+const SYNC: SyncSettings = SyncSettings { mode: SynchronousMode::On, strict: false, count: 1, sites: "any" };
 /// The time for the leader key to expire and for a standby to take over.
 const FAILOVER: Duration = Duration::from_secs(120);
 
@@ -86,7 +86,7 @@ impl Cluster {
             Story::ControlFileLost => self.lose_control_file().await,
             Story::SwitchoverWithLoss(lost) => self.switchover_with_loss(lost).await,
             Story::StalledSwitchovers(mode) => {
-                self.set_sync(SyncWish { mode, ..SYNC }).await;
+                self.set_sync(SyncSettings { mode, ..SYNC }).await;
                 self.heal("another synchronous mode", HEAL_BOUND).await;
                 self.switchovers_with_stalled_replication().await
             }
@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     async fn enter_quorum_mode(&self) {
-        self.set_sync(SyncWish { mode: SynchronousMode::Quorum, ..SYNC }).await;
+        self.set_sync(SyncSettings { mode: SynchronousMode::Quorum, ..SYNC }).await;
         self.heal("quorum mode", HEAL_BOUND).await;
         self.wait(20_000, 30_000).await;
     }

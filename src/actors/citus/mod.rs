@@ -135,9 +135,9 @@ impl Handler<ReadGroups> for CitusManager {
 
     fn handle(&mut self, message: ReadGroups, _: &mut Self::Context) {
         let store = Arc::clone(&self.shared.groups);
-        let budget = self.shared.snapshots.borrow().settings.global.retry_timeout;
+        let time_limit = self.shared.snapshots.borrow().settings.global.retry_timeout;
         actix::spawn(async move {
-            if let Ok(groups) = store.load(budget).await {
+            if let Ok(groups) = store.load(time_limit).await {
                 drop(message.answer.send(groups));
             }
         });

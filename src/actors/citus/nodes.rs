@@ -160,8 +160,8 @@ impl NodeUpdater {
     }
 
     async fn groups(&self) -> Option<Groups> {
-        let budget = self.shared.snapshots.borrow().settings.global.retry_timeout;
-        match self.shared.groups.load(budget).await {
+        let time_limit = self.shared.snapshots.borrow().settings.global.retry_timeout;
+        match self.shared.groups.load(time_limit).await {
             Ok(groups) => Some(groups),
             Err(error) => {
                 warn!("the groups of the Citus cluster could not be read: {error}");

@@ -2,7 +2,7 @@
 
 use crate::actors::messages::Ticket;
 use crate::cluster::{Cluster, NodeStatus};
-use crate::ha::{Command, Finish, Outcome, ServerReport, StoreFailure, View};
+use crate::ha::{Command, CycleResult, Outcome, ServerReport, StoreFailure, View};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) enum Phase {
     /// The commands of a round are running.
     Round { view: Box<View>, asked: Vec<Asked> },
     /// The decision is made; its commands run sequentially.
-    Tail { view: Box<View>, finish: Box<Finish>, left: VecDeque<Command>, current: Box<Option<Asked>> },
+    Tail { view: Box<View>, finish: Box<CycleResult>, left: VecDeque<Command>, current: Box<Option<Asked>> },
 }
 
 /// The parts of a view that are requested in every cycle. `None` means outstanding.

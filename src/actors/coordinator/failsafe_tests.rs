@@ -57,7 +57,7 @@ fn careful(view: &View) -> Round {
     match view.done.len() {
         0 => need(vec![Command::PollPeers(Vec::new())]),
         1 => need(vec![Command::AcquireLeader]),
-        _ => done(Finish { commands: vec![Command::CancelJob], ..finish(view.memory.clone()) }),
+        _ => done(CycleResult { commands: vec![Command::CancelJob], ..finish(view.memory.clone()) }),
     }
 }
 
@@ -203,7 +203,7 @@ fn caller(view: &View) -> Round {
         let (call, ttl) = (Box::new(call("a")), Duration::from_secs(30));
         need(vec![Command::CallFailsafe { call, ttl, members: vec![("b".to_owned(), "http://b".to_owned())] }])
     } else {
-        done(Finish { commands: vec![Command::CancelJob], ..finish(view.memory.clone()) })
+        done(CycleResult { commands: vec![Command::CancelJob], ..finish(view.memory.clone()) })
     }
 }
 
@@ -231,7 +231,7 @@ fn only_a_unanimous_failsafe_round_extends_the_fence_deadline() {
             rig.server(Role::Primary, false);
             rig.view(silent(), Some(NodeStatus::default())).await;
             let called = rig.command().await;
-            assert_eq!(called.budget, Duration::from_millis(4200), "two tries");
+            assert_eq!(called.time_limit, Duration::from_millis(4200), "two tries");
             let until = rig.clock.mono() + Duration::from_secs(30);
             let answers = vec![FailsafeAnswer { name: "b".to_owned(), accepted, refused: false, position: None }];
             answer(&called, Outcome::Failsafe { until, answers });

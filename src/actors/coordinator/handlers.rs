@@ -1,7 +1,7 @@
 //! The coordinator's message handlers.
 
 use super::run_cycle::{CONFIGURE, LOAD, OBSERVE, STATUS};
-use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_budget};
+use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_timeout};
 use crate::actors::config_store::{ApplyDynamic, DynamicApplied};
 use crate::actors::messages::{
     ApiServed, Ask, ClusterLoaded, Executed, HostReported, Observed, ReportTo, ServerMoved, SettingsChanged,
@@ -15,7 +15,7 @@ use actix::{AsyncContext, Context, Handler};
 use std::time::Duration;
 
 /// Computing the settings needs no I/O.
-const CONFIGURE_BUDGET: Duration = Duration::from_secs(2);
+const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Coordinator {
     /// Sends a new dynamic configuration to the config store. Returns whether a reply is outstanding.
@@ -29,7 +29,7 @@ impl Coordinator {
             return false;
         }
         self.config.offered = Some((config.clone(), against_short_leases.clone()));
-        self.deadline(ticket, CONFIGURE_BUDGET, ctx);
+        self.deadline(ticket, CONFIGURE_TIMEOUT, ctx);
         let reply = ctx.address().recipient();
         let data = (*config.data).clone();
         self.partners.config.do_send(ApplyDynamic { ticket, data, against_short_leases, reply });
@@ -52,7 +52,7 @@ impl Handler<ClusterLoaded> for Coordinator {
         }
         self.answered(LOAD, ctx);
         let took = self.clock.mono().since(self.publisher.last_start());
-        self.store.was_quick = msg.result.is_ok() && took < lease_budget::QUICK;
+        self.store.was_quick = msg.result.is_ok() && took < lease_timeout::QUICK;
         let waits = match &msg.result {
             Ok(cluster) => {
                 self.publisher.cluster(cluster.clone(), self.clock.mono(), self.clock.wall());

@@ -27,7 +27,7 @@ fn dcs_timeouts_are_limited_by_the_lease_only_on_a_primary() {
             }
             rig.gather().await;
             let renew = rig.command().await;
-            assert_eq!(renew.budget, Duration::from_secs(10), "no lease is at stake yet");
+            assert_eq!(renew.time_limit, Duration::from_secs(10), "no lease is at stake yet");
             let until = rig.clock.mono() + Duration::from_secs(20);
             answer(&renew, Outcome::Leased { until, took: Duration::from_millis(took) });
             for _ in 0..2 {
@@ -36,11 +36,11 @@ fn dcs_timeouts_are_limited_by_the_lease_only_on_a_primary() {
             }
             // 10 s later, 10 s remain: 2 s are reserved for the fence and 3 s for the stop.
             let (load, observe, status) = rig.questions().await;
-            assert_eq!(load.budget, Duration::from_millis(read));
+            assert_eq!(load.time_limit, Duration::from_millis(read));
             load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
             observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
             status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
-            assert_eq!(rig.command().await.budget, Duration::from_millis(renewal));
+            assert_eq!(rig.command().await.time_limit, Duration::from_millis(renewal));
         });
     }
 }
@@ -132,7 +132,7 @@ fn demoting(mode: DemoteMode) -> Round {
 
 #[test]
 fn a_demotion_waits_briefly_for_a_silent_dcs_whose_answer_it_does_not_need() {
-    for (rules, silent, budget) in [
+    for (rules, silent, time_limit) in [
         ((|_| demoting(DemoteMode::Offline)) as fn(&View) -> Round, true, 1),
         (|_| demoting(DemoteMode::Offline), false, 10),
         (|_| demoting(DemoteMode::Graceful), true, 10),
@@ -147,7 +147,7 @@ fn a_demotion_waits_briefly_for_a_silent_dcs_whose_answer_it_does_not_need() {
                 load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
             }
             let (again, ..) = rig.questions().await;
-            assert_eq!(again.budget, Duration::from_secs(budget));
+            assert_eq!(again.time_limit, Duration::from_secs(time_limit));
         });
     }
 }

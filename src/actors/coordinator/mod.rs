@@ -6,7 +6,7 @@ mod cycle_log;
 mod failsafe;
 mod handlers;
 mod lead;
-mod lease_budget;
+mod lease_timeout;
 mod may_write;
 pub mod me;
 mod requests;
@@ -35,7 +35,7 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Message, Recipient, Wr
 use cycle::OpenCycle;
 use requests::Requests;
 use serde_json::{Map, Value};
-use state::{DynamicConfig, Identity, Planned, ServerState, StoreHealth, Timers};
+use state::{ConfigDelivery, Identity, Planned, ServerState, StoreHealth, Timers};
 use std::sync::Arc;
 
 /// The actors that the coordinator sends requests to. Also sent as a message after actors were restarted.
@@ -120,7 +120,7 @@ pub struct Coordinator {
     actor_check: Recipient<CheckActors>,
     settings: Arc<Settings>,
     identity: Identity,
-    config: DynamicConfig,
+    config: ConfigDelivery,
     server: ServerState,
     store: StoreHealth,
     timers: Timers,
@@ -146,7 +146,7 @@ impl Coordinator {
         let watchdog = lead::unseen_watchdog(parts.settings.watchdog.mode);
         Self {
             identity: Identity { api_url: parts.settings.restapi.api_url(), host: None, me: None },
-            config: DynamicConfig { effective: parts.dynamic, applied: None, offered: None },
+            config: ConfigDelivery { effective: parts.dynamic, applied: None, offered: None },
             server: ServerState::default(),
             store: StoreHealth::default(),
             timers: Timers::new(&parts.clock),

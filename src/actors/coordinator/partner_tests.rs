@@ -54,7 +54,7 @@ fn the_report_of_a_cycle_does_not_replace_a_newer_one() {
 fn a_stop_is_shown_to_the_rules_and_their_exit_ends_the_cycles() {
     fn rules(view: &View) -> Round {
         let exit = view.stopping.then(|| Exit { code: 0, reason: String::new(), leave_postgres: false });
-        done(Finish { exit, ..finish(view.memory.clone()) })
+        done(CycleResult { exit, ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
         let mut rig = rig(rules);
@@ -74,7 +74,7 @@ fn a_request_reaches_the_rules_at_once_and_gets_its_answer() {
     fn rules(view: &View) -> Round {
         let say = |text: &str| Answer { kind: AnswerKind::Done, text: text.to_owned() };
         let answers = view.requests.iter().map(|r| (r.id, say("as you wish"))).collect();
-        done(Finish {
+        done(CycleResult {
             answers,
             log: vec![LogLine { level: crate::ha::Level::Info, text: "x".into() }],
             ..finish(view.memory.clone())
@@ -98,7 +98,7 @@ fn a_new_dynamic_configuration_is_in_force_before_the_rules_are_asked() {
     fn rules(view: &View) -> Round {
         let obeyed = view.global.pause && view.me.dynamic_config.contains_key("pause");
         let command = if obeyed { Command::WatchdogActivate } else { Command::WatchdogDisable };
-        done(Finish { commands: vec![command], ..finish(view.memory.clone()) })
+        done(CycleResult { commands: vec![command], ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
         let mut rig = rig(rules);

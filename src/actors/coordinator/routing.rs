@@ -1,7 +1,7 @@
 //! For each command: the actor that executes it, its timeout, and the outcome of a timeout.
 
 use crate::cluster::PeerStatus;
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::ha::{Command, Outcome};
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ pub(super) enum Route {
 }
 
 /// The peer timeout, plus a margin for passing through two actors.
-const PEER_BUDGET: Duration = Duration::from_millis(2_200);
+const PEER_TIMEOUT: Duration = Duration::from_millis(2_200);
 /// Two attempts of a failsafe call, plus a margin.
-pub(super) const FAILSAFE_BUDGET: Duration = Duration::from_millis(4_200);
+pub(super) const FAILSAFE_TIMEOUT: Duration = Duration::from_millis(4_200);
 /// A short step on the server: one statement (3 s to connect, 2 s to run) or a few files.
-const STEP_BUDGET: Duration = Duration::from_secs(6);
+const STEP_TIMEOUT: Duration = Duration::from_secs(6);
 /// A step that needs several connections or runs a binary.
-const LONG_STEP_BUDGET: Duration = Duration::from_secs(12);
+const LONG_STEP_TIMEOUT: Duration = Duration::from_secs(12);
 /// Opening or closing a kernel device.
-const DEVICE_BUDGET: Duration = Duration::from_secs(3);
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A command that is only queued.
-const NOTICE_BUDGET: Duration = Duration::from_secs(2);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The actor that owns the resource that the command uses.
 pub(super) fn route(command: &Command) -> Route {
@@ -95,7 +95,7 @@ pub(super) fn route(command: &Command) -> Route {
 }
 
 /// The timeout of a command. DCS reads and lock operations get the full `retry_timeout`; other writes get one attempt.
-pub(super) fn budget(command: &Command, global: &Global) -> Duration {
+pub(super) fn time_limit(command: &Command, global: &DynamicConfig) -> Duration {
     match command {
         Command::ReloadCluster
         | Command::AcquireLeader
@@ -114,9 +114,9 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::WriteOperation(_)
         | Command::WriteMembership(_)
         | Command::DeleteSync(_) => one_try(global),
-        Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::ReadOperation { .. } => PEER_BUDGET,
-        Command::CallFailsafe { .. } => FAILSAFE_BUDGET,
-        Command::QueryLeader(_) | Command::QueryCheckpointEnd { .. } | Command::CheckOwnWal { .. } => LONG_STEP_BUDGET,
+        Command::PollPeers(_) | Command::PollPeersAndLost { .. } | Command::ReadOperation { .. } => PEER_TIMEOUT,
+        Command::CallFailsafe { .. } => FAILSAFE_TIMEOUT,
+        Command::QueryLeader(_) | Command::QueryCheckpointEnd { .. } | Command::CheckOwnWal { .. } => LONG_STEP_TIMEOUT,
         Command::StartJob(_)
         | Command::CancelJob
         | Command::SetRole(_)
@@ -148,14 +148,14 @@ pub(super) fn budget(command: &Command, global: &Global) -> Duration {
         | Command::SyncSlots(_)
         | Command::SetSyncNames(_)
         | Command::QueryOwnStatus
-        | Command::ProduceWal => STEP_BUDGET,
-        Command::WatchdogActivate | Command::WatchdogDisable => DEVICE_BUDGET,
-        Command::Callback { .. } | Command::ResolvePeers(_) | Command::RunHostTask(_) => NOTICE_BUDGET,
+        | Command::ProduceWal => STEP_TIMEOUT,
+        Command::WatchdogActivate | Command::WatchdogDisable => DEVICE_TIMEOUT,
+        Command::Callback { .. } | Command::ResolvePeers(_) | Command::RunHostTask(_) => NOTICE_TIMEOUT,
     }
 }
 
 /// The timeout of a DCS write that is attempted once.
-pub(super) fn one_try(global: &Global) -> Duration {
+pub(super) fn one_try(global: &DynamicConfig) -> Duration {
     (global.retry_timeout / 3).max(Duration::from_secs(1))
 }
 
@@ -186,10 +186,10 @@ mod tests {
         let call = FailsafeCall { name: text(), conn_url: text(), api_url: text(), slots: None, ttl: None };
         let command = Command::CallFailsafe { call: Box::new(call), ttl: Duration::from_secs(30), members: Vec::new() };
         for seconds in [3, 10, 100] {
-            let global = Global { retry_timeout: Duration::from_secs(seconds), ..Global::default() };
-            assert_eq!(budget(&command, &global), Duration::from_millis(4_200));
-            assert_eq!(budget(&Command::ReleaseLeader { optime: None }, &global), global.retry_timeout);
-            assert_eq!(budget(&Command::ReloadCluster, &global), global.retry_timeout);
+            let global = DynamicConfig { retry_timeout: Duration::from_secs(seconds), ..DynamicConfig::default() };
+            assert_eq!(time_limit(&command, &global), Duration::from_millis(4_200));
+            assert_eq!(time_limit(&Command::ReleaseLeader { optime: None }, &global), global.retry_timeout);
+            assert_eq!(time_limit(&Command::ReloadCluster, &global), global.retry_timeout);
         }
     }
 }

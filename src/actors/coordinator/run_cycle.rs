@@ -3,8 +3,8 @@
 
 use super::cycle::{Asked, Gather, OpenCycle, Phase, Progress, complete_round};
 use super::may_write::{makes_writable, may_write};
-use super::routing::{FAILSAFE_BUDGET, Route, budget, route, silence};
-use super::{AgentDone, CheckActors, Coordinator, cycle_log, lease_budget};
+use super::routing::{FAILSAFE_TIMEOUT, Route, route, silence, time_limit};
+use super::{AgentDone, CheckActors, Coordinator, cycle_log, lease_timeout};
 use crate::actors::config_store::DataDirSeen;
 use crate::actors::coordinator::me::{me, with_ports};
 use crate::actors::journal::Record;
@@ -12,7 +12,7 @@ use crate::actors::messages::{Execute, Executed, LoadCluster, Observe, QueryStat
 use crate::api::own_metrics;
 use crate::cluster::Role;
 use crate::config::settings::SynchronousMode;
-use crate::ha::{Command, Finish, MAX_ROUNDS, Me, Outcome, Round, ServerReport, StoreFailure, View};
+use crate::ha::{Command, CycleResult, MAX_ROUNDS, Me, Outcome, Round, ServerReport, StoreFailure, View};
 use crate::types::Mono;
 use crate::types::lease::scaled;
 use actix::{AsyncContext, Context};
@@ -26,9 +26,9 @@ pub(super) const STATUS: usize = 2;
 pub(super) const CONFIGURE: usize = 3;
 
 /// Two attempts of the status query.
-const STATUS_BUDGET: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// For local computations and lookups.
-const LOCAL_BUDGET: Duration = Duration::from_secs(5);
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Added to each deadline, so that the actor's own, more specific timeout error arrives first.
 const SLACK: Duration = Duration::from_millis(100);
 
@@ -53,14 +53,14 @@ impl Coordinator {
         let tickets = [LOAD, OBSERVE, STATUS, CONFIGURE].map(|_| cycle.ticket());
         self.cycle = Some(cycle);
         let [load, observe, status, _] = tickets;
-        let store_budget = self.read_budget(now);
-        self.deadline(load, store_budget, ctx);
-        self.deadline(observe, LOCAL_BUDGET, ctx);
-        self.deadline(status, self.settings.global.between_renewals(STATUS_BUDGET), ctx);
+        let store_timeout = self.read_timeout(now);
+        self.deadline(load, store_timeout, ctx);
+        self.deadline(observe, LOCAL_TIMEOUT, ctx);
+        self.deadline(status, self.settings.global.between_renewals(STATUS_TIMEOUT), ctx);
         let reply = ctx.address();
         self.partners.load.do_send(LoadCluster {
             ticket: load,
-            budget: store_budget,
+            time_limit: store_timeout,
             reply: reply.clone().recipient(),
         });
         self.partners.observe.do_send(Observe { ticket: observe, reply: reply.clone().recipient() });
@@ -68,13 +68,13 @@ impl Coordinator {
     }
 
     /// The timeout of the DCS read at the start of a cycle.
-    fn read_budget(&self, now: Mono) -> Duration {
+    fn read_timeout(&self, now: Mono) -> Duration {
         let usual = self.settings.global.retry_timeout;
         // A demotion that does not release the leader key proceeds regardless of the DCS.
         let unneeded = self.memory.demotion.as_ref().is_some_and(|d| !d.mode.releases());
         let is_short = unneeded && self.store.is_silent || self.has_to_know_soon(now);
-        let usual = if is_short { usual.min(lease_budget::SHORT_TIMEOUT) } else { usual };
-        lease_budget::for_others(usual, self.lease_left(now))
+        let usual = if is_short { usual.min(lease_timeout::SHORT_TIMEOUT) } else { usual };
+        lease_timeout::for_others(usual, self.lease_left(now))
     }
 
     /// An isolated asynchronous primary loses the commits that it acknowledges. When a previously fast DCS becomes
@@ -84,7 +84,7 @@ impl Coordinator {
         let global = &self.settings.global;
         let waits = global.synchronous_mode == SynchronousMode::Off && global.standby_cluster.is_none();
         let patient = !global.failsafe_mode && !self.watchdog.resets;
-        let left = self.lease_left(now).is_some_and(|left| left > lease_budget::SHORT_TIMEOUT * 4);
+        let left = self.lease_left(now).is_some_and(|left| left > lease_timeout::SHORT_TIMEOUT * 4);
         waits && patient && left && self.store.was_quick
     }
 
@@ -92,13 +92,13 @@ impl Coordinator {
     /// reserved.
     fn lease_left(&self, now: Mono) -> Option<Duration> {
         let global = &self.settings.global;
-        let calls = if global.failsafe_mode { scaled(FAILSAFE_BUDGET, global.ttl) } else { Duration::ZERO };
+        let calls = if global.failsafe_mode { scaled(FAILSAFE_TIMEOUT, global.ttl) } else { Duration::ZERO };
         self.left_but(calls, now)
     }
 
     fn left_but(&self, calls: Duration, now: Mono) -> Option<Duration> {
         let until = self.memory.leads_until().filter(|_| self.server.fenced_in)?;
-        lease_budget::left(now, until, calls, &self.settings.global)
+        lease_timeout::left(now, until, calls, &self.settings.global)
     }
 
     fn is_calling_failsafe(&self) -> bool {
@@ -106,35 +106,35 @@ impl Coordinator {
         asked.iter().any(|asked| matches!(asked.command, Command::CallFailsafe { .. }))
     }
 
-    fn command_budget(&self, command: &Command) -> Duration {
-        let usual = budget(command, &self.settings.global);
+    fn command_timeout(&self, command: &Command) -> Duration {
+        let usual = time_limit(command, &self.settings.global);
         match (route(command), command) {
             // The round, and a renewal beside it, have until the demotion.
             (route, _) if self.is_calling_failsafe() => {
                 let usual = match route {
-                    Route::Store => FAILSAFE_BUDGET.min(lease_budget::beside_round(self.settings.global.ttl)),
-                    _ => FAILSAFE_BUDGET,
+                    Route::Store => FAILSAFE_TIMEOUT.min(lease_timeout::beside_round(self.settings.global.ttl)),
+                    _ => FAILSAFE_TIMEOUT,
                 };
-                lease_budget::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
+                lease_timeout::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
             }
             (Route::Store, Command::RenewLeader) => {
                 let now = self.clock.mono();
                 let is_short = self.store.renewal_was_quick && self.has_to_know_soon(now);
-                let usual = if is_short { usual.min(lease_budget::SHORT_TIMEOUT) } else { usual };
-                lease_budget::for_renewal(usual, self.lease_left(now))
+                let usual = if is_short { usual.min(lease_timeout::SHORT_TIMEOUT) } else { usual };
+                lease_timeout::for_renewal(usual, self.lease_left(now))
             }
-            (Route::Store, _) => lease_budget::for_others(usual, self.lease_left(self.clock.mono())),
+            (Route::Store, _) => lease_timeout::for_others(usual, self.lease_left(self.clock.mono())),
             // A job starts immediately, or replaces another one when the lease is lost anyway.
             (_, Command::StartJob(_) | Command::CancelJob) | (Route::Watchdog, _) => usual,
-            // The usual budget of one step exceeds an entire short lease.
+            // The usual timeout of one step exceeds an entire short lease.
             _ if self.settings.global.has_short_lease() => {
-                lease_budget::for_step(usual, self.lease_left(self.clock.mono()))
+                lease_timeout::for_step(usual, self.lease_left(self.clock.mono()))
             }
             _ => usual,
         }
     }
 
-    /// Reports to the fence whether the server may write, and stores it for the budgets.
+    /// Reports to the fence whether the server may write, and stores it for the timeouts.
     fn guard(&mut self, may_write: bool) {
         self.server.may_write = may_write;
         self.server.fenced_in = may_write && !self.settings.global.pause;
@@ -145,8 +145,8 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn deadline(&mut self, ticket: Ticket, budget: Duration, ctx: &mut Ctx) {
-        let handle = ctx.run_later(budget.saturating_add(SLACK), move |act, ctx| act.passed(ticket, ctx));
+    pub(super) fn deadline(&mut self, ticket: Ticket, time_limit: Duration, ctx: &mut Ctx) {
+        let handle = ctx.run_later(time_limit.saturating_add(SLACK), move |act, ctx| act.passed(ticket, ctx));
         if let Some(old) = self.timers.deadlines.insert(ticket.index, handle) {
             ctx.cancel_future(old);
         }
@@ -298,8 +298,8 @@ impl Coordinator {
         if makes_primary && !refused {
             self.guard(true);
         }
-        let budget = self.command_budget(&command);
-        self.deadline(ticket, budget, ctx);
+        let time_limit = self.command_timeout(&command);
+        self.deadline(ticket, time_limit, ctx);
         if refused {
             let outcome = Outcome::Failed("the leader lease has expired".to_owned());
             return ctx.address().do_send(Executed { ticket, outcome });
@@ -310,7 +310,7 @@ impl Coordinator {
             return ctx.address().do_send(Executed { ticket, outcome });
         }
         if route(&command) == Route::Peers {
-            self.timers.peers_due = Some(self.clock.mono() + budget);
+            self.timers.peers_due = Some(self.clock.mono() + time_limit);
         }
         let actor = match route(&command) {
             Route::Store => &self.partners.store,
@@ -325,7 +325,7 @@ impl Coordinator {
                 None => return ctx.address().do_send(Executed { ticket, outcome: silence(&command) }),
             },
         };
-        actor.do_send(Execute { ticket, command, budget, reply: ctx.address().recipient() });
+        actor.do_send(Execute { ticket, command, time_limit, reply: ctx.address().recipient() });
     }
 
     /// Records an outcome of the open cycle.
@@ -342,7 +342,7 @@ impl Coordinator {
         };
         if matches!(cycle.awaited(index), Some(Command::RenewLeader)) {
             self.store.renewal_was_quick =
-                matches!(outcome, Outcome::Leased { took, .. } if took < lease_budget::QUICK);
+                matches!(outcome, Outcome::Leased { took, .. } if took < lease_timeout::QUICK);
             self.store.was_quick &= matches!(outcome, Outcome::Leased { .. });
         }
         let progress = cycle.outcome(index, outcome);
@@ -374,7 +374,7 @@ impl Coordinator {
     }
 
     /// Stores and publishes the decision, then executes its final commands.
-    fn finish(&mut self, view: Box<View>, finish: Box<Finish>, ctx: &mut Ctx) {
+    fn finish(&mut self, view: Box<View>, finish: Box<CycleResult>, ctx: &mut Ctx) {
         cycle_log::sentence(&finish.sentence);
         self.memory = finish.memory.clone();
         self.publisher.failsafe(self.shown_failsafe());

@@ -22,7 +22,7 @@ pub(super) struct Identity {
 }
 
 /// The dynamic configuration on its way from the DCS to the settings.
-pub(super) struct DynamicConfig {
+pub(super) struct ConfigDelivery {
     pub effective: Arc<Map<String, Value>>,
     /// The `config` key that the config store has acknowledged, and the one last sent to it, each with the reason that
     /// prevented short leases.

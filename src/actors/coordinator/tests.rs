@@ -9,7 +9,8 @@ use crate::api::Snapshot;
 use crate::cluster::{Cluster, FailsafeAnswer, FailsafeCall, NodeStatus, Revision};
 use crate::fencing::NoFence;
 use crate::ha::{
-    Answer, AnswerKind, Command, Finish, Job, JobEnd, JobId, JobResult, LogLine, Outcome, Request, Rule, ServerReport,
+    Answer, AnswerKind, Command, CycleResult, Decision, Job, JobEnd, JobId, JobResult, LogLine, Outcome, Request,
+    ServerReport,
 };
 use crate::test_settings::settings;
 use crate::types::Wall;
@@ -179,9 +180,9 @@ fn answer(execute: &Execute, outcome: Outcome) {
     execute.reply.do_send(Executed { ticket: execute.ticket, outcome });
 }
 
-fn finish(memory: Memory) -> Finish {
-    Finish {
-        rule: Rule::StoreSilent,
+fn finish(memory: Memory) -> CycleResult {
+    CycleResult {
+        rule: Decision::StoreSilent,
         sentence: "nothing".to_owned(),
         log: Vec::new(),
         memory,
@@ -198,7 +199,7 @@ fn need(commands: Vec<Command>) -> Round {
     Round::Need { commands, log: Vec::new() }
 }
 
-fn done(finish: Finish) -> Round {
+fn done(finish: CycleResult) -> Round {
     Round::Done(Box::new(finish))
 }
 
@@ -211,7 +212,7 @@ fn idle(view: &View) -> Round {
 fn leader(view: &View) -> Round {
     match view.done.first() {
         None => need(vec![Command::RenewLeader]),
-        Some((_, Outcome::Leased { until, .. })) => done(Finish {
+        Some((_, Outcome::Leased { until, .. })) => done(CycleResult {
             commands: vec![Command::CancelInitialize, Command::CancelJob],
             ..finish(Memory { lease_until: Some(*until), ..view.memory.clone() })
         }),
@@ -231,7 +232,7 @@ fn a_cycle_gathers_renews_writes_in_order_and_comes_again_on_schedule() {
         let start = rig.clock.mono();
         assert_eq!(rig.gather().await, 1);
         let renew = rig.command().await;
-        assert_eq!((renew.command.clone(), renew.budget), (Command::RenewLeader, Duration::from_secs(10)));
+        assert_eq!((renew.command.clone(), renew.time_limit), (Command::RenewLeader, Duration::from_secs(10)));
         let until = rig.clock.mono() + Duration::from_secs(30);
         answer(&renew, Outcome::leased(until));
         let first = rig.command().await;
@@ -277,7 +278,7 @@ fn a_dcs_read_times_out_after_retry_timeout() {
     fn rules(view: &View) -> Round {
         assert_eq!(view.cluster.as_ref().unwrap_err().reason, "the DCS request timed out");
         assert!(view.now.since(view.server.facts.at) >= Duration::from_secs(10));
-        done(Finish { commands: vec![Command::WatchdogDisable], ..finish(view.memory.clone()) })
+        done(CycleResult { commands: vec![Command::WatchdogDisable], ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
         let mut rig = rig(rules);
@@ -308,7 +309,7 @@ fn without_a_report_of_the_server_nothing_is_decided_and_late_ended_jobs_are_kep
         assert_eq!(view.cycle, 2);
         let ids: Vec<u64> = view.server.ended.iter().map(|e| e.id.0).collect();
         assert_eq!(ids, [1, 2]);
-        done(Finish { commands: vec![Command::WatchdogDisable], ..finish(view.memory.clone()) })
+        done(CycleResult { commands: vec![Command::WatchdogDisable], ..finish(view.memory.clone()) })
     }
     let ended = |id, at| JobEnd { id: JobId(id), job: Job::CrashRecovery, result: JobResult::Done, at };
     on_paused_clock(async {
@@ -358,7 +359,7 @@ fn while_the_store_is_silent_the_server_is_looked_at_when_something_happens_to_i
         let newest = view.server.state == crate::cluster::PgState::Crashed;
         let command =
             if newest && view.server.ended.len() == 2 { Command::WatchdogActivate } else { Command::WatchdogDisable };
-        done(Finish { commands: vec![command], ..finish(view.memory.clone()) })
+        done(CycleResult { commands: vec![command], ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
         let mut rig = rig(rules);

@@ -2,7 +2,7 @@
 
 use crate::api::own_metrics;
 use crate::diagnosis::incident::{Note, Observer, incidents, merge, parse_notes};
-use crate::ha::{Finish, View};
+use crate::ha::{CycleResult, View};
 use crate::sys::durable;
 use std::fs::File;
 use std::io::{self, Read};
@@ -73,7 +73,7 @@ impl IncidentLog {
         self.state().notes.clone()
     }
 
-    pub fn cycle(&self, view: &View, finish: &Finish) {
+    pub fn cycle(&self, view: &View, finish: &CycleResult) {
         let leader = view.cluster.as_ref().ok().map(|cluster| cluster.leader_name().map(ToString::to_string));
         let mut state = self.state();
         let State { observer, notes, .. } = &mut *state;

@@ -4,7 +4,7 @@ use super::Record;
 use crate::api::ui::history::{Event, Kind, Sample};
 use crate::cluster::{Cluster, Modes};
 use crate::ha::explanation::Explanation;
-use crate::ha::{self, Cause, Level, Rule, View};
+use crate::ha::{self, Cause, Decision, Level, View};
 use crate::types::Wall;
 
 /// The cycle's decision as `patronictl explain` words it, if it differs from the previous one.
@@ -21,8 +21,9 @@ pub fn decision(before: Option<&Record>, record: &Record) -> Option<Event> {
 }
 
 /// All steps of a countdown count as one decision.
-fn is_same(before: &Rule, rule: &Rule) -> bool {
-    let counts_down = matches!(rule, Rule::StillStarting(_) | Rule::LeaseOutlastsStore(_) | Rule::RaceBackoff(_));
+fn is_same(before: &Decision, rule: &Decision) -> bool {
+    let counts_down =
+        matches!(rule, Decision::StillStarting(_) | Decision::LeaseOutlastsStore(_) | Decision::RaceBackoff(_));
     before == rule || counts_down && std::mem::discriminant(before) == std::mem::discriminant(rule)
 }
 
@@ -104,7 +105,7 @@ mod tests {
     use crate::api::fixture;
     use crate::ha::{LogLine, Outcome};
 
-    fn decided(rule: Rule) -> Record {
+    fn decided(rule: Decision) -> Record {
         let mut record = record(1, Outcome::Ok);
         record.finish.events.extend(ha::Event::of_rule(&rule));
         record.finish.rule = rule;
@@ -114,11 +115,11 @@ mod tests {
     #[test]
     fn only_a_changed_decision_is_an_event() {
         for (before, rule, kind) in [
-            (Rule::Leader, Rule::Leader, None),
-            (Rule::StillStarting(9), Rule::StillStarting(8), None),
-            (Rule::Leader, Rule::LeaseOutlastsStore(8), Some(Kind::Lease)),
-            (Rule::Replica("a".into()), Rule::Replica("b".into()), Some(Kind::Other)),
-            (Rule::Replica("a".into()), Rule::Promoted, Some(Kind::Role)),
+            (Decision::Leader, Decision::Leader, None),
+            (Decision::StillStarting(9), Decision::StillStarting(8), None),
+            (Decision::Leader, Decision::LeaseOutlastsStore(8), Some(Kind::Lease)),
+            (Decision::Replica("a".into()), Decision::Replica("b".into()), Some(Kind::Other)),
+            (Decision::Replica("a".into()), Decision::Promoted, Some(Kind::Role)),
         ] {
             assert_eq!(decision(Some(&decided(before)), &decided(rule.clone())).map(|e| e.kind), kind, "{rule:?}");
         }
@@ -126,9 +127,9 @@ mod tests {
 
     #[test]
     fn a_warning_is_recorded_once() {
-        let mut warned = decided(Rule::Leader);
+        let mut warned = decided(Decision::Leader);
         warned.finish.log.push(LogLine { level: Level::Warning, text: "no healthy members found".into() });
-        assert_eq!(notices(Some(&decided(Rule::Leader)), &warned)[0].why, "no healthy members found");
+        assert_eq!(notices(Some(&decided(Decision::Leader)), &warned)[0].why, "no healthy members found");
         assert_eq!(notices(Some(&warned), &warned), []);
     }
 

@@ -1,7 +1,7 @@
 //! Builds an explanation from the journal.
 
 use super::Record;
-use crate::ha::Rule;
+use crate::ha::Decision;
 use crate::ha::explanation::{Explanation, Past};
 use crate::types::Wall;
 use serde::Deserialize;
@@ -26,7 +26,7 @@ struct BriefView {
 
 #[derive(Deserialize)]
 struct BriefFinish {
-    rule: Rule,
+    rule: Decision,
     sentence: String,
 }
 
@@ -60,7 +60,7 @@ mod tests {
         assert!(explain(&["no cycle"]).is_none());
         let mut journal = Journal::in_memory();
         let at = |minute: u64| format!("2026-05-01T12:{minute:02}:00Z").parse::<Wall>().unwrap();
-        let mut decided = |minute, rule: Rule| {
+        let mut decided = |minute, rule: Decision| {
             let mut record = record(minute, Outcome::Ok);
             record.view.wall = at(minute);
             record.finish.sentence = format!("{rule:?}");
@@ -69,20 +69,20 @@ mod tests {
             explain(&journal.lines()).unwrap()
         };
         for minute in 1..=20 {
-            decided(minute, Rule::StillStarting(60 - minute));
+            decided(minute, Decision::StillStarting(60 - minute));
         }
-        decided(21, Rule::Promoted);
+        decided(21, Decision::Promoted);
         for minute in 22..30 {
-            decided(minute, Rule::Leader);
+            decided(minute, Decision::Leader);
         }
-        let told = decided(31, Rule::Leader);
+        let told = decided(31, Decision::Leader);
         assert_eq!((told.rule.as_str(), told.cycle, told.at), ("Leader", 31, at(31)));
         assert_eq!((told.since, told.since_is_known), (at(22), true), "quiet cycles between count");
         let before: Vec<_> = told.before.iter().map(|p| (p.rule.as_str(), p.at)).collect();
         assert_eq!(before, [("StillStarting", at(1)), ("Promoted", at(21))]);
         for minute in 32..=59 {
-            decided(minute, if minute % 2 == 0 { Rule::Promoted } else { Rule::Leader });
+            decided(minute, if minute % 2 == 0 { Decision::Promoted } else { Decision::Leader });
         }
-        assert_eq!(decided(59, Rule::Leader).before.len(), TOLD);
+        assert_eq!(decided(59, Decision::Leader).before.len(), TOLD);
     }
 }

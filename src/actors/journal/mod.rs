@@ -14,7 +14,7 @@ mod store_events;
 
 use super::messages::Report;
 use crate::api::Snapshot;
-use crate::ha::{Command, Finish, View};
+use crate::ha::{Command, CycleResult, View};
 use actix::Recipient;
 use file::JournalFile;
 use recorder::Recorder;
@@ -42,7 +42,7 @@ pub struct Record {
     pub view: View,
     /// Number of commands in each round.
     pub rounds: Vec<usize>,
-    pub finish: Finish,
+    pub finish: CycleResult,
 }
 
 impl Record {

@@ -2,7 +2,7 @@
 
 use super::Record;
 use crate::PATRONI_VERSION;
-use crate::ha::{Command, Finish, Round, View};
+use crate::ha::{Command, CycleResult, Round, View};
 use std::io::{BufRead, Write};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,9 @@ fn compare(record: &Record, decide: fn(&View) -> Round) -> Option<String> {
     }
     match decide(&view) {
         // Events are not recorded.
-        Round::Done(finish) if Finish { events: Vec::new(), ..Finish::clone(&finish) } == record.finish => None,
+        Round::Done(finish) if CycleResult { events: Vec::new(), ..CycleResult::clone(&finish) } == record.finish => {
+            None
+        }
         other => Some(format!("end: recorded {}, now {}", shown_finish(&record.finish), shown(&other))),
     }
 }
@@ -87,7 +89,7 @@ fn shown(round: &Round) -> String {
     }
 }
 
-fn shown_finish(finish: &Finish) -> String {
+fn shown_finish(finish: &CycleResult) -> String {
     format!("{:?} with {:?}, memory {:?}", finish.rule, finish.commands, finish.memory)
 }
 

@@ -90,10 +90,10 @@ mod tests {
     use crate::actors::journal::replay::tests::record;
     use crate::api::fixture;
     use crate::cluster::{Operation, Revision};
-    use crate::ha::{Outcome, Rule, StoreFailure, testing};
+    use crate::ha::{Decision, Outcome, StoreFailure, testing};
     use std::sync::Arc;
 
-    fn decided(rule: Rule) -> Record {
+    fn decided(rule: Decision) -> Record {
         let mut record = record(1, Outcome::Ok);
         record.view.me.name = "a".into();
         record.finish.events.extend(Event::of_rule(&rule));
@@ -114,7 +114,7 @@ mod tests {
         let stopping = run(View { stopping: true, ..primary.clone() });
         assert!(texts(&mut store_events, &stopping)[0].starts_with("Demoting: a is shutting down: "));
         let cluster = Err(StoreFailure { reason: "removed".to_owned(), is_revoked: true });
-        assert_eq!(texts(&mut store_events, &decided(Rule::Leader)), [""; 0]);
+        assert_eq!(texts(&mut store_events, &decided(Decision::Leader)), [""; 0]);
         assert_eq!(
             texts(&mut store_events, &run(View { cluster, ..primary })),
             ["Demoting: a is being demoted: the DCS is unreachable, so its leader lock may expire"]
@@ -123,11 +123,11 @@ mod tests {
 
     #[test]
     fn a_recurring_failure_is_reported_every_ten_minutes() {
-        let (mut store_events, mut failed) = (StoreEvents::default(), decided(Rule::FailedStart));
+        let (mut store_events, mut failed) = (StoreEvents::default(), decided(Decision::FailedStart));
         failed.view.server.facts.start_failure = Some("no space left".into());
         let text = "StartFailed: a will retry starting PostgreSQL: PostgreSQL could not be started: no space left";
         assert_eq!(texts(&mut store_events, &failed), [text]);
-        assert_eq!(texts(&mut store_events, &decided(Rule::StartingSecondary)), [""; 0]);
+        assert_eq!(texts(&mut store_events, &decided(Decision::StartingSecondary)), [""; 0]);
         assert_eq!(texts(&mut store_events, &failed), [""; 0]);
         failed.view.now = failed.view.now + REPEAT_AFTER;
         assert_eq!(texts(&mut store_events, &failed), [text]);
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn the_leader_reports_the_end_of_an_operation_once() {
         let seen = |member: &str, state| {
-            let mut record = decided(Rule::Leader);
+            let mut record = decided(Decision::Leader);
             let operation = Operation { state, requested_by: "me".into(), ..Operation::parse(Revision(1), b"") };
             let mut cluster = fixture::cluster();
             cluster.operation = Some(operation.into());

@@ -5,7 +5,7 @@ use crate::actors::coordinator::me::me;
 use crate::actors::journal::Journal;
 use crate::actors::rest::snapshot_publisher::SnapshotPublisher;
 use crate::cluster::Cluster;
-use crate::ha::{Level, LogLine, Memory, Outcome, Rule, WatchdogReport};
+use crate::ha::{Decision, Level, LogLine, Memory, Outcome, WatchdogReport};
 use crate::test_settings::settings;
 use crate::types::{Mono, Wall};
 use std::os::unix::fs::PermissionsExt;
@@ -39,8 +39,8 @@ fn view(cycle: u64) -> View {
 fn decide(view: &View) -> Round {
     match view.done.len() {
         0 => Round::Need { commands: vec![Command::AcquireLeader, Command::CancelJob], log: Vec::new() },
-        _ => Round::Done(Box::new(Finish {
-            rule: Rule::StoreSilent,
+        _ => Round::Done(Box::new(CycleResult {
+            rule: Decision::StoreSilent,
             sentence: format!("{:?}", view.done[0].1),
             log: Vec::new(),
             memory: view.memory.clone(),

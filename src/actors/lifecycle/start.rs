@@ -174,7 +174,7 @@ async fn find_site(config: &mut dyn ConfigSource, clock: &Clock) -> Result<(), S
 /// Waits without a time limit until the DCS can be read.
 async fn first_cluster(session: &Addr<DcsSession>, settings: &Settings) -> Result<Arc<Cluster>, StartError> {
     let (answer, cluster) = oneshot::channel();
-    session.do_send(AwaitStore { budget: settings.global.retry_timeout, answer });
+    session.do_send(AwaitStore { time_limit: settings.global.retry_timeout, answer });
     cluster.await.map_err(|_| StartError::Store("the DCS session has failed".to_owned()))
 }
 

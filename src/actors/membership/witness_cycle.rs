@@ -6,16 +6,16 @@ use crate::actors::rest::snapshot_publisher::nothing_known;
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::host::HostReport;
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::dcs::Dcs;
-use crate::ha::{self, Command, Finish, Me, Memory, Outcome, Round, View, WatchdogReport};
+use crate::ha::{self, Command, CycleResult, Me, Memory, Outcome, Round, View, WatchdogReport};
 use actix::{Actor, Context, Handler, Recipient};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-const BUDGET: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// The longest time between two reads, in case the watch misses a change.
 const READ_EVERY: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);
@@ -60,18 +60,18 @@ pub(super) async fn run(
     let actor = start(inbox.clone().recipient());
     let mut execute = async |command: Command| {
         if !matches!(command, Command::RunHostTask(_)) {
-            return dcs_session::execute(dcs, command, BUDGET).await;
+            return dcs_session::execute(dcs, command, TIME_LIMIT).await;
         }
         let (ticket, reply) = (Ticket { cycle: 0, index: 0 }, inbox.clone().recipient());
-        actor.do_send(Execute { ticket, command, budget: BUDGET, reply });
-        let answer = tokio::time::timeout(BUDGET, outcome.recv()).await.ok().flatten();
+        actor.do_send(Execute { ticket, command, time_limit: TIME_LIMIT, reply });
+        let answer = tokio::time::timeout(TIME_LIMIT, outcome.recv()).await.ok().flatten();
         answer.unwrap_or_else(|| Outcome::Failed("timed out".to_owned()))
     };
     let mut memory = Memory::default();
     loop {
         let host = report.borrow_and_update().clone();
         // The DCS client logs its errors.
-        let Ok(cluster) = dcs.load_now(BUDGET).await else {
+        let Ok(cluster) = dcs.load_now(TIME_LIMIT).await else {
             sleep(RETRY).await;
             continue;
         };
@@ -87,7 +87,7 @@ pub(super) async fn run(
     }
 }
 
-async fn decide(mut view: View, execute: &mut impl AsyncFnMut(Command) -> Outcome) -> Box<Finish> {
+async fn decide(mut view: View, execute: &mut impl AsyncFnMut(Command) -> Outcome) -> Box<CycleResult> {
     loop {
         let commands = match ha::decide_as_witness(&view) {
             Round::Need { commands, .. } => commands,
@@ -106,7 +106,7 @@ fn view(cluster: Arc<Cluster>, host: Option<Box<HostReport>>, memory: Memory, cl
         now: clock.mono(),
         wall: clock.wall(),
         me: Me { name: host.as_ref().map(|host| host.name.clone()).unwrap_or_default(), ..Me::default() },
-        global: Global::default(),
+        global: DynamicConfig::default(),
         cluster: Ok(cluster),
         server: nothing_known(clock.mono()),
         status: None,

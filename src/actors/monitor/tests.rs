@@ -125,7 +125,7 @@ fn logical_slots_are_advanced_beside_the_passes() {
         };
         let sync = |name: &str, primary| {
             let command = Command::SyncSlots(SlotPlan { slots: vec![logical(name)], primary, ..SlotPlan::default() });
-            slots.do_send(Execute { ticket: TICKET, command, budget: 2 * SECOND, reply: reply.clone() });
+            slots.do_send(Execute { ticket: TICKET, command, time_limit: 2 * SECOND, reply: reply.clone() });
         };
         // Decoding takes a minute. Passes continue, and afterwards only the newest plan is used.
         postgres.advances_take.set(60 * SECOND);
@@ -145,7 +145,7 @@ fn logical_slots_are_advanced_beside_the_passes() {
 }
 
 #[test]
-fn one_pass_over_the_slots_at_a_time_and_each_within_its_budget() {
+fn one_pass_over_the_slots_at_a_time_and_each_within_its_timeout() {
     paused(async {
         let postgres = ScriptedPostgres::new();
         let slots = SlotManager::new(postgres.clone()).start();
@@ -156,7 +156,7 @@ fn one_pass_over_the_slots_at_a_time_and_each_within_its_budget() {
         };
         let sync = |name: &str| {
             let command = Command::SyncSlots(plan(name));
-            slots.do_send(Execute { ticket: TICKET, command, budget: 2 * SECOND, reply: reply.clone() });
+            slots.do_send(Execute { ticket: TICKET, command, time_limit: 2 * SECOND, reply: reply.clone() });
         };
         sync("b");
         assert_eq!(answers.recv().await.unwrap().outcome, there("b"));
@@ -181,7 +181,7 @@ fn callbacks_know_a_promoted_server_as_primary() {
         let runner = CallbackRunner::new(postgres.clone()).start();
         let (reply, mut answers) = ear();
         let command = Command::Callback { event: CallbackEvent::OnRoleChange, role: Role::Promoted };
-        runner.do_send(Execute { ticket: TICKET, command, budget: SECOND, reply });
+        runner.do_send(Execute { ticket: TICKET, command, time_limit: SECOND, reply });
         assert_eq!(answers.recv().await.unwrap().outcome, Outcome::Ok);
         assert_eq!(postgres.called(), ["callback OnRoleChange primary"]);
     });

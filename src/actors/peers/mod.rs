@@ -86,7 +86,7 @@ impl Handler<Execute> for Peers {
         actix::spawn(async move {
             let outcome = match &msg.command {
                 Command::PollPeers(members) => {
-                    Outcome::Peers(poll_within(transport.as_ref(), &clock, members, msg.budget).await)
+                    Outcome::Peers(poll_within(transport.as_ref(), &clock, members, msg.time_limit).await)
                 }
                 Command::PollPeersAndLost { members, lost } => {
                     Outcome::Peers(poll_with_short_wait(transport.as_ref(), &clock, members, lost).await)
@@ -94,7 +94,7 @@ impl Handler<Execute> for Peers {
                 Command::CallFailsafe { call, ttl, members } => {
                     // Counted from before the first request, so that every member's promise outlasts this leadership.
                     let until = clock.mono() + *ttl;
-                    let answers = call_all(transport.as_ref(), &call.to_json(), members, msg.budget).await;
+                    let answers = call_all(transport.as_ref(), &call.to_json(), members, msg.time_limit).await;
                     Outcome::Failsafe { until, answers }
                 }
                 Command::ResolvePeers(urls) => {
@@ -135,15 +135,15 @@ async fn poll(transport: &dyn PeerTransport, clock: &Clock, members: &[(String, 
     join_all(members.iter().map(|(name, url)| ask(transport, clock, name, url))).await
 }
 
-/// With a budget below [`POLL_TIMEOUT`], one unresponsive member must not cost the responses of the others.
+/// With a timeout below [`POLL_TIMEOUT`], one unresponsive member must not cost the responses of the others.
 async fn poll_within(
     transport: &dyn PeerTransport,
     clock: &Clock,
     members: &[(String, String)],
-    budget: Duration,
+    time_limit: Duration,
 ) -> Vec<PeerStatus> {
     let asked = members.iter().map(async |(name, url)| {
-        let answer = tokio::time::timeout(budget, ask(transport, clock, name, url)).await;
+        let answer = tokio::time::timeout(time_limit, ask(transport, clock, name, url)).await;
         answer.unwrap_or_else(|_| PeerStatus::unreachable(name))
     });
     join_all(asked).await
@@ -206,15 +206,15 @@ async fn read_operation(transport: &dyn PeerTransport, id: &str, api_urls: &[Str
     Outcome::Unreachable(error)
 }
 
-/// Calls all members concurrently, with two attempts each within the budget.
+/// Calls all members concurrently, with two attempts each within the timeout.
 async fn call_all(
     transport: &dyn PeerTransport,
     body: &Value,
     members: &[(String, String)],
-    budget: Duration,
+    time_limit: Duration,
 ) -> Vec<FailsafeAnswer> {
-    let time_limit = POLL_TIMEOUT.min(budget / 2);
-    join_all(members.iter().map(|(name, url)| call(transport, body, name, url, time_limit))).await
+    let each = POLL_TIMEOUT.min(time_limit / 2);
+    join_all(members.iter().map(|(name, url)| call(transport, body, name, url, each))).await
 }
 
 async fn call(
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_of_calls_takes_two_tries_and_no_longer_than_its_budget() {
+    async fn a_round_of_calls_takes_two_tries_and_no_longer_than_its_timeout() {
         let call = |url: &'static str, failures| async move {
             let members = [("b".to_owned(), format!("http://{url}/patroni"))];
             let body = serde_json::json!({"name": "a"});
@@ -409,15 +409,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_try_has_two_seconds_however_much_time_there_is() {
-        for (budget, each) in [(4_200, 2_000), (60_000, 2_000), (2_000, 1_000)] {
+        for (time_limit, each) in [(4_200, 2_000), (60_000, 2_000), (2_000, 1_000)] {
             let clock = Clock::tokio(Wall::UNIX_EPOCH);
             let members = [("b".to_owned(), "http://slow/patroni".to_owned())];
             let body = serde_json::json!({"name": "a"});
             let transport = Scripted(std::sync::Mutex::default());
             let began = clock.mono();
-            let answers = call_all(&transport, &body, &members, Duration::from_millis(budget)).await;
+            let answers = call_all(&transport, &body, &members, Duration::from_millis(time_limit)).await;
             assert!(!answers[0].accepted);
-            assert_eq!(clock.mono().since(began), Duration::from_millis(2 * each), "{budget}");
+            assert_eq!(clock.mono().since(began), Duration::from_millis(2 * each), "{time_limit}");
         }
     }
 

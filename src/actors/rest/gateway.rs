@@ -24,7 +24,7 @@ use crate::cluster::{
     Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, Role, ServerCheckup,
     ServerProbe, WorkerChange, WorkerEvent,
 };
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::hba::LoadedRules;
 use crate::config::settings::{VerifyClient, WatchdogMode};
 use crate::dcs::{DcsError, FailoverRequest};
@@ -46,7 +46,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// Added to an actor's budget for the message round trip.
+/// Added to an actor's timeout for the message round trip.
 const SLACK: Duration = Duration::from_millis(200);
 /// Added to the timeout of a status request. It is small because health checks must not wait for a busy main thread.
 const STATUS_SLACK: Duration = Duration::from_millis(5);
@@ -139,15 +139,15 @@ impl RestGateway {
         self.told.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn global(&self) -> Global {
+    fn global(&self) -> DynamicConfig {
         self.snapshots.borrow().settings.global.clone()
     }
 
     async fn write(&self, write: StoreWrite) -> Result<(), DcsError> {
-        let budget = self.global().retry_timeout;
+        let time_limit = self.global().retry_timeout;
         let (answer, result) = oneshot::channel();
-        self.lines().write.do_send(WriteStore { write, budget, answer });
-        within(budget + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
+        self.lines().write.do_send(WriteStore { write, time_limit, answer });
+        within(time_limit + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
     }
 }
 
@@ -166,7 +166,7 @@ fn silent_store() -> DcsError {
 }
 
 /// The maximum time that a client waits for the response.
-fn time_limit(request: &Request, global: &Global) -> Duration {
+fn time_limit(request: &Request, global: &DynamicConfig) -> Duration {
     let cycle = global.loop_wait + global.retry_timeout * 2;
     match request {
         Request::Restart { timeout, .. } => {
@@ -222,11 +222,11 @@ impl Gateway for RestGateway {
     }
 
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError> {
-        let budget = self.global().retry_timeout;
+        let time_limit = self.global().retry_timeout;
         let read = async {
             let (answer, result) = oneshot::channel();
-            self.lines().read.do_send(ReadStore { budget, answer });
-            within(budget + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
+            self.lines().read.do_send(ReadStore { time_limit, answer });
+            within(time_limit + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
         };
         self.reads.share(read).await
     }

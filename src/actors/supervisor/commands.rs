@@ -1,4 +1,4 @@
-//! The short server commands of a cycle. Each runs in a separate task, within its budget.
+//! The short server commands of a cycle. Each runs in a separate task, within its timeout.
 
 use super::server::{Server, bounded};
 use super::{jobs, tasks};
@@ -19,10 +19,10 @@ const PROMOTION_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Timeout for rewriting the files and for the reload.
 pub(super) const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) async fn execute(server: &Rc<Server>, command: Command, budget: Duration) -> Outcome {
-    match timeout(budget, dispatch(server, command)).await {
+pub(super) async fn execute(server: &Rc<Server>, command: Command, time_limit: Duration) -> Outcome {
+    match timeout(time_limit, dispatch(server, command)).await {
         Ok(outcome) => outcome,
-        Err(_) => Outcome::Unknown(format!("PostgreSQL timed out after {} s", budget.as_secs_f32())),
+        Err(_) => Outcome::Unknown(format!("PostgreSQL timed out after {} s", time_limit.as_secs_f32())),
     }
 }
 

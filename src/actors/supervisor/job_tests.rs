@@ -95,7 +95,7 @@ fn a_second_job_is_refused_while_one_runs_and_waits_for_one_that_is_cancelled() 
         let (reply, mut answers) = ear();
         for command in [Command::CancelJob, Command::StartJob(Job::CrashRecovery)] {
             let reply = reply.clone();
-            stage.supervisor.do_send(Execute { ticket: TICKET, command, budget: 5 * SECOND, reply });
+            stage.supervisor.do_send(Execute { ticket: TICKET, command, time_limit: 5 * SECOND, reply });
         }
         let outcomes = [answers.recv().await.unwrap().outcome, answers.recv().await.unwrap().outcome];
         assert!(outcomes.contains(&Outcome::Ok), "{outcomes:?}");

@@ -160,7 +160,7 @@ impl Handler<Execute> for PostgresSupervisor {
         }
         let server = Rc::clone(&self.server);
         actix::spawn(async move {
-            let outcome = execute(&server, message.command, message.budget).await;
+            let outcome = execute(&server, message.command, message.time_limit).await;
             message.reply.do_send(Executed { ticket: message.ticket, outcome });
         });
     }

@@ -68,7 +68,7 @@ fn the_end_of_the_supervisor_wakes_a_cycle_which_finds_it_out() {
         std::mem::forget(stage.postgres.calls.borrow());
         let (reply, _answers) = ear();
         let command = Command::EnforceFeedback(true);
-        stage.supervisor.do_send(Execute { ticket: TICKET, command, budget: SECOND, reply });
+        stage.supervisor.do_send(Execute { ticket: TICKET, command, time_limit: SECOND, reply });
         assert_eq!(stage.wakes.recv().await, Some(Wake::Job));
         tokio::task::yield_now().await;
         assert!(!stage.supervisor.connected());

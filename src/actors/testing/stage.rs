@@ -97,7 +97,7 @@ impl Stage {
 
     pub async fn execute(&self, command: Command) -> Outcome {
         let (reply, mut answers) = ear();
-        self.supervisor.do_send(Execute { ticket: TICKET, command, budget: 5 * SECOND, reply });
+        self.supervisor.do_send(Execute { ticket: TICKET, command, time_limit: 5 * SECOND, reply });
         answers.recv().await.unwrap().outcome
     }
 

@@ -4,7 +4,7 @@ use super::probes;
 use crate::actors::peers::{PeerTransport, http};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
-use crate::config::{Global, Settings};
+use crate::config::{DynamicConfig, Settings};
 use crate::dcs::{self, Dcs, DcsError};
 use crate::ha::short_leases::ttl_in_force;
 use crate::ha::vip::{Action, Grant, Health, MIN_TTL, Probe, decide};
@@ -22,7 +22,7 @@ const RETRY: Duration = Duration::from_millis(400);
 /// The interval at which the configuration and the cluster are read.
 const REFRESH: Duration = Duration::from_secs(5);
 const DRAIN_POLL: Duration = Duration::from_millis(100);
-const BUDGET: Duration = Duration::from_millis(1500);
+const TIME_LIMIT: Duration = Duration::from_millis(1500);
 
 #[derive(Clone)]
 struct Known {
@@ -72,7 +72,8 @@ impl Holder {
         loop {
             let cluster = self.reader.load_now(REFRESH).await.ok();
             if let Some(cluster) = &cluster {
-                let global = cluster.config.as_ref().map(|it| Global::of_dynamic(&it.data).0).unwrap_or_default();
+                let global =
+                    cluster.config.as_ref().map(|it| DynamicConfig::of_dynamic(&it.data).0).unwrap_or_default();
                 let ttl = ttl_in_force(cluster, &global).max(MIN_TTL);
                 self.lease.set_ttl(ttl);
                 self.known.borrow_mut().cluster = Some((Arc::clone(cluster), ttl));
@@ -154,7 +155,7 @@ impl Holder {
             self.give_up(&link).await?;
             return Err(fault.to_owned());
         }
-        let grant = match self.lease.renew_leader(BUDGET.max(ttl / 4).min(REFRESH)).await {
+        let grant = match self.lease.renew_leader(TIME_LIMIT.max(ttl / 4).min(REFRESH)).await {
             Ok(lease) => Grant::Until(lease.until),
             Err(DcsError::Conflict(_)) => Grant::Refused,
             Err(DcsError::Refused(reason)) if !link.is_assigned() => return Err(reason),
@@ -187,7 +188,7 @@ impl Holder {
     }
 
     async fn release(&self) {
-        if let Err(error) = self.lease.release_leader(BUDGET).await {
+        if let Err(error) = self.lease.release_leader(TIME_LIMIT).await {
             tracing::warn!("The lease of {} is left to expire: {error}", self.address);
         }
     }

@@ -169,7 +169,7 @@ impl Handler<Execute> for Watchdog {
     type Result = ();
 
     fn handle(&mut self, msg: Execute, ctx: &mut Self::Context) {
-        let Execute { ticket, command, budget, reply } = msg;
+        let Execute { ticket, command, time_limit, reply } = msg;
         if self.guard.keeps(&command, ticket, &reply) {
             return;
         }
@@ -179,7 +179,7 @@ impl Handler<Execute> for Watchdog {
             return;
         }
         let order = match command {
-            Command::WatchdogActivate => WatchdogOrder::Activate { until: self.clock.mono() + budget },
+            Command::WatchdogActivate => WatchdogOrder::Activate { until: self.clock.mono() + time_limit },
             Command::WatchdogDisable => WatchdogOrder::Disable,
             other => {
                 let outcome = Outcome::Failed(format!("not a command for the watchdog: {other:?}"));

@@ -82,7 +82,7 @@ fn wanted(ttl: u64) -> Settings {
 
 fn execute(command: Command, reply: &Addr<Probe>) -> Execute {
     let (ticket, reply) = (Ticket { cycle: 1, index: 4 }, reply.clone().recipient());
-    Execute { ticket, command, budget: Duration::from_secs(3), reply }
+    Execute { ticket, command, time_limit: Duration::from_secs(3), reply }
 }
 
 const IDLE: WatchdogReport = WatchdogReport {
@@ -124,7 +124,7 @@ fn it_is_armed_fed_and_disarmed_and_says_so_before_it_answers() {
         // A restarted actor finds the device armed.
         let (sender, mut heard) = mpsc::unbounded_channel();
         let second = Probe(sender).start();
-        let _heir = Watchdog::new(line, clock.clone(), &wanted(40), second.recipient()).start();
+        let _child_kind = Watchdog::new(line, clock.clone(), &wanted(40), second.recipient()).start();
         assert_eq!(heard.recv().await, Some(Got::Changed(COUNTING)));
         watchdog.do_send(execute(Command::WatchdogDisable, &probe));
         assert_eq!(got.recv().await, Some(Got::Changed(IDLE)));

@@ -8,7 +8,7 @@ use crate::cluster::backup::{ArchiveMark, TableName, Target};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ScheduleTime};
 use crate::diagnosis::backups::BackupStatus;
-use crate::ha::operation::RestoreWish;
+use crate::ha::operation::RestoreRequest;
 use crate::types::Timeline;
 use actix_web::web::Payload;
 use serde_json::{Map, Value, json};
@@ -56,11 +56,11 @@ pub(super) async fn mark(call: &Call<'_>, cluster: &Cluster) -> Result<Option<Ar
     call.app.gateway.mark_archive().await.map(Some).map_err(failed)
 }
 
-pub(super) fn restore_wish(
+pub(super) fn restore_request(
     body: &Map<String, Value>,
     is_confirmed: bool,
     no_rollback: bool,
-) -> Result<RestoreWish, String> {
+) -> Result<RestoreRequest, String> {
     let given = |key: &str| body.get(key).filter(|value| !value.is_null());
     let targets: Vec<_> = TARGETS.iter().filter_map(|key| Some((*key, given(key)?.as_str()))).collect();
     let target = match targets.as_slice() {
@@ -82,5 +82,5 @@ pub(super) fn restore_wish(
     let member =
         given("member").map(|it| it.as_str().map(abridged).ok_or("member must be a member's name")).transpose()?;
     let backup = given("backup").map(|it| it.as_str().map(abridged).ok_or("backup must be a label")).transpose()?;
-    Ok(RestoreWish { target, timeline, backup, member, is_confirmed, needs_way_back: !no_rollback, mark: None })
+    Ok(RestoreRequest { target, timeline, backup, member, is_confirmed, needs_way_back: !no_rollback, mark: None })
 }

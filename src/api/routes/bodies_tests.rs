@@ -1,8 +1,8 @@
 //! Every request body is either parsed or rejected.
 
-use super::bodies::{Action, Wish, reinitialization, restart};
+use super::bodies::{Action, SwitchoverRequest, reinitialization, restart};
 use crate::cluster::{FailsafeCall, PeerStatus};
-use crate::config::{self, Global};
+use crate::config::{self, DynamicConfig};
 use crate::ha::Request;
 use crate::types::Wall;
 use proptest::prelude::*;
@@ -69,7 +69,7 @@ proptest! {
     #[test]
     fn a_wish_is_checked_or_refused(body in bodies_of(values()), failover: bool, paused: bool) {
         let action = if failover { Action::Failover } else { Action::Switchover };
-        if let Err((code, text)) = Wish::read(&body).check(action, paused, Wall::UNIX_EPOCH) {
+        if let Err((code, text)) = SwitchoverRequest::read(&body).check(action, paused, Wall::UNIX_EPOCH) {
             prop_assert!(matches!(code, 400 | 422) && !text.is_empty());
         }
     }
@@ -108,6 +108,6 @@ proptest! {
         let mut after = before;
         config::patch(&mut after, &patch);
         prop_assert!(!config::patch(&mut after, &patch));
-        let _ = Global::of_dynamic(&after);
+        let _ = DynamicConfig::of_dynamic(&after);
     }
 }

@@ -24,10 +24,10 @@ mod bodies_tests;
 
 /// Parsers of request bodies. They are pure and run before a handler calls the agent.
 pub mod bodies {
-    pub use super::operation::wish as operation;
+    pub use super::operation::requested as operation;
     pub use super::reinitialize::reinitialization;
     pub use super::restart::restart;
-    pub use super::switchover::{Action, Wish};
+    pub use super::switchover::{Action, SwitchoverRequest};
 }
 
 use super::access::{self, Client};

@@ -10,7 +10,7 @@ use crate::cluster::{Member, Operation};
 use crate::config::loose::{parse_bool, parse_int};
 use crate::dcs::DcsError;
 use crate::dcs::raft::{Nodes, RaftSettings};
-use crate::ha::operation::{self, Action, Situation, Wish};
+use crate::ha::operation::{self, Action, OperationRequest, Situation};
 use actix_web::web::Payload;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -55,16 +55,16 @@ pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal>
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
+pub fn requested(body: &Map<String, Value>) -> Result<OperationRequest, String> {
     let given = |key: &str| body.get(key).filter(|value| !value.is_null());
     let flag =
         |key: &str| given(key).map_or(Ok(false), |value| parse_bool(value).ok_or(format!("{key} must be a boolean")));
-    let (wish, keys) = match given("kind").and_then(Value::as_str) {
+    let (requested, keys) = match given("kind").and_then(Value::as_str) {
         Some("restart") => {
             let seconds = |value| parse_int(value, Some("s")).filter(|seconds| (1..=MAX_TIMEOUT).contains(seconds));
             let timeout = given("timeout").map(|value| seconds(value).ok_or("timeout must be from 1 s to 7 days"));
             let timeout = timeout.transpose()?.map(|seconds| Duration::from_secs(seconds.unsigned_abs()));
-            (Wish::Restart { pending_only: flag("pending")?, timeout }, ["pending", "timeout"].as_slice())
+            (OperationRequest::Restart { pending_only: flag("pending")?, timeout }, ["pending", "timeout"].as_slice())
         }
         Some("upgrade") => {
             let to = given("to").and_then(|value| u8::try_from(parse_int(value, None)?).ok());
@@ -72,36 +72,39 @@ pub fn wish(body: &Map<String, Value>) -> Result<Wish, String> {
             let keep =
                 given("keep").map(|value| value.as_str().map(str::to_owned).ok_or("keep must be a member's name"));
             (
-                Wish::Upgrade { to, check_only: flag("check")?, keep: keep.transpose()? },
+                OperationRequest::Upgrade { to, check_only: flag("check")?, keep: keep.transpose()? },
                 ["to", "check", "keep"].as_slice(),
             )
         }
         Some("rotate") => {
             let what = given("what").and_then(|value| serde_json::from_value(value.clone()).ok());
-            (Wish::Rotate(what.ok_or("what must be passwords, certificates or authority")?), ["what"].as_slice())
+            (
+                OperationRequest::Rotate(what.ok_or("what must be passwords, certificates or authority")?),
+                ["what"].as_slice(),
+            )
         }
         Some("remove") => {
             let member = given("member").and_then(Value::as_str).ok_or("member must be a member's name")?;
-            (Wish::Remove { member: abridged(member) }, ["member"].as_slice())
+            (OperationRequest::Remove { member: abridged(member) }, ["member"].as_slice())
         }
-        Some("switch") => (Wish::Switch(switch::wish(body, flag("check")?)?), switch::KEYS.as_slice()),
+        Some("switch") => (OperationRequest::Switch(switch::requested(body, flag("check")?)?), switch::KEYS.as_slice()),
         Some("restore") => {
-            let wish = backup::restore_wish(body, flag("confirmed")?, flag("no_rollback")?)?;
-            (Wish::Restore(Box::new(wish)), backup::RESTORE_KEYS.as_slice())
+            let requested = backup::restore_request(body, flag("confirmed")?, flag("no_rollback")?)?;
+            (OperationRequest::Restore(Box::new(requested)), backup::RESTORE_KEYS.as_slice())
         }
         _ => return Err("kind must be restart, upgrade, rotate, remove, switch or restore".to_owned()),
     };
     // A misspelt `check` must not start an upgrade.
     match body.keys().find(|key| !keys.contains(&key.as_str()) && !["kind", "requested_by"].contains(&key.as_str())) {
         Some(key) => Err(format!("{} is not a parameter of this kind; use {}", abridged(key), keys.join(", "))),
-        None => Ok(wish),
+        None => Ok(requested),
     }
 }
 
 async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refusal> {
-    let mut wish = wish(body).map_err(|reason| refusal(400, reason))?;
-    if let (Wish::Restore(wish), Some(_)) = (&mut wish, &call.snapshot.settings.backup.policy) {
-        wish.mark = backup::mark(call, &*info::load(call).await?).await?;
+    let mut requested = requested(body).map_err(|reason| refusal(400, reason))?;
+    if let (OperationRequest::Restore(requested), Some(_)) = (&mut requested, &call.snapshot.settings.backup.policy) {
+        requested.mark = backup::mark(call, &*info::load(call).await?).await?;
     }
     let (cluster, settings) = (info::load(call).await?, &call.snapshot.settings);
     let mut parameters = settings.postgresql.parameters.iter();
@@ -119,10 +122,11 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         .get("requested_by")
         .and_then(Value::as_str)
         .map_or(address.clone(), |name| format!("{} from {address}", abridged(name)));
-    let of_switch = if let Wish::Switch(wish) = &wish { Some(wish) } else { None };
-    let id = of_switch.and_then(|wish| wish.id.clone()).unwrap_or_else(|| format!("{:016x}", fastrand::u64(..)));
-    let operation =
-        operation::begin(&situation, &wish, id, requested_by).map_err(|reason| refusal(412, reason.to_string()))?;
+    let of_switch = if let OperationRequest::Switch(requested) = &requested { Some(requested) } else { None };
+    let id =
+        of_switch.and_then(|requested| requested.id.clone()).unwrap_or_else(|| format!("{:016x}", fastrand::u64(..)));
+    let operation = operation::begin(&situation, &requested, id, requested_by)
+        .map_err(|reason| refusal(412, reason.to_string()))?;
     // A removal must work while members are unreachable.
     // A restore needs only the member that recovers, and those whose agents could ignore it.
     let is_needed = |member: &Member| {
@@ -133,16 +137,19 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         |member: &&Member| member.name != settings.name.as_str() && operation.removal().is_none() && is_needed(member);
     let others = cluster.members.iter().filter(must_ask);
     let others = others.map(|member| (member.name.as_str(), member.data.api_url.as_deref().unwrap_or_default()));
-    let remote =
-        of_switch.iter().flat_map(|wish| &wish.other.servers).map(|it| (it.api_url.as_str(), it.api_url.as_str()));
-    let answers = join_all(others.chain(remote).map(|(name, url)| can_take_part(call, name, url, wish.kind()))).await;
+    let remote = of_switch
+        .iter()
+        .flat_map(|requested| &requested.other.servers)
+        .map(|it| (it.api_url.as_str(), it.api_url.as_str()));
+    let answers =
+        join_all(others.chain(remote).map(|(name, url)| can_take_part(call, name, url, requested.kind()))).await;
     answers.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
-    if matches!(wish, Wish::Rotate(_)) {
+    if matches!(requested, OperationRequest::Rotate(_)) {
         all_voters_respond(call).await.map_err(|reason| refusal(412, reason))?;
     }
-    if let Some(wish) = of_switch {
-        let lost_slots = switch::check(call, &cluster, wish).await?;
-        if wish.check_only {
+    if let Some(requested) = of_switch {
+        let lost_slots = switch::check(call, &cluster, requested).await?;
+        if requested.check_only {
             let backlog = call.app.gateway.checkup().await.server.archive_backlog;
             return Ok(Reply::json(200, &json!({"lost_slots": lost_slots, "archive_backlog": backlog.unwrap_or(0)})));
         }

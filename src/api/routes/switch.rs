@@ -9,7 +9,7 @@ use crate::cluster::operation::{OtherCluster, Side, abridged};
 use crate::cluster::{Cluster, ServerProbe};
 use crate::config::StandbyCluster;
 use crate::config::loose::parse_int;
-use crate::ha::operation::switch::{Evidence, SwitchWish, lost_slots, obstacles};
+use crate::ha::operation::switch::{Evidence, SwitchRequest, lost_slots, obstacles};
 use crate::types::address::is_one_host;
 use actix_web::web::Payload;
 use serde::Deserialize;
@@ -21,7 +21,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The parameters of POST /operation for a switch.
 pub(super) const KEYS: [&str; 5] = ["side", "other", "slot", "id", "check"];
 
-pub(super) fn wish(body: &Map<String, Value>, check_only: bool) -> Result<SwitchWish, String> {
+pub(super) fn requested(body: &Map<String, Value>, check_only: bool) -> Result<SwitchRequest, String> {
     let given = |key: &str| body.get(key).unwrap_or(&Value::Null);
     let side = Side::deserialize(given("side")).map_err(|_| "side must be source or target")?;
     let other = OtherCluster::deserialize(given("other")).ok().filter(is_valid).ok_or(format!(
@@ -36,7 +36,7 @@ pub(super) fn wish(body: &Map<String, Value>, check_only: bool) -> Result<Switch
     if id.is_none() && side == Side::Source && !check_only {
         return Err("begin the switch on the target first, and pass its id".to_owned());
     }
-    Ok(SwitchWish { side, other, slot, id: id.map(str::to_owned), check_only })
+    Ok(SwitchRequest { side, other, slot, id: id.map(str::to_owned), check_only })
 }
 
 fn is_valid(other: &OtherCluster) -> bool {
@@ -54,12 +54,16 @@ async fn probe_all(call: &Call<'_>, servers: Vec<(String, u16)>) -> Result<Vec<S
 }
 
 /// Refuses a switch that has obstacles, and otherwise returns the logical slots that it would lose.
-pub(super) async fn check(call: &Call<'_>, cluster: &Cluster, wish: &SwitchWish) -> Result<Vec<String>, Refusal> {
+pub(super) async fn check(
+    call: &Call<'_>,
+    cluster: &Cluster,
+    requested: &SwitchRequest,
+) -> Result<Vec<String>, Refusal> {
     let settings = &call.snapshot.settings;
     if cluster.leader_name().is_none_or(|leader| *leader != settings.name.as_str()) {
         return Err(refusal(412, "only the leader can check a switch; send the request to it"));
     }
-    let servers = wish.other.servers.iter().map(|server| (server.host.clone(), server.port)).collect();
+    let servers = requested.other.servers.iter().map(|server| (server.host.clone(), server.port)).collect();
     let probes = probe_all(call, servers).await?;
     let status = call.app.gateway.live_status(Freshness::Recent(Duration::ZERO), STATUS_TIMEOUT).await;
     let evidence = Evidence {
@@ -68,8 +72,8 @@ pub(super) async fn check(call: &Call<'_>, cluster: &Cluster, wish: &SwitchWish)
         probes: &probes,
         checks_divergence: settings.global.use_pg_rewind || settings.global.remove_data_directory_on_diverged_timelines,
     };
-    match obstacles(wish.side, evidence).as_slice() {
-        [] => Ok(lost_slots(wish.side, &probes)),
+    match obstacles(requested.side, evidence).as_slice() {
+        [] => Ok(lost_slots(requested.side, &probes)),
         found => Err(refusal(412, found.iter().map(|text| abridged(text)).collect::<Vec<_>>().join("\n"))),
     }
 }

@@ -54,14 +54,14 @@ impl Action {
 
 /// A parsed request body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct SwitchoverRequest {
     leader: Option<String>,
     candidate: Option<String>,
     site: Option<String>,
     scheduled_at: Option<Value>,
 }
 
-impl Wish {
+impl SwitchoverRequest {
     /// Parses the body. A value that is falsy in Python counts as absent.
     #[must_use]
     pub fn read(body: &Map<String, Value>) -> Self {
@@ -109,28 +109,28 @@ impl Wish {
 /// Starts a switchover or failover and waits for the result, or schedules it.
 pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
-    let wish = Wish::read(&call.json(payload, Body::Required).await?);
+    let requested = SwitchoverRequest::read(&call.json(payload, Body::Required).await?);
     let cluster = info::load(call).await?;
     tracing::info!(
         "received {} request with leader={} candidate={} scheduled_at={}",
         action.name(),
-        shown(wish.leader.as_deref()),
-        shown(wish.candidate.as_deref()),
-        shown(wish.scheduled_at.as_ref().and_then(|at| at.as_str())),
+        shown(requested.leader.as_deref()),
+        shown(requested.candidate.as_deref()),
+        shown(requested.scheduled_at.as_ref().and_then(|at| at.as_str())),
     );
     let gateway = &call.app.gateway;
-    let scheduled_at = match wish.check(action, Modes::of(&cluster).paused, gateway.clock().wall()) {
+    let scheduled_at = match requested.check(action, Modes::of(&cluster).paused, gateway.clock().wall()) {
         Ok(scheduled_at) => scheduled_at,
         Err((code, text)) => return Ok(Reply::text(code, text)),
     };
-    let action = if action == Action::Failover && wish.leader.is_some() {
+    let action = if action == Action::Failover && requested.leader.is_some() {
         tracing::warn!("received failover request with leader specified - performing switchover instead");
         Action::Switchover
     } else {
         action
     };
-    let (leader, candidate) = (wish.leader.as_deref(), wish.candidate.as_deref());
-    let site = wish.site.as_deref();
+    let (leader, candidate) = (requested.leader.as_deref(), requested.candidate.as_deref());
+    let site = requested.site.as_deref();
     let request = Request { leader, candidate, site };
     if let Err(text) = handover::check_site(&cluster, request) {
         return Ok(Reply::text(412, text));
@@ -146,9 +146,9 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
     }
     let scheduled = scheduled_at.is_some();
     let request = FailoverRequest {
-        leader: wish.leader.clone(),
-        candidate: wish.candidate.clone(),
-        site: wish.site.clone(),
+        leader: requested.leader.clone(),
+        candidate: requested.candidate.clone(),
+        site: requested.site.clone(),
         scheduled_at,
     };
     if let Err(error) = gateway.write_failover(request, None).await {
@@ -161,7 +161,11 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
         return Ok(Reply::text(202, format!("{} scheduled", action.title())));
     }
     let old_leader = cluster.leader_name().map(ToString::to_string);
-    Ok(wait_for_result(call, Watch { old_leader, candidate: wish.candidate, site: wish.site, action, written }).await)
+    Ok(wait_for_result(
+        call,
+        Watch { old_leader, candidate: requested.candidate, site: requested.site, action, written },
+    )
+    .await)
 }
 
 /// DELETE: cancels a scheduled switchover.

@@ -4,7 +4,7 @@ use crate::cluster::{Failover, Revision};
 use serde_json::json;
 
 fn check(body: Value, action: Action, paused: bool) -> Result<Option<String>, (u16, String)> {
-    Wish::read(&object(body)).check(action, paused, "2026-05-29T02:00:00Z".parse().unwrap())
+    SwitchoverRequest::read(&object(body)).check(action, paused, "2026-05-29T02:00:00Z".parse().unwrap())
 }
 
 #[test]

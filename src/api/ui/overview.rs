@@ -4,7 +4,7 @@
 
 use super::origin;
 use crate::cluster::{Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, connection_string};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::diagnosis::answer::Answer;
 use crate::diagnosis::backups::BackupStatus;
 use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, Grade, MemberReport};
@@ -39,7 +39,8 @@ pub fn group(
     let leader = cluster.leader_name().and_then(|name| statuses.get(name.as_str())).unwrap_or(&Value::Null);
     let written = leader["xlog"]["location"].as_u64().or(leader["xlog"]["received_location"].as_u64()).map(Lsn);
     let position = written.unwrap_or(cluster.last_lsn());
-    let (global, complaints) = Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
+    let (global, complaints) =
+        DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
     let reports = members.iter().zip(answers).zip(checkups).map(|((member, answer), checkup)| {
         MemberReport::new(member, answer, checkup.as_ref().filter(|_| answer.is_there()))
     });

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 /// The dynamic settings, adjusted to their bounds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Global {
+pub struct DynamicConfig {
     /// The lease of the leader and member keys.
     pub ttl: Duration,
     /// The period of the cycle.
     pub loop_wait: Duration,
-    /// The time budget of one DCS operation.
+    /// The time timeout of one DCS operation.
     pub retry_timeout: Duration,
     /// Replaces the three values above while all members support short leases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,7 +70,7 @@ pub struct Timing {
     pub retry_timeout: Duration,
 }
 
-impl Global {
+impl DynamicConfig {
     /// These values with the `short_leases` timing applied; `None` if it is off.
     #[must_use]
     pub fn shortened(&self) -> Option<Self> {
@@ -103,7 +103,7 @@ impl Global {
     }
 }
 
-/// A name for `synchronous_standby_names` that no standby has (see [`Global::strict_placeholder`]).
+/// A name for `synchronous_standby_names` that no standby has (see [`DynamicConfig::strict_placeholder`]).
 pub const STRICT_PLACEHOLDER_NAME: &str = "__patroni_strict_sync_replica_placeholder__";
 
 /// `synchronous_mode`.

@@ -8,7 +8,7 @@ mod global;
 mod postgresql;
 
 pub use clients::{Balance, PgBouncer, Proxy, ProxyProtocol, Vip};
-pub use global::{CrossSite, Global, STRICT_PLACEHOLDER_NAME, SynchronousMode, Timing};
+pub use global::{CrossSite, DynamicConfig, STRICT_PLACEHOLDER_NAME, SynchronousMode, Timing};
 pub use postgresql::{Bootstrap, ByRole, CustomMethod, PgRole, PgUser, Postgresql, RoleSettings};
 
 use super::store::Store;
@@ -24,7 +24,7 @@ pub struct Settings {
     /// This member's name.
     pub name: String,
     /// Dynamic settings that the rules read.
-    pub global: Global,
+    pub global: DynamicConfig,
     /// The data centre or zone of this member.
     pub site: Option<String>,
     pub restapi: RestApi,

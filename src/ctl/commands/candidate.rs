@@ -22,8 +22,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Scripts have timeouts of their own.
 pub(super) const FORCED_WAIT: Duration = Duration::from_secs(30);
 
-pub(super) fn request(wish: &FailoverRequest) -> Request<'_> {
-    Request { leader: wish.leader.as_deref(), candidate: wish.candidate.as_deref(), site: wish.site.as_deref() }
+pub(super) fn request(requested: &FailoverRequest) -> Request<'_> {
+    Request {
+        leader: requested.leader.as_deref(),
+        candidate: requested.candidate.as_deref(),
+        site: requested.site.as_deref(),
+    }
 }
 
 /// The WAL that a standby must replay before it can be promoted.
@@ -54,18 +58,18 @@ pub(super) fn host_warnings(name: &str, own: &Answer, leader: Option<&Answer>) -
 pub(super) async fn warn<'a>(
     context: &mut Context<'_>,
     cluster: &'a Cluster,
-    wish: &FailoverRequest,
+    requested: &FailoverRequest,
 ) -> Vec<&'a Member> {
     // A cluster of Python members gets the same requests as from its own patronictl.
     if cluster.members.iter().all(|member| member.data.reserves_timelines != Some(true)) {
         return Vec::new();
     }
-    let Ok(asked) = handover::members_to_ask(cluster, request(wish)) else { return Vec::new() };
+    let Ok(asked) = handover::members_to_ask(cluster, request(requested)) else { return Vec::new() };
     let members: Vec<_> = asked.iter().filter_map(|(name, _)| cluster.member(name)).collect();
     let hosts: Vec<_> = members.iter().copied().chain(cluster.leader_member()).collect();
     let (peers, checkups) =
         tokio::join!(statuses(context, &members), ask::all(context, &hosts, "doctor", CHECK_TIMEOUT));
-    let winners = handover::successors(cluster, &peers, request(wish)).unwrap_or_default();
+    let winners = handover::successors(cluster, &peers, request(requested)).unwrap_or_default();
     let mut behind = Vec::new();
     for ((member, peer), checkup) in members.iter().zip(&peers).zip(&checkups) {
         if !winners.contains(&peer.name) {

@@ -1,7 +1,7 @@
 //! `patronictl doctor`.
 
 use crate::cluster::{CertificateFile, Checkup, Cluster, HostCheckup};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::console::Console;
@@ -31,7 +31,11 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     // The first read includes the wait for a server that is down.
     if store > Duration::from_millis(250) {
         let started = context.clock.mono();
-        context.store(&name)?.load_now(context.budget()).await.map_err(|error| CtlError::message(error.to_string()))?;
+        context
+            .store(&name)?
+            .load_now(context.time_limit())
+            .await
+            .map_err(|error| CtlError::message(error.to_string()))?;
         store = context.clock.mono().since(started);
     }
     if clusters.members().next().is_none() {
@@ -77,7 +81,7 @@ async fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<DcsReport
     // Only the embedded store has nodes.
     let (dcs, nodes) = (context.store(cluster)?, context.nodes().ok());
     let quorum = async { nodes?.quorum(TIMEOUT).await };
-    let (report, quorum) = tokio::join!(probes::dcs(dcs.as_ref(), TIMEOUT, context.budget()), quorum);
+    let (report, quorum) = tokio::join!(probes::dcs(dcs.as_ref(), TIMEOUT, context.time_limit()), quorum);
     Ok(DcsReport { quorum, ..report })
 }
 
@@ -95,7 +99,7 @@ async fn gather<'c>(
     );
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, answer)| answer.peer(m.name.as_str())).collect();
     let nothing = Map::new();
-    let (global, complaints) = Global::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
+    let (global, complaints) = DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
     let member_report = |(member, ((status, checkup), shown))| MemberReport {
         shown,
         ..MemberReport::new(member, status, Some(checkup))

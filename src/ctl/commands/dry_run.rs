@@ -13,13 +13,17 @@ use crate::ha::election::Request;
 use crate::types::Lsn;
 
 /// Exits with 1 if the request would not be carried out.
-pub(super) async fn run(context: &mut Context<'_>, cluster: &Cluster, wish: &FailoverRequest) -> Result<(), CtlError> {
+pub(super) async fn run(
+    context: &mut Context<'_>,
+    cluster: &Cluster,
+    requested: &FailoverRequest,
+) -> Result<(), CtlError> {
     let members: Vec<_> = cluster.members.iter().collect();
     let statuses = ask::all(context, &members, "patroni", TIMEOUT).await;
     let (leader, others): (Vec<_>, Vec<_>) =
         members.iter().zip(&statuses).partition(|(member, _)| Some(&member.name) == cluster.leader_name());
     let answers: Vec<PeerStatus> = others.iter().map(|(member, answer)| answer.peer(member.name.as_str())).collect();
-    let request = candidate::request(wish);
+    let request = candidate::request(requested);
     let (lines, has_winner) = forecast(cluster, &answers, request, leader.first().and_then(|(_, it)| it.location()));
     context.console.line(&lines.join("\n"));
     let leader = leader.iter().find(|(_, answer)| answer.result.is_ok()).map(|(member, _)| **member);

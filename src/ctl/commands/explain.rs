@@ -1,7 +1,7 @@
 //! `patronictl explain`.
 
 use crate::cluster::Cluster;
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
@@ -77,7 +77,7 @@ async fn explain<'a>(
     let leader = members.iter().position(|m| Some(&m.name) == cluster.leader_name());
     let position = leader.and_then(|at| statuses.get(at)).and_then(Answer::location);
     let nothing = Map::new();
-    let (global, _) = Global::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
+    let (global, _) = DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
     let voters = match context.nodes() {
         Ok(nodes) => nodes.quorum(TIMEOUT).await.unwrap_or_default().states(),
         Err(_) => Vec::new(),

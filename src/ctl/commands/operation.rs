@@ -166,8 +166,8 @@ async fn follow(
         if matches!(operation.kind, OperationKind::Rotate(_)) {
             context.disconnect();
         }
-        let (store, budget) = (context.store(name)?, context.budget());
-        match store.load_now(budget).await {
+        let (store, time_limit) = (context.store(name)?, context.time_limit());
+        match store.load_now(time_limit).await {
             Ok(cluster) => {
                 let current = cluster.operation.as_deref().filter(|current| current.id == operation.id);
                 operation = current

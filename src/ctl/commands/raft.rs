@@ -36,7 +36,7 @@ async fn remove(context: &mut Context<'_>, nodes: &Nodes, address: &str, force: 
             return Err(CtlError::message("Aborted"));
         }
     }
-    nodes.remove(address, context.budget()).await.map_err(store_error)?;
+    nodes.remove(address, context.time_limit()).await.map_err(store_error)?;
     context.console.line(&format!("Success: {address} is no longer a member of the store"));
     Ok(())
 }

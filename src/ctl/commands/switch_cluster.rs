@@ -3,7 +3,7 @@
 use super::operation::{self, confirm};
 use crate::cluster::operation::{OtherCluster, RemoteServer, SwitchStep};
 use crate::cluster::{Cluster, Member, Operation, host_and_port, slot_name};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
@@ -100,8 +100,8 @@ fn with(body: &Value, key: &str, value: Value) -> Value {
     fields.into()
 }
 
-fn settings(cluster: &Cluster) -> Global {
-    Global::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data)).0
+fn settings(cluster: &Cluster) -> DynamicConfig {
+    DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data)).0
 }
 
 fn describe(name: &str, cluster: &Cluster) -> Result<OtherCluster, CtlError> {

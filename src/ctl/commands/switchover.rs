@@ -14,7 +14,7 @@ use hyper::Method;
 use serde_json::{Map, Value, json};
 
 /// The arguments common to both commands.
-struct Wish<'a> {
+struct SwitchoverRequest<'a> {
     cluster: &'a str,
     switchover: bool,
     leader: Option<&'a str>,
@@ -25,7 +25,7 @@ struct Wish<'a> {
     force: bool,
 }
 
-impl Wish<'_> {
+impl SwitchoverRequest<'_> {
     fn action(&self) -> &'static str {
         if self.switchover { "switchover" } else { "failover" }
     }
@@ -36,56 +36,72 @@ pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<
     let (leader, candidate) = (args.leader.as_deref(), args.candidate.as_deref());
     let (site, scheduled) = (args.site.as_deref(), args.scheduled.as_deref());
     let (dry_run, force) = (args.dry_run, args.force || args.dry_run);
-    run(context, &Wish { cluster, switchover: true, leader, candidate, site, scheduled, dry_run, force }).await
+    run(context, &SwitchoverRequest { cluster, switchover: true, leader, candidate, site, scheduled, dry_run, force })
+        .await
 }
 
 pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), CtlError> {
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
     let (candidate, site) = (args.candidate.as_deref(), args.site.as_deref());
     let (dry_run, force) = (args.dry_run, args.force || args.dry_run);
-    let wish = Wish { cluster, switchover: false, leader: None, candidate, site, scheduled: None, dry_run, force };
-    run(context, &wish).await
+    let requested = SwitchoverRequest {
+        cluster,
+        switchover: false,
+        leader: None,
+        candidate,
+        site,
+        scheduled: None,
+        dry_run,
+        force,
+    };
+    run(context, &requested).await
 }
 
-async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError> {
-    let (name, action) = (wish.cluster, wish.action());
-    if wish.candidate.is_some() && wish.site.is_some() {
+async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Result<(), CtlError> {
+    let (name, action) = (requested.cluster, requested.action());
+    if requested.candidate.is_some() && requested.site.is_some() {
         return Err(CtlError::message("--candidate and --site are mutually exclusive options"));
     }
     let mut clusters = context.load_all(name).await?;
     context.console.line("Current cluster topology");
     context.console.write(&rows::members(&clusters, name, false, Format::Pretty));
     if clusters.extent == Extent::All {
-        if wish.force {
+        if requested.force {
             return Err(CtlError::message(NO_GROUP));
         }
         let group = context.console.prompt_number("Citus group")?;
         context.choose_group(group);
         clusters = context.load_all(name).await?;
     }
-    let request = complete(context, &clusters.main, wish)?;
-    if wish.dry_run {
+    let request = complete(context, &clusters.main, requested)?;
+    if requested.dry_run {
         return super::dry_run::run(context, &clusters.main, &request).await;
     }
-    let behind = if wish.switchover { candidate::warn(context, &clusters.main, &request).await } else { Vec::new() };
-    if !wish.force {
-        confirm(context, wish, clusters.main.leader_name().map(|it| it.as_str()), request.scheduled_at.as_deref())?;
+    let behind =
+        if requested.switchover { candidate::warn(context, &clusters.main, &request).await } else { Vec::new() };
+    if !requested.force {
+        confirm(
+            context,
+            requested,
+            clusters.main.leader_name().map(|it| it.as_str()),
+            request.scheduled_at.as_deref(),
+        )?;
     }
     if request.scheduled_at.is_none() {
-        candidate::await_replay(context, &behind, wish.force.then_some(candidate::FORCED_WAIT)).await;
+        candidate::await_replay(context, &behind, requested.force.then_some(candidate::FORCED_WAIT)).await;
     }
     // After a fallback to the DCS, the table shows the previous state.
-    let clusters = match send(context, &clusters.main, wish, &request).await {
+    let clusters = match send(context, &clusters.main, requested, &request).await {
         Ok(answer) => {
             let (mut response, mut note) = (Response { status: answer.status, text: answer.text() }, None);
-            if let Some(leader) = clusters.main.leader_member().filter(|_| wish.switchover) {
+            if let Some(leader) = clusters.main.leader_member().filter(|_| requested.switchover) {
                 let members = (leader, request.candidate.as_deref());
                 note = switchover_result::complete(context, name, members, &mut response).await;
             }
             let Response { status, text } = response;
             let text = note.map_or(text.clone(), |note| format!("{text}\n{note}"));
             if !matches!(status, 200 | 202) {
-                let title = if wish.switchover { "Switchover" } else { "Failover" };
+                let title = if requested.switchover { "Switchover" } else { "Failover" };
                 context.console.failure(&format!("{title} failed, details: {status}, {text}"));
                 return Ok(());
             }
@@ -100,7 +116,7 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
             let now = context.timestamp(true);
             context.console.line(&format!("{now} Could not {action} using Patroni api, falling back to DCS"));
             let store = context.store(name)?;
-            store.write_failover(&request, None, context.budget()).await.map_err(store_error)?;
+            store.write_failover(&request, None, context.time_limit()).await.map_err(store_error)?;
             clusters
         }
     };
@@ -109,21 +125,27 @@ async fn run(context: &mut Context<'_>, wish: &Wish<'_>) -> Result<(), CtlError>
 }
 
 /// Validates the request and prompts for missing values.
-fn complete(context: &mut Context<'_>, cluster: &Cluster, wish: &Wish<'_>) -> Result<FailoverRequest, CtlError> {
+fn complete(
+    context: &mut Context<'_>,
+    cluster: &Cluster,
+    requested: &SwitchoverRequest<'_>,
+) -> Result<FailoverRequest, CtlError> {
     let modes = Modes::of(cluster);
-    wish.site.map_or(Ok(()), |site| super::require_site(cluster.sites().contains(site), site, wish.cluster))?;
+    requested
+        .site
+        .map_or(Ok(()), |site| super::require_site(cluster.sites().contains(site), site, requested.cluster))?;
     let current = cluster.leader_name().map(|n| n.as_str());
-    let leader = if wish.switchover { Some(ask_leader(context, current, modes, wish)?) } else { None };
-    let candidate = ask_candidate(context, cluster, current, wish)?;
-    if let Some(candidate) = candidate.as_deref().filter(|_| !wish.force && !wish.switchover) {
+    let leader = if requested.switchover { Some(ask_leader(context, current, modes, requested)?) } else { None };
+    let candidate = ask_candidate(context, cluster, current, requested)?;
+    if let Some(candidate) = candidate.as_deref().filter(|_| !requested.force && !requested.switchover) {
         let asynchronous = modes.synchronous && !cluster.sync.is_empty() && !cluster.sync.matches(candidate, true);
         let text = format!("Are you sure you want to failover to the asynchronous node {candidate}?");
         if asynchronous && !context.console.confirm(&text)? {
             return Err(CtlError::message("Aborting failover"));
         }
     }
-    let scheduled_at = if wish.switchover { ask_time(context, modes, wish)? } else { None };
-    let site = wish.site.filter(|_| candidate.is_none()).map(str::to_owned);
+    let scheduled_at = if requested.switchover { ask_time(context, modes, requested)? } else { None };
+    let site = requested.site.filter(|_| candidate.is_none()).map(str::to_owned);
     Ok(FailoverRequest { leader, candidate, site, scheduled_at })
 }
 
@@ -131,12 +153,12 @@ fn ask_leader(
     context: &mut Context<'_>,
     current: Option<&str>,
     modes: Modes,
-    wish: &Wish<'_>,
+    requested: &SwitchoverRequest<'_>,
 ) -> Result<String, CtlError> {
     let current = current.ok_or_else(|| CtlError::message("This cluster has no leader"))?;
-    let leader = match wish.leader {
+    let leader = match requested.leader {
         Some(leader) => leader.to_owned(),
-        None if wish.force => current.to_owned(),
+        None if requested.force => current.to_owned(),
         None => {
             let question = if modes.standby_cluster { "Standby Leader" } else { "Primary" };
             context.console.prompt(question, Some(current))?
@@ -145,32 +167,32 @@ fn ask_leader(
     if leader == current {
         return Ok(leader);
     }
-    Err(CtlError::message(format!("Member {leader} is not the leader of cluster {}", wish.cluster)))
+    Err(CtlError::message(format!("Member {leader} is not the leader of cluster {}", requested.cluster)))
 }
 
 fn ask_candidate(
     context: &mut Context<'_>,
     cluster: &Cluster,
     current: Option<&str>,
-    wish: &Wish<'_>,
+    requested: &SwitchoverRequest<'_>,
 ) -> Result<Option<String>, CtlError> {
     let fit = |m: &&Member| Some(m.name.as_str()) != current && !m.data.tags.nofailover();
-    let in_site = |m: &&Member| wish.site.is_none() || m.data.site.as_deref() == wish.site;
+    let in_site = |m: &&Member| requested.site.is_none() || m.data.site.as_deref() == requested.site;
     let mut names: Vec<&str> = cluster.members.iter().filter(fit).filter(in_site).map(|m| m.name.as_str()).collect();
     names.sort_unstable();
     if names.is_empty() {
-        return Err(CtlError::message(format!("No candidates found to {} to", wish.action())));
+        return Err(CtlError::message(format!("No candidates found to {} to", requested.action())));
     }
-    let candidate = match wish.candidate {
-        None if wish.switchover && wish.site.is_some() => String::new(),
-        None if !wish.force => {
+    let candidate = match requested.candidate {
+        None if requested.switchover && requested.site.is_some() => String::new(),
+        None if !requested.force => {
             let list = crate::config::python::repr(&json!(names));
             context.console.prompt(&format!("Candidate {list}"), Some(""))?
         }
         given => given.unwrap_or_default().to_owned(),
     };
     if candidate.is_empty() {
-        if wish.switchover || wish.dry_run {
+        if requested.switchover || requested.dry_run {
             return Ok(None);
         }
         return Err(CtlError::message("Failover could be performed only to a specific candidate"));
@@ -178,18 +200,22 @@ fn ask_candidate(
     if names.contains(&candidate.as_str()) {
         return Ok(Some(candidate));
     }
-    let name = wish.cluster;
+    let name = requested.cluster;
     Err(CtlError::message(if Some(candidate.as_str()) == current {
         format!("Member {candidate} is already the leader of cluster {name}")
     } else {
-        let site = wish.site.map(|site| format!("site {site} of ")).unwrap_or_default();
+        let site = requested.site.map(|site| format!("site {site} of ")).unwrap_or_default();
         format!("Member {candidate} does not exist in {site}cluster {name} or is tagged as nofailover")
     }))
 }
 
-fn ask_time(context: &mut Context<'_>, modes: Modes, wish: &Wish<'_>) -> Result<Option<String>, CtlError> {
-    let asked = match wish.scheduled {
-        None if !wish.force => {
+fn ask_time(
+    context: &mut Context<'_>,
+    modes: Modes,
+    requested: &SwitchoverRequest<'_>,
+) -> Result<Option<String>, CtlError> {
+    let asked = match requested.scheduled {
+        None if !requested.force => {
             let question = format!("When should the switchover take place (e.g. {} ) ", context.next_hour());
             Some(context.console.prompt(&question, Some("now"))?)
         }
@@ -204,13 +230,13 @@ fn ask_time(context: &mut Context<'_>, modes: Modes, wish: &Wish<'_>) -> Result<
 
 fn confirm(
     context: &mut Context<'_>,
-    wish: &Wish<'_>,
+    requested: &SwitchoverRequest<'_>,
     current: Option<&str>,
     scheduled_at: Option<&str>,
 ) -> Result<(), CtlError> {
-    let (name, action) = (wish.cluster, wish.action());
+    let (name, action) = (requested.cluster, requested.action());
     let demoting = current.map(|c| format!(", demoting current leader {c}")).unwrap_or_default();
-    let demoting = demoting + &wish.site.map(|site| format!(" and switching to site {site}")).unwrap_or_default();
+    let demoting = demoting + &requested.site.map(|site| format!(" and switching to site {site}")).unwrap_or_default();
     let (question, refusal) = match scheduled_at {
         Some(at) => (
             format!("Are you sure you want to schedule switchover of cluster {name} at {at}{demoting}?"),
@@ -225,10 +251,10 @@ fn confirm(
 async fn send(
     context: &Context<'_>,
     cluster: &Cluster,
-    wish: &Wish<'_>,
+    requested: &SwitchoverRequest<'_>,
     request: &FailoverRequest,
 ) -> Result<HttpResponse, String> {
-    let action = wish.action();
+    let action = requested.action();
     // If the leader's member key is missing, the request is not sent to another member.
     let member = match cluster.leader_name() {
         Some(_) => cluster.leader_member(),
@@ -237,7 +263,7 @@ async fn send(
     let member = member.ok_or("there is no member to send the request to")?;
     let mut body = Map::new();
     // As in Patroni, an empty answer to the prompt is sent as an empty string.
-    let nobody = if wish.force && wish.candidate.is_none() { Value::Null } else { json!("") };
+    let nobody = if requested.force && requested.candidate.is_none() { Value::Null } else { json!("") };
     body.insert("candidate".to_owned(), request.candidate.as_ref().map_or(nobody, |c| json!(c)));
     for (key, value) in [("leader", &request.leader), ("site", &request.site), ("scheduled_at", &request.scheduled_at)]
     {

@@ -53,7 +53,7 @@ async fn create(context: &mut Context<'_>, scope: &str, ttl: Option<&str>, forma
     let token = token.map_err(|error| CtlError::message(error.to_string()))?;
     let (store, now, user) = (context.store(scope)?, context.clock.wall(), operation::user());
     let enter = |membership: &mut _| token.enter(membership, ttl, &user, now);
-    token::change(store.as_ref(), context.budget(), enter).await.map_err(CtlError::message)?;
+    token::change(store.as_ref(), context.time_limit(), enter).await.map_err(CtlError::message)?;
     // The fingerprint is that of this host's CA file.
     let own = membership.servers().find(|(name, _)| Some(name.as_str()) == context.own_name());
     let leader = || membership.members.get(cluster.leader_name()?.as_str());
@@ -73,7 +73,7 @@ async fn create(context: &mut Context<'_>, scope: &str, ttl: Option<&str>, forma
 async fn revoke(context: &mut Context<'_>, scope: &str, given: &str) -> Result<(), CtlError> {
     let id = given.split('.').next().unwrap_or_default().trim().to_ascii_lowercase();
     let store = context.store(scope)?;
-    let revoked = token::change(store.as_ref(), context.budget(), |membership| {
+    let revoked = token::change(store.as_ref(), context.time_limit(), |membership| {
         let at = membership.tokens.iter().position(|token| token.id == id);
         membership.tokens.remove(at.ok_or("no token has this ID; see patronictl token list")?);
         Ok(())

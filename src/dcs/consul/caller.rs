@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 const BODY_LIMIT: usize = 16 * 1024 * 1024;
 const TOKEN: &str = "x-consul-token";
-/// The pause after a rate-limited request. It is limited to a quarter of the remaining budget.
+/// The pause after a rate-limited request. It is limited to a quarter of the remaining timeout.
 const BUSY_PAUSE: Duration = Duration::from_millis(500);
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between tests of a new token grows from the first value to the last.
@@ -101,9 +101,14 @@ impl Caller {
         Arc::clone(&locked(&self.access))
     }
 
-    /// Retries until there is a response or the budget is spent.
-    pub(super) async fn call(&self, retries: Retries, budget: Duration, request: &Request) -> Result<Answer, DcsError> {
-        let mut attempts = Attempts::new(self.clock.mono(), budget, 1, retries);
+    /// Retries until there is a response or the timeout is spent.
+    pub(super) async fn call(
+        &self,
+        retries: Retries,
+        time_limit: Duration,
+        request: &Request,
+    ) -> Result<Answer, DcsError> {
+        let mut attempts = Attempts::new(self.clock.mono(), time_limit, 1, retries);
         let (mut lost, mut last) = (false, None);
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && request.effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }

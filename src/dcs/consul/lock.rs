@@ -29,8 +29,8 @@ impl ConsulStore {
         Lease { until: looked + session.lasts }
     }
 
-    pub(super) async fn take_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+    pub(super) async fn take_lock(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(&self.caller.clock, time_limit);
         let mut perhaps_done = false;
         for _ in 0..TURNS {
             let (leader, looked) = self.leader(left()).await?;
@@ -54,8 +54,8 @@ impl ConsulStore {
         Err(changes_all_the_time("leader"))
     }
 
-    pub(super) async fn renew_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+    pub(super) async fn renew_lock(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(&self.caller.clock, time_limit);
         let mut perhaps_done = false;
         for _ in 0..TURNS {
             let (leader, looked) = self.leader(left()).await?;
@@ -78,8 +78,8 @@ impl ConsulStore {
     }
 
     /// A quorum read of the leader key, and the time before it was sent.
-    async fn leader(&self, budget: Duration) -> Result<(Option<Node>, Mono), DcsError> {
-        self.read("leader", Retries::Budget, budget).await
+    async fn leader(&self, time_limit: Duration) -> Result<(Option<Node>, Mono), DcsError> {
+        self.read("leader", Retries::UntilTimeout, time_limit).await
     }
 
     /// Creates the leader key. It replaces version `over`, or requires that the key is absent.
@@ -89,7 +89,7 @@ impl ConsulStore {
         session: &Session,
         over: Option<u64>,
         perhaps_done: &mut bool,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Result<(), Refusal>, DcsError> {
         let key = self.keys.key("leader");
         // `lock` also succeeds on an existing key that has no session, so absence is a separate condition.
@@ -98,7 +98,7 @@ impl ConsulStore {
             None => vec![Change::set_over(&key, member, 0)],
         };
         changes.push(Change::lock(&key, member, &session.id));
-        let written = self.write("leader", &changes, Retries::Budget, budget).await?;
+        let written = self.write("leader", &changes, Retries::UntilTimeout, time_limit).await?;
         *perhaps_done |= written.perhaps_done_before;
         self.settle(written.version.map(|_| ()), session).await
     }
@@ -118,9 +118,9 @@ impl ConsulStore {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+        let left = countdown(&self.caller.clock, time_limit);
         let (name, key) = (format!("members/{member}"), self.keys.member(member));
         for _ in 0..TURNS {
             let fresh = self.sessions.present().map_or(Duration::ZERO, |session| session.lasts / FRESH);

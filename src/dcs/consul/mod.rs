@@ -72,9 +72,9 @@ pub(super) fn connect(
 
 impl ConsulStore {
     /// A quorum read of a key, and the time before it was sent.
-    async fn read(&self, name: &str, retries: Retries, budget: Duration) -> Result<(Option<Node>, Mono), DcsError> {
+    async fn read(&self, name: &str, retries: Retries, time_limit: Duration) -> Result<(Option<Node>, Mono), DcsError> {
         let request = Request::key(&self.keys.key(name)).with("consistent", true);
-        let answer = self.caller.call(retries, budget, &request).await?;
+        let answer = self.caller.call(retries, time_limit, &request).await?;
         Ok((nodes(answer.status, &answer.body)?.pop(), answer.sent))
     }
 
@@ -84,10 +84,10 @@ impl ConsulStore {
         name: &str,
         changes: &[Change],
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Written, DcsError> {
         let _writing = self.watcher.writing(name);
-        let answer = self.caller.call(retries, budget, &Request::transaction(changes)).await?;
+        let answer = self.caller.call(retries, time_limit, &Request::transaction(changes)).await?;
         // Consul also returns a version for a condition, even if the key is then deleted.
         let deleted = changes.last().is_some_and(Change::deletes);
         let version = outcome(&answer.body)?.map(|version| if deleted { 0 } else { version });
@@ -105,8 +105,8 @@ impl ConsulStore {
 
 #[async_trait]
 impl KeyValueStore for ConsulStore {
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
+        let left = countdown(&self.caller.clock, time_limit);
         let request = Request::keys(&self.keys.prefix());
         let consistency = if self.is_member { self.caller.access().consistency } else { Consistency::Consistent };
         let request = match consistency {
@@ -114,7 +114,7 @@ impl KeyValueStore for ConsulStore {
             Consistency::Consistent => request.with("consistent", true),
             Consistency::Stale => request.with("stale", true),
         };
-        let answer = self.caller.call(Retries::Budget, left(), &request).await?;
+        let answer = self.caller.call(Retries::UntilTimeout, left(), &request).await?;
         let (index, nodes) = (answer.index(), nodes(answer.status, &answer.body)?);
         if answer.is_filtered() {
             return Err(DcsError::Refused("Consul: the token may not read all keys of the cluster".to_owned()));
@@ -122,7 +122,7 @@ impl KeyValueStore for ConsulStore {
         if nodes.is_empty() {
             // A list silently omits keys that the token may not read. Reading a single key reports the denied
             // permission.
-            self.read("leader", Retries::Budget, left()).await?;
+            self.read("leader", Retries::UntilTimeout, left()).await?;
         }
         self.watcher.loaded(&nodes, index);
         Ok(nodes.into_iter().map(|node| self.entry(node)).collect())
@@ -134,9 +134,9 @@ impl KeyValueStore for ConsulStore {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+        let left = countdown(&self.caller.clock, time_limit);
         let key = self.keys.key(name);
         let change = match expect {
             Expect::Anything => Change::set(&key, value),
@@ -158,14 +158,14 @@ impl KeyValueStore for ConsulStore {
         }
     }
 
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError> {
+        let left = countdown(&self.caller.clock, time_limit);
         let key = self.keys.key(name);
         let changes = match expect {
             None => vec![Change::delete(&key)],
             Some(Revision(version)) => Change::delete_version(&key, version).into(),
         };
-        let written = self.write(name, &changes, Retries::Budget, left()).await?;
+        let written = self.write(name, &changes, Retries::UntilTimeout, left()).await?;
         match written.version {
             Ok(_) => Ok(()),
             Err(_) if written.perhaps_done_before => match self.read(name, Retries::OneRound, left()).await {
@@ -177,9 +177,9 @@ impl KeyValueStore for ConsulStore {
         }
     }
 
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError> {
         let changes = [Change::delete_all(&self.keys.prefix())];
-        self.write("", &changes, Retries::Budget, budget).await.map(|_| ())
+        self.write("", &changes, Retries::UntilTimeout, time_limit).await.map(|_| ())
     }
 
     async fn touch(
@@ -187,38 +187,38 @@ impl KeyValueStore for ConsulStore {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+        let left = countdown(&self.caller.clock, time_limit);
         let session = self.touch_key(member, value, written_in, left()).await?;
         let lasts = self.sessions.present().map_or(Duration::ZERO, |session| session.lasts);
         self.service.update(&self.caller, value, lasts / 2, self.watcher.outages(), left()).await;
         Ok(session)
     }
 
-    async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
-        self.sessions.end(&self.caller, budget).await
+    async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.sessions.end(&self.caller, time_limit).await
     }
 
     fn set_ttl(&self, ttl: Duration) {
         self.sessions.set_ttl(ttl);
     }
 
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.take_lock(member, budget).await
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.take_lock(member, time_limit).await
     }
 
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.renew_lock(member, budget).await
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.renew_lock(member, time_limit).await
     }
 
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        let (leader, _) = self.read("leader", Retries::OneRound, budget).await?;
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError> {
+        let (leader, _) = self.read("leader", Retries::OneRound, time_limit).await?;
         Ok(leader.map(|node| self.entry(node)))
     }
 
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
-        let left = countdown(&self.caller.clock, budget);
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError> {
+        let left = countdown(&self.caller.clock, time_limit);
         let (leader, _) = self.read("leader", Retries::OneRound, left()).await?;
         if leader.is_none_or(|leader| leader.modify_index != version.0 || leader.value() != member.as_bytes()) {
             return Ok(Release::NotFound);
@@ -247,8 +247,8 @@ impl KeyValueStore for ConsulStore {
         tokio::spawn(async move { caller.adopt(options, &trial).await });
     }
 
-    async fn server(&self, budget: Duration) -> Option<StoreServer> {
-        let answer = self.caller.call(Retries::OneRound, budget, &Request::agent()).await.ok()?;
+    async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
+        let answer = self.caller.call(Retries::OneRound, time_limit, &Request::agent()).await.ok()?;
         let agent: Value = serde_json::from_slice(&answer.body).ok()?;
         let name = format!("Consul {}", agent.get("Config")?.get("Version")?.as_str()?);
         Some(StoreServer { name, fault: None })

@@ -78,9 +78,9 @@ impl Service {
         member: &str,
         session_ttl: Duration,
         outages: u64,
-        budget: Duration,
+        time_limit: Duration,
     ) {
-        let left = countdown(&caller.clock, budget.min(TIMEOUT));
+        let left = countdown(&caller.clock, time_limit.min(TIMEOUT));
         let options = locked(&self.options).clone();
         let mut registered = self.registered.lock().await;
         if std::mem::replace(&mut registered.outages, outages) != outages && !registered.service.is_null() {

@@ -80,8 +80,13 @@ impl Sessions {
 
     /// Renews the session, unless that was done within `fresh`, or creates one. A session's TTL cannot be changed, so
     /// after a change of `ttl` the old session is left to expire.
-    pub(super) async fn keep(&self, caller: &Caller, fresh: Duration, budget: Duration) -> Result<Session, DcsError> {
-        let left = countdown(&caller.clock, budget);
+    pub(super) async fn keep(
+        &self,
+        caller: &Caller,
+        fresh: Duration,
+        time_limit: Duration,
+    ) -> Result<Session, DcsError> {
+        let left = countdown(&caller.clock, time_limit);
         let waited = timeout(left(), self.turn.lock()).await;
         let mut count =
             waited.map_err(|_| DcsError::Unreachable("the renewal of the Consul session timed out".into()))?;
@@ -91,7 +96,7 @@ impl Sessions {
                 return Ok(session);
             }
             let answer =
-                caller.call(Retries::Budget, left(), &Request::session(&format!("renew/{}", session.id))).await?;
+                caller.call(Retries::UntilTimeout, left(), &Request::session(&format!("renew/{}", session.id))).await?;
             if answer.status != StatusCode::NOT_FOUND {
                 let session = Session { renewed: answer.sent, ..session };
                 *locked(&self.present) = Some(session.clone());
@@ -111,9 +116,9 @@ impl Sessions {
         caller: &Caller,
         wanted: Duration,
         number: u64,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Session, DcsError> {
-        let left = countdown(&caller.clock, budget);
+        let left = countdown(&caller.clock, time_limit);
         let mut ttl = (wanted / GRACE).max(*locked(&self.minimum));
         let mut node = self.register_node(caller, left()).await?;
         loop {
@@ -127,29 +132,30 @@ impl Sessions {
             if let (Some(node), Some(fields)) = (node, session.as_object_mut()) {
                 fields.insert("Node".to_owned(), node.into());
             }
-            let answer = match caller.call(Retries::Budget, left(), &Request::session("create").body(&session)).await {
-                Err(DcsError::Refused(text)) if text.contains("Invalid Session TTL") => {
-                    let minimum = minimum(&text).unwrap_or(USUAL_MINIMUM);
-                    if minimum <= ttl {
-                        return Err(DcsError::Refused(text));
-                    }
-                    tracing::warn!(
-                        "Changing Session TTL from {} to {}: that is Consul's session_ttl_min, so the leader lock \
+            let answer =
+                match caller.call(Retries::UntilTimeout, left(), &Request::session("create").body(&session)).await {
+                    Err(DcsError::Refused(text)) if text.contains("Invalid Session TTL") => {
+                        let minimum = minimum(&text).unwrap_or(USUAL_MINIMUM);
+                        if minimum <= ttl {
+                            return Err(DcsError::Refused(text));
+                        }
+                        tracing::warn!(
+                            "Changing Session TTL from {} to {}: that is Consul's session_ttl_min, so the leader lock \
                          lasts {} s instead of the configured ttl",
-                        ttl.as_secs_f64(),
-                        minimum.as_secs_f64(),
-                        (minimum * GRACE).as_secs_f64()
-                    );
-                    *locked(&self.minimum) = minimum;
-                    ttl = minimum;
-                    continue;
-                }
-                Err(DcsError::Refused(text)) if let Some(name) = node.take() => {
-                    warn_of_refusal(name, &text);
-                    continue;
-                }
-                answer => answer?,
-            };
+                            ttl.as_secs_f64(),
+                            minimum.as_secs_f64(),
+                            (minimum * GRACE).as_secs_f64()
+                        );
+                        *locked(&self.minimum) = minimum;
+                        ttl = minimum;
+                        continue;
+                    }
+                    Err(DcsError::Refused(text)) if let Some(name) = node.take() => {
+                        warn_of_refusal(name, &text);
+                        continue;
+                    }
+                    answer => answer?,
+                };
             let created: Created = serde_json::from_slice(&answer.body)
                 .map_err(|error| DcsError::Unreachable(format!("cannot parse Consul's new session: {error}")))?;
             let (id, lasts, renewed) = (created.id, ttl * GRACE, answer.sent);
@@ -159,9 +165,9 @@ impl Sessions {
 
     /// Registers a node without a Consul agent for the session. Consul ends a node's sessions when its agent leaves, or
     /// when it is an unreachable server that the others have removed. Both happen long before the lease would expire.
-    async fn register_node(&self, caller: &Caller, budget: Duration) -> Result<Option<&str>, DcsError> {
+    async fn register_node(&self, caller: &Caller, time_limit: Duration) -> Result<Option<&str>, DcsError> {
         let Some(name) = self.node.as_deref() else { return Ok(None) };
-        match caller.call(Retries::Budget, budget, &Request::node(name, caller.datacenter.as_deref())).await {
+        match caller.call(Retries::UntilTimeout, time_limit, &Request::node(name, caller.datacenter.as_deref())).await {
             Ok(_) => Ok(Some(name)),
             Err(DcsError::Refused(text)) => {
                 warn_of_refusal(name, &text);
@@ -172,9 +178,12 @@ impl Sessions {
     }
 
     /// Destroys the session, which deletes the keys bound to it.
-    pub(super) async fn end(&self, caller: &Caller, budget: Duration) -> Result<(), DcsError> {
+    pub(super) async fn end(&self, caller: &Caller, time_limit: Duration) -> Result<(), DcsError> {
         let Some(session) = locked(&self.present).take() else { return Ok(()) };
-        caller.call(Retries::OneRound, budget, &Request::session(&format!("destroy/{}", session.id))).await.map(|_| ())
+        caller
+            .call(Retries::OneRound, time_limit, &Request::session(&format!("destroy/{}", session.id)))
+            .await
+            .map(|_| ())
     }
 }
 

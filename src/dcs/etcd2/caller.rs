@@ -127,18 +127,18 @@ impl Caller {
         *locked(&self.heard) = self.clock.mono();
     }
 
-    /// Tries the endpoints in turn until one responds or the budget is spent.
+    /// Tries the endpoints in turn until one responds or the timeout is spent.
     pub(super) async fn call(
         &self,
         effect: Effect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
         request: &Request,
     ) -> Result<Answer, DcsError> {
         let begun = self.clock.mono();
-        self.discover(true, budget / 2).await;
-        let budget = budget.saturating_sub(self.clock.mono().since(begun));
-        let mut attempts = Attempts::new(self.clock.mono(), budget, self.rotation().len(), retries);
+        self.discover(true, time_limit / 2).await;
+        let time_limit = time_limit.saturating_sub(self.clock.mono().since(begun));
+        let mut attempts = Attempts::new(self.clock.mono(), time_limit, self.rotation().len(), retries);
         let (mut lost, mut first_failed, mut last) = (false, None, "no time left".to_owned());
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }
@@ -314,19 +314,19 @@ impl Caller {
     }
 
     /// Queries the version of the current server. Returns `None` if the request fails.
-    pub(super) async fn server(&self, budget: Duration) -> Option<StoreServer> {
+    pub(super) async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
         let endpoint = self.rotation().current().map(str::to_owned)?;
-        let version: Value = serde_json::from_str(&self.text(&endpoint, "/version", budget).await?).ok()?;
+        let version: Value = serde_json::from_str(&self.text(&endpoint, "/version", time_limit).await?).ok()?;
         let name = format!("etcd {}", version.get("etcdserver")?.as_str()?);
         Some(StoreServer { name, fault: None })
     }
 
     /// Sends `request` to all configured servers, and returns their cluster IDs.
-    pub(super) async fn server_clusters(&self, request: &Request, budget: Duration) -> ServerClusters {
+    pub(super) async fn server_clusters(&self, request: &Request, time_limit: Duration) -> ServerClusters {
         let access = &Arc::clone(&locked(&self.access));
         let endpoints = self.rotation().configured();
         let identify = |endpoint: String| async move {
-            let response = timeout(budget, self.open(access, &endpoint, request)).await.ok()?.ok()?;
+            let response = timeout(time_limit, self.open(access, &endpoint, request)).await.ok()?.ok()?;
             Some(ServerCluster { endpoint, id: cluster_id(response.headers())?, is_duplicate: false })
         };
         ServerClusters(join_all(endpoints.into_iter().map(identify)).await.into_iter().flatten().collect())

@@ -101,17 +101,17 @@ impl Etcd2Store {
         self.ttl.load(Ordering::Acquire)
     }
 
-    async fn write(&self, retries: Retries, budget: Duration, request: Request) -> Result<Answer, DcsError> {
-        let answer = self.caller.call(Effect::Write, retries, budget, &request).await?;
+    async fn write(&self, retries: Retries, time_limit: Duration, request: Request) -> Result<Answer, DcsError> {
+        let answer = self.caller.call(Effect::Write, retries, time_limit, &request).await?;
         if let Ok(node) = &answer.node {
             locked(&self.seen).note_own(node.modified);
         }
         Ok(answer)
     }
 
-    async fn read(&self, name: &str, retries: Retries, budget: Duration) -> Result<Option<Node>, DcsError> {
+    async fn read(&self, name: &str, retries: Retries, time_limit: Duration) -> Result<Option<Node>, DcsError> {
         let request = Request::get(self.keys.key(name));
-        let answer = self.caller.call(Effect::Read, retries, budget, &request).await?;
+        let answer = self.caller.call(Effect::Read, retries, time_limit, &request).await?;
         match answer.node {
             Ok(node) => Ok(Some(node)),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Ok(None),
@@ -140,10 +140,10 @@ impl Etcd2Store {
     }
 
     /// Extends the TTL of the leader key if it has our name. Returns `None` if the key is missing.
-    async fn refresh_leader(&self, member: &str, budget: Duration) -> Result<Option<Lease>, DcsError> {
+    async fn refresh_leader(&self, member: &str, time_limit: Duration) -> Result<Option<Lease>, DcsError> {
         let ttl = self.ttl();
         let request = Request::put(self.keys.key("leader")).refresh(ttl).with("prevValue", member);
-        let answer = self.write(Retries::Budget, budget, request).await?;
+        let answer = self.write(Retries::UntilTimeout, time_limit, request).await?;
         match &answer.node {
             Ok(node) => {
                 self.leader.store(node.created, Ordering::Release);
@@ -156,11 +156,11 @@ impl Etcd2Store {
     }
 
     /// Creates the leader key. Returns `None` if it exists.
-    async fn create_leader(&self, member: &str, budget: Duration) -> Result<Option<Lease>, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    async fn create_leader(&self, member: &str, time_limit: Duration) -> Result<Option<Lease>, DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         let ttl = self.ttl();
         let request = Request::put(self.keys.key("leader")).value(member).ttl(ttl).with("prevExist", "false");
-        let answer = self.write(Retries::Budget, left(), request).await?;
+        let answer = self.write(Retries::UntilTimeout, left(), request).await?;
         match &answer.node {
             Ok(node) => {
                 self.leader.store(node.created, Ordering::Release);
@@ -180,13 +180,13 @@ impl Etcd2Store {
 
     /// Extends the TTL of the member key, unless that was just done in the same cycle. Returns `false` if the key has
     /// changed or is missing.
-    async fn refresh_member(&self, own: &OwnMember, budget: Duration) -> Result<bool, DcsError> {
+    async fn refresh_member(&self, own: &OwnMember, time_limit: Duration) -> Result<bool, DcsError> {
         let (ttl, now) = (self.ttl(), self.caller.clock().mono());
         if own.ttl == ttl && now.since(own.renewed) < Duration::from_secs(ttl) / 15 {
             return Ok(true);
         }
         let request = Request::put(self.keys.member(&own.name)).refresh(ttl).with("prevIndex", own.modified);
-        let answer = self.write(Retries::OneRound, budget, request).await?;
+        let answer = self.write(Retries::OneRound, time_limit, request).await?;
         match answer.node {
             Ok(node) => {
                 self.note_member(&own.name, &node, answer.sent, ttl);
@@ -205,10 +205,10 @@ impl Etcd2Store {
 
 #[async_trait]
 impl KeyValueStore for Etcd2Store {
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         let before = locked(&self.seen).revision();
         let request = Request::get(self.keys.prefix()).with("recursive", "true");
-        let answer = self.caller.call(Effect::Read, Retries::Budget, budget, &request).await?;
+        let answer = self.caller.call(Effect::Read, Retries::UntilTimeout, time_limit, &request).await?;
         let nodes = match answer.node {
             Ok(node) => node.leaves(),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Vec::new(),
@@ -225,9 +225,9 @@ impl KeyValueStore for Etcd2Store {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+        let left = countdown(self.caller.clock(), time_limit);
         let request = Request::put(self.keys.key(name)).value(value);
         let request = match expect {
             Expect::Anything => request,
@@ -250,14 +250,14 @@ impl KeyValueStore for Etcd2Store {
         }
     }
 
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError> {
         let request = Request::delete(self.keys.key(name));
         let request = match expect {
             None => request,
             Some(Revision(0)) => return Err(changed_by_other(name)),
             Some(Revision(index)) => request.with("prevIndex", index),
         };
-        let answer = self.write(Retries::Budget, budget, request).await?;
+        let answer = self.write(Retries::UntilTimeout, time_limit, request).await?;
         match answer.node {
             Ok(_) => Ok(()),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND && (expect.is_none() || answer.perhaps_done_before) => {
@@ -268,9 +268,9 @@ impl KeyValueStore for Etcd2Store {
         }
     }
 
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError> {
         let request = Request::delete(self.keys.prefix()).with("recursive", "true");
-        match self.write(Retries::Budget, budget, request).await?.node {
+        match self.write(Retries::UntilTimeout, time_limit, request).await?.node {
             Err(refusal) if refusal.code != code::KEY_NOT_FOUND => Err(refusal.unexpected()),
             _ => Ok(()),
         }
@@ -281,9 +281,9 @@ impl KeyValueStore for Etcd2Store {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+        let left = countdown(self.caller.clock(), time_limit);
         let own = locked(&self.member).clone();
         if let Some(own) = own.as_ref().filter(|_| written_in == Some(self.session))
             && self.refresh_member(own, left()).await?
@@ -310,10 +310,10 @@ impl KeyValueStore for Etcd2Store {
         Ok(self.session)
     }
 
-    async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError> {
         let Some(own) = locked(&self.member).take() else { return Ok(()) };
         let request = Request::delete(self.keys.member(&own.name)).with("prevIndex", own.modified);
-        match self.write(Retries::OneRound, budget, request).await?.node {
+        match self.write(Retries::OneRound, time_limit, request).await?.node {
             Err(refusal) if !refusal.is_condition() => Err(refusal.unexpected()),
             _ => Ok(()),
         }
@@ -323,12 +323,12 @@ impl KeyValueStore for Etcd2Store {
         self.ttl.store(ttl.as_secs().max(1), Ordering::Release);
     }
 
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.create_leader(member, budget).await?.ok_or_else(not_acquired)
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.create_leader(member, time_limit).await?.ok_or_else(not_acquired)
     }
 
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         if let Some(lease) = self.refresh_leader(member, left()).await? {
             return Ok(lease);
         }
@@ -336,18 +336,18 @@ impl KeyValueStore for Etcd2Store {
         created.ok_or_else(|| DcsError::Conflict("another member took the leader lock".to_owned()))
     }
 
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        Ok(self.read("leader", Retries::OneRound, budget).await?.map(|node| self.entry(node)))
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError> {
+        Ok(self.read("leader", Retries::OneRound, time_limit).await?.map(|node| self.entry(node)))
     }
 
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError> {
         if self.is_deputy {
             // A restarted agent refreshes its predecessor's key, which does not change the key's version.
             let reason =
                 "the etcd v2 API cannot show whether a restarted agent holds the lock, so it is left to expire";
             return Err(DcsError::Refused(reason.to_owned()));
         }
-        let left = countdown(self.caller.clock(), budget);
+        let left = countdown(self.caller.clock(), time_limit);
         let Some(leader) = self.read("leader", Retries::OneRound, left()).await? else { return Ok(Release::NotFound) };
         if leader.created != version.0 || leader.value != member {
             return Ok(Release::NotFound);
@@ -381,8 +381,8 @@ impl KeyValueStore for Etcd2Store {
         self.caller.rotation().configured().len() > 1
     }
 
-    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
-        self.caller.server_clusters(&Request::get(self.keys.key("initialize")), budget).await
+    async fn server_clusters(&self, time_limit: Duration) -> ServerClusters {
+        self.caller.server_clusters(&Request::get(self.keys.key("initialize")), time_limit).await
     }
 
     fn use_next_server(&self) {
@@ -390,8 +390,8 @@ impl KeyValueStore for Etcd2Store {
         self.caller.leave(&endpoint);
     }
 
-    async fn server(&self, budget: Duration) -> Option<StoreServer> {
-        self.caller.server(budget).await
+    async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
+        self.caller.server(time_limit).await
     }
 
     fn session_term(&self) -> &'static str {

@@ -155,12 +155,12 @@ impl Caller {
         locked(&self.rotation)
     }
 
-    /// Tries the endpoints in turn until one responds or the budget is spent. `request` may be sent several times.
+    /// Tries the endpoints in turn until one responds or the timeout is spent. `request` may be sent several times.
     pub(super) async fn call<T, F, A>(
         &self,
         effect: Effect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
         request: F,
     ) -> Result<Reply<T>, CallError>
     where
@@ -169,9 +169,9 @@ impl Caller {
         A: Future<Output = Result<T, Error>>,
     {
         let begun = self.clock.mono();
-        self.discover(true, budget / 2).await;
-        let budget = budget.saturating_sub(self.clock.mono().since(begun));
-        let mut attempts = Attempts::new(self.clock.mono(), budget, self.rotation().len(), retries);
+        self.discover(true, time_limit / 2).await;
+        let time_limit = time_limit.saturating_sub(self.clock.mono().since(begun));
+        let mut attempts = Attempts::new(self.clock.mono(), time_limit, self.rotation().len(), retries);
         let mut course = Course::new(effect);
         loop {
             let time = match attempts.next(self.clock.mono()) {

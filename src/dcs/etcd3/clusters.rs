@@ -20,11 +20,12 @@ struct Responder {
 
 impl Caller {
     /// `key` is any key that this client may read. The connections of other requests are not used.
-    pub(super) async fn server_clusters(&self, key: &str, budget: Duration) -> ServerClusters {
-        let left = countdown(self.clock(), budget);
+    pub(super) async fn server_clusters(&self, key: &str, time_limit: Duration) -> ServerClusters {
+        let left = countdown(self.clock(), time_limit);
         let endpoints = self.rotation().configured();
         // A silent server must leave time to compare the others.
-        let identified = join_all(endpoints.into_iter().map(|endpoint| self.identify(endpoint, key, budget * 3 / 4)));
+        let identified =
+            join_all(endpoints.into_iter().map(|endpoint| self.identify(endpoint, key, time_limit * 3 / 4)));
         let responders: Vec<Responder> = identified.await.into_iter().flatten().collect();
         let mut servers = Vec::new();
         for (index, server) in responders.iter().enumerate() {

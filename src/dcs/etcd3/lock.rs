@@ -25,8 +25,8 @@ enum Holder {
 }
 
 impl Etcd3Store {
-    pub(super) async fn acquire_lock(&self, name: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    pub(super) async fn acquire_lock(&self, name: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         for _ in 0..TURNS {
             // Nothing is written until there is a lease.
             let held = self.session.ensure(&self.caller, KeepAlive::Always, left()).await.map_err(not_done)?;
@@ -47,8 +47,8 @@ impl Etcd3Store {
 
     /// Any server that believes it is the etcd leader responds to a keep-alive, even a deposed one. So a keep-alive
     /// counts only if the same server, still in the same Raft term, then serves a quorum read of the leader key.
-    pub(super) async fn renew_lock(&self, name: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    pub(super) async fn renew_lock(&self, name: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         for _ in 0..TURNS {
             let held = self.session.ensure(&self.caller, KeepAlive::Always, left()).await?;
             let (holder, proven) = self.look(name, &held, left()).await?;
@@ -74,7 +74,7 @@ impl Etcd3Store {
         &self,
         name: &str,
         version: Revision,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Release, DcsError> {
         let key = self.keys.key("leader");
         let version = i64::try_from(version.0).unwrap_or(0);
@@ -84,7 +84,7 @@ impl Etcd3Store {
                 Compare::mod_revision(key.clone(), CompareOp::Equal, version),
             ])
             .and_then([TxnOp::delete(key, None)]);
-        let reply = self.txn(Retries::OneRound, budget, txn).await.map_err(plain)?;
+        let reply = self.txn(Retries::OneRound, time_limit, txn).await.map_err(plain)?;
         Ok(match (reply.response.succeeded(), reply.perhaps_done_before) {
             (true, _) => Release::Done,
             (false, true) => Release::PerhapsDone,
@@ -93,13 +93,13 @@ impl Etcd3Store {
     }
 
     /// Creates the key and returns whether the reply confirms the preceding keep-alive. `None` if the lock is taken.
-    async fn create_leader(&self, name: &str, held: &Held, budget: Duration) -> Result<Option<bool>, CallError> {
+    async fn create_leader(&self, name: &str, held: &Held, time_limit: Duration) -> Result<Option<bool>, CallError> {
         let key = self.keys.key("leader");
         let txn = Txn::new()
             .when([Compare::create_revision(key.clone(), CompareOp::Equal, 0)])
             .and_then([TxnOp::put(key.clone(), name, Some(PutOptions::new().with_lease(held.id)))])
             .or_else([TxnOp::get(key, None)]);
-        let reply = self.txn(Retries::Budget, budget, txn).await?;
+        let reply = self.txn(Retries::UntilTimeout, time_limit, txn).await?;
         // An earlier attempt whose response was lost may have created the key.
         let found = || found(&reply.response);
         let ours = reply.response.succeeded()
@@ -109,31 +109,41 @@ impl Etcd3Store {
 
     /// Binds this version of the key to our lease. Returns `false` if the key has changed. Without the version check, a
     /// late request could bind the key to an old lease that expires before the one that the primary relies on.
-    async fn rebind_leader(&self, name: &str, version: i64, held: &Held, budget: Duration) -> Result<bool, CallError> {
+    async fn rebind_leader(
+        &self,
+        name: &str,
+        version: i64,
+        held: &Held,
+        time_limit: Duration,
+    ) -> Result<bool, CallError> {
         let key = self.keys.key("leader");
         let txn = Txn::new()
             .when([Compare::mod_revision(key.clone(), CompareOp::Equal, version)])
             .and_then([TxnOp::put(key, name, Some(PutOptions::new().with_lease(held.id)))]);
-        Ok(self.txn(Retries::Budget, budget, txn).await?.response.succeeded())
+        Ok(self.txn(Retries::UntilTimeout, time_limit, txn).await?.response.succeeded())
     }
 
     /// Reads the lock holder, and returns whether the reply confirms the preceding keep-alive.
-    async fn look(&self, name: &str, held: &Held, budget: Duration) -> Result<(Holder, bool), DcsError> {
+    async fn look(&self, name: &str, held: &Held, time_limit: Duration) -> Result<(Holder, bool), DcsError> {
         // The keep-alive may have been applied.
-        let reply = self.read_lock(Retries::Budget, budget).await.map_err(|error| match error {
+        let reply = self.read_lock(Retries::UntilTimeout, time_limit).await.map_err(|error| match error {
             DcsError::Unreachable(text) => DcsError::Unknown(text),
             other => other,
         })?;
         Ok((holder_of(reply.response.kvs().first(), name, held.id), held.is_proven_by(&reply)))
     }
 
-    pub(super) async fn read_lock(&self, retries: Retries, budget: Duration) -> Result<Reply<GetResponse>, DcsError> {
+    pub(super) async fn read_lock(
+        &self,
+        retries: Retries,
+        time_limit: Duration,
+    ) -> Result<Reply<GetResponse>, DcsError> {
         let key = self.keys.key("leader");
         let request = |mut client: Client| {
             let key = key.clone();
             async move { client.get(key, None).await }
         };
-        self.caller.call(Effect::Read, retries, budget, request).await.map_err(plain)
+        self.caller.call(Effect::Read, retries, time_limit, request).await.map_err(plain)
     }
 }
 

@@ -112,23 +112,23 @@ impl Etcd3Store {
     }
 
     /// A quorum read of the cluster's keys.
-    async fn range(&self, options: GetOptions, budget: Duration) -> Result<Reply<GetResponse>, DcsError> {
+    async fn range(&self, options: GetOptions, time_limit: Duration) -> Result<Reply<GetResponse>, DcsError> {
         let request = |mut client: Client| {
             let (prefix, options) = (self.keys.prefix(), options.clone().with_prefix());
             async move { client.get(prefix, Some(options)).await }
         };
-        self.caller.call(Effect::Read, Retries::Budget, budget, request).await.map_err(plain)
+        self.caller.call(Effect::Read, Retries::UntilTimeout, time_limit, request).await.map_err(plain)
     }
 
     /// The keys of the last read, if a small read shows that they have not changed. This does not rely on the watch.
-    async fn confirm_last_read(&self, budget: Duration) -> Result<Option<Vec<Entry>>, DcsError> {
+    async fn confirm_last_read(&self, time_limit: Duration) -> Result<Option<Vec<Entry>>, DcsError> {
         let generation = self.caller.cache().generation();
         let before = locked(&self.seen).revision();
         let Some(last) = self.caller.cache().last_read() else { return Ok(None) };
         // etcd counts the keys before it applies this filter.
         let options =
             GetOptions::new().with_keys_only().with_min_mod_revision(i64::try_from(last.newest()).unwrap_or(0));
-        let reply = self.range(options, budget).await?;
+        let reply = self.range(options, time_limit).await?;
         let recent: Vec<Item> = reply.response.kvs().iter().map(item).collect();
         let is_current = last.is_current(revision_of(reply.response.header()), reply.response.count(), &recent);
         // After a failed attempt, the response may come from another etcd.
@@ -186,24 +186,24 @@ async fn find_members(caller: &Caller) {
 
 #[async_trait]
 impl KeyValueStore for Etcd3Store {
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         let now = self.caller.clock().mono();
         if self.session.allows_cached_reads(now)
             && let Some(items) = self.caller.cache().items(now, self.session.id(), self.session.ttl())
         {
             return Ok(self.entries(items));
         }
-        let left = countdown(self.caller.clock(), budget);
-        match self.confirm_last_read(budget).await? {
+        let left = countdown(self.caller.clock(), time_limit);
+        match self.confirm_last_read(time_limit).await? {
             Some(entries) => Ok(entries),
             None => self.read_now(left()).await,
         }
     }
 
-    async fn read_now(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+    async fn read_now(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         let generation = self.caller.cache().generation();
         let before = locked(&self.seen).revision();
-        let reply = self.range(GetOptions::new(), budget).await?;
+        let reply = self.range(GetOptions::new(), time_limit).await?;
         let items = reply.response.kvs().iter().map(item).collect();
         Ok(self.accept_read(generation, before, items, &reply))
     }
@@ -214,17 +214,17 @@ impl KeyValueStore for Etcd3Store {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        self.write(name, value, expect, retries, budget).await
+        self.write(name, value, expect, retries, time_limit).await
     }
 
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
-        self.delete_key(name, expect, budget).await
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError> {
+        self.delete_key(name, expect, time_limit).await
     }
 
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
-        self.delete_prefix(budget).await
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.delete_prefix(time_limit).await
     }
 
     async fn touch(
@@ -232,34 +232,34 @@ impl KeyValueStore for Etcd3Store {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError> {
-        self.write_member(member, value, written_in, budget).await
+        self.write_member(member, value, written_in, time_limit).await
     }
 
-    async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
-        self.session.revoke(&self.caller, budget).await
+    async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.session.revoke(&self.caller, time_limit).await
     }
 
     fn set_ttl(&self, ttl: Duration) {
         self.session.set_ttl(ttl);
     }
 
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.acquire_lock(member, budget).await
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.acquire_lock(member, time_limit).await
     }
 
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.renew_lock(member, budget).await
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.renew_lock(member, time_limit).await
     }
 
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        let reply = self.read_lock(Retries::OneRound, budget).await?;
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError> {
+        let reply = self.read_lock(Retries::OneRound, time_limit).await?;
         Ok(reply.response.kvs().first().map(|kv| self.entry(item(kv))))
     }
 
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
-        self.release_lock(member, version, budget).await
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError> {
+        self.release_lock(member, version, time_limit).await
     }
 
     async fn changed(&self, is_news: IsNews<'_>) {
@@ -279,8 +279,8 @@ impl KeyValueStore for Etcd3Store {
         self.caller.rotation().configured().len() > 1
     }
 
-    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
-        self.caller.server_clusters(&self.keys.key("initialize"), budget).await
+    async fn server_clusters(&self, time_limit: Duration) -> ServerClusters {
+        self.caller.server_clusters(&self.keys.key("initialize"), time_limit).await
     }
 
     fn use_next_server(&self) {
@@ -289,8 +289,8 @@ impl KeyValueStore for Etcd3Store {
         self.caller.leave(&endpoint);
     }
 
-    async fn server(&self, budget: Duration) -> Option<StoreServer> {
-        self.caller.server(budget).await
+    async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
+        self.caller.server(time_limit).await
     }
 
     fn session_term(&self) -> &'static str {

@@ -96,10 +96,15 @@ impl Session {
     }
 
     /// Renews the lease once, or requests a new one if there is none.
-    pub(super) async fn ensure(&self, caller: &Caller, mode: KeepAlive, budget: Duration) -> Result<Held, DcsError> {
+    pub(super) async fn ensure(
+        &self,
+        caller: &Caller,
+        mode: KeepAlive,
+        time_limit: Duration,
+    ) -> Result<Held, DcsError> {
         let started = caller.clock().mono();
-        let left = || budget.saturating_sub(caller.clock().mono().since(started));
-        let Ok(mut held) = timeout(budget, self.held.lock()).await else {
+        let left = || time_limit.saturating_sub(caller.clock().mono().since(started));
+        let Ok(mut held) = timeout(time_limit, self.held.lock()).await else {
             return Err(DcsError::Unreachable("Failed to keepalive/grant lease in time".to_owned()));
         };
         let asked = self.ttl.load(Ordering::Acquire);
@@ -132,14 +137,14 @@ impl Session {
     }
 
     /// Revokes the lease, which deletes every key bound to it.
-    pub(super) async fn revoke(&self, caller: &Caller, budget: Duration) -> Result<(), DcsError> {
-        let Ok(mut held) = timeout(budget, self.held.lock()).await else {
+    pub(super) async fn revoke(&self, caller: &Caller, time_limit: Duration) -> Result<(), DcsError> {
+        let Ok(mut held) = timeout(time_limit, self.held.lock()).await else {
             return Err(DcsError::Unreachable("the lease is in use".to_owned()));
         };
         let Some(lease) = held.take() else { return Ok(()) };
         self.id.store(0, Ordering::Release);
         let request = |mut client: etcd_client::Client| async move { client.lease_revoke(lease.id).await.map(|_| ()) };
-        match caller.call(Effect::Write, Retries::OneRound, budget, request).await {
+        match caller.call(Effect::Write, Retries::OneRound, time_limit, request).await {
             Ok(_) | Err(CallError::LeaseNotFound) => Ok(()),
             Err(CallError::Dcs(error)) => Err(error),
         }
@@ -147,7 +152,7 @@ impl Session {
 }
 
 /// Returns `false` if the lease does not exist.
-async fn keep_alive(caller: &Caller, lease: &mut Held, budget: Duration) -> Result<bool, DcsError> {
+async fn keep_alive(caller: &Caller, lease: &mut Held, time_limit: Duration) -> Result<bool, DcsError> {
     let id = lease.id;
     // Use one stream per keep-alive. While a stream stays open, etcd's gRPC proxy renews the lease automatically.
     let request = |client: etcd_client::Client| async move {
@@ -157,7 +162,7 @@ async fn keep_alive(caller: &Caller, lease: &mut Held, budget: Duration) -> Resu
         tokio::spawn(timeout(CLOSE_TIMEOUT, async move { drop(stream.message().await) }));
         Ok(())
     };
-    match caller.call(Effect::Write, Retries::Budget, budget, request).await {
+    match caller.call(Effect::Write, Retries::UntilTimeout, time_limit, request).await {
         Ok(reply) => {
             lease.renewed = reply.sent;
             lease.endpoint = reply.endpoint;
@@ -169,17 +174,18 @@ async fn keep_alive(caller: &Caller, lease: &mut Held, budget: Duration) -> Resu
     }
 }
 
-async fn grant(caller: &Caller, asked: u64, budget: Duration) -> Result<Held, DcsError> {
+async fn grant(caller: &Caller, asked: u64, time_limit: Duration) -> Result<Held, DcsError> {
     let seconds = i64::try_from(asked).unwrap_or(i64::MAX);
     let request = |mut client: etcd_client::Client| async move {
         let granted = client.lease_grant(seconds, None).await?;
         if granted.ttl() > 0 { Ok(granted) } else { Err(Error::Internal("a lease without time to live".to_owned())) }
     };
     // Counts as a read: a lease whose grant response was lost has no keys.
-    let reply = caller.call(Effect::Read, Retries::Budget, budget, request).await.map_err(|error| match error {
-        CallError::LeaseNotFound => DcsError::Unreachable("Failed to keepalive/grant lease".to_owned()),
-        CallError::Dcs(error) => error,
-    })?;
+    let reply =
+        caller.call(Effect::Read, Retries::UntilTimeout, time_limit, request).await.map_err(|error| match error {
+            CallError::LeaseNotFound => DcsError::Unreachable("Failed to keepalive/grant lease".to_owned()),
+            CallError::Dcs(error) => error,
+        })?;
     Ok(Held {
         id: reply.response.id(),
         ttl: Duration::from_secs(u64::try_from(reply.response.ttl()).unwrap_or(0)),

@@ -25,9 +25,9 @@ pub(super) fn keeps_leases(version: &str) -> bool {
 
 impl Caller {
     /// Queries the version of the current server. Returns `None` if the request fails.
-    pub(super) async fn server(&self, budget: Duration) -> Option<StoreServer> {
+    pub(super) async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
         let request = |mut client: Client| async move { client.status().await };
-        let reply = self.call(Effect::Read, Retries::OneRound, budget, request).await.ok()?;
+        let reply = self.call(Effect::Read, Retries::OneRound, time_limit, request).await.ok()?;
         let version = reply.response.version();
         let fault = (!keeps_leases(version)).then_some(FORGETS_RENEWALS);
         let server = StoreServer { name: format!("etcd {version}"), fault };
@@ -41,9 +41,9 @@ impl Caller {
     }
 
     /// Queries the server version, and warns once if it has the bug.
-    pub(super) async fn look_at_server(&self, budget: Duration) {
+    pub(super) async fn look_at_server(&self, time_limit: Duration) {
         let known = self.known_server().as_ref().is_some_and(|server| server.fault.is_some());
-        if let Some(StoreServer { name, fault: Some(fault) }) = self.server(budget).await
+        if let Some(StoreServer { name, fault: Some(fault) }) = self.server(time_limit).await
             && !known
         {
             tracing::warn!("Known bug in {name}: {fault}");

@@ -18,14 +18,14 @@ impl Etcd3Store {
     pub(super) async fn txn(
         &self,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
         txn: Txn,
     ) -> Result<Reply<TxnResponse>, CallError> {
         let request = |mut client: Client| {
             let txn = txn.clone();
             async move { client.txn(txn).await }
         };
-        let reply = self.caller.call(Effect::Write, retries, budget, request).await?;
+        let reply = self.caller.call(Effect::Write, retries, time_limit, request).await?;
         if reply.response.succeeded() {
             let revision = revision_of(reply.response.header());
             locked(&self.seen).note_own(revision);
@@ -43,7 +43,7 @@ impl Etcd3Store {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
         let key = self.keys.key(name);
         let condition = match expect {
@@ -60,7 +60,7 @@ impl Etcd3Store {
             None => Txn::new().and_then([put]),
             Some(condition) => Txn::new().when([condition]).and_then([put]).or_else([TxnOp::get(key, None)]),
         };
-        let reply = self.txn(retries, budget, txn).await.map_err(plain)?;
+        let reply = self.txn(retries, time_limit, txn).await.map_err(plain)?;
         if reply.response.succeeded() {
             return Ok(Revision(revision_of(reply.response.header())));
         }
@@ -74,7 +74,7 @@ impl Etcd3Store {
         &self,
         name: &str,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
         let key = self.keys.key(name);
         let delete = TxnOp::delete(key.clone(), None);
@@ -86,20 +86,20 @@ impl Etcd3Store {
                 Txn::new().when([condition]).and_then([delete]).or_else([TxnOp::get(key, None)])
             }
         };
-        let reply = self.txn(Retries::Budget, budget, txn).await.map_err(plain)?;
+        let reply = self.txn(Retries::UntilTimeout, time_limit, txn).await.map_err(plain)?;
         if reply.response.succeeded() || reply.perhaps_done_before && found(&reply.response).is_none() {
             return Ok(());
         }
         Err(changed_by_other(name))
     }
 
-    pub(super) async fn delete_prefix(&self, budget: Duration) -> Result<(), DcsError> {
+    pub(super) async fn delete_prefix(&self, time_limit: Duration) -> Result<(), DcsError> {
         let prefix = self.keys.prefix();
         let request = |mut client: Client| {
             let prefix = prefix.clone();
             async move { client.delete(prefix, Some(DeleteOptions::new().with_prefix())).await }
         };
-        self.caller.call(Effect::Write, Retries::Budget, budget, request).await.map(|_| ()).map_err(plain)
+        self.caller.call(Effect::Write, Retries::UntilTimeout, time_limit, request).await.map(|_| ()).map_err(plain)
     }
 
     /// Writes the member key, unless it already got this value under the current lease.
@@ -108,9 +108,9 @@ impl Etcd3Store {
         name: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+        let left = countdown(self.caller.clock(), time_limit);
         for _ in 0..2 {
             let mode = KeepAlive::UnlessFresh;
             let held = self.session.ensure(&self.caller, mode, left()).await.map_err(not_done)?;

@@ -60,21 +60,21 @@ pub type IsNews<'a> = &'a (dyn Fn(&str, Change) -> bool + Send + Sync);
 
 /// One cluster's keys in a back end, and this client's session.
 ///
-/// Key names are relative to the cluster: "config", "leader". Every request returns within its `budget`. `Unreachable`
+/// Key names are relative to the cluster: "config", "leader". Every request returns within its `time_limit`. `Unreachable`
 /// means certainly not applied; `Unknown` means possibly applied.
 #[async_trait]
 pub trait KeyValueStore: Send + Sync {
     /// Reads all keys of the cluster, with a quorum read or from a cache that a watch maintains.
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError>;
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError>;
 
     /// See [`super::Dcs::load_now`].
-    async fn read_now(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        self.read_all(budget).await
+    async fn read_now(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
+        self.read_all(time_limit).await
     }
 
     /// Reads the keys of all groups. The client must have been opened on their parent directory.
-    async fn read_groups(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        self.read_all(budget).await
+    async fn read_groups(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
+        self.read_all(time_limit).await
     }
 
     /// Writes a key that is not bound to a session and returns its new version. `Conflict` if `expect` does not hold.
@@ -84,14 +84,14 @@ pub trait KeyValueStore: Send + Sync {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError>;
 
     /// Deletes a key. With `expect`, `Conflict` unless it has that version.
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError>;
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Deletes all keys of the cluster.
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError>;
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Renews or creates the session, and ensures that the member key has this value and is bound to the session.
     /// `written_in` is the session in which the key got this value: the write is skipped if that is still the current
@@ -101,27 +101,27 @@ pub trait KeyValueStore: Send + Sync {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError>;
 
     /// Ends the session and deletes the keys bound to it.
-    async fn end_session(&self, budget: Duration) -> Result<(), DcsError>;
+    async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError>;
 
     /// Sets the session's TTL, effective from its next renewal.
     fn set_ttl(&self, ttl: Duration);
 
     /// See [`super::Dcs::acquire_leader`].
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError>;
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError>;
 
     /// See [`super::Dcs::renew_leader`].
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError>;
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError>;
 
     /// Reads the leader key before a release.
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError>;
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError>;
 
     /// Deletes this version of the leader key if its value is `member`. A request that arrives late must not delete a lock that
     /// was acquired after it.
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError>;
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError>;
 
     /// Waits for an unread change by another client that satisfies `is_news`, or for the end of an outage. Dropping the
     /// future loses no change.
@@ -139,7 +139,7 @@ pub trait KeyValueStore: Send + Sync {
     }
 
     /// See [`super::Dcs::server`].
-    async fn server(&self, _budget: Duration) -> Option<StoreServer> {
+    async fn server(&self, _time_limit: Duration) -> Option<StoreServer> {
         None
     }
 
@@ -149,7 +149,7 @@ pub trait KeyValueStore: Send + Sync {
     }
 
     /// See [`super::Dcs::server_clusters`].
-    async fn server_clusters(&self, _budget: Duration) -> ServerClusters {
+    async fn server_clusters(&self, _time_limit: Duration) -> ServerClusters {
         ServerClusters::default()
     }
 

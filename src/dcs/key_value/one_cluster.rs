@@ -40,11 +40,16 @@ fn compare(split: &Mutex<ServerClusters>, found: ServerClusters) -> Result<(), S
 
 impl OneCluster {
     /// Call after a read without the `initialize` key, which could lead to a bootstrap or to a first leader.
-    pub(super) async fn require(&self, store: &dyn KeyValueStore, now: Mono, budget: Duration) -> Result<(), DcsError> {
+    pub(super) async fn require(
+        &self,
+        store: &dyn KeyValueStore,
+        now: Mono,
+        time_limit: Duration,
+    ) -> Result<(), DcsError> {
         if matches!(*locked(&self.state), State::Agreed(at) if now.since(at) < VALID_FOR) {
             return Ok(());
         }
-        if let Err(reason) = compare(&self.split, store.server_clusters(TIMEOUT.min(budget / 2)).await) {
+        if let Err(reason) = compare(&self.split, store.server_clusters(TIMEOUT.min(time_limit / 2)).await) {
             // Another server may have the keys.
             store.use_next_server();
             return Err(DcsError::Refused(format!("Not initializing the cluster, because {reason}")));

@@ -61,7 +61,7 @@ impl KeyValueDcs {
         self.name.as_deref().ok_or_else(|| DcsError::Refused("this client has no session".to_owned()))
     }
 
-    async fn check_servers(&self, entries: &[Entry], budget: Duration) -> Result<(), DcsError> {
+    async fn check_servers(&self, entries: &[Entry], time_limit: Duration) -> Result<(), DcsError> {
         if self.name.is_none() || !self.store.can_compare_servers() {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl KeyValueDcs {
             self.one_cluster.report(&self.store);
             return Ok(());
         }
-        self.one_cluster.require(self.store.as_ref(), self.clock.mono(), budget).await
+        self.one_cluster.require(self.store.as_ref(), self.clock.mono(), time_limit).await
     }
 
     fn view(&self, entries: Vec<Entry>) -> Arc<Cluster> {
@@ -92,46 +92,46 @@ impl KeyValueDcs {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        self.store.put(name, value, expect, retries, budget).await
+        self.store.put(name, value, expect, retries, time_limit).await
     }
 }
 
 #[async_trait]
 impl Dcs for KeyValueDcs {
-    async fn load(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        let left = countdown(&self.clock, budget);
-        let entries = self.store.read_all(budget).await?;
+    async fn load(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        let left = countdown(&self.clock, time_limit);
+        let entries = self.store.read_all(time_limit).await?;
         self.check_servers(&entries, left()).await?;
         Ok(self.view(entries))
     }
 
-    async fn load_now(&self, budget: Duration) -> Result<Arc<Cluster>, DcsError> {
-        let left = countdown(&self.clock, budget);
-        let entries = self.store.read_now(budget).await?;
+    async fn load_now(&self, time_limit: Duration) -> Result<Arc<Cluster>, DcsError> {
+        let left = countdown(&self.clock, time_limit);
+        let entries = self.store.read_now(time_limit).await?;
         self.check_servers(&entries, left()).await?;
         Ok(self.view(entries))
     }
 
-    async fn touch_member(&self, data: &MemberData, budget: Duration) -> Result<(), DcsError> {
+    async fn touch_member(&self, data: &MemberData, time_limit: Duration) -> Result<(), DcsError> {
         let (name, value) = (self.name()?, locked(&self.written).member_value(data));
         let written_in = locked(&self.written).member_to_write(&value);
-        let session = self.store.touch(name, &value, written_in, budget).await?;
+        let session = self.store.touch(name, &value, written_in, time_limit).await?;
         locked(&self.written).member(session, value);
         Ok(())
     }
 
-    async fn acquire_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        self.store.acquire(self.name()?, budget).await
+    async fn acquire_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.store.acquire(self.name()?, time_limit).await
     }
 
-    async fn renew_leader(&self, budget: Duration) -> Result<Lease, DcsError> {
-        self.store.renew(self.name()?, budget).await
+    async fn renew_leader(&self, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.store.renew(self.name()?, time_limit).await
     }
 
-    async fn release_leader(&self, budget: Duration) -> Result<(), DcsError> {
-        let (name, left) = (self.name()?, countdown(&self.clock, budget));
+    async fn release_leader(&self, time_limit: Duration) -> Result<(), DcsError> {
+        let (name, left) = (self.name()?, countdown(&self.clock, time_limit));
         let mut perhaps_done = false;
         for _ in 0..TURNS {
             let holder = self.store.holder(left()).await.map_err(|error| match error {
@@ -151,8 +151,8 @@ impl Dcs for KeyValueDcs {
         Err(DcsError::Unknown("the leader key keeps changing".to_owned()))
     }
 
-    async fn release_leader_at(&self, version: Revision, budget: Duration) -> Result<(), DcsError> {
-        let (name, left) = (self.name()?, countdown(&self.clock, budget));
+    async fn release_leader_at(&self, version: Revision, time_limit: Duration) -> Result<(), DcsError> {
+        let (name, left) = (self.name()?, countdown(&self.clock, time_limit));
         if self.store.release(name, version, left()).await? != Release::NotFound {
             return Ok(());
         }
@@ -169,41 +169,41 @@ impl Dcs for KeyValueDcs {
         &self,
         system_id: Option<SystemId>,
         create_only: bool,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
         let value = system_id.map(|id| id.to_string()).unwrap_or_default();
         let expect = if create_only { Expect::Absent } else { Expect::Anything };
-        self.put("initialize", &value, expect, Retries::Budget, budget).await.map(|_| ())
+        self.put("initialize", &value, expect, Retries::UntilTimeout, time_limit).await.map(|_| ())
     }
 
-    async fn cancel_initialize(&self, budget: Duration) -> Result<(), DcsError> {
-        self.store.delete("initialize", None, budget).await
+    async fn cancel_initialize(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.store.delete("initialize", None, time_limit).await
     }
 
     async fn write_config(
         &self,
         data: &Map<String, Value>,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
         let value = compact_json(&Value::Object(data.clone()));
-        self.put("config", &value, over(expect), Retries::OneRound, budget).await.map(|_| ())
+        self.put("config", &value, over(expect), Retries::OneRound, time_limit).await.map(|_| ())
     }
 
     async fn write_failover(
         &self,
         request: &FailoverRequest,
         expect: Option<Revision>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(), DcsError> {
         let FailoverRequest { leader, candidate, site, scheduled_at } = request;
         let value =
             Failover::to_json(leader.as_deref(), candidate.as_deref(), site.as_deref(), scheduled_at.as_deref());
-        self.put("failover", &value, over(expect), Retries::OneRound, budget).await.map(|_| ())
+        self.put("failover", &value, over(expect), Retries::OneRound, time_limit).await.map(|_| ())
     }
 
-    async fn write_status(&self, status: &Status, budget: Duration) -> Result<(), DcsError> {
-        let left = countdown(&self.clock, budget);
+    async fn write_status(&self, status: &Status, time_limit: Duration) -> Result<(), DcsError> {
+        let left = countdown(&self.clock, time_limit);
         let whole = locked(&self.written).status_to_write(status);
         if let Some(whole) = whole {
             self.put("status", &whole.to_json(), Expect::Anything, Retries::OneRound, left()).await?;
@@ -217,48 +217,48 @@ impl Dcs for KeyValueDcs {
         Ok(())
     }
 
-    async fn write_history(&self, history: &History, budget: Duration) -> Result<(), DcsError> {
-        self.put("history", &history.to_json(), Expect::Anything, Retries::OneRound, budget).await.map(|_| ())
+    async fn write_history(&self, history: &History, time_limit: Duration) -> Result<(), DcsError> {
+        self.put("history", &history.to_json(), Expect::Anything, Retries::OneRound, time_limit).await.map(|_| ())
     }
 
-    async fn write_sync(&self, state: &SyncState, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_sync(&self, state: &SyncState, time_limit: Duration) -> Result<Revision, DcsError> {
         let expect = state.revision.map_or(Expect::Absent, Expect::Version);
-        self.put("sync", &state.to_json(), expect, Retries::Budget, budget).await
+        self.put("sync", &state.to_json(), expect, Retries::UntilTimeout, time_limit).await
     }
 
-    async fn write_membership(&self, membership: &Membership, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError> {
         let expect = membership.revision.map_or(Expect::Absent, Expect::Version);
-        self.put("membership", &membership.to_json(), expect, Retries::Budget, budget).await
+        self.put("membership", &membership.to_json(), expect, Retries::UntilTimeout, time_limit).await
     }
 
-    async fn write_backup(&self, backup: &BackupState, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {
         let expect = backup.revision.map_or(Expect::Absent, Expect::Version);
-        self.put("backup", &backup.to_json(), expect, Retries::Budget, budget).await
+        self.put("backup", &backup.to_json(), expect, Retries::UntilTimeout, time_limit).await
     }
 
-    async fn write_operation(&self, operation: &Operation, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_operation(&self, operation: &Operation, time_limit: Duration) -> Result<Revision, DcsError> {
         let expect = operation.revision.map_or(Expect::Absent, Expect::Version);
-        self.put("operation", &operation.to_json(), expect, Retries::Budget, budget).await
+        self.put("operation", &operation.to_json(), expect, Retries::UntilTimeout, time_limit).await
     }
 
-    async fn write_timeline(&self, state: &TimelineState, budget: Duration) -> Result<Revision, DcsError> {
+    async fn write_timeline(&self, state: &TimelineState, time_limit: Duration) -> Result<Revision, DcsError> {
         let expect = state.revision.map_or(Expect::Absent, Expect::Version);
-        self.put("timeline", &state.to_json(), expect, Retries::Budget, budget).await
+        self.put("timeline", &state.to_json(), expect, Retries::UntilTimeout, time_limit).await
     }
 
-    async fn delete_sync(&self, expect: Revision, budget: Duration) -> Result<(), DcsError> {
-        self.store.delete("sync", Some(expect), budget).await
+    async fn delete_sync(&self, expect: Revision, time_limit: Duration) -> Result<(), DcsError> {
+        self.store.delete("sync", Some(expect), time_limit).await
     }
 
-    async fn write_failsafe(&self, map: &Map<String, Value>, budget: Duration) -> Result<(), DcsError> {
+    async fn write_failsafe(&self, map: &Map<String, Value>, time_limit: Duration) -> Result<(), DcsError> {
         let Some(value) = locked(&self.written).failsafe_to_write(map) else { return Ok(()) };
-        self.put("failsafe", &value, Expect::Anything, Retries::OneRound, budget).await?;
+        self.put("failsafe", &value, Expect::Anything, Retries::OneRound, time_limit).await?;
         locked(&self.written).failsafe(value);
         Ok(())
     }
 
-    async fn delete_cluster(&self, budget: Duration) -> Result<(), DcsError> {
-        self.store.delete_all(budget).await
+    async fn delete_cluster(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.store.delete_all(time_limit).await
     }
 
     fn set_ttl(&self, ttl: Duration) {
@@ -283,11 +283,11 @@ impl Dcs for KeyValueDcs {
         self.store.lost().await;
     }
 
-    async fn close(&self, budget: Duration) {
+    async fn close(&self, time_limit: Duration) {
         if self.name.is_none() {
             return;
         }
-        let left = countdown(&self.clock, budget);
+        let left = countdown(&self.clock, time_limit);
         // Ending the session would delete a leader key that is still bound to it.
         let ended = match self.load_now(left()).await {
             Ok(cluster) if cluster.leader.as_ref().is_some_and(|leader| leader.own_session) => {
@@ -305,8 +305,8 @@ impl Dcs for KeyValueDcs {
         *locked(&self.last_seen)
     }
 
-    async fn check_write(&self, budget: Duration) -> Option<Result<(), DcsError>> {
-        let left = countdown(&self.clock, budget);
+    async fn check_write(&self, time_limit: Duration) -> Option<Result<(), DcsError>> {
+        let left = countdown(&self.clock, time_limit);
         // The time makes each write a change: Kubernetes does not store a write that changes nothing.
         let now = self.clock.wall().to_string();
         let written = self.put(WRITE_CHECK, &now, Expect::Anything, Retries::OneRound, left()).await;
@@ -318,12 +318,12 @@ impl Dcs for KeyValueDcs {
         })
     }
 
-    async fn server_clusters(&self, budget: Duration) -> ServerClusters {
-        self.store.server_clusters(budget).await
+    async fn server_clusters(&self, time_limit: Duration) -> ServerClusters {
+        self.store.server_clusters(time_limit).await
     }
 
-    async fn server(&self, budget: Duration) -> Option<StoreServer> {
-        self.store.server(budget).await
+    async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
+        self.store.server(time_limit).await
     }
 
     fn report(&self, event: &StoreEvent) {

@@ -26,7 +26,7 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between tests of new settings grows from the first value to the last.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(60);
-/// The end of a budget is reserved for a last attempt regardless of `Retry-After`, because a renewal may depend on it.
+/// The end of a timeout is reserved for a last attempt regardless of `Retry-After`, because a renewal may depend on it.
 const LAST_TRY: Duration = Duration::from_secs(1);
 /// Limits `Retry-After` for watches, because a member cannot run a cycle without them.
 const MAX_WATCH_WAIT: Duration = Duration::from_secs(2);
@@ -41,9 +41,9 @@ struct Waits {
 }
 
 impl Waits {
-    fn new(now: Mono, budget: Duration) -> Self {
-        let deadline = now + budget;
-        Self { last_try: deadline - LAST_TRY.min(budget / 2), deadline, until: Mutex::default() }
+    fn new(now: Mono, time_limit: Duration) -> Self {
+        let deadline = now + time_limit;
+        Self { last_try: deadline - LAST_TRY.min(time_limit / 2), deadline, until: Mutex::default() }
     }
 
     fn note(&self, server: &str, now: Mono, wait: Duration) {
@@ -98,25 +98,25 @@ impl Caller {
         Arc::clone(&locked(&self.options))
     }
 
-    /// Sends a request until it gets a response or the budget is spent. The status codes in `also_again` are retried
+    /// Sends a request until it gets a response or the timeout is spent. The status codes in `also_again` are retried
     /// too. Each attempt builds its own request, because a renewal contains the current time.
     ///
-    /// An attempt that has used up its share of the budget stays open alongside the next one, and the first response is
-    /// used. A slow server therefore gets the whole budget, and a silent one costs only a share.
+    /// An attempt that has used up its share of the timeout stays open alongside the next one, and the first response is
+    /// used. A slow server therefore gets the whole timeout, and a silent one costs only a share.
     pub(super) async fn ask(
         &self,
         effect: Effect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
         also_again: &[u16],
         request: &(dyn Fn() -> Request + Send + Sync),
     ) -> Result<Answer, DcsError> {
-        let mut attempts = Attempts::new(self.clock.mono(), budget, locked(&self.rotation).len(), retries);
+        let mut attempts = Attempts::new(self.clock.mono(), time_limit, locked(&self.rotation).len(), retries);
         let (mut lost, mut is_first, mut last) = (false, true, "no time left".to_owned());
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }
         };
-        let waits = Waits::new(self.clock.mono(), budget);
+        let waits = Waits::new(self.clock.mono(), time_limit);
         let mut open = FuturesUnordered::new();
         loop {
             let now = self.clock.mono();
@@ -126,8 +126,8 @@ impl Caller {
                     let text = format!("{UNAVAILABLE}{last}");
                     return Err(bad_end(lost, text, DcsError::Unreachable));
                 }
-                // The open attempts time out with the budget.
-                Next::GiveUp => (budget, None),
+                // The open attempts time out with the timeout.
+                Next::GiveUp => (time_limit, None),
                 Next::Pause(time) => (time, None),
                 Next::Try(share) => {
                     open.push(self.one_try(attempts.remaining(now), also_again, request(), &waits));
@@ -368,8 +368,8 @@ impl Caller {
     }
 
     /// Lists the objects at this path with a quorum read.
-    pub(super) async fn list(&self, path: &str, retries: Retries, budget: Duration) -> Result<List, DcsError> {
-        self.ask(Effect::Read, retries, budget, &[], &|| Request::get(path.to_owned())).await?.read()
+    pub(super) async fn list(&self, path: &str, retries: Retries, time_limit: Duration) -> Result<List, DcsError> {
+        self.ask(Effect::Read, retries, time_limit, &[], &|| Request::get(path.to_owned())).await?.read()
     }
 }
 

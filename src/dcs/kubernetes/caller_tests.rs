@@ -4,7 +4,7 @@ use serde_json::json;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const BUDGET: Duration = Duration::from_secs(20);
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 /// Starts a server that responds with this status line and headers, and counts the requests.
 async fn server(head: &'static str) -> (String, Arc<AtomicUsize>) {
@@ -32,8 +32,8 @@ fn caller(servers: &[&str]) -> Caller {
     caller
 }
 
-async fn write(caller: &Caller, retries: Retries, budget: Duration) -> Result<Answer, DcsError> {
-    caller.ask(Effect::Write, retries, budget, &[], &|| Request::get("/x".to_owned())).await
+async fn write(caller: &Caller, retries: Retries, time_limit: Duration) -> Result<Answer, DcsError> {
+    caller.ask(Effect::Write, retries, time_limit, &[], &|| Request::get("/x".to_owned())).await
 }
 
 #[tokio::test]
@@ -42,30 +42,31 @@ async fn a_server_in_trouble_is_left_for_the_next() {
         [("429 X", false), ("429 X\r\nRetry-After: 30", false), ("502 X", true), ("503 X", true)]
     {
         let ((bad, asked), (good, _)) = (server(head).await, server("200 OK").await);
-        let answer = write(&caller(&[&bad, &good]), Retries::OneRound, BUDGET).await.unwrap();
+        let answer = write(&caller(&[&bad, &good]), Retries::OneRound, TIME_LIMIT).await.unwrap();
         assert_eq!((answer.perhaps_done_before, asked.load(Ordering::SeqCst)), (perhaps_done, 1), "{head}");
         let watching = caller(&[&bad, &good]);
-        let refusal = watching.open_watch("/x".to_owned(), BUDGET).await.err();
+        let refusal = watching.open_watch("/x".to_owned(), TIME_LIMIT).await.err();
         assert_eq!(refusal, Some(format!("{}: as staged", &head[..3])));
-        assert!(watching.open_watch("/x".to_owned(), BUDGET).await.is_ok());
+        assert!(watching.open_watch("/x".to_owned(), TIME_LIMIT).await.is_ok());
     }
 }
 
 #[tokio::test]
 async fn a_write_that_fails_at_a_gateway_is_perhaps_done() {
     let (gateway, _) = server("502 Bad Gateway").await;
-    let end = write(&caller(&[&gateway]), Retries::OneRound, BUDGET).await;
+    let end = write(&caller(&[&gateway]), Retries::OneRound, TIME_LIMIT).await;
     assert!(matches!(end, Err(DcsError::Unknown(_))), "{end:?}");
 }
 
 #[tokio::test]
 async fn retry_after_is_obeyed_except_for_one_last_try() {
     let (busy, asked) = server("429 X\r\nRetry-After: 30").await;
-    let end = write(&caller(&[&busy]), Retries::Budget, Duration::from_secs(2)).await;
+    let end = write(&caller(&[&busy]), Retries::UntilTimeout, Duration::from_secs(2)).await;
     assert!(end.is_err() && asked.load(Ordering::SeqCst) <= 2, "{asked:?}");
 
     let at = |seconds| Mono(Duration::from_secs(seconds));
-    let (waits, mut attempts) = (Waits::new(at(0), BUDGET), Attempts::new(at(0), BUDGET, 1, Retries::Budget));
+    let (waits, mut attempts) =
+        (Waits::new(at(0), TIME_LIMIT), Attempts::new(at(0), TIME_LIMIT, 1, Retries::UntilTimeout));
     for (now, asked, pause) in [(0, 2, 2), (2, 30, 17)] {
         assert!(matches!(waits.next(&mut attempts, Some("a"), at(now)), Next::Try(_)), "{now}");
         waits.note("a", at(now), Duration::from_secs(asked));

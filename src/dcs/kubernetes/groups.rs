@@ -19,8 +19,8 @@ fn group(object: &Object) -> Option<u32> {
 
 impl KubernetesStore {
     /// Lists the keys of all groups, named like `0/leader`. Nothing is cached.
-    pub(super) async fn list_groups(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        let list = async |resource| self.caller.list(&self.path(resource), Retries::Budget, budget).await;
+    pub(super) async fn list_groups(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
+        let list = async |resource| self.caller.list(&self.path(resource), Retries::UntilTimeout, time_limit).await;
         let (pods, objects) = tokio::try_join!(list(Resource::Pods), list(Resource::Objects))?;
         let mut entries = Vec::new();
         for object in &objects.items {

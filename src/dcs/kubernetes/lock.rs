@@ -33,13 +33,13 @@ enum Written {
 
 impl KubernetesStore {
     /// Serializes writes to the leader object, because each needs the version that the previous one produced.
-    pub(super) async fn turn(&self, budget: Duration) -> Result<MutexGuard<'_, ()>, DcsError> {
-        let waited = tokio::time::timeout(budget, self.leader_writes.lock()).await;
+    pub(super) async fn turn(&self, time_limit: Duration) -> Result<MutexGuard<'_, ()>, DcsError> {
+        let waited = tokio::time::timeout(time_limit, self.leader_writes.lock()).await;
         waited.map_err(|_| DcsError::Unreachable("Kubernetes API: an earlier write has no response yet".to_owned()))
     }
 
-    pub(super) async fn take_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    pub(super) async fn take_lock(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         let _turn = self.turn(left()).await?;
         // The decision to acquire is based on the last read. It is void if the leader object has changed since.
         let read = *locked(&self.basis);
@@ -77,14 +77,14 @@ impl KubernetesStore {
         Ok(lease)
     }
 
-    pub(super) async fn renew_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    pub(super) async fn renew_lock(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         let _turn = self.turn(left()).await?;
         self.renew_in_turn(member, left()).await
     }
 
-    async fn renew_in_turn(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    async fn renew_in_turn(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         let known = locked(&self.state).object(ObjectKind::Leader).cloned();
         let mut present = if known.is_some() { known } else { self.read_object(ObjectKind::Leader, left()).await? };
         for _ in 0..TURNS {
@@ -112,7 +112,7 @@ impl KubernetesStore {
         member: &str,
         acquired: &str,
         present: Option<&Object>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Written, DcsError> {
         let (ttl, last) = (*locked(&self.ttl), locked(&self.tenure).lease);
         // Other members apply a shorter TTL as soon as it is written, even if the response is lost. So our own lease is
@@ -131,7 +131,7 @@ impl KubernetesStore {
             request
         };
         self.slice.note(present);
-        let answer = self.caller.ask(Effect::Write, Retries::Budget, budget, &[403], &request).await?;
+        let answer = self.caller.ask(Effect::Write, Retries::UntilTimeout, time_limit, &[403], &request).await?;
         if self.take_answer(&answer)?.is_none() {
             return Ok(Written::Conflict);
         }
@@ -184,9 +184,9 @@ impl KubernetesStore {
         &self,
         member: &str,
         version: Revision,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Release, DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+        let left = countdown(self.caller.clock(), time_limit);
         let _turn = self.turn(left()).await?;
         let known = locked(&self.state).object(ObjectKind::Leader).cloned();
         let mut present = if known.is_some() { known } else { self.read_object(ObjectKind::Leader, left()).await? };
@@ -201,7 +201,7 @@ impl KubernetesStore {
             let subsets = (self.use_endpoints && !object.subsets.is_empty()).then(|| json!([]));
             let request =
                 || self.write_request(ObjectKind::Leader, nobody.clone(), Some(object.version()), subsets.clone());
-            let answer = self.caller.ask(Effect::Write, Retries::Budget, left(), &[], &request).await?;
+            let answer = self.caller.ask(Effect::Write, Retries::UntilTimeout, left(), &[], &request).await?;
             if self.take_answer(&answer)?.is_some() {
                 self.leave_slice(object, left()).await;
                 return Ok(Release::Done);

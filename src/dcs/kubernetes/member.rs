@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 impl KubernetesStore {
-    pub(super) async fn touch_pod(&self, member: &str, text: &str, budget: Duration) -> Result<(), DcsError> {
-        let left = countdown(self.caller.clock(), budget);
+    pub(super) async fn touch_pod(&self, member: &str, text: &str, time_limit: Duration) -> Result<(), DcsError> {
+        let left = countdown(self.caller.clock(), time_limit);
         // The record of an expired lock remains until another member acquires the lock.
         let is_free = self.is_free();
         let (leads, present) = {

@@ -181,8 +181,8 @@ impl KubernetesStore {
     }
 
     /// Refreshes the cache with a list request.
-    async fn list(&self, resource: Resource, budget: Duration) -> Result<(), DcsError> {
-        let list = self.caller.list(&self.path(resource), Retries::Budget, budget).await?;
+    async fn list(&self, resource: Resource, time_limit: Duration) -> Result<(), DcsError> {
+        let list = self.caller.list(&self.path(resource), Retries::UntilTimeout, time_limit).await?;
         let now = self.caller.clock().mono();
         let mut state = locked(&self.state);
         state.read(resource, list, now);
@@ -244,15 +244,15 @@ impl Drop for KubernetesStore {
 
 #[async_trait]
 impl KeyValueStore for KubernetesStore {
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         if self.member.is_none() {
-            return self.read_now(budget).await;
+            return self.read_now(time_limit).await;
         }
-        let left = countdown(self.caller.clock(), budget);
+        let left = countdown(self.caller.clock(), time_limit);
         self.caller.refresh_endpoints();
         // A watch may take longer to reopen than a short lease can wait. It usually opens first, which saves the lists.
         let without_watches = async {
-            tokio::time::sleep(budget / 8).await;
+            tokio::time::sleep(time_limit / 8).await;
             self.read_now(left()).await
         };
         tokio::select! {
@@ -267,13 +267,13 @@ impl KeyValueStore for KubernetesStore {
         Ok(self.entries())
     }
 
-    async fn read_now(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        tokio::try_join!(self.list(Resource::Pods, budget), self.list(Resource::Objects, budget))?;
+    async fn read_now(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
+        tokio::try_join!(self.list(Resource::Pods, time_limit), self.list(Resource::Objects, time_limit))?;
         Ok(self.entries())
     }
 
-    async fn read_groups(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        self.list_groups(budget).await
+    async fn read_groups(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
+        self.list_groups(time_limit).await
     }
 
     async fn put(
@@ -282,21 +282,21 @@ impl KeyValueStore for KubernetesStore {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        self.write(name, value, expect, retries, budget).await
+        self.write(name, value, expect, retries, time_limit).await
     }
 
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
-        self.remove(name, expect, budget).await
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError> {
+        self.remove(name, expect, time_limit).await
     }
 
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
-        self.remove_all(budget).await
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.remove_all(time_limit).await
     }
 
-    async fn touch(&self, member: &str, value: &str, _: Option<u64>, budget: Duration) -> Result<u64, DcsError> {
-        self.touch_pod(member, value, budget).await.map(|()| 0)
+    async fn touch(&self, member: &str, value: &str, _: Option<u64>, time_limit: Duration) -> Result<u64, DcsError> {
+        self.touch_pod(member, value, time_limit).await.map(|()| 0)
     }
 
     /// The member key stays until the pod is deleted or the leader expires it.
@@ -308,21 +308,21 @@ impl KeyValueStore for KubernetesStore {
         *locked(&self.ttl) = ttl;
     }
 
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.take_lock(member, budget).await
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.take_lock(member, time_limit).await
     }
 
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.renew_lock(member, budget).await
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.renew_lock(member, time_limit).await
     }
 
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        let object = self.read_object(ObjectKind::Leader, budget).await?;
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError> {
+        let object = self.read_object(ObjectKind::Leader, time_limit).await?;
         Ok(object.and_then(|object| Some(self.entry("leader", value("leader", &object)?, &object))))
     }
 
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
-        self.release_lock(member, version, budget).await
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError> {
+        self.release_lock(member, version, time_limit).await
     }
 
     async fn changed(&self, is_news: IsNews<'_>) {

@@ -202,7 +202,7 @@ impl Rollout {
         Ok(next_step(&pods, spec["replicas"].as_u64().unwrap_or(1)))
     }
 
-    /// An eviction obeys the PodDisruptionBudget, so a concurrent drain stops no second member. The budget would also
+    /// An eviction obeys the PodDisruptionBudget, so a concurrent drain stops no second member. The timeout would also
     /// protect pods that are down, and so prevent their repair.
     async fn replace(&self, caller: &Caller, pod: &Pod) -> Result<(), Failure> {
         let path = format!("{}/{}", self.pods_path(), segment(&pod.name));

@@ -20,12 +20,12 @@ pub async fn site(settings: &Settings, clock: &Clock) -> Result<Option<String>, 
     }
     let options = Options::of(&settings.store);
     let Some(label) = options.site_label.clone() else { return Ok(None) };
-    let (name, budget) = (&settings.name, settings.global.retry_timeout);
+    let (name, time_limit) = (&settings.name, settings.global.retry_timeout);
     // Members may list pods, but not get them.
     let selector = segment(&format!("metadata.name={name}"));
     let path = format!("/api/v1/namespaces/{}/pods?fieldSelector={selector}", segment(&options.namespace));
     let caller = Caller::new(options, clock.clone());
-    let mut pods = caller.list(&path, Retries::Budget, budget).await?.items.into_iter();
+    let mut pods = caller.list(&path, Retries::UntilTimeout, time_limit).await?.items.into_iter();
     let pod = pods.find(|pod| pod.metadata.name == *name);
     let pod = pod.ok_or_else(|| DcsError::Refused(format!("there is no pod {name}")))?;
     let value = |object: &Object| object.metadata.labels.get(&label).filter(|value| !value.is_empty()).cloned();
@@ -34,7 +34,7 @@ pub async fn site(settings: &Settings, clock: &Clock) -> Result<Option<String>, 
     }
     let node = pod.spec.node_name.ok_or_else(|| DcsError::Refused(format!("the pod {name} has no node")))?;
     let request = || Request::get(format!("/api/v1/nodes/{}", segment(&node)));
-    let answer = caller.ask(Effect::Read, Retries::Budget, budget, &[], &request).await?;
+    let answer = caller.ask(Effect::Read, Retries::UntilTimeout, time_limit, &[], &request).await?;
     let found = if answer.code == 404 { None } else { value(&answer.read()?) };
     found.map(Some).ok_or_else(|| DcsError::Refused(format!("the node {node} has no label {label}")))
 }

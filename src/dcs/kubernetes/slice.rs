@@ -137,10 +137,10 @@ impl Slice {
 
     /// Empties the slice after this version of the lock was released. The write is awaited, because the process may be
     /// about to exit.
-    async fn empty(&self, lock: &Object, budget: Duration) {
+    async fn empty(&self, lock: &Object, time_limit: Duration) {
         let acquired = lock.annotation("acquireTime").unwrap_or_default().to_owned();
         let target = Target { leader: None, acquired, endpoint: None };
-        let ended = timeout(budget.min(RELEASE_TIMEOUT), self.writer.step(&target)).await;
+        let ended = timeout(time_limit.min(RELEASE_TIMEOUT), self.writer.step(&target)).await;
         if !matches!(ended, Ok(Ok(Step::Done | Step::Outdated))) {
             self.aim(target);
         }
@@ -162,12 +162,12 @@ fn is_marked(lock: Option<&Object>) -> bool {
 impl KubernetesStore {
     /// Call after this version of the lock was released. The slice is left to a prompt successor: kube-proxy limits the
     /// rate of its updates, so an empty slice would delay the new address by its `minSyncPeriod`.
-    pub(super) async fn leave_slice(&self, lock: &Object, budget: Duration) {
+    pub(super) async fn leave_slice(&self, lock: &Object, time_limit: Duration) {
         if !self.slice.is_enabled && !is_marked(Some(lock)) {
             return;
         }
-        let left = countdown(self.caller.clock(), budget);
-        if !self.sees_holder_within(SUCCESSOR_TIMEOUT.min(budget / 2)).await {
+        let left = countdown(self.caller.clock(), time_limit);
+        if !self.sees_holder_within(SUCCESSOR_TIMEOUT.min(time_limit / 2)).await {
             self.slice.empty(lock, left()).await;
         }
     }

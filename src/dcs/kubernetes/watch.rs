@@ -169,7 +169,7 @@ impl Watch {
 
 impl KubernetesStore {
     /// Waits until both watches are open.
-    pub(super) async fn wait_for_watches(&self, budget: Duration) -> Result<(), DcsError> {
+    pub(super) async fn wait_for_watches(&self, time_limit: Duration) -> Result<(), DcsError> {
         self.watch();
         let waiting = async {
             loop {
@@ -180,7 +180,7 @@ impl KubernetesStore {
                 told.await;
             }
         };
-        timeout(budget, waiting).await.map_err(|_| {
+        timeout(time_limit, waiting).await.map_err(|_| {
             let trouble = locked(&self.state).trouble.clone().unwrap_or_else(|| "no response yet".to_owned());
             DcsError::Unreachable(format!("{UNAVAILABLE}{}", trouble.trim_start_matches(UNAVAILABLE)))
         })

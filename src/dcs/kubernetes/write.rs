@@ -17,10 +17,14 @@ const TURNS: usize = 5;
 
 impl KubernetesStore {
     /// Reads the object with a quorum read.
-    pub(super) async fn read_object(&self, place: ObjectKind, budget: Duration) -> Result<Option<Object>, DcsError> {
+    pub(super) async fn read_object(
+        &self,
+        place: ObjectKind,
+        time_limit: Duration,
+    ) -> Result<Option<Object>, DcsError> {
         let path = format!("{}/{}", self.objects_path(), locked(&self.state).name(place));
         let request = || Request::get(path.clone());
-        let answer = self.caller.ask(Effect::Read, Retries::Budget, budget, &[], &request).await?;
+        let answer = self.caller.ask(Effect::Read, Retries::UntilTimeout, time_limit, &[], &request).await?;
         if answer.code == 404 {
             if place == ObjectKind::Leader {
                 locked(&self.observed).note(None, self.caller.clock().mono());
@@ -38,11 +42,11 @@ impl KubernetesStore {
         text: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
         // `optime/leader` needs no write: on Kubernetes, old and new versions read the same annotation.
         let Some(place) = ObjectKind::of(name) else { return Ok(Revision(0)) };
-        let left = countdown(self.caller.clock(), budget);
+        let left = countdown(self.caller.clock(), time_limit);
         let _turn = if place == ObjectKind::Leader { Some(self.turn(left()).await?) } else { None };
         let mut present = locked(&self.state).object(place).cloned();
         let leads = place == ObjectKind::Leader && self.holds(present.as_ref());
@@ -99,12 +103,17 @@ impl KubernetesStore {
         Err(DcsError::Unknown(format!("the object of {name} keeps changing")))
     }
 
-    pub(super) async fn remove(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
+    pub(super) async fn remove(
+        &self,
+        name: &str,
+        expect: Option<Revision>,
+        time_limit: Duration,
+    ) -> Result<(), DcsError> {
         let Some(place) = ObjectKind::of(name) else { return Ok(()) };
         let nothing = annotations(name, None);
         let over = expect.map_or(ANY, |version| version.0);
         let request = || self.write_request(place, nothing.clone(), Some(over), None);
-        let answer = self.caller.ask(Effect::Write, Retries::OneRound, budget, &[], &request).await?;
+        let answer = self.caller.ask(Effect::Write, Retries::OneRound, time_limit, &[], &request).await?;
         if self.take_answer(&answer)?.is_some() || expect.is_none() && answer.code == 404 {
             return Ok(());
         }
@@ -115,10 +124,10 @@ impl KubernetesStore {
     }
 
     /// Deletes all objects of the cluster, but not its pods.
-    pub(super) async fn remove_all(&self, budget: Duration) -> Result<(), DcsError> {
+    pub(super) async fn remove_all(&self, time_limit: Duration) -> Result<(), DcsError> {
         let path = format!("{}?{}", self.objects_path(), self.selector());
         let request = || Request { method: hyper::Method::DELETE, path: path.clone(), body: None };
-        self.caller.ask(Effect::Write, Retries::Budget, budget, &[], &request).await.map(drop)
+        self.caller.ask(Effect::Write, Retries::UntilTimeout, time_limit, &[], &request).await.map(drop)
     }
 
     /// Caches an object from a response.
@@ -137,7 +146,7 @@ impl KubernetesStore {
     }
 
     /// Kubernetes removes Endpoints that have no Service of the same name.
-    pub(super) async fn make_config_service(&self, budget: Duration) {
+    pub(super) async fn make_config_service(&self, time_limit: Duration) {
         if !*locked(&self.wants_service) {
             return;
         }
@@ -146,7 +155,7 @@ impl KubernetesStore {
         let body = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"clusterIP": "None"}});
         let path = format!("/api/v1/namespaces/{}/services", super::segment(&self.namespace));
         let request = || Request::post(path.clone(), body.clone());
-        match self.caller.ask(Effect::Write, Retries::OneRound, budget, &[], &request).await {
+        match self.caller.ask(Effect::Write, Retries::OneRound, time_limit, &[], &request).await {
             Ok(_) => {}
             // Assume that an administrator has created it.
             Err(DcsError::Refused(error)) => tracing::debug!("the service {name} was not created: {error}"),

@@ -15,7 +15,7 @@ pub enum Loss {
     Reply,
 }
 
-/// The faults of one request. A request that is delayed beyond its budget is still applied when it arrives.
+/// The faults of one request. A request that is delayed beyond its timeout is still applied when it arrives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fate {
     /// The delay of the request.

@@ -48,7 +48,12 @@ impl MemorySession {
     }
 
     /// Sends a request, subject to the injected faults.
-    async fn send<T: Send + 'static>(&self, effect: Effect, budget: Duration, work: Work<T>) -> Result<T, DcsError> {
+    async fn send<T: Send + 'static>(
+        &self,
+        effect: Effect,
+        time_limit: Duration,
+        work: Work<T>,
+    ) -> Result<T, DcsError> {
         let Fate { request, reply, loss } = self.shared.fate(&self.name);
         let lost = || match effect {
             Effect::Read => DcsError::Unreachable("the DCS does not respond".to_owned()),
@@ -57,7 +62,7 @@ impl MemorySession {
         match loss {
             Loss::Connection => return Err(DcsError::Unreachable("the DCS refused the connection".to_owned())),
             Loss::Request => {
-                sleep(budget).await;
+                sleep(time_limit).await;
                 return Err(lost());
             }
             Loss::None | Loss::Reply => {}
@@ -73,14 +78,14 @@ impl MemorySession {
             }
             result
         };
-        if request >= budget && !budget.is_zero() {
+        if request >= time_limit && !time_limit.is_zero() {
             // The request arrives after the client has timed out, and is still applied.
             tokio::spawn(async move { drop(carry_out.await) });
-            sleep(budget).await;
+            sleep(time_limit).await;
             return Err(lost());
         }
         let result = carry_out.await;
-        let left = budget.saturating_sub(request);
+        let left = time_limit.saturating_sub(request);
         if loss == Loss::Reply || reply > left {
             sleep(left).await;
             return Err(lost());
@@ -94,7 +99,7 @@ impl MemorySession {
     /// Like [`Self::send`], but first renews the lease, or grants a new one, when the request arrives.
     async fn send_with_lease<T: Send + 'static>(
         &self,
-        budget: Duration,
+        time_limit: Duration,
         work: impl FnOnce(&mut State, u64) -> Result<T, DcsError> + Send + 'static,
     ) -> Result<(T, Lease), DcsError> {
         let sent = self.shared.clock.mono();
@@ -108,7 +113,7 @@ impl MemorySession {
             }
             work(state, session.lease).map(|done| (done, Lease { until: sent + session.granted }))
         };
-        self.send(Effect::Write, budget, Box::new(with_lease)).await
+        self.send(Effect::Write, time_limit, Box::new(with_lease)).await
     }
 
     /// Whether a change since the last check satisfies `is_news`.
@@ -128,10 +133,10 @@ impl MemorySession {
 
 #[async_trait]
 impl KeyValueStore for MemorySession {
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         let (prefix, session) = (self.keys.prefix(), Arc::clone(&self.session));
         let work = move |state: &mut State, _: Mono| Ok((state.read(&prefix, locked(&session).lease), state.revision));
-        let (entries, revision) = self.send(Effect::Read, budget, Box::new(work)).await?;
+        let (entries, revision) = self.send(Effect::Read, time_limit, Box::new(work)).await?;
         let mut watch = locked(&self.watch);
         watch.next = Some(watch.next.unwrap_or(0).max(revision + 1));
         Ok(entries)
@@ -143,7 +148,7 @@ impl KeyValueStore for MemorySession {
         value: &str,
         expect: Expect,
         _: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
         let (key, name, value, by) = (self.keys.key(name), name.to_owned(), value.to_owned(), self.number);
         let work = move |state: &mut State, _: Mono| {
@@ -155,10 +160,10 @@ impl KeyValueStore for MemorySession {
             };
             if fits { Ok(state.put(&key, &value, 0, by)) } else { Err(changed_by_other(&name)) }
         };
-        self.send(Effect::Write, budget, Box::new(work)).await
+        self.send(Effect::Write, time_limit, Box::new(work)).await
     }
 
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError> {
         let (key, name, by) = (self.keys.key(name), name.to_owned(), self.number);
         let work = move |state: &mut State, _: Mono| {
             if expect.is_some() && state.get(&key).map(|record| Revision(record.revision)) != expect {
@@ -167,19 +172,19 @@ impl KeyValueStore for MemorySession {
             state.delete(&key, by);
             Ok(())
         };
-        self.send(Effect::Write, budget, Box::new(work)).await
+        self.send(Effect::Write, time_limit, Box::new(work)).await
     }
 
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError> {
         let (prefix, by) = (self.keys.prefix(), self.number);
         let work = move |state: &mut State, _: Mono| {
             state.delete_prefix(&prefix, by);
             Ok(())
         };
-        self.send(Effect::Write, budget, Box::new(work)).await
+        self.send(Effect::Write, time_limit, Box::new(work)).await
     }
 
-    async fn touch(&self, member: &str, value: &str, _: Option<u64>, budget: Duration) -> Result<u64, DcsError> {
+    async fn touch(&self, member: &str, value: &str, _: Option<u64>, time_limit: Duration) -> Result<u64, DcsError> {
         let (key, value, by) = (self.keys.member(member), value.to_owned(), self.number);
         let work = move |state: &mut State, lease: u64| {
             if state.get(&key).is_none_or(|record| record.lease != lease || record.value != value) {
@@ -187,24 +192,24 @@ impl KeyValueStore for MemorySession {
             }
             Ok(lease)
         };
-        self.send_with_lease(budget, work).await.map(|(lease, _)| lease)
+        self.send_with_lease(time_limit, work).await.map(|(lease, _)| lease)
     }
 
-    async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError> {
         let (session, by) = (Arc::clone(&self.session), self.number);
         let work = move |state: &mut State, _: Mono| {
             let lease = std::mem::take(&mut locked(&session).lease);
             state.revoke(lease, by);
             Ok(())
         };
-        self.send(Effect::Write, budget, Box::new(work)).await
+        self.send(Effect::Write, time_limit, Box::new(work)).await
     }
 
     fn set_ttl(&self, ttl: Duration) {
         locked(&self.session).ttl = ttl;
     }
 
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
         let (key, name, by) = (self.keys.key("leader"), member.to_owned(), self.number);
         let work = move |state: &mut State, lease: u64| {
             if state.get(&key).is_some() {
@@ -212,10 +217,10 @@ impl KeyValueStore for MemorySession {
             }
             Ok(state.put(&key, &name, lease, by))
         };
-        self.send_with_lease(budget, work).await.map(|(_, lease)| lease)
+        self.send_with_lease(time_limit, work).await.map(|(_, lease)| lease)
     }
 
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
         let (key, name, by) = (self.keys.key("leader"), member.to_owned(), self.number);
         let work = move |state: &mut State, lease: u64| {
             match state.get(&key) {
@@ -225,19 +230,19 @@ impl KeyValueStore for MemorySession {
             }
             Ok(())
         };
-        self.send_with_lease(budget, work).await.map(|((), lease)| lease)
+        self.send_with_lease(time_limit, work).await.map(|((), lease)| lease)
     }
 
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError> {
         let (key, session) = (self.keys.key("leader"), Arc::clone(&self.session));
         let work = move |state: &mut State, _: Mono| {
             let entries = state.read(&key, locked(&session).lease);
             Ok(entries.into_iter().find(|entry| entry.key == key))
         };
-        self.send(Effect::Read, budget, Box::new(work)).await
+        self.send(Effect::Read, time_limit, Box::new(work)).await
     }
 
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError> {
         let (key, name, by) = (self.keys.key("leader"), member.to_owned(), self.number);
         let work = move |state: &mut State, _: Mono| {
             let fits = |record: &super::state::Record| record.value == name && Revision(record.revision) == version;
@@ -247,7 +252,7 @@ impl KeyValueStore for MemorySession {
             state.delete(&key, by);
             Ok(Release::Done)
         };
-        self.send(Effect::Write, budget, Box::new(work)).await
+        self.send(Effect::Write, time_limit, Box::new(work)).await
     }
 
     async fn changed(&self, is_news: IsNews<'_>) {

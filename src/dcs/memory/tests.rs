@@ -6,7 +6,7 @@ use crate::dcs::{Dcs, DcsError};
 use crate::types::Wall;
 
 const TTL: Duration = Duration::from_secs(30);
-const BUDGET: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 fn store() -> (MemoryStore, Keys) {
     (MemoryStore::new(Clock::tokio(Wall::UNIX_EPOCH)), Keys::new("service", "demo"))
@@ -21,24 +21,24 @@ async fn a_refused_connection_is_surely_not_done_and_a_lost_answer_is_perhaps_do
     let (store, keys) = store();
     let (a, b) = (store.session(&keys, "a", TTL), store.session(&keys, "b", TTL));
     store.set_faults(always(Fate { loss: Loss::Connection, ..Fate::default() }));
-    assert!(matches!(a.acquire_leader(BUDGET).await, Err(DcsError::Unreachable(_))));
+    assert!(matches!(a.acquire_leader(TIME_LIMIT).await, Err(DcsError::Unreachable(_))));
     store.set_faults(always(Fate { loss: Loss::Request, ..Fate::default() }));
-    assert!(matches!(a.acquire_leader(BUDGET).await, Err(DcsError::Unknown(_))));
-    assert!(matches!(a.load(BUDGET).await, Err(DcsError::Unreachable(_))));
-    assert!(b.load(BUDGET).await.unwrap().is_unlocked());
+    assert!(matches!(a.acquire_leader(TIME_LIMIT).await, Err(DcsError::Unknown(_))));
+    assert!(matches!(a.load(TIME_LIMIT).await, Err(DcsError::Unreachable(_))));
+    assert!(b.load(TIME_LIMIT).await.unwrap().is_unlocked());
     store.set_faults(always(Fate { loss: Loss::Reply, ..Fate::default() }));
-    assert!(matches!(a.acquire_leader(BUDGET).await, Err(DcsError::Unknown(_))));
-    assert!(b.load(BUDGET).await.unwrap().leader_name().is_some_and(|n| *n == "a"));
+    assert!(matches!(a.acquire_leader(TIME_LIMIT).await, Err(DcsError::Unknown(_))));
+    assert!(b.load(TIME_LIMIT).await.unwrap().leader_name().is_some_and(|n| *n == "a"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_late_request_is_applied_after_the_client_timed_out() {
     let (store, keys) = store();
     let a = store.session(&keys, "a", TTL);
-    store.set_faults(always(Fate { request: BUDGET * 2, ..Fate::default() }));
-    assert!(matches!(a.acquire_leader(BUDGET).await, Err(DcsError::Unknown(_))));
+    store.set_faults(always(Fate { request: TIME_LIMIT * 2, ..Fate::default() }));
+    assert!(matches!(a.acquire_leader(TIME_LIMIT).await, Err(DcsError::Unknown(_))));
     assert!(store.entries().is_empty());
-    tokio::time::sleep(BUDGET * 2).await;
+    tokio::time::sleep(TIME_LIMIT * 2).await;
     assert_eq!(store.entries().get("/service/demo/leader").map(String::as_str), Some("a"));
 }
 
@@ -49,7 +49,7 @@ async fn the_lease_counts_from_before_the_request() {
     let clock = store.shared.clock.clone();
     let before = clock.mono();
     store.set_faults(always(Fate { request: Duration::from_secs(2), reply: Duration::from_secs(3), loss: Loss::None }));
-    assert_eq!(a.acquire_leader(BUDGET).await.unwrap().until, before + TTL);
+    assert_eq!(a.acquire_leader(TIME_LIMIT).await.unwrap().until, before + TTL);
     assert_eq!(clock.mono(), before + Duration::from_secs(5));
     // The DCS counts from the arrival of the request, so its lease never expires before ours.
     store.set_faults(None);
@@ -63,9 +63,9 @@ async fn the_lease_counts_from_before_the_request() {
 async fn a_cut_watch_is_silent_and_counts_as_changed_when_restored() {
     let (store, keys) = store();
     let (a, b) = (store.session(&keys, "a", TTL), store.session(&keys, "b", TTL));
-    a.load(BUDGET).await.unwrap();
+    a.load(TIME_LIMIT).await.unwrap();
     store.cut("a", true);
-    b.acquire_leader(BUDGET).await.unwrap();
+    b.acquire_leader(TIME_LIMIT).await.unwrap();
     let hour = Duration::from_secs(3600);
     assert!(tokio::time::timeout(hour, a.changed()).await.is_err());
     store.cut("a", false);
@@ -77,10 +77,10 @@ async fn an_hour_of_expiry_and_watching_takes_no_time() {
     let (store, keys) = store();
     let (a, b) = (store.session(&keys, "a", TTL), store.session(&keys, "b", TTL));
     for _ in 0..120 {
-        b.touch_member(&MemberData::default(), BUDGET).await.unwrap();
-        a.load(BUDGET).await.unwrap();
+        b.touch_member(&MemberData::default(), TIME_LIMIT).await.unwrap();
+        a.load(TIME_LIMIT).await.unwrap();
         // b's key is not renewed. Its expiry wakes a.
         assert!(tokio::time::timeout(TTL * 2, a.changed()).await.is_ok());
-        assert!(a.load(BUDGET).await.unwrap().members.is_empty());
+        assert!(a.load(TIME_LIMIT).await.unwrap().members.is_empty());
     }
 }

@@ -108,7 +108,7 @@ impl Client {
         if *place == Target::Own || !self.is_in_doubt() {
             return self.one_try(place, question).await;
         }
-        let (left, request) = (countdown(&self.clock, question.budget()), question.request.clone());
+        let (left, request) = (countdown(&self.clock, question.time_limit()), question.request.clone());
         let election = async {
             sleep(STATUS_TIMEOUT).await;
             while !self.notice_election().await {
@@ -136,16 +136,16 @@ impl Client {
         places
     }
 
-    /// Retries until there is a response or the budget is spent. A retry has the same command ID, so a write is applied
+    /// Retries until there is a response or the timeout is spent. A retry has the same command ID, so a write is applied
     /// once.
     ///
     /// # Errors
     /// Never `Conflict`. `Unknown` only for requests that change something.
-    pub async fn ask(&self, request: Request, retries: Retries, budget: Duration) -> Result<Answer, DcsError> {
+    pub async fn ask(&self, request: Request, retries: Retries, time_limit: Duration) -> Result<Answer, DcsError> {
         let started = self.clock.mono();
         self.notice_election().await;
         let places = self.places();
-        let mut attempts = Attempts::new(started, budget, places.len(), retries);
+        let mut attempts = Attempts::new(started, time_limit, places.len(), retries);
         let mut turns = places.iter().cycle();
         let changes = !matches!(request, Request::Read { .. } | Request::Status);
         let (mut lost, mut first, mut last) = (false, true, "no time left".to_owned());
@@ -207,7 +207,7 @@ impl Client {
     async fn one_try(&self, place: &Target, question: Question) -> Result<Answer, Failure> {
         let answer = match (place, &self.own) {
             (Target::Own, Some(own)) => {
-                let answer = timeout(question.budget(), own.serve(question)).await;
+                let answer = timeout(question.time_limit(), own.serve(question)).await;
                 answer.map_err(|_| Failure::Unknown("the local node timed out".to_owned()))?
             }
             (Target::Own, None) => return Err(Failure::NotDone("there is no local node".to_owned())),

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// A snapshot is a few KB and is sent in one message.
-const SNAPSHOT_BUDGET: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Core {
     pub options: NodeOptions,
@@ -180,9 +180,9 @@ impl Core {
     }
 
     /// Requests a node's status. Returns `None` on failure or timeout.
-    pub async fn status_of(&self, address: &str, budget: Duration) -> Option<NodeStatus> {
-        let question = Question::new(budget, Request::Status);
-        match timeout(budget, self.transport.ask(address, &question)).await {
+    pub async fn status_of(&self, address: &str, time_limit: Duration) -> Option<NodeStatus> {
+        let question = Question::new(time_limit, Request::Status);
+        match timeout(time_limit, self.transport.ask(address, &question)).await {
             Ok(Ok(Answer::Status(status))) => Some(status),
             _ => None,
         }
@@ -202,7 +202,7 @@ fn config(options: &NodeOptions) -> Result<Config, String> {
         heartbeat_interval: lease.saturating_sub(2),
         election_timeout_min: lease.saturating_sub(1),
         election_timeout_max: lease,
-        install_snapshot_timeout: millis(SNAPSHOT_BUDGET),
+        install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every),
         max_in_snapshot_log_to_keep: options.snapshot_every / 2,
         replication_lag_threshold: options.snapshot_every * 2,

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 /// The interval between polls of the partners, and their timeout.
 const ROUND: Duration = Duration::from_secs(1);
 /// Joining includes the transfer of the whole state.
-const JOIN_BUDGET: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The response to clients while a node waits for [`super::NodeOptions::vote_after`]. They use its partners.
 pub(super) const NOT_JOINED: &str = "the node has not joined the store yet";
@@ -107,7 +107,7 @@ async fn step(core: &Core) -> Option<String> {
 }
 
 fn joining(core: &Core) -> Question {
-    Question::new(JOIN_BUDGET, Request::Join { node: core.node, address: core.options.address.clone() })
+    Question::new(JOIN_TIMEOUT, Request::Join { node: core.node, address: core.options.address.clone() })
 }
 
 /// Requests to join, through any node that responds.

@@ -135,9 +135,9 @@ async fn converse(mut frames: Frames, service: &dyn Service, security: &Security
         if security.is_removed() {
             return REMOVED.to_owned();
         }
-        let budget = question.budget();
+        let time_limit = question.time_limit();
         let answer = tokio::select! {
-            answer = timeout(budget, service.serve(question)) => answer,
+            answer = timeout(time_limit, service.serve(question)) => answer,
             // A client sends one request at a time, so any event now means that it has stopped waiting.
             _ = frames.next() => return "the client stopped waiting for the response".to_owned(),
         };

@@ -125,11 +125,11 @@ impl Nodes {
     /// Removes a node from the membership. It no longer gets the log or counts toward the majority.
     ///
     /// # Errors
-    /// `Refused` if [`Nodes::check_removal`] fails. `budget` counts from the end of that check.
-    pub async fn remove(&self, address: &str, budget: Duration) -> Result<(), DcsError> {
+    /// `Refused` if [`Nodes::check_removal`] fails. `time_limit` counts from the end of that check.
+    pub async fn remove(&self, address: &str, time_limit: Duration) -> Result<(), DcsError> {
         self.check_removal(address, STATUS_TIMEOUT).await.map_err(DcsError::Refused)?;
         let request = Request::Remove { address: address.to_owned() };
-        match self.client.ask(request, Retries::Budget, budget).await? {
+        match self.client.ask(request, Retries::UntilTimeout, time_limit).await? {
             Answer::Done => Ok(()),
             _ => Err(DcsError::Unknown("unexpected response from Raft".to_owned())),
         }

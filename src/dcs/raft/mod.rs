@@ -53,7 +53,7 @@ use store::RaftStore;
 /// A node in this process that serves requests.
 #[async_trait]
 pub trait Service: Send + Sync {
-    /// Responds within the request's budget. May be called from any runtime.
+    /// Responds within the request's timeout. May be called from any runtime.
     async fn serve(&self, question: Question) -> Answer;
 }
 
@@ -71,7 +71,7 @@ pub enum TransportError {
 /// Sends requests to remote nodes.
 #[async_trait]
 pub trait Transport: Send + Sync {
-    /// Sends a request to `address` (`host:port`), and waits for the response within the request's budget.
+    /// Sends a request to `address` (`host:port`), and waits for the response within the request's timeout.
     async fn ask(&self, address: &str, question: &Question) -> Result<Answer, TransportError>;
 }
 

@@ -145,9 +145,9 @@ impl Line {
         &self,
         call: &str,
         content: &(impl Serialize + Sync),
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<T, Unreachable> {
-        let answer = self.call(call, content, budget).await;
+        let answer = self.call(call, content, time_limit).await;
         self.network.note(&self.address, answer.as_ref().map(|_| ()));
         // openraft handles all failures alike: it retries after a pause.
         answer.map_err(|fault| Unreachable::new(&fault))
@@ -157,11 +157,11 @@ impl Line {
         &self,
         call: &str,
         content: &(impl Serialize + Sync),
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<T, Fault> {
         let unfit = |error: serde_json::Error| Fault::Answer(error.to_string());
         let content = serde_json::value::to_raw_value(content).map_err(unfit)?;
-        let question = Question::new(budget, Request::Raft { target: self.target, call: call.to_owned(), content });
+        let question = Question::new(time_limit, Request::Raft { target: self.target, call: call.to_owned(), content });
         let address = self.network.locate(self.target, &self.address);
         match self.network.transport.ask(&address, &question).await? {
             Answer::Raft(content) => serde_json::from_str(content.get()).map_err(unfit),

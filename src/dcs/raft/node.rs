@@ -187,12 +187,12 @@ impl Service for Host {
 #[async_trait]
 impl Service for Node {
     async fn serve(&self, question: Question) -> Answer {
-        let budget = question.budget();
+        let time_limit = question.time_limit();
         let host = Arc::clone(&self.host);
         // Dropping this future aborts the task.
         let mut task = JoinSet::new();
         task.spawn_on(async move { host.serve(question).await }, &self.runtime);
-        match timeout(budget, task.join_next()).await {
+        match timeout(time_limit, task.join_next()).await {
             Ok(Some(Ok(answer))) => answer,
             Ok(_) => Answer::Failed(Failure::Unknown("the Raft node has stopped".to_owned())),
             Err(_) => Answer::Failed(Failure::Unknown("the Raft node timed out".to_owned())),

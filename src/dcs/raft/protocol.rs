@@ -139,12 +139,12 @@ pub struct Question {
 
 impl Question {
     #[must_use]
-    pub fn new(budget: Duration, request: Request) -> Self {
-        Self { budget_ms: u64::try_from(budget.as_millis()).unwrap_or(u64::MAX), forwarded: false, request }
+    pub fn new(time_limit: Duration, request: Request) -> Self {
+        Self { budget_ms: u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX), forwarded: false, request }
     }
 
     #[must_use]
-    pub const fn budget(&self) -> Duration {
+    pub const fn time_limit(&self) -> Duration {
         Duration::from_millis(self.budget_ms)
     }
 }
@@ -158,7 +158,7 @@ pub enum Request {
     /// The response is [`Answer::Applied`].
     Write(Command),
     /// Waits until this node applies changes after a revision to keys with this prefix. The response is
-    /// [`Answer::Changes`], sent shortly before the budget ends at the latest.
+    /// [`Answer::Changes`], sent shortly before the timeout ends at the latest.
     Watch {
         prefix: String,
         /// The last revision that the client knows.

@@ -12,7 +12,7 @@ use serde::Serialize;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The response must arrive before the client times out. This fraction of the budget, at most [`WAY`], is reserved for
+/// The response must arrive before the client times out. This fraction of the timeout, at most [`WAY`], is reserved for
 /// transit.
 const WAY_PART: u32 = 10;
 const WAY: Duration = Duration::from_millis(200);
@@ -21,8 +21,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 impl Core {
     pub async fn answer(&self, question: Question) -> Answer {
-        let budget = question.budget();
-        let deadline = self.clock.mono() + budget.saturating_sub(WAY.min(budget / WAY_PART));
+        let time_limit = question.time_limit();
+        let deadline = self.clock.mono() + time_limit.saturating_sub(WAY.min(time_limit / WAY_PART));
         if let Request::Join { node, address } = &question.request {
             self.note_address(*node, address);
         }

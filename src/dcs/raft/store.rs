@@ -86,16 +86,16 @@ impl RaftStore {
 
     /// After `patroni recover`, the lost hosts still accept each other. One rejection shows that the cluster has gone on
     /// without this host.
-    async fn ask(&self, request: Request, retries: Retries, budget: Duration) -> Result<Answer, DcsError> {
+    async fn ask(&self, request: Request, retries: Retries, time_limit: Duration) -> Result<Answer, DcsError> {
         if self.security.is_removed() {
             return Err(DcsError::Refused(REMOVED.to_owned()));
         }
-        self.client.ask(request, retries, budget).await
+        self.client.ask(request, retries, time_limit).await
     }
 
     /// Reads the store's revision and the keys with this prefix.
-    async fn read(&self, prefix: String, budget: Duration) -> Result<(u64, Vec<Item>), DcsError> {
-        match self.ask(Request::Read { prefix }, Retries::Budget, budget).await? {
+    async fn read(&self, prefix: String, time_limit: Duration) -> Result<(u64, Vec<Item>), DcsError> {
+        match self.ask(Request::Read { prefix }, Retries::UntilTimeout, time_limit).await? {
             Answer::Items { revision, items } => Ok((revision, items)),
             _ => Err(DcsError::Unreachable("unexpected response from Raft".to_owned())),
         }
@@ -107,14 +107,14 @@ impl RaftStore {
         action: Action,
         renewal: Renewal,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(Applied, Lease), DcsError> {
         let ttl_ms = self.ttl.load(Ordering::Acquire);
         let session = (renewal == Renewal::Yes).then_some(SessionLife { id: self.session(), ttl_ms });
         let command = Command { id: fastrand::u64(1..), writer: self.writer, session, action };
         // Take the time before the first attempt: a retry may only return that attempt's result.
         let sent = self.clock.mono();
-        let Answer::Applied(applied) = self.ask(Request::Write(command), retries, budget).await? else {
+        let Answer::Applied(applied) = self.ask(Request::Write(command), retries, time_limit).await? else {
             return Err(DcsError::Unknown("unexpected response from Raft".to_owned()));
         };
         if renewal == Renewal::Yes {
@@ -124,18 +124,18 @@ impl RaftStore {
         Ok((applied, Lease { until: sent + Duration::from_millis(ttl_ms) }))
     }
 
-    async fn find(&self, name: &str, budget: Duration) -> Result<Option<Item>, DcsError> {
+    async fn find(&self, name: &str, time_limit: Duration) -> Result<Option<Item>, DcsError> {
         let key = self.keys.key(name);
-        let (_, items) = self.read(key.clone(), budget).await?;
+        let (_, items) = self.read(key.clone(), time_limit).await?;
         Ok(items.into_iter().find(|item| item.key == key))
     }
 
     /// Refuses an oversized value before it is sent to a node.
-    async fn check_size(&self, name: &str, size: usize, budget: Duration) -> Result<(), DcsError> {
+    async fn check_size(&self, name: &str, size: usize, time_limit: Duration) -> Result<(), DcsError> {
         if size <= MAX_VALUE_BYTES {
             return Ok(());
         }
-        let stored = self.find(name, budget).await?.map_or(0, |item| item.value.len());
+        let stored = self.find(name, time_limit).await?.map_or(0, |item| item.value.len());
         if stored > MAX_VALUE_BYTES && size <= stored + MAX_GROWTH_BYTES {
             return Ok(());
         }
@@ -160,8 +160,8 @@ impl RaftStore {
 
 #[async_trait]
 impl KeyValueStore for RaftStore {
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
-        let (revision, items) = self.read(self.keys.prefix(), budget).await?;
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
+        let (revision, items) = self.read(self.keys.prefix(), time_limit).await?;
         self.watcher.read(revision);
         Ok(items.into_iter().map(|item| self.entry(item)).collect())
     }
@@ -172,10 +172,10 @@ impl KeyValueStore for RaftStore {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        let left = countdown(&self.clock, budget);
-        self.check_size(name, value.len(), budget).await?;
+        let left = countdown(&self.clock, time_limit);
+        self.check_size(name, value.len(), time_limit).await?;
         let expect = match expect {
             Expect::Anything => protocol::Expect::Anything,
             Expect::Absent => protocol::Expect::Absent,
@@ -186,20 +186,20 @@ impl KeyValueStore for RaftStore {
         applied.map(Revision).map_err(|_| changed_by_other(name))
     }
 
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
-        let left = countdown(&self.clock, budget);
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError> {
+        let left = countdown(&self.clock, time_limit);
         // The nodes would report success for a missing key.
         if expect.is_some() && self.find(name, left()).await?.is_none() {
             return Err(changed_by_other(name));
         }
         let action = Action::Delete { key: self.keys.key(name), value: None, version: expect.map(|version| version.0) };
-        let (applied, _) = self.change(action, Renewal::No, Retries::Budget, left()).await?;
+        let (applied, _) = self.change(action, Renewal::No, Retries::UntilTimeout, left()).await?;
         applied.map(|_| ()).map_err(|_| changed_by_other(name))
     }
 
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError> {
         let action = Action::DeletePrefix { prefix: self.keys.prefix() };
-        let (applied, _) = self.change(action, Renewal::No, Retries::Budget, budget).await?;
+        let (applied, _) = self.change(action, Renewal::No, Retries::UntilTimeout, time_limit).await?;
         applied.map(|_| ()).map_err(|_| changed_by_other("the cluster"))
     }
 
@@ -208,7 +208,7 @@ impl KeyValueStore for RaftStore {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError> {
         let session = self.session();
         if self.is_fresh() && written_in == Some(session) {
@@ -216,13 +216,13 @@ impl KeyValueStore for RaftStore {
         }
         let (key, value, expect) = (self.keys.member(member), value.to_owned(), protocol::Expect::Anything);
         let action = Action::Put { key, value, expect, bound: true };
-        let (applied, _) = self.change(action, Renewal::Yes, Retries::OneRound, budget).await?;
+        let (applied, _) = self.change(action, Renewal::Yes, Retries::OneRound, time_limit).await?;
         applied.map(|_| session).map_err(|_| changed_by_other("the member key"))
     }
 
-    async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
+    async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError> {
         let action = Action::EndSession { id: self.session() };
-        self.change(action, Renewal::No, Retries::OneRound, budget).await.map(|_| ())
+        self.change(action, Renewal::No, Retries::OneRound, time_limit).await.map(|_| ())
     }
 
     fn set_ttl(&self, ttl: Duration) {
@@ -232,31 +232,31 @@ impl KeyValueStore for RaftStore {
         }
     }
 
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
         let (key, value, expect) = (self.keys.key("leader"), member.to_owned(), protocol::Expect::Absent);
         let action = Action::Put { key, value, expect, bound: true };
-        let (applied, lease) = self.change(action, Renewal::Yes, Retries::Budget, budget).await?;
+        let (applied, lease) = self.change(action, Renewal::Yes, Retries::UntilTimeout, time_limit).await?;
         applied.map(|_| lease).map_err(|_| not_acquired())
     }
 
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
         let action = Action::Hold { key: self.keys.key("leader"), value: member.to_owned() };
-        let (applied, lease) = self.change(action, Renewal::Yes, Retries::Budget, budget).await?;
+        let (applied, lease) = self.change(action, Renewal::Yes, Retries::UntilTimeout, time_limit).await?;
         applied.map(|_| lease).map_err(|refusal| match refusal {
             Refusal::Held(other) => held_by(&other),
             Refusal::Changed => changed_by_other("leader"),
         })
     }
 
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
-        Ok(self.find("leader", budget).await?.map(|item| self.entry(item)))
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError> {
+        Ok(self.find("leader", time_limit).await?.map(|item| self.entry(item)))
     }
 
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError> {
         let (key, value) = (self.keys.key("leader"), Some(member.to_owned()));
         let action = Action::Delete { key, value, version: Some(version.0) };
         let mut unclear = Unclear { session: &self.session, is_settled: false };
-        let released = self.change(action, Renewal::No, Retries::OneRound, budget).await;
+        let released = self.change(action, Renewal::No, Retries::OneRound, time_limit).await;
         unclear.is_settled = !matches!(released, Err(DcsError::Unknown(_)));
         drop(unclear);
         Ok(if released?.0.is_ok() { Release::Done } else { Release::NotFound })

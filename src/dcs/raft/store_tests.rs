@@ -42,7 +42,7 @@ impl Service for Slow {
     }
 }
 
-const BUDGET: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 fn member(ttl: u64) -> (Arc<Slow>, KeyValueDcs) {
     let (slow, clock) = (Arc::new(Slow::default()), Clock::system());
@@ -70,20 +70,20 @@ fn member(ttl: u64) -> (Arc<Slow>, KeyValueDcs) {
 #[tokio::test]
 async fn a_release_that_arrives_late_does_not_take_a_reacquired_lock() {
     let (slow, store) = member(30);
-    store.acquire_leader(BUDGET).await.unwrap();
+    store.acquire_leader(TIME_LIMIT).await.unwrap();
     slow.holds_back.store(true, Ordering::Relaxed);
-    assert!(matches!(store.release_leader(BUDGET).await, Err(DcsError::Unknown(_))));
-    store.renew_leader(BUDGET).await.unwrap();
+    assert!(matches!(store.release_leader(TIME_LIMIT).await, Err(DcsError::Unknown(_))));
+    store.renew_leader(TIME_LIMIT).await.unwrap();
     let late = locked(&slow.held_back).pop().unwrap();
     assert_eq!(slow.carry_out(&late), Err(Refusal::Changed));
-    assert!(store.load(BUDGET).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
+    assert!(store.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }
 
 #[tokio::test]
 async fn an_oversized_value_is_refused_unless_it_edits_a_stored_one() {
     let (slow, store) = member(30);
     let config = |size: usize| serde_json::json!({"x": "x".repeat(size)});
-    let write = async |size| store.write_config(config(size).as_object().unwrap(), None, BUDGET).await;
+    let write = async |size| store.write_config(config(size).as_object().unwrap(), None, TIME_LIMIT).await;
     write(MAX_VALUE_BYTES - 100).await.unwrap();
     assert!(matches!(write(MAX_VALUE_BYTES).await, Err(DcsError::Refused(text)) if text.ends_with(TOO_LARGE)));
     assert_eq!(slow.index.load(Ordering::Relaxed), 1, "it was not proposed");
@@ -91,7 +91,7 @@ async fn an_oversized_value_is_refused_unless_it_edits_a_stored_one() {
     let (key, value) = (Keys::new("service", "late").key("config"), config(2 << 20).to_string());
     let action = Action::Put { key, value, expect: protocol::Expect::Anything, bound: false };
     slow.carry_out(&Command { id: 1, writer: 0, session: None, action }).unwrap();
-    assert!(store.load(BUDGET).await.unwrap().config.is_some());
+    assert!(store.load(TIME_LIMIT).await.unwrap().config.is_some());
     write((2 << 20) + 100).await.unwrap();
     assert!(write(3 << 20).await.is_err());
 }

@@ -44,7 +44,7 @@ pub(super) async fn watch_leader(core: &Core) -> Infallible {
 /// Returns when a request to the node fails early and a status request then fails too.
 async fn end_of(core: &Core, address: &str) {
     loop {
-        // No key has this prefix, so the request blocks for its whole budget.
+        // No key has this prefix, so the request blocks for its whole timeout.
         let question = Question::new(WATCH, Request::Watch { prefix: "\0".to_owned(), after: u64::MAX });
         let begun = core.clock.mono();
         let answer = timeout(WATCH, core.transport.ask(address, &question)).await;

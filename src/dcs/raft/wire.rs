@@ -112,11 +112,11 @@ impl Wire {
     }
 
     /// Connects in a task of its own. If the receiver is dropped, the next request gets the connection.
-    fn open(&self, address: &str, budget: Duration) -> oneshot::Receiver<Result<Connection, String>> {
+    fn open(&self, address: &str, time_limit: Duration) -> oneshot::Receiver<Result<Connection, String>> {
         let (wire, address, (done, result)) = (self.clone(), address.to_owned(), oneshot::channel());
         let generation = self.security.generation();
         tokio::spawn(async move {
-            let Ok(connected) = timeout(budget.max(CONNECT_TIMEOUT), wire.connect(&address)).await else { return };
+            let Ok(connected) = timeout(time_limit.max(CONNECT_TIMEOUT), wire.connect(&address)).await else { return };
             let connected = connected.map(|frames| Connection { frames, generation, expires: None });
             if let Err(Ok(connection)) = done.send(connected) {
                 wire.keep(&address, connection);
@@ -150,7 +150,7 @@ impl Wire {
 #[async_trait]
 impl Transport for Wire {
     async fn ask(&self, address: &str, question: &Question) -> Result<Answer, TransportError> {
-        let until = self.clock.mono() + question.budget();
+        let until = self.clock.mono() + question.time_limit();
         let left = || until.since(self.clock.mono());
         let not_sent = |reason: String| TransportError::NotSent(format!("{address}: {reason}"));
         let lost = |reason: String| TransportError::Lost(format!("{address}: {reason}"));
@@ -159,7 +159,7 @@ impl Transport for Wire {
         }
         let mut connection = match self.take(address) {
             Some(connection) => connection,
-            // The connect timeout is shorter than the budget, so that a node that is down is known not to have received
+            // The connect timeout is shorter than the timeout, so that a node that is down is known not to have received
             // the request.
             None => match timeout(left().mul_f32(0.9), self.open(address, left())).await {
                 Ok(Ok(connected)) => connected.map_err(not_sent)?,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-const BUDGET: Duration = Duration::from_secs(20);
+const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 /// Responds only to status requests, and counts the requests in progress.
 #[derive(Default)]
@@ -90,7 +90,7 @@ fn wire(raft: &RaftSettings) -> Wire {
 }
 
 async fn ask(wire: &Wire, address: &str) -> Result<Answer, TransportError> {
-    wire.ask(address, &Question::new(BUDGET, Request::Status)).await
+    wire.ask(address, &Question::new(TIME_LIMIT, Request::Status)).await
 }
 
 async fn is_answered(wire: &Wire, address: &str) -> bool {
@@ -103,14 +103,14 @@ async fn until(what: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(BUDGET, waiting).await.expect("timed out");
+    tokio::time::timeout(TIME_LIMIT, waiting).await.expect("timed out");
 }
 
 #[tokio::test]
 async fn a_waiting_watch_blocks_no_request_and_ends_with_its_client() {
     let (address, busy, _door) = open(&raft(None, None)).await;
     let wire = Arc::new(wire(&raft(None, None)));
-    let watch = Question::new(BUDGET, Request::Watch { prefix: String::new(), after: 0 });
+    let watch = Question::new(TIME_LIMIT, Request::Watch { prefix: String::new(), after: 0 });
     let (asker, at) = (Arc::clone(&wire), address.clone());
     let watching = tokio::spawn(async move { asker.ask(&at, &watch).await });
     until(|| busy.load(Ordering::SeqCst) == 1).await;
@@ -171,7 +171,7 @@ async fn a_handshake_that_outlasts_its_request_serves_a_later_one() {
     });
     let (wire, heartbeat) = (wire(&settings), Question::new(Duration::from_millis(333), Request::Status));
     let answered = async { while wire.ask(&address, &heartbeat).await.is_err() {} };
-    tokio::time::timeout(BUDGET, answered).await.expect("no heartbeat arrives");
+    tokio::time::timeout(TIME_LIMIT, answered).await.expect("no heartbeat arrives");
 }
 
 #[tokio::test]
@@ -197,7 +197,7 @@ async fn a_late_response_is_discarded_and_its_connection_serves_a_later_request(
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    assert_eq!(tokio::time::timeout(BUDGET, next).await, Ok(2));
+    assert_eq!(tokio::time::timeout(TIME_LIMIT, next).await, Ok(2));
 }
 
 #[tokio::test]
@@ -209,7 +209,7 @@ async fn invalid_input_does_not_affect_other_clients() {
         stranger.shutdown().await.unwrap();
         let mut answer = Vec::new();
         // Closed, with or without a reset.
-        let end = tokio::time::timeout(BUDGET, stranger.read_to_end(&mut answer)).await.unwrap();
+        let end = tokio::time::timeout(TIME_LIMIT, stranger.read_to_end(&mut answer)).await.unwrap();
         assert!(end.is_err() || answer.is_empty(), "{answer:?}");
     }
     assert!(is_answered(&wire(&raft(None, None)), &address).await);
@@ -302,7 +302,7 @@ async fn a_connection_from_before_a_reload_serves_until_its_replacement_is_open(
         accept_as(8, &listener, &settings).await;
         while !matches!(ask(&wire, &address).await, Ok(Answer::Status(status)) if status.node == 8) {}
     };
-    tokio::time::timeout(BUDGET, replaced).await.expect("the new connection is not used");
+    tokio::time::timeout(TIME_LIMIT, replaced).await.expect("the new connection is not used");
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ impl Exhibitor {
     }
 
     /// Returns the servers if a poll is due and the list has changed.
-    pub async fn servers(&self, budget: Duration) -> Option<Vec<String>> {
+    pub async fn servers(&self, time_limit: Duration) -> Option<Vec<String>> {
         let now = self.clock.mono();
         let hosts = {
             let mut state = locked(&self.state);
@@ -67,7 +67,7 @@ impl Exhibitor {
             hosts.extend(self.settings.hosts.iter().filter(|host| !state.hosts.contains(host)).cloned());
             hosts
         };
-        let list = self.ask(&hosts, budget).await?;
+        let list = self.ask(&hosts, time_limit).await?;
         let mut named: Vec<String> =
             list.servers.iter().map(|host| format!("{}:{}", bracketed(host), list.port)).collect();
         named.sort();
@@ -83,10 +83,10 @@ impl Exhibitor {
         Some(named)
     }
 
-    async fn ask(&self, hosts: &[String], budget: Duration) -> Option<List> {
+    async fn ask(&self, hosts: &[String], time_limit: Duration) -> Option<List> {
         let started = self.clock.mono();
         for host in hosts {
-            let timeout = budget.saturating_sub(self.clock.mono().since(started)).min(TIMEOUT);
+            let timeout = time_limit.saturating_sub(self.clock.mono().since(started)).min(TIMEOUT);
             if timeout.is_zero() {
                 break;
             }

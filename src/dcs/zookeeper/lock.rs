@@ -24,19 +24,19 @@ impl ZooKeeperStore {
         [Request::create(&leader, member, &self.permissions, true), Request::set(&self.root(), "", None)]
     }
 
-    pub(super) async fn take_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let (left, leader) = (countdown(&self.clock, budget), self.keys.key("leader"));
+    pub(super) async fn take_lock(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let (left, leader) = (countdown(&self.clock, time_limit), self.keys.key("leader"));
         let _writing = self.watcher.writing("leader");
         // A member that is not the leader last used this session a cycle ago, which would shorten the lease by that
         // much. The ZooKeeper leader learns immediately of a new connection that resumes the session.
-        let held = self.lease.ask(Effect::Read, Retries::Budget, left(), &[]).await?.held;
+        let held = self.lease.ask(Effect::Read, Retries::UntilTimeout, left(), &[]).await?.held;
         held.check_timeout()?;
         if self.clock.mono().since(held.connection.known_alive_at()) > held.identity.timeout / PINGS {
             drop(tokio::time::timeout(left(), self.lease.reconnect()).await);
         }
         for _ in 0..TURNS {
             let requests = [Request::all(&self.lock(member)), Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Write, Retries::Budget, left(), &requests).await?;
+            let answer = self.lease.ask(Effect::Write, Retries::UntilTimeout, left(), &requests).await?;
             match answer.first()?.transaction_refusal() {
                 None => return Ok(self.holds(&answer)),
                 Some(Refusal::NoNode) => self.make_parents(&leader, left()).await?,
@@ -67,11 +67,11 @@ impl ZooKeeperStore {
 
     /// Uses a transaction, because any server can serve a read. A transaction proves that the server is, or follows, a
     /// leader with a majority.
-    pub(super) async fn renew_lock(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        let (left, leader) = (countdown(&self.clock, budget), self.keys.key("leader"));
+    pub(super) async fn renew_lock(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        let (left, leader) = (countdown(&self.clock, time_limit), self.keys.key("leader"));
         for _ in 0..TURNS {
             let requests = [Request::all(&[Request::check(&leader, None)]), Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Read, Retries::Budget, left(), &requests).await?;
+            let answer = self.lease.ask(Effect::Read, Retries::UntilTimeout, left(), &requests).await?;
             answer.held.check_timeout()?;
             let is_there = answer.first()?.transaction_refusal().is_none();
             let stat = match answer.replies.last().map(Reply::data) {
@@ -93,7 +93,7 @@ impl ZooKeeperStore {
             let [create, mark] = self.lock(member);
             let replace = Request::all(&[Request::delete(&leader, Some(stat.version)), create, mark]);
             let requests = [replace, Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Write, Retries::Budget, left(), &requests).await?;
+            let answer = self.lease.ask(Effect::Write, Retries::UntilTimeout, left(), &requests).await?;
             if answer.first()?.transaction_refusal().is_none() {
                 return Ok(self.holds(&answer));
             }
@@ -107,9 +107,9 @@ impl ZooKeeperStore {
         &self,
         member: &str,
         version: Revision,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Release, DcsError> {
-        let (left, leader, root) = (countdown(&self.clock, budget), self.keys.key("leader"), self.root());
+        let (left, leader, root) = (countdown(&self.clock, time_limit), self.keys.key("leader"), self.root());
         let requests = [Request::sync(&root), Request::exists(&root, false), Request::get(&leader)];
         let answer = self.data.ask(Effect::Read, Retries::OneRound, left(), &requests).await?;
         let folder = answer.replies.get(1).and_then(|reply| reply.stat().ok());
@@ -136,13 +136,13 @@ impl ZooKeeperStore {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(u64, Duration), DcsError> {
-        let (left, path) = (countdown(&self.clock, budget), self.keys.member(member));
+        let (left, path) = (countdown(&self.clock, time_limit), self.keys.member(member));
         let create = || Request::create(&path, value, &self.permissions, true);
         for _ in 0..TURNS {
             let answer =
-                self.lease.ask(Effect::Read, Retries::Budget, left(), &[Request::exists(&path, false)]).await?;
+                self.lease.ask(Effect::Read, Retries::UntilTimeout, left(), &[Request::exists(&path, false)]).await?;
             let id = answer.held.identity.id;
             let session = u64::from_ne_bytes(id.to_ne_bytes());
             let touched = (session, answer.held.identity.timeout);

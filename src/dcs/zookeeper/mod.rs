@@ -85,9 +85,9 @@ impl ZooKeeperStore {
 
 #[async_trait]
 impl KeyValueStore for ZooKeeperStore {
-    async fn read_all(&self, budget: Duration) -> Result<Vec<Entry>, DcsError> {
+    async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         self.servers.refresh_endpoints();
-        let nodes = self.nodes(budget).await?;
+        let nodes = self.nodes(time_limit).await?;
         self.watcher.loaded(nodes.iter().map(|(path, _, stat)| (path.as_str(), *stat)));
         Ok(nodes.into_iter().filter_map(|(path, data, stat)| self.entry(&path, data, stat)).collect())
     }
@@ -98,17 +98,17 @@ impl KeyValueStore for ZooKeeperStore {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        self.write(name, value, expect, retries, budget).await
+        self.write(name, value, expect, retries, time_limit).await
     }
 
-    async fn delete(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
-        self.remove(name, expect, budget).await
+    async fn delete(&self, name: &str, expect: Option<Revision>, time_limit: Duration) -> Result<(), DcsError> {
+        self.remove(name, expect, time_limit).await
     }
 
-    async fn delete_all(&self, budget: Duration) -> Result<(), DcsError> {
-        self.remove_all(budget).await
+    async fn delete_all(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.remove_all(time_limit).await
     }
 
     async fn touch(
@@ -116,16 +116,16 @@ impl KeyValueStore for ZooKeeperStore {
         member: &str,
         value: &str,
         written_in: Option<u64>,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<u64, DcsError> {
         let sent = self.clock.mono();
-        let (session, timeout) = self.touch_key(member, value, written_in, budget).await?;
+        let (session, timeout) = self.touch_key(member, value, written_in, time_limit).await?;
         self.renewals.note(Renewed::MemberKey, sent + timeout, timeout);
         Ok(session)
     }
 
-    async fn end_session(&self, budget: Duration) -> Result<(), DcsError> {
-        self.lease.end(budget).await
+    async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError> {
+        self.lease.end(time_limit).await
     }
 
     /// The data session has no ephemeral nodes, so it keeps its timeout.
@@ -133,22 +133,22 @@ impl KeyValueStore for ZooKeeperStore {
         self.lease.set_ttl(ttl);
     }
 
-    async fn acquire(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.take_lock(member, budget).await
+    async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.take_lock(member, time_limit).await
     }
 
-    async fn renew(&self, member: &str, budget: Duration) -> Result<Lease, DcsError> {
-        self.renew_lock(member, budget).await
+    async fn renew(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
+        self.renew_lock(member, time_limit).await
     }
 
-    async fn holder(&self, budget: Duration) -> Result<Option<Entry>, DcsError> {
+    async fn holder(&self, time_limit: Duration) -> Result<Option<Entry>, DcsError> {
         let leader = self.keys.key("leader");
-        let node = self.read(&leader, budget).await?;
+        let node = self.read(&leader, time_limit).await?;
         Ok(node.and_then(|(data, stat)| self.entry(&leader, data, stat)))
     }
 
-    async fn release(&self, member: &str, version: Revision, budget: Duration) -> Result<Release, DcsError> {
-        self.release_lock(member, version, budget).await
+    async fn release(&self, member: &str, version: Revision, time_limit: Duration) -> Result<Release, DcsError> {
+        self.release_lock(member, version, time_limit).await
     }
 
     async fn changed(&self, is_news: IsNews<'_>) {

@@ -102,9 +102,9 @@ impl Servers {
         }
     }
 
-    async fn look_up(&self, budget: Duration) {
+    async fn look_up(&self, time_limit: Duration) {
         if let Some(exhibitor) = &self.exhibitor
-            && let Some(servers) = exhibitor.servers(budget).await
+            && let Some(servers) = exhibitor.servers(time_limit).await
         {
             self.rotation().named(servers);
         }
@@ -115,11 +115,11 @@ impl Servers {
         &self,
         wanted: &Identity,
         pings_in_timeout: u32,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<(Connection, Identity, Route), OpenError> {
-        let left = countdown(&self.clock, budget);
+        let left = countdown(&self.clock, time_limit);
         if self.rotation().is_empty() {
-            self.look_up(budget / 2).await;
+            self.look_up(time_limit / 2).await;
         }
         let server = self.rotation().current().map(str::to_owned);
         let server = server.ok_or_else(|| OpenError::Failed("no ZooKeeper server is known".to_owned()))?;

@@ -111,16 +111,16 @@ impl Session {
     }
 
     /// Returns the session with a connection that is not known to be broken.
-    pub async fn open(&self, budget: Duration) -> Result<Held, DcsError> {
-        self.connected(budget).await.map_err(|failure| match failure {
+    pub async fn open(&self, time_limit: Duration) -> Result<Held, DcsError> {
+        self.connected(time_limit).await.map_err(|failure| match failure {
             Failure::Denied(text) => DcsError::Refused(text),
             Failure::NotSent(text) | Failure::Lost(text) => DcsError::Unreachable(text),
         })
     }
 
-    async fn connected(&self, budget: Duration) -> Result<Held, Failure> {
-        let left = countdown(&self.clock, budget);
-        let Ok(mut held) = timeout(budget, self.held.lock()).await else {
+    async fn connected(&self, time_limit: Duration) -> Result<Held, Failure> {
+        let left = countdown(&self.clock, time_limit);
+        let Ok(mut held) = timeout(time_limit, self.held.lock()).await else {
             return Err(Failure::NotSent("connecting to ZooKeeper timed out".to_owned()));
         };
         let asked = Duration::from_millis(self.asked.load(Ordering::Acquire));
@@ -173,11 +173,11 @@ impl Session {
         &self,
         effect: Effect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
         requests: &[Request],
     ) -> Result<Answer, DcsError> {
         let servers = self.servers.rotation().len();
-        let mut attempts = Attempts::new(self.clock.mono(), budget, servers, retries);
+        let mut attempts = Attempts::new(self.clock.mono(), time_limit, servers, retries);
         let (mut perhaps_done, mut last) = (false, "no time left".to_owned());
         loop {
             match attempts.next(self.clock.mono()) {
@@ -235,11 +235,11 @@ impl Session {
     }
 
     /// Closes the session, which deletes its ephemeral nodes.
-    pub async fn end(&self, budget: Duration) -> Result<(), DcsError> {
+    pub async fn end(&self, time_limit: Duration) -> Result<(), DcsError> {
         if self.id() == 0 {
             return Ok(());
         }
-        let answer = self.ask(Effect::Write, Retries::OneRound, budget, &[Request::close()]).await;
+        let answer = self.ask(Effect::Write, Retries::OneRound, time_limit, &[Request::close()]).await;
         if let Ok(mut held) = self.held.try_lock() {
             self.forget(&mut held);
         }

@@ -28,11 +28,11 @@ enum NodeState {
 impl ZooKeeperStore {
     /// Reads all nodes of the cluster. The leader key is read first, so the others are at least as recent. No member
     /// therefore races with a `sync` key from before the last leader lost the lock.
-    pub(super) async fn nodes(&self, budget: Duration) -> Result<Vec<(String, Vec<u8>, Stat)>, DcsError> {
-        let left = countdown(&self.clock, budget);
+    pub(super) async fn nodes(&self, time_limit: Duration) -> Result<Vec<(String, Vec<u8>, Stat)>, DcsError> {
+        let left = countdown(&self.clock, time_limit);
         let root = self.root();
         let list = [Request::sync(&root), Request::children(&root, false)];
-        let answer = self.data.ask(Effect::Read, Retries::Budget, left(), &list).await?;
+        let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &list).await?;
         let mut folders = vec![(root.clone(), children(&answer, 1)?)];
         let mut nodes = Vec::new();
         while !folders.is_empty() {
@@ -46,7 +46,7 @@ impl ZooKeeperStore {
                 break;
             }
             let read: Vec<Request> = paths.iter().map(|path| Request::get(path)).collect();
-            let answer = self.data.ask(Effect::Read, Retries::Budget, left(), &read).await?;
+            let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &read).await?;
             let mut parents = Vec::new();
             for (path, reply) in paths.iter().zip(&answer.replies) {
                 match reply.data() {
@@ -64,7 +64,7 @@ impl ZooKeeperStore {
             folders.clear();
             if !parents.is_empty() {
                 let list: Vec<Request> = parents.iter().map(|path| Request::children(path, false)).collect();
-                let answer = self.data.ask(Effect::Read, Retries::Budget, left(), &list).await?;
+                let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &list).await?;
                 for (at, path) in parents.iter().enumerate() {
                     folders.push((path.clone(), children(&answer, at)?));
                 }
@@ -91,9 +91,9 @@ impl ZooKeeperStore {
         value: &str,
         expect: Expect,
         retries: Retries,
-        budget: Duration,
+        time_limit: Duration,
     ) -> Result<Revision, DcsError> {
-        let (left, path) = (countdown(&self.clock, budget), self.keys.key(name));
+        let (left, path) = (countdown(&self.clock, time_limit), self.keys.key(name));
         let _writing = self.watcher.writing(name);
         let mut perhaps_done = false;
         for _ in 0..TURNS {
@@ -122,8 +122,8 @@ impl ZooKeeperStore {
         Err(if perhaps_done { DcsError::Unknown(format!("{name} keeps changing")) } else { changed_by_other(name) })
     }
 
-    async fn place(&self, path: &str, expect: Expect, budget: Duration) -> Result<NodeState, DcsError> {
-        let present = self.read(path, budget).await?;
+    async fn place(&self, path: &str, expect: Expect, time_limit: Duration) -> Result<NodeState, DcsError> {
+        let present = self.read(path, time_limit).await?;
         Ok(match (expect, present) {
             (Expect::Anything, Some(_)) => NodeState::Present(None),
             (Expect::Anything | Expect::Absent, None) => NodeState::Missing,
@@ -138,9 +138,9 @@ impl ZooKeeperStore {
     }
 
     /// Reads a node as the ZooKeeper leader has it.
-    pub(super) async fn read(&self, path: &str, budget: Duration) -> Result<Option<(Vec<u8>, Stat)>, DcsError> {
+    pub(super) async fn read(&self, path: &str, time_limit: Duration) -> Result<Option<(Vec<u8>, Stat)>, DcsError> {
         let read = [Request::sync(path), Request::get(path)];
-        let answer = self.data.ask(Effect::Read, Retries::Budget, budget, &read).await?;
+        let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, time_limit, &read).await?;
         match answer.replies.last().map(Reply::data) {
             Some(Ok(node)) => Ok(Some(node)),
             Some(Err(Refusal::NoNode)) | None => Ok(None),
@@ -149,11 +149,11 @@ impl ZooKeeperStore {
     }
 
     /// Creates the missing parents of a node.
-    pub(super) async fn make_parents(&self, path: &str, budget: Duration) -> Result<(), DcsError> {
+    pub(super) async fn make_parents(&self, path: &str, time_limit: Duration) -> Result<(), DcsError> {
         let ends = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0);
         let folders: Vec<&str> = ends.filter_map(|at| path.get(..at)).collect();
         let make = folders.iter().map(|folder| Request::create(folder, "", &self.permissions, false));
-        let answer = self.data.ask(Effect::Read, Retries::Budget, budget, &make.collect::<Vec<_>>()).await?;
+        let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, time_limit, &make.collect::<Vec<_>>()).await?;
         // Creating an existing node may be denied too. The deepest node whose parent exists shows why the others are
         // missing.
         match answer.replies.iter().map(Reply::refusal).rfind(|refusal| *refusal != Some(Refusal::NoNode)).flatten() {
@@ -162,19 +162,24 @@ impl ZooKeeperStore {
         }
     }
 
-    pub(super) async fn remove(&self, name: &str, expect: Option<Revision>, budget: Duration) -> Result<(), DcsError> {
-        let (left, path) = (countdown(&self.clock, budget), self.keys.key(name));
+    pub(super) async fn remove(
+        &self,
+        name: &str,
+        expect: Option<Revision>,
+        time_limit: Duration,
+    ) -> Result<(), DcsError> {
+        let (left, path) = (countdown(&self.clock, time_limit), self.keys.key(name));
         if let Some(expect) = expect {
             let present = self.read(&path, left()).await?;
             if present.is_none_or(|(data, stat)| self.entry(&path, data, stat).is_none()) {
                 return Err(changed_by_other(name));
             }
-            let written = self.write(name, DELETED, Expect::Version(expect), Retries::Budget, left()).await;
+            let written = self.write(name, DELETED, Expect::Version(expect), Retries::UntilTimeout, left()).await;
             return written.map(|_| ());
         }
         let _writing = self.watcher.writing(name);
         let delete = [Request::delete(&path, None)];
-        let answer = self.data.ask(Effect::Write, Retries::Budget, left(), &delete).await?;
+        let answer = self.data.ask(Effect::Write, Retries::UntilTimeout, left(), &delete).await?;
         match answer.first()?.refusal() {
             None | Some(Refusal::NoNode) => {
                 self.watcher.note(name, None);
@@ -185,15 +190,15 @@ impl ZooKeeperStore {
     }
 
     /// Deletes the nodes from the leaves to the root.
-    pub(super) async fn remove_all(&self, budget: Duration) -> Result<(), DcsError> {
-        let left = countdown(&self.clock, budget);
+    pub(super) async fn remove_all(&self, time_limit: Duration) -> Result<(), DcsError> {
+        let left = countdown(&self.clock, time_limit);
         for _ in 0..TURNS {
             let mut paths: Vec<String> = self.nodes(left()).await?.into_iter().map(|(path, ..)| path).collect();
             // `nodes` returns parents before their children.
             paths.reverse();
             paths.push(self.root());
             let delete: Vec<Request> = paths.iter().map(|path| Request::delete(path, None)).collect();
-            let answer = self.data.ask(Effect::Write, Retries::Budget, left(), &delete).await?;
+            let answer = self.data.ask(Effect::Write, Retries::UntilTimeout, left(), &delete).await?;
             let mut refusals = answer.replies.iter().filter_map(Reply::refusal);
             match refusals.rfind(|refusal| *refusal != Refusal::NoNode) {
                 None => return Ok(()),

@@ -96,14 +96,14 @@ fn clocks(report: &ClusterReport<'_>, out: &mut Findings) {
 
 fn store(report: &ClusterReport<'_>, member: Option<&str>, seconds: Option<f64>, out: &mut Findings) {
     let advice = "Check the disks and network of the DCS. A leader that cannot renew its lock in time is demoted.";
-    let budget = report.global.retry_timeout.as_secs_f64();
+    let time_limit = report.global.retry_timeout.as_secs_f64();
     let Some(seconds) = seconds else {
         return out.add(Grade::Critical, Check::Store, member, "the DCS does not respond", advice);
     };
     let text = format!("a DCS read takes {seconds:.3} s");
     match seconds {
-        s if s > budget / 2.0 => out.add(Grade::Critical, Check::Store, member, text, advice),
-        s if s > budget / 10.0 => out.add(Grade::Warning, Check::Store, member, text, advice),
+        s if s > time_limit / 2.0 => out.add(Grade::Critical, Check::Store, member, text, advice),
+        s if s > time_limit / 10.0 => out.add(Grade::Warning, Check::Store, member, text, advice),
         _ => out.ok(Check::Store, member, text),
     }
 }

@@ -25,7 +25,7 @@ pub use service::Commits;
 
 use super::answer::{Answer, by_date, exact};
 use crate::cluster::{Checkup, Cluster, Member};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::ha::forecast::Succession;
 use crate::ha::site_loss::SiteLoss;
 use crate::types::Wall;
@@ -154,7 +154,7 @@ impl<'a> MemberReport<'a> {
 pub struct ClusterReport<'a> {
     pub cluster: &'a Cluster,
     /// The settings from the dynamic configuration.
-    pub global: Global,
+    pub global: DynamicConfig,
     /// Errors in the dynamic configuration.
     pub complaints: Vec<String>,
     pub members: Vec<MemberReport<'a>>,

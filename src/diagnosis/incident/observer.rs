@@ -7,7 +7,7 @@ use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ControlState, Operation, PgState, Postmaster, Role};
 use crate::diagnosis::succession::verdict;
 use crate::ha::election::Verdict;
-use crate::ha::{Event, Finish, JobKind, JobResult, Rule, Victory, View};
+use crate::ha::{CycleResult, Decision, Event, JobKind, JobResult, Victory, View};
 use crate::types::{Lsn, Mono, Timeline, Wall};
 
 /// In a large cluster only this many standbys note a vacancy, besides the winner.
@@ -64,13 +64,13 @@ fn has_lock(view: &View) -> bool {
     view.cluster.as_ref().is_ok_and(|cluster| cluster.leader_name().is_some_and(|name| *name == view.me.name.as_str()))
 }
 
-fn has_lease(view: &View, finish: &Finish) -> bool {
+fn has_lease(view: &View, finish: &CycleResult) -> bool {
     finish.memory.leads_until() > Some(view.now)
 }
 
 impl Observer {
     /// The new notes of this cycle. `notes` are the known ones.
-    pub fn cycle(&mut self, view: &View, finish: &Finish, notes: &[Note]) -> Vec<Note> {
+    pub fn cycle(&mut self, view: &View, finish: &CycleResult, notes: &[Note]) -> Vec<Note> {
         let Decisions { has_won, victory, stop_cause } = Decisions::of(&finish.events);
         if has_won {
             (self.victory, self.is_announced) = (victory.cloned(), false);
@@ -134,11 +134,12 @@ impl Observer {
         start.is_some_and(|start| self.postmaster_start.replace(start.clone()).as_ref() != Some(start))
     }
 
-    fn stop(&mut self, view: &View, finish: &Finish, stop_cause: Option<Cause>) -> Option<(Wall, Fact)> {
+    fn stop(&mut self, view: &View, finish: &CycleResult, stop_cause: Option<Cause>) -> Option<(Wall, Fact)> {
         let term = self.term.or(self.pending)?;
         let stopped = view.server.last_stop.filter(|(postmaster, _)| *postmaster == term.postmaster);
         if stopped.is_none() && view.server.facts.postmaster == Some(term.postmaster) {
-            let is_settled = view.server.job.is_none() && matches!(finish.rule, Rule::Leader | Rule::StandbyLeader);
+            let is_settled =
+                view.server.job.is_none() && matches!(finish.rule, Decision::Leader | Decision::StandbyLeader);
             self.intent.take_if(|_| is_settled);
             let will_stop = self.intent.is_some() || stop_cause.is_some();
             if term.is_standby && !has_lock(view) && view.cluster.is_ok() && !will_stop {
@@ -213,7 +214,7 @@ impl Observer {
         }
     }
 
-    fn start(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
+    fn start(&mut self, view: &View, finish: &CycleResult) -> Option<(Wall, Fact)> {
         let server = &view.server;
         let starts = [JobKind::Promote, JobKind::StartPrimary, JobKind::Restart];
         let started =
@@ -273,7 +274,7 @@ impl Observer {
     }
 
     /// Notes a leader that was bootstrapped, ran before its agent started, or has taken the lock again.
-    fn announce(&mut self, view: &View, finish: &Finish) -> Option<(Wall, Fact)> {
+    fn announce(&mut self, view: &View, finish: &CycleResult) -> Option<(Wall, Fact)> {
         let term = self.term.filter(|_| !self.is_announced && has_lease(view, finish))?;
         self.is_announced = true;
         let timeline = if term.is_standby { ANY_TIMELINE } else { term.timeline };

@@ -5,7 +5,7 @@ use super::continuity::reserves_timelines;
 use super::note::{Fact, Note, until};
 use super::terms::Term;
 use crate::cluster::Cluster;
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::types::Wall;
 use jiff::SignedDuration;
 use std::collections::BTreeSet;
@@ -110,7 +110,7 @@ pub enum Duty {
 impl Duty {
     /// How long an agent must have had this duty before it acts.
     #[must_use]
-    pub fn delay(self, global: &Global) -> Duration {
+    pub fn delay(self, global: &DynamicConfig) -> Duration {
         match self {
             // By then, the other agents have seen this one in the DCS, and leave the report to it.
             Self::Ask => global.ttl,

@@ -322,15 +322,15 @@ fn a_device_that_cannot_be_disabled_is_also_fed_by_a_non_leader() {
 
 #[test]
 fn a_device_left_armed_by_an_earlier_process_is_taken_over() {
-    let mut heir = feeder(usual(Automatic), |_| {});
-    heir.take_over();
+    let mut child_kind = feeder(usual(Automatic), |_| {});
+    child_kind.take_over();
     assert_eq!(seen(), ["open"], "its timer keeps running until it is fed or disarmed");
-    assert!(heir.state().active);
-    heir.keepalive();
+    assert!(child_kind.state().active);
+    child_kind.keepalive();
     assert_eq!(seen(), ["1", "set 25", "1"]);
-    let mut heir = feeder(usual(Required), |_| {});
-    heir.take_over();
-    heir.disable();
+    let mut child_kind = feeder(usual(Required), |_| {});
+    child_kind.take_over();
+    child_kind.disable();
     assert_eq!(seen(), ["open", "V", "closed"]);
     let mut busy = feeder(usual(Required), |s| s.cannot_open = true);
     busy.take_over();

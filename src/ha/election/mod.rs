@@ -10,7 +10,7 @@ mod votes;
 pub use verdict::{Awaited, Candidate, Choice, ElectionResult, Obstacle, Verdict, WaitReason};
 
 use crate::cluster::{Branch, Cluster, Failover, PeerStatus, Role, WalPosition};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::types::{Lsn, Wall};
 use std::cmp::Ordering;
@@ -36,7 +36,7 @@ impl<'a> Request<'a> {
 
     /// The request in the `failover` key, if it is due. A scheduled one is never due in maintenance mode.
     #[must_use]
-    pub fn due(cluster: &'a Cluster, global: &Global, now: Wall) -> Option<Self> {
+    pub fn due(cluster: &'a Cluster, global: &DynamicConfig, now: Wall) -> Option<Self> {
         let key = cluster.failover.as_ref().filter(|key| !key.is_empty())?;
         let is_due = key.scheduled_at.is_none_or(|at| at <= now && !global.pause);
         is_due.then(|| Self::of(key))
@@ -84,7 +84,7 @@ pub enum Occasion<'a> {
 pub struct Election<'a> {
     pub cluster: &'a Cluster,
     /// The dynamic configuration.
-    pub global: &'a Global,
+    pub global: &'a DynamicConfig,
     /// One answer for each member that takes part, also for those that are unreachable.
     pub answers: &'a [PeerStatus],
     /// The request that is due.

@@ -195,8 +195,10 @@ fn the_best_fit_member_wins_whenever_there_is_one() {
     let switchover = Request { leader: Some("a"), candidate: Some("b"), site: None };
     let failover = Request { leader: None, candidate: Some("c"), site: None };
     for (synchronous_mode, key) in keys {
-        let (mut cluster, global) =
-            (cluster(key), Global { synchronous_mode, maximum_lag_on_failover: MAX_LAG, ..Global::default() });
+        let (mut cluster, global) = (
+            cluster(key),
+            DynamicConfig { synchronous_mode, maximum_lag_on_failover: MAX_LAG, ..DynamicConfig::default() },
+        );
         for (request, elapsed) in [(None, 0), (None, 300), (Some(switchover), 0), (Some(failover), 0)] {
             let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(elapsed) };
             for number in 0..STATES.len().pow(3) {
@@ -213,7 +215,7 @@ fn the_best_fit_member_wins_whenever_there_is_one() {
 
 #[test]
 fn a_request_waits_one_ttl_for_a_member_without_a_key() {
-    let (mut cluster, global) = (cluster(None), Global::default());
+    let (mut cluster, global) = (cluster(None), DynamicConfig::default());
     cluster.members.retain(|member| member.name != "b");
     let answers = ["a", "b"].map(|name| State::At(OPTIME).answer(name));
     for request in [
@@ -232,7 +234,7 @@ fn a_request_waits_one_ttl_for_a_member_without_a_key() {
 #[test]
 fn a_member_with_a_full_disk_waits_one_ttl_for_another_to_catch_up() {
     let cluster = cluster(Some((&["b", "c"], 1)));
-    let global = Global { synchronous_mode: SynchronousMode::Quorum, ..Global::default() };
+    let global = DynamicConfig { synchronous_mode: SynchronousMode::Quorum, ..DynamicConfig::default() };
     let full = PeerStatus { disk_full: true, ..State::At(OPTIME).answer("b") };
     for (lsn, elapsed, winners) in [(CONFIRMED, 0, &["c"][..]), (OPTIME, 0, &["c"]), (CONFIRMED, 30, &["b", "c"])] {
         let answers = [State::Unreachable.answer("a"), full.clone(), State::At(lsn).answer("c")];
@@ -254,7 +256,7 @@ fn after_reservation(
     let mut cluster = cluster(Some((standbys, 0)));
     cluster.timeline_state.reserved = Timeline(3);
     cluster.timeline_state.reserved_by = Some(reserved_by.to_owned());
-    let global = Global { synchronous_mode: mode, ..Global::default() };
+    let global = DynamicConfig { synchronous_mode: mode, ..DynamicConfig::default() };
     let answers: Vec<_> = states.iter().zip(NAMES).map(|(state, name)| state.answer(name)).collect();
     let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: Duration::ZERO };
     elect(&Election { cluster: &cluster, global: &global, answers: &answers, request: None, occasion })

@@ -10,7 +10,7 @@ use crate::cluster::host::{HostReport, HostWork, Order};
 use crate::cluster::membership::{Certificate, Enrolled, Membership, Ports};
 use crate::cluster::operation::{OperationKind, OperationState, abridged};
 use crate::cluster::{Cluster, Operation};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::types::Wall;
 use std::time::Duration;
 
@@ -51,8 +51,8 @@ pub fn operation(cluster: &Cluster) -> Option<&Operation> {
     (!global(cluster).pause).then_some(running)
 }
 
-fn global(cluster: &Cluster) -> Global {
-    cluster.config.as_ref().map(|config| Global::of_dynamic(&config.data).0).unwrap_or_default()
+fn global(cluster: &Cluster) -> DynamicConfig {
+    cluster.config.as_ref().map(|config| DynamicConfig::of_dynamic(&config.data).0).unwrap_or_default()
 }
 
 /// The next task, if any.

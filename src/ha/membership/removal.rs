@@ -6,7 +6,7 @@ use crate::cluster::host::HostWork;
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalStep};
 use crate::cluster::{Cluster, Operation, PgState, slot_name};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::refusal::MembershipRefusal;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The first state, or the reason for a refusal.
 pub(in crate::ha) fn plan(
     cluster: &Cluster,
-    global: &Global,
+    global: &DynamicConfig,
     membership: &Membership,
     name: &str,
 ) -> Result<Removal, MembershipRefusal> {

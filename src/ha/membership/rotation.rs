@@ -6,14 +6,14 @@ use crate::cluster::host::HostWork;
 use crate::cluster::membership::{Enrolled, Membership, Phase, Rotated, Rotation};
 use crate::cluster::operation::{OperationKind, OperationState, Rotate};
 use crate::cluster::{Cluster, Operation};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::ha::refusal::MembershipRefusal;
 use crate::types::Wall;
 
 /// The first state, or the reason for a refusal.
 pub(in crate::ha) fn plan(
     cluster: &Cluster,
-    global: &Global,
+    global: &DynamicConfig,
     membership: &Membership,
     what: Rotated,
 ) -> Result<Rotate, MembershipRefusal> {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::operation::{Removal, RemovalStep};
 use crate::cluster::{Keys, RawKey, Revision};
-use crate::ha::operation::{Action, Situation, Wish, act, begin};
+use crate::ha::operation::{Action, OperationRequest, Situation, act, begin};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ fn request(cluster: &Cluster, member: &str) -> Result<Operation, String> {
         standby_names: "",
         now: Wall::UNIX_EPOCH,
     };
-    begin(&situation, &Wish::Remove { member: member.to_owned() }, "1".to_owned(), String::new())
+    begin(&situation, &OperationRequest::Remove { member: member.to_owned() }, "1".to_owned(), String::new())
         .map_err(|refusal| refusal.to_string())
 }
 

@@ -9,33 +9,33 @@ mod tests;
 mod upgrade;
 
 pub use restart::turns;
-pub use restore::RestoreWish;
+pub use restore::RestoreRequest;
 
 use super::membership::{plan_removal, plan_rotation};
 use super::refusal::{MembershipRefusal, Refusal, SwitchRefusal};
 use crate::cluster::membership::Rotated;
 use crate::cluster::operation::{OperationKind, OperationState, RemovalStep, Upgrade};
 use crate::cluster::{Cluster, Member, Operation};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::types::Wall;
 use std::time::Duration;
-use switch::SwitchWish;
+use switch::SwitchRequest;
 
 /// How many earlier upgrades the record names.
 const KEPT_UPGRADES: usize = 8;
 
 /// What the operator asks for.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Wish {
+pub enum OperationRequest {
     Restart { pending_only: bool, timeout: Option<Duration> },
     Upgrade { to: u32, check_only: bool, keep: Option<String> },
     Rotate(Rotated),
     Remove { member: String },
-    Switch(SwitchWish),
-    Restore(Box<RestoreWish>),
+    Switch(SwitchRequest),
+    Restore(Box<RestoreRequest>),
 }
 
-impl Wish {
+impl OperationRequest {
     /// The value of `kind` in the record.
     #[must_use]
     pub fn kind(&self) -> &'static str {
@@ -54,7 +54,7 @@ impl Wish {
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
     pub cluster: &'a Cluster,
-    pub global: &'a Global,
+    pub global: &'a DynamicConfig,
     /// The major version of its data directory.
     pub major: Option<u32>,
     pub is_citus: bool,
@@ -67,7 +67,12 @@ pub struct Situation<'a> {
 ///
 /// # Errors
 /// The reason for a refusal, with its remedy.
-pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: String) -> Result<Operation, Refusal> {
+pub fn begin(
+    situation: &Situation<'_>,
+    requested: &OperationRequest,
+    id: String,
+    requested_by: String,
+) -> Result<Operation, Refusal> {
     let Situation { cluster, global, .. } = *situation;
     if let Some(other) = cluster.running_operation() {
         return Err(Refusal::Busy(other.summary()));
@@ -78,7 +83,7 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
     if cluster.failover.as_ref().is_some_and(|key| !key.is_empty()) {
         return Err(Refusal::SwitchoverPending);
     }
-    let kind = plan(situation, wish)?;
+    let kind = plan(situation, requested)?;
     let last = cluster.operation.as_deref();
     let mut earlier_upgrades: Vec<_> = last.iter().flat_map(|last| last.upgrades()).collect();
     earlier_upgrades.drain(..earlier_upgrades.len().saturating_sub(KEPT_UPGRADES));
@@ -90,20 +95,25 @@ pub fn begin(situation: &Situation<'_>, wish: &Wish, id: String, requested_by: S
         state: OperationState::Running,
         error: None,
         earlier_upgrades,
-        restores: last.map_or(0, |last| last.restores).saturating_add(matches!(wish, Wish::Restore(_)).into()),
+        restores: last
+            .map_or(0, |last| last.restores)
+            .saturating_add(matches!(requested, OperationRequest::Restore(_)).into()),
         restored: cluster.restored().cloned(),
         kind,
     })
 }
 
-fn plan(situation: &Situation<'_>, wish: &Wish) -> Result<OperationKind, Refusal> {
+fn plan(situation: &Situation<'_>, requested: &OperationRequest) -> Result<OperationKind, Refusal> {
     let Situation { cluster, global, .. } = *situation;
     let leader = cluster.leader_member().ok_or(Refusal::NoLeader);
-    if leader.is_err() && !matches!(wish, Wish::Restore(_)) {
+    if leader.is_err() && !matches!(requested, OperationRequest::Restore(_)) {
         return Err(Refusal::NoLeader);
     }
     // A rotation and a removal restart no server, and are needed when a member is broken.
-    let restarts = matches!(wish, Wish::Restart { .. } | Wish::Upgrade { .. } | Wish::Switch(_));
+    let restarts = matches!(
+        requested,
+        OperationRequest::Restart { .. } | OperationRequest::Upgrade { .. } | OperationRequest::Switch(_)
+    );
     for member in cluster.members.iter().filter(|_| restarts) {
         let name = &member.name;
         if member.data.scheduled_restart.is_some() {
@@ -114,22 +124,22 @@ fn plan(situation: &Situation<'_>, wish: &Wish) -> Result<OperationKind, Refusal
         }
     }
     let enrolled = cluster.enrolled().ok_or(MembershipRefusal::NotEnrolled);
-    Ok(match wish {
-        Wish::Restore(wish) => OperationKind::Restore(Box::new(restore::plan(situation, wish)?)),
-        Wish::Restart { pending_only, timeout } => {
+    Ok(match requested {
+        OperationRequest::Restore(requested) => OperationKind::Restore(Box::new(restore::plan(situation, requested)?)),
+        OperationRequest::Restart { pending_only, timeout } => {
             OperationKind::Restart(restart::plan(situation, leader?, *pending_only, *timeout))
         }
-        Wish::Upgrade { to, check_only, keep } => {
+        OperationRequest::Upgrade { to, check_only, keep } => {
             let plan = upgrade::plan(situation, leader?, *to, keep.as_deref())?;
             OperationKind::Upgrade(Box::new(Upgrade { check_only: *check_only, ..plan }))
         }
-        Wish::Rotate(what) => OperationKind::Rotate(plan_rotation(cluster, global, enrolled?, *what)?),
-        Wish::Remove { member } => OperationKind::Remove(plan_removal(cluster, global, enrolled?, member)?),
-        Wish::Switch(_) if situation.is_citus => {
+        OperationRequest::Rotate(what) => OperationKind::Rotate(plan_rotation(cluster, global, enrolled?, *what)?),
+        OperationRequest::Remove { member } => OperationKind::Remove(plan_removal(cluster, global, enrolled?, member)?),
+        OperationRequest::Switch(_) if situation.is_citus => {
             return Err(SwitchRefusal::Citus.into());
         }
-        Wish::Switch(wish) => {
-            OperationKind::Switch(Box::new(switch::plan(cluster, global, &leader?.name.to_string(), wish)?))
+        OperationRequest::Switch(requested) => {
+            OperationKind::Switch(Box::new(switch::plan(cluster, global, &leader?.name.to_string(), requested)?))
         }
     })
 }

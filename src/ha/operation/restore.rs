@@ -11,7 +11,7 @@ use crate::types::Timeline;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct RestoreWish {
+pub struct RestoreRequest {
     pub target: Target,
     pub timeline: Option<Timeline>,
     pub backup: Option<String>,
@@ -22,7 +22,7 @@ pub struct RestoreWish {
     pub mark: Option<ArchiveMark>,
 }
 
-pub(super) fn plan(situation: &Situation<'_>, wish: &RestoreWish) -> Result<Restore, RestoreRefusal> {
+pub(super) fn plan(situation: &Situation<'_>, requested: &RestoreRequest) -> Result<Restore, RestoreRefusal> {
     let cluster = situation.cluster;
     if situation.is_citus {
         return Err(RestoreRefusal::Citus);
@@ -34,29 +34,29 @@ pub(super) fn plan(situation: &Situation<'_>, wish: &RestoreWish) -> Result<Rest
     if policy.is_none() || cluster.system_id().is_none() {
         return Err(RestoreRefusal::NoBackups);
     }
-    if matches!(wish.target, Target::Time(time) if time > situation.now) {
-        return Err(RestoreRefusal::Future(wish.target.to_string()));
+    if matches!(requested.target, Target::Time(time) if time > situation.now) {
+        return Err(RestoreRefusal::Future(requested.target.to_string()));
     }
-    if wish.needs_way_back && wish.mark.as_ref().is_some_and(|mark| !mark.is_archived) {
+    if requested.needs_way_back && requested.mark.as_ref().is_some_and(|mark| !mark.is_archived) {
         return Err(RestoreRefusal::ArchiveBehind);
     }
     Ok(Restore {
-        target: wish.target.clone(),
-        timeline: wish.timeline,
-        backup: wish.backup.clone(),
-        member: choose_member(cluster, wish.member.as_deref(), None)?,
+        target: requested.target.clone(),
+        timeline: requested.timeline,
+        backup: requested.backup.clone(),
+        member: choose_member(cluster, requested.member.as_deref(), None)?,
         step: RestoreStep::Recover,
         serial: 0,
         attempt: 0,
-        is_confirmed: wish.is_confirmed,
+        is_confirmed: requested.is_confirmed,
         is_rollback: false,
-        needs_way_back: wish.needs_way_back,
-        marker: wish.mark.as_ref().map(|mark| mark.marker),
+        needs_way_back: requested.needs_way_back,
+        marker: requested.mark.as_ref().map(|mark| mark.marker),
         way_back: None,
         plan: None,
         prepared: None,
         activity: String::new(),
-        warnings: readers(cluster, wish.mark.as_ref()).into_iter().collect(),
+        warnings: readers(cluster, requested.mark.as_ref()).into_iter().collect(),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::operation::{OperationState, OtherCluster, Side, Switch, SwitchStep};
 use crate::cluster::{Cluster, NodeStatus, ServerProbe, SlotKind, slot_name};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::permanent_slots::{fits_cluster, is_valid_name, kind};
 use crate::ha::refusal::SwitchRefusal;
@@ -12,7 +12,7 @@ const MAX_LAG: u64 = 16 << 20;
 
 /// The request to one of the two clusters.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SwitchWish {
+pub struct SwitchRequest {
     pub side: Side,
     pub other: OtherCluster,
     pub slot: Option<String>,
@@ -27,12 +27,12 @@ pub struct SwitchWish {
 /// This cluster cannot take that side.
 pub(super) fn plan(
     cluster: &Cluster,
-    global: &Global,
+    global: &DynamicConfig,
     leader: &str,
-    wish: &SwitchWish,
+    requested: &SwitchRequest,
 ) -> Result<Switch, SwitchRefusal> {
     let remote = global.standby_cluster.as_ref();
-    match (wish.side, remote) {
+    match (requested.side, remote) {
         (Side::Source, Some(_)) => {
             return Err(SwitchRefusal::SourceIsStandby);
         }
@@ -46,16 +46,16 @@ pub(super) fn plan(
     if remote.is_some() && is_strict && cluster.members.len() < 2 {
         return Err(SwitchRefusal::NoStandby);
     }
-    if let Some(slot) = &wish.slot {
-        check_slot(cluster, global, wish.side, slot)?;
+    if let Some(slot) = &requested.slot {
+        check_slot(cluster, global, requested.side, slot)?;
     }
     Ok(Switch {
-        side: wish.side,
+        side: requested.side,
         step: SwitchStep::Prepare,
-        other: wish.other.clone(),
+        other: requested.other.clone(),
         leader: leader.to_owned(),
-        slot: wish.slot.clone(),
-        adds_slot: remote.is_some() && wish.slot.as_ref().is_some_and(|slot| !global.slots.contains_key(slot)),
+        slot: requested.slot.clone(),
+        adds_slot: remote.is_some() && requested.slot.as_ref().is_some_and(|slot| !global.slots.contains_key(slot)),
         old_slot: if global.use_slots {
             remote.and_then(|it| it.primary_slot_name.as_deref()).map(slot_name)
         } else {
@@ -80,7 +80,7 @@ pub(super) fn abort(cluster: &Cluster, switch: &mut Switch) -> Result<OperationS
     }
 }
 
-fn check_slot(cluster: &Cluster, global: &Global, side: Side, slot: &str) -> Result<(), SwitchRefusal> {
+fn check_slot(cluster: &Cluster, global: &DynamicConfig, side: Side, slot: &str) -> Result<(), SwitchRefusal> {
     let is_of_member = cluster.members.iter().any(|member| slot_name(member.name.as_str()) == slot);
     let is_unfit = |value| kind(value) != Some(SlotKind::Physical) || !fits_cluster(value, false);
     if !global.use_slots {

@@ -5,8 +5,8 @@ use crate::ha::View;
 use crate::ha::testing::{tags, view};
 use serde_json::json;
 
-const RESTART: Wish = Wish::Restart { pending_only: false, timeout: None };
-const UPGRADE: Wish = Wish::Upgrade { to: 18, check_only: false, keep: None };
+const RESTART: OperationRequest = OperationRequest::Restart { pending_only: false, timeout: None };
+const UPGRADE: OperationRequest = OperationRequest::Upgrade { to: 18, check_only: false, keep: None };
 
 fn three() -> View {
     let streams = |member: &mut Member| member.data.replication_state = Some("streaming".to_owned());
@@ -19,12 +19,12 @@ fn with_synchronous(view: View, name: &str) -> View {
     })
 }
 
-fn begun(view: &View, wish: &Wish) -> Result<Operation, String> {
+fn begun(view: &View, requested: &OperationRequest) -> Result<Operation, String> {
     let cluster = view.cluster.as_ref().unwrap();
     let standby_names = view.status.as_ref().map_or("", |status| &status.synchronous_standby_names);
     let (global, now) = (&view.global, view.wall);
     let situation = Situation { cluster, global, major: Some(15), is_citus: false, standby_names, now };
-    begin(&situation, wish, "1".to_owned(), "ann".to_owned()).map_err(|refusal| refusal.to_string())
+    begin(&situation, requested, "1".to_owned(), "ann".to_owned()).map_err(|refusal| refusal.to_string())
 }
 
 #[test]
@@ -48,8 +48,8 @@ fn the_order_of_a_restart_follows_the_limits() {
 #[test]
 fn refusals_name_their_cause() {
     let running = begun(&three(), &RESTART).unwrap();
-    let keep = |name: &str| Wish::Upgrade { to: 18, check_only: false, keep: Some(name.to_owned()) };
-    for (view, wish, cause) in [
+    let keep = |name: &str| OperationRequest::Upgrade { to: 18, check_only: false, keep: Some(name.to_owned()) };
+    for (view, requested, cause) in [
         (three().cluster_with(|cluster| cluster.operation = Some(running.into())), UPGRADE, "another operation"),
         (three().paused(), RESTART, "maintenance mode"),
         (three().failover(Some("a"), None), RESTART, "a switchover"),
@@ -61,10 +61,10 @@ fn refusals_name_their_cause() {
             "c has the tag nostream",
         ),
         (three().standby_cluster(), UPGRADE, "a standby cluster cannot be upgraded"),
-        (three(), Wish::Upgrade { to: 15, check_only: true, keep: None }, "must be 16 or later"),
+        (three(), OperationRequest::Upgrade { to: 15, check_only: true, keep: None }, "must be 16 or later"),
         (three(), keep("a"), "a is not a standby"),
     ] {
-        let refusal = begun(&view, &wish).unwrap_err();
+        let refusal = begun(&view, &requested).unwrap_err();
         assert!(refusal.contains(cause), "{refusal}");
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::cluster::{Role, Upstream};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::memory::StartEvent;
 use crate::ha::{Cause, Job};
 use crate::types::Timeline;
@@ -13,7 +13,7 @@ use crate::types::Timeline;
 const MAX_FILES: usize = 8;
 
 /// Restarts such a standby, once for each timeline of the cluster.
-pub(super) fn restart(cycle: &mut Cycle<'_>, upstream: Option<Upstream>, own: Timeline) -> Result<(), Stop> {
+pub(super) fn restart(cycle: &mut Cycle<'_>, upstream: Option<Upstream>, own: Timeline) -> Result<(), EarlyExit> {
     let cluster = cycle.facts.cluster_timeline;
     // After the restart PostgreSQL takes the newest history file, so it must have the leader's.
     let has_file = cycle.view.server.facts.newest_timeline >= Some(cluster);

@@ -4,7 +4,7 @@
 use super::former_primary;
 use crate::cluster::{NodeStatus, TimelineOrigin, WalEnd};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::rewind::{self, LeaderHistory, LocalPoint, Verdict};
 use crate::types::{Lsn, Timeline};
 
@@ -45,7 +45,7 @@ pub(super) enum Evidence<'a> {
 }
 
 /// `None`: the leader's history is not available yet.
-pub(super) fn compare(cycle: &mut Cycle<'_>, evidence: Evidence<'_>) -> Result<Option<Relation>, Stop> {
+pub(super) fn compare(cycle: &mut Cycle<'_>, evidence: Evidence<'_>) -> Result<Option<Relation>, EarlyExit> {
     let (by_files, timeline) = match evidence {
         Evidence::Histories(local, leader) => (by_files(cycle, local, leader)?, Some(local.timeline)),
         Evidence::Continues => (Some(Relation::Contained), own_timeline(cycle)),
@@ -65,7 +65,11 @@ pub(super) fn compare(cycle: &mut Cycle<'_>, evidence: Evidence<'_>) -> Result<O
 }
 
 /// The relation according to history files and LSNs.
-fn by_files(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>) -> Result<Option<Relation>, Stop> {
+fn by_files(
+    cycle: &mut Cycle<'_>,
+    local: LocalPoint,
+    leader: LeaderHistory<'_>,
+) -> Result<Option<Relation>, EarlyExit> {
     let own = local.timeline;
     if own < leader.timeline && !leader.lines.is_empty() {
         cycle.info(format!("primary: history={}", rewind::history_excerpt(own, leader.lines)));
@@ -88,7 +92,7 @@ fn by_files(cycle: &mut Cycle<'_>, local: LocalPoint, leader: LeaderHistory<'_>)
 }
 
 /// Whether the leader has a timeline with this number and other ancestors.
-fn has_other_start(cycle: &mut Cycle<'_>, own: Timeline, leader: LeaderHistory<'_>) -> Result<bool, Stop> {
+fn has_other_start(cycle: &mut Cycle<'_>, own: Timeline, leader: LeaderHistory<'_>) -> Result<bool, EarlyExit> {
     let has_number = own == leader.timeline || leader.lines.iter().any(|(timeline, _)| *timeline == own);
     let theirs: Vec<(Timeline, Lsn)> = leader.lines.iter().copied().filter(|(earlier, _)| *earlier < own).collect();
     if !has_number || theirs.is_empty() {
@@ -98,13 +102,13 @@ fn has_other_start(cycle: &mut Cycle<'_>, own: Timeline, leader: LeaderHistory<'
 }
 
 /// The lines of a local history file, if it can be read.
-pub(super) fn ancestors(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<Vec<(Timeline, Lsn)>>, Stop> {
+pub(super) fn ancestors(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<Vec<(Timeline, Lsn)>>, EarlyExit> {
     let Ok(file) = cycle.ask(call::read_history(timeline))? else { return Ok(None) };
     Ok(Some(file.lines.iter().map(|line| (line.timeline, line.lsn)).collect()))
 }
 
 /// The part of [`compare`] that needs only the DCS.
-pub(super) fn origin(cycle: &mut Cycle<'_>) -> Result<TimelineOrigin, Stop> {
+pub(super) fn origin(cycle: &mut Cycle<'_>) -> Result<TimelineOrigin, EarlyExit> {
     let lineage = cycle.cluster.lineage();
     let has_identities = lineage.published().is_some_and(|current| !current.starts.is_empty());
     let lacks_evidence = !has_identities && lineage.promoted_by_hand(cycle.me()).is_none();
@@ -122,7 +126,7 @@ pub(super) fn is_in_history(cycle: &Cycle<'_>, timeline: Timeline) -> bool {
 }
 
 /// Whether the local timeline is a twin or suspect. Without an identity, a twin can still have another switch point.
-pub(super) fn is_twin(cycle: &mut Cycle<'_>, own: Timeline) -> Result<bool, Stop> {
+pub(super) fn is_twin(cycle: &mut Cycle<'_>, own: Timeline) -> Result<bool, EarlyExit> {
     let origin = origin(cycle)?;
     if origin != TimelineOrigin::Unknown || !is_in_history(cycle, own) || cycle.cluster.lineage().is_history_pending() {
         return Ok(origin.is_foreign());
@@ -135,7 +139,7 @@ pub(super) fn is_twin(cycle: &mut Cycle<'_>, own: Timeline) -> Result<bool, Stop
 }
 
 /// The local timeline and its identity, without positions.
-pub(super) fn identity(cycle: &mut Cycle<'_>) -> Result<WalEnd, Stop> {
+pub(super) fn identity(cycle: &mut Cycle<'_>) -> Result<WalEnd, EarlyExit> {
     let start = match &cycle.view.status {
         Some(status) => status.timeline_start,
         None => cycle.ask(call::read_identity())?.unwrap_or(None),

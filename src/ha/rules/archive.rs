@@ -8,7 +8,7 @@ use super::last_copy::{self, Protection};
 use super::sync;
 use crate::cluster::{ArchiveAccess, NodeStatus, PgState};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::takeover::{ArchiveStall, Stage, Takeover};
 use crate::types::{Mono, Timeline};
 use std::time::Duration;
@@ -27,7 +27,7 @@ const SHORT_SEARCH: Duration = Duration::from_secs(3);
 const MAX_DOUBLINGS: u32 = 10;
 
 /// Never ends the cycle.
-pub(super) fn limit(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn limit(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.view.me.has_restore_command {
         return Ok(None);
     }

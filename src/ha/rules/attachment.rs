@@ -9,7 +9,7 @@ use super::{ancestry, sync};
 use crate::cluster::{ControlState, Member, NodeStatus, SenderWal, Upstream, WalEnd};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::rewind::RewindState;
 use crate::ha::takeover::{Attachment, Link};
 use crate::ha::upstream;
@@ -33,19 +33,19 @@ fn applies(cycle: &Cycle<'_>) -> bool {
 }
 
 /// The holder of the lock streams only to catch up, from a source that its election has checked.
-fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, Stop> {
+fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, EarlyExit> {
     if cycle.facts.has_lock { Ok(Protection::None) } else { last_copy::protection(cycle) }
 }
 
 /// Whether the local timeline is a twin, or suspect. PostgreSQL would stream in any mode, overwrite its own WAL with the
 /// leader's, and confirm it.
-fn is_foreign(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+fn is_foreign(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     Ok(!cycle.facts.paused && !cycle.facts.has_lock && ancestry::origin(cycle)?.is_foreign())
 }
 
 /// A twin can have connected before the leader published its timeline. In maintenance mode a stream can be the
 /// operator's, after a restore by hand.
-pub(super) fn must_disconnect(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn must_disconnect(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     if cycle.facts.paused || cycle.view.status.as_ref().is_none_or(|status| status.receiver.is_none()) {
         return Ok(false);
     }
@@ -82,7 +82,7 @@ fn requested_ballot(cycle: &Cycle<'_>) -> Option<u64> {
 }
 
 /// Detaches if the holder of the lock asks for votes.
-pub(super) fn vote(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn vote(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let Attachment { holder: Some((holder, since)), ballot: Some(cast), .. } = cycle.memory.attachment.clone() else {
         return Ok(());
     };
@@ -109,7 +109,7 @@ pub(super) fn vote(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 }
 
 /// Returns whether the standby is known to stream from no server but the holder's.
-fn detach(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+fn detach(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let is_possible = can_detach(cycle) && cycle.view.status.is_some() && !cycle.facts.unlocked;
     if cycle.memory.attachment.link == Link::Unchecked && is_possible {
         match cycle.ask(call::detach())? {
@@ -132,13 +132,13 @@ fn check_again(cycle: &mut Cycle<'_>, since: Mono) {
 }
 
 /// The upstream for a server that is started as a standby. If it is left out, `must_wait` decides after the start.
-pub(super) fn upstream_at_start(cycle: &mut Cycle<'_>) -> Result<Option<Box<Upstream>>, Stop> {
+pub(super) fn upstream_at_start(cycle: &mut Cycle<'_>) -> Result<Option<Box<Upstream>>, EarlyExit> {
     let Some(whom) = upstream::to_follow(cycle.view, &cycle.cluster) else { return Ok(None) };
     Ok((verdict(cycle, &whom)? == Verdict::Attach).then(|| Box::new(whom)))
 }
 
 /// Whether the running server must not be pointed at this upstream yet.
-pub(super) fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, Stop> {
+pub(super) fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, EarlyExit> {
     match verdict(cycle, whom)? {
         Verdict::Attach => {
             if cycle.facts.leader.as_ref() != Some(&whom.name) {
@@ -169,7 +169,7 @@ pub(super) fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, 
     Ok(true)
 }
 
-fn verdict(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<Verdict, Stop> {
+fn verdict(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<Verdict, EarlyExit> {
     // A server with a backup label was copied or rewound from the leader, and needs its WAL.
     if cycle.view.server.facts.backup_label {
         return Ok(Verdict::Attach);
@@ -208,7 +208,7 @@ fn writes_to(leader: &Member, timeline: Option<Timeline>) -> bool {
     leader.is_primary() && leader.data.replay_lsn.is_none() && timeline.is_some() && leader.data.timeline == timeline
 }
 
-fn ask_holder(cycle: &mut Cycle<'_>, holder: &Upstream) -> Result<Verdict, Stop> {
+fn ask_holder(cycle: &mut Cycle<'_>, holder: &Upstream) -> Result<Verdict, EarlyExit> {
     // The status of this cycle is from before the standby detached.
     let own_status = cycle.view.status.is_some().then(call::query_own_status);
     let (sender, status) = cycle.ask((call::query_sender(holder.clone()), own_status))?;
@@ -243,7 +243,12 @@ fn published_wal(cycle: &Cycle<'_>) -> Option<SenderWal> {
 }
 
 /// For a server that cannot report the end of its WAL. It may need WAL from the leader to accept connections.
-fn check_files(cycle: &mut Cycle<'_>, sender: &SenderWal, timeline: Timeline, limit: Lsn) -> Result<Verdict, Stop> {
+fn check_files(
+    cycle: &mut Cycle<'_>,
+    sender: &SenderWal,
+    timeline: Timeline,
+    limit: Lsn,
+) -> Result<Verdict, EarlyExit> {
     let facts = &cycle.view.server.facts;
     let Some(control) = &facts.control else { return Ok(Verdict::Wait) };
     if control.checkpoint_lsn >= limit || control.min_recovery_lsn > limit {

@@ -3,11 +3,11 @@
 use super::diverged;
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::failsafe::caller;
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, Exit, Job, JobKind, Level, Rule, upstream};
+use crate::ha::{Command, Decision, Exit, Job, JobKind, Level, upstream};
 use std::time::Duration;
 
 /// How often to check whether a restored server has finished recovery.
@@ -33,13 +33,13 @@ pub(super) fn empty_data_dir(cycle: &mut Cycle<'_>) -> Step {
     if let Some((from, source)) = source {
         let whom = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
         let job = Job::Clone { source: Some(Box::new(source)), upstream: whom, basebackup_only: false };
-        return clone(cycle, &format!("bootstrap {from}"), job, Rule::Cloning(from));
+        return clone(cycle, &format!("bootstrap {from}"), job, Decision::Cloning(from));
     }
     // Methods that need no leader must not run while another member bootstraps the cluster.
     if cycle.view.me.replica_method_without_leader && cycle.cluster.initialize.as_deref() != Some("") {
         let (source, upstream) = remote(cycle);
         let job = Job::Clone { source, upstream, basebackup_only: false };
-        return clone(cycle, "bootstrap (without leader)", job, Rule::CloningWithoutLeader);
+        return clone(cycle, "bootstrap (without leader)", job, Decision::CloningWithoutLeader);
     }
     Ok(waiting(cycle))
 }
@@ -50,29 +50,29 @@ fn would_repeat_initdb(cycle: &Cycle<'_>) -> bool {
     !cycle.in_standby_cluster() && cycle.view.host.as_ref().is_none_or(|host| host.cluster_id == *id)
 }
 
-fn waiting(cycle: &Cycle<'_>) -> Rule {
-    if cycle.in_standby_cluster() { Rule::WaitingForStandbyLeader } else { Rule::WaitingForLeader }
+fn waiting(cycle: &Cycle<'_>) -> Decision {
+    if cycle.in_standby_cluster() { Decision::WaitingForStandbyLeader } else { Decision::WaitingForLeader }
 }
 
 fn initialize(cycle: &mut Cycle<'_>) -> Step {
     match cycle.ask(call::initialize(None, true))? {
         Ok(()) => {}
-        Err(Failure::Conflict) => return Ok(Rule::InitializeLost),
+        Err(Failure::Conflict) => return Ok(Decision::InitializeLost),
         Err(failure) => {
             // The key may have been created. It then stays, because only an operator can tell which member owns it.
             cycle.log(Level::Error, format!("failed to create the initialize key: {failure}"));
-            return Ok(Rule::StoreSilent);
+            return Ok(Decision::StoreSilent);
         }
     }
     let (source, upstream) = remote(cycle);
     let (action, job, rule) = if cycle.in_standby_cluster() {
         let job = Job::Clone { source, upstream, basebackup_only: false };
-        ("bootstrap_standby_leader", job, Rule::BootstrappingStandbyLeader)
+        ("bootstrap_standby_leader", job, Decision::BootstrappingStandbyLeader)
     } else {
-        ("bootstrap", Job::Bootstrap, Rule::Bootstrapping)
+        ("bootstrap", Job::Bootstrap, Decision::Bootstrapping)
     };
     if let Err(refused) = cycle.start(action, job)? {
-        cycle.tail(Command::CancelInitialize);
+        cycle.defer(Command::CancelInitialize);
         return Ok(refused);
     }
     cycle.memory.bootstrap.is_running = true;
@@ -88,7 +88,7 @@ fn remote(cycle: &Cycle<'_>) -> (Option<Box<Upstream>>, Option<Box<Upstream>>) {
     (remote.clone().filter(|remote| !remote.conn.is_empty()), remote)
 }
 
-fn clone(cycle: &mut Cycle<'_>, action: &str, job: Job, rule: Rule) -> Step {
+fn clone(cycle: &mut Cycle<'_>, action: &str, job: Job, rule: Decision) -> Step {
     let refused = cycle.start(action, job)?.err();
     if refused.is_none() {
         cycle.memory.rewind = RewindState::Initial;
@@ -98,7 +98,7 @@ fn clone(cycle: &mut Cycle<'_>, action: &str, job: Job, rule: Rule) -> Step {
 }
 
 /// Advances this process's bootstrap between and after its jobs.
-pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn progress(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.memory.bootstrap.is_running {
         return Ok(None);
     }
@@ -107,7 +107,7 @@ pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.memory.bootstrap.is_running = false;
         let reason = "Failed to bootstrap cluster".to_owned();
         cycle.exit = Some(Exit { code: 1, reason, leave_postgres: false });
-        return Ok(Some(Rule::BootstrapFailed));
+        return Ok(Some(Decision::BootstrapFailed));
     }
     if cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed && !cycle.facts.running {
         // The bootstrap is complete but not yet published, so the stopped server is recovered as usual.
@@ -122,11 +122,11 @@ pub(super) fn progress(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if cycle.view.status.as_ref().is_none_or(|status| status.in_recovery) {
         cycle.wake_within(LOOK);
-        return Ok(Some(Rule::WaitingForEndOfRecovery));
+        return Ok(Some(Decision::WaitingForEndOfRecovery));
     }
     cycle.set_role(Role::Primary);
     let refused = cycle.start("post_bootstrap", Job::PostBootstrap)?.err();
-    Ok(Some(refused.unwrap_or(Rule::PostBootstrap)))
+    Ok(Some(refused.unwrap_or(Decision::PostBootstrap)))
 }
 
 /// Deletes `initialize` and moves the data directory aside. The agent then exits.
@@ -141,17 +141,17 @@ fn fail(cycle: &mut Cycle<'_>) -> Step {
         }
     }
     let refused = cycle.start("moving data directory aside", Job::MoveDataAside)?.err();
-    Ok(refused.unwrap_or(Rule::BootstrapFailed))
+    Ok(refused.unwrap_or(Decision::BootstrapFailed))
 }
 
 /// Removes the empty `initialize` key that an interrupted bootstrap of this member left: it does not expire. Only once,
 /// because a later one belongs to another attempt.
-pub(super) fn release_interrupted(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn release_interrupted(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let is_left = cycle.cluster.initialize.as_deref() == Some("") && cycle.facts.unlocked;
     if is_left && !cycle.memory.bootstrap.has_failed {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         if cycle.ask(call::cancel_initialize())?.is_err_and(|failure| failure.is_unconfirmed()) {
-            return Err(Stop::Silent);
+            return Err(EarlyExit::Silent);
         }
         cycle.wake_within(Duration::ZERO);
     }
@@ -166,12 +166,12 @@ pub(super) fn is_taken(cycle: &Cycle<'_>) -> bool {
 
 /// Writes the keys of the new cluster, the leader lock last. The next cycle retries if the DCS does not respond.
 fn publish(cycle: &mut Cycle<'_>) -> Step {
-    let Some(system_id) = cycle.facts.system_id else { return Ok(Rule::ServerSilent) };
+    let Some(system_id) = cycle.facts.system_id else { return Ok(Decision::ServerSilent) };
     if let Some(caller) = caller(cycle.view) {
         // The DCS may have lost the keys of a cluster whose primary still runs in failsafe mode with this member's
         // consent.
         cycle.wake_at(caller.until);
-        return Ok(Rule::PostBootstrap);
+        return Ok(Decision::PostBootstrap);
     }
     if is_taken(cycle) {
         cycle.log(Level::Error, "Cancelling bootstrap: another member has initialized the cluster with existing data");
@@ -186,7 +186,7 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     let config = call::write_config((*cycle.view.me.dynamic_config).clone(), None);
     let results = cycle.ask(vec![call::initialize(Some(system_id), create_only), config])?;
     if results.into_iter().filter_map(Result::err).any(|failure| failure.is_unconfirmed()) {
-        return Err(Stop::Silent);
+        return Err(EarlyExit::Silent);
     }
     if cycle.acquire()?.is_none() {
         cycle.log(Level::Error, "another member holds the leader key of the cluster that was just bootstrapped");
@@ -199,5 +199,5 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     cycle.callback(CallbackEvent::OnStart, role);
     // The waiting members need their slots, and this member's own writes to the DCS wake no cycle.
     cycle.wake_within(Duration::ZERO);
-    Ok(Rule::Initialized)
+    Ok(Decision::Initialized)
 }

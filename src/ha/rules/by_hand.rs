@@ -5,13 +5,13 @@ use super::former_primary::{self, LastPrimary, needs_identity};
 use super::{ancestry, timelines};
 use crate::cluster::{Branch, ControlState, TimelineState};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::{Command, JobEnd, JobKind, JobResult};
 use crate::types::Timeline;
 use std::sync::Arc;
 
 /// At the start of each cycle. A record that makes this member suspect is changed before any rule depends on it.
-pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     forget_replaced_data(cycle);
     remember_primary(cycle);
     if cycle.view.cluster.is_err() || cycle.facts.has_lock {
@@ -87,11 +87,11 @@ pub(super) fn record(cycle: &mut Cycle<'_>) {
         _ if is_repaired && former_primary::recorded(cycle).is_some() => None,
         _ => return,
     };
-    cycle.tail(Command::WriteTimeline(Box::new(with_record(cycle, wanted))));
+    cycle.defer(Command::WriteTimeline(Box::new(with_record(cycle, wanted))));
 }
 
 /// The change applies to this cycle even if the write fails. The next cycle repeats it.
-fn write_now(cycle: &mut Cycle<'_>, timeline: Option<Timeline>) -> Result<(), Stop> {
+fn write_now(cycle: &mut Cycle<'_>, timeline: Option<Timeline>) -> Result<(), EarlyExit> {
     let mut state = with_record(cycle, timeline);
     if let Ok(revision) = cycle.ask(call::write_timeline(state.clone()))? {
         state.revision = Some(revision);

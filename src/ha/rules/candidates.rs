@@ -2,7 +2,7 @@
 
 use super::{election_log, poll};
 use crate::cluster::{Failover, Member, PeerStatus};
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::election::{Election, Occasion, Request, elect};
 use crate::types::Lsn;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub(super) fn request<'c>(cycle: &'c Cycle<'_>) -> Option<Request<'c>> {
 }
 
 /// Whether another member could take over. With `reached` it must have received this position.
-pub(super) fn exists(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<bool, Stop> {
+pub(super) fn exists(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<bool, EarlyExit> {
     Ok(!survey(cycle, reached)?.successors.is_empty())
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Survey {
     pub eligible: Vec<PeerStatus>,
 }
 
-pub(super) fn survey(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<Survey, Stop> {
+pub(super) fn survey(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<Survey, EarlyExit> {
     survey_among(cycle, poll::members(cycle), reached)
 }
 
@@ -34,7 +34,7 @@ pub(super) fn survey_among(
     cycle: &mut Cycle<'_>,
     mut members: Vec<Member>,
     reached: Option<Lsn>,
-) -> Result<Survey, Stop> {
+) -> Result<Survey, EarlyExit> {
     let (cluster, global) = (Arc::clone(&cycle.cluster), &cycle.view.global);
     let request = Request::due(&cluster, global, cycle.view.wall);
     members.retain(|member| request.and_then(|request| request.candidate).is_none_or(|name| member.name == name));

@@ -10,7 +10,7 @@ use crate::cluster::{ReplicationConnection, SyncNames};
 use crate::config::settings::SynchronousMode;
 use crate::ha::Command;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::sync::appearance::Changed;
 use crate::ha::sync::senders::Context;
 
@@ -38,12 +38,12 @@ pub(super) fn hold_commits(cycle: &mut Cycle<'_>) {
     }
     cycle.info("The DCS is unreachable: commits wait for a standby until it responds, so that a failover loses none");
     cycle.memory.sync.owned = true;
-    cycle.tail(Command::SetSyncNames(SyncNames::Own(sync::ANY.to_owned())));
+    cycle.defer(Command::SetSyncNames(SyncNames::Own(sync::ANY.to_owned())));
 }
 
 /// A standby restores the `synchronous_standby_names` that it overrode as a primary. A primary does so after it has
 /// renewed its lease.
-pub(super) fn end_on_standby(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn end_on_standby(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let held = |s: &crate::cluster::NodeStatus| s.in_recovery && s.synchronous_standby_names == sync::ANY;
     let ours = cycle.memory.sync.owned || !cycle.memory.sync.given_back;
     let held = ours && cycle.view.status.as_ref().is_some_and(held);

@@ -3,15 +3,15 @@
 use super::{bootstrap, recover, requests, stop};
 use crate::cluster::{DataDir, History, Role, StopMode, Unfinished};
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
-use crate::ha::{Cause, Exit, Job, JobKind, Level, Rule};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
+use crate::ha::{Cause, Decision, Exit, Job, JobKind, Level};
 use crate::types::SystemId;
 use std::sync::Arc;
 
 /// Ends the cycle unless there is a data directory that may join.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if requests::reinitialization_is_next(cycle) {
-        return Ok(Some(Rule::JobInProgress("reinitialize".to_owned())));
+        return Ok(Some(Decision::JobInProgress("reinitialize".to_owned())));
     }
     if abandoned(cycle).is_some() {
         bootstrap::release_interrupted(cycle)?;
@@ -51,7 +51,7 @@ fn discard(cycle: &mut Cycle<'_>, unfinished: Unfinished) -> Step {
             return Ok(refused);
         }
     }
-    Ok(Rule::JobInProgress(action.to_owned()))
+    Ok(Decision::JobInProgress(action.to_owned()))
 }
 
 fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
@@ -65,7 +65,7 @@ fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
         return Ok(match cycle.stop_for(Cause::Crash, "stop", job)? {
             Ok(id) => {
                 cycle.tell_of_stop(id);
-                Rule::JobInProgress("stop".to_owned())
+                Decision::JobInProgress("stop".to_owned())
             }
             Err(refused) => refused,
         });
@@ -73,21 +73,21 @@ fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
     cycle.disable_watchdog();
     if cycle.facts.has_lock {
         cycle.release(None)?;
-        return Ok(Rule::ReleasedWithoutData(error.is_none()));
+        return Ok(Decision::ReleasedWithoutData(error.is_none()));
     }
     match error {
-        Some(error) => Ok(Rule::DataDirInaccessible(error)),
-        None if cycle.facts.paused => Ok(Rule::PausedWithoutData),
+        Some(error) => Ok(Decision::DataDirInaccessible(error)),
+        None if cycle.facts.paused => Ok(Decision::PausedWithoutData),
         None => bootstrap::empty_data_dir(cycle),
     }
 }
 
-fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
+fn may_join(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(mine) = cycle.facts.system_id.filter(|id| SystemId::parse(&id.to_string()).is_some()) else {
         if !cycle.facts.running && !cycle.facts.paused && !cycle.facts.has_lock {
             recover::announce_demotion(cycle);
         }
-        return Ok(Some(Rule::InvalidSystemId));
+        return Ok(Some(Decision::InvalidSystemId));
     };
     if let Some(theirs) = cycle.cluster.system_id() {
         return if theirs == mine { Ok(None) } else { foreign(cycle, theirs, mine) };
@@ -100,12 +100,12 @@ fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.log(Level::Error, "No initialize key in DCS and PostgreSQL is running as replica, aborting start");
         let reason = "Please first start Patroni on the node running as primary".to_owned();
         cycle.exit = Some(Exit { code: 1, reason, leave_postgres: true });
-        return Ok(Some(Rule::JoinAborted));
+        return Ok(Some(Decision::JoinAborted));
     }
     // After pg_upgrade `initialize` is removed, but `history` may remain. Timelines restart with the new data.
     if cycle.cluster.history.as_ref().is_some_and(|history| history.ended_before(mine)) {
         if cycle.ask(call::write_history(History::default()))?.is_err() {
-            return Err(Stop::Silent);
+            return Err(EarlyExit::Silent);
         }
         cycle.info("Cleared the history key in the DCS, because it predates this data directory");
         Arc::make_mut(&mut cycle.cluster).history = Some(Arc::default());
@@ -114,12 +114,12 @@ fn may_join(cycle: &mut Cycle<'_>) -> Maybe {
     let create_only = cycle.cluster.initialize.is_none();
     match cycle.ask(call::initialize(Some(mine), create_only))? {
         Ok(()) => Ok(None),
-        Err(Failure::Conflict) => Ok(Some(Rule::InitializeLost)),
-        _ => Err(Stop::Silent),
+        Err(Failure::Conflict) => Ok(Some(Decision::InitializeLost)),
+        _ => Err(EarlyExit::Silent),
     }
 }
 
-fn foreign(cycle: &mut Cycle<'_>, theirs: SystemId, mine: SystemId) -> Maybe {
+fn foreign(cycle: &mut Cycle<'_>, theirs: SystemId, mine: SystemId) -> StageResult {
     if cycle.facts.paused {
         cycle.warn(format!(
             "system ID has changed while in paused mode. Patroni will exit when resuming unless system ID is reset: \
@@ -127,12 +127,12 @@ fn foreign(cycle: &mut Cycle<'_>, theirs: SystemId, mine: SystemId) -> Maybe {
         ));
         if cycle.facts.has_lock {
             cycle.release(None)?;
-            return Ok(Some(Rule::ReleasedSystemIdMismatch));
+            return Ok(Some(Decision::ReleasedSystemIdMismatch));
         }
         return Ok(None);
     }
     let me = cycle.me();
     let reason = format!("system ID mismatch, node {me} belongs to a different cluster: {theirs} != {mine}");
     stop::begin(cycle, Exit { code: 1, reason, leave_postgres: false })?;
-    Ok(Some(Rule::SystemIdMismatch(theirs, mine)))
+    Ok(Some(Decision::SystemIdMismatch(theirs, mine)))
 }

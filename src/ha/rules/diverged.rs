@@ -5,14 +5,14 @@ use super::ancestry::{self, Doubt, Evidence, Relation, is_off_lineage};
 use super::last_copy;
 use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState};
-use crate::ha::{Job, Level, Rule, upstream};
+use crate::ha::{Decision, Job, Level, upstream};
 
 /// Runs a pending check if possible. Repairs a diverged data directory with crash recovery and pg_rewind, or by
 /// reinitializing it. `None`: there is nothing to do, or nothing can be done yet.
-pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn repair(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.memory.rewind.is_needed() {
         return Ok(None);
     }
@@ -30,7 +30,7 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.view.global.remove_data_directory_on_diverged_timelines && !cycle.in_standby_cluster() {
         if !twin && cycle.view.global.use_pg_rewind && cycle.view.server.pg_rewind_works.is_none() {
             cycle.info("Waiting for the check of whether pg_rewind can be executed");
-            return Ok(Some(Rule::CheckingPgRewind));
+            return Ok(Some(Decision::CheckingPgRewind));
         }
         return copy_anew(cycle);
     }
@@ -38,7 +38,7 @@ pub(super) fn repair(cycle: &mut Cycle<'_>) -> Maybe {
 }
 
 /// Runs a pending check if possible. Returns whether it has found a divergence that will be repaired.
-pub(super) fn is_found_now(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn is_found_now(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let is_due = cycle.memory.rewind == RewindState::Check && cycle.facts.can_repair;
     if !is_due {
         return Ok(false);
@@ -92,7 +92,7 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
 }
 
 /// A former primary is not started before it is known whether pg_rewind can repair it.
-pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Rule> {
+pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Decision> {
     let (server, global) = (&cycle.view.server, &cycle.view.global);
     let is_unknown = global.use_pg_rewind && cycle.facts.rewindable && server.pg_rewind_works.is_none();
     let other_leads = cycle.facts.leader.is_some() && !cycle.facts.has_lock;
@@ -102,10 +102,10 @@ pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Rule> {
     let until = Some(server.state_since + global.retry_timeout).filter(|until| *until > cycle.view.now)?;
     cycle.info("Waiting for the check of whether pg_rewind can be executed");
     cycle.wake_at(until);
-    Some(Rule::CheckingPgRewind)
+    Some(Decision::CheckingPgRewind)
 }
 
-fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -> Result<(), Stop> {
+fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -> Result<(), EarlyExit> {
     // A leader that is not a primary yet has no history to compare with.
     if leader.is_some_and(|leader| leader.data.role != Some(Role::Primary)) {
         return Ok(());
@@ -157,7 +157,7 @@ fn ask_by_replication(
     cycle: &mut Cycle<'_>,
     leader: Option<&Member>,
     to_leader: &Upstream,
-) -> Result<Option<SenderWal>, Stop> {
+) -> Result<Option<SenderWal>, EarlyExit> {
     let Some(leader) = leader else { return Ok(None) };
     let has_left_recovery = leader.is_running() && leader.data.replay_lsn.is_none();
     if may_rewind(cycle) || !has_left_recovery {
@@ -172,7 +172,7 @@ fn may_rewind(cycle: &Cycle<'_>) -> bool {
     cycle.view.global.use_pg_rewind && cycle.facts.rewindable && cycle.view.server.pg_rewind_works != Some(false)
 }
 
-fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -> Maybe {
+fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -> StageResult {
     let state = cycle.view.server.facts.control.as_ref().map(|c| c.state);
     if !cycle.facts.running
         && state == Some(ControlState::InArchiveRecovery)
@@ -186,15 +186,15 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
     let ready = |m: &Member| m.data.role == Some(Role::Primary) && m.data.checkpoint_after_promote != Some(false);
     if !leader.is_none_or(ready) {
         cycle.info(format!("Waiting for checkpoint on {name} before rewind"));
-        return Ok(Some(Rule::RewindPending(name)));
+        return Ok(Some(Decision::RewindPending(name)));
     }
     if let Some(moment) = too_early(cycle) {
         cycle.wake_at(moment);
-        return Ok(Some(Rule::RewindPending(name)));
+        return Ok(Some(Decision::RewindPending(name)));
     }
     let job = Job::Rewind { upstream: Box::new(to_leader) };
     let refused = cycle.start(&format!("running pg_rewind from {name}"), job)?.err();
-    Ok(Some(refused.unwrap_or(Rule::Rewinding(name))))
+    Ok(Some(refused.unwrap_or(Decision::Rewinding(name))))
 }
 
 /// Crash recovery in single-user mode runs once per outage, before an election or pg_rewind.
@@ -203,7 +203,7 @@ pub(super) fn is_crash_recovery_due(cycle: &Cycle<'_>) -> bool {
 }
 
 /// Starts crash recovery in single-user mode if it is due.
-pub(super) fn crash_recovery(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn crash_recovery(cycle: &mut Cycle<'_>) -> StageResult {
     if !is_crash_recovery_due(cycle) {
         return Ok(None);
     }
@@ -211,7 +211,7 @@ pub(super) fn crash_recovery(cycle: &mut Cycle<'_>) -> Maybe {
     if refused.is_none() {
         cycle.memory.start.crash_recovery = Some(cycle.view.now);
     }
-    Ok(Some(refused.unwrap_or(Rule::CrashRecovery)))
+    Ok(Some(refused.unwrap_or(Decision::CrashRecovery)))
 }
 
 /// The earliest time for a retry of a failed attempt, if that is in the future.
@@ -219,10 +219,10 @@ pub(super) fn too_early(cycle: &Cycle<'_>) -> Option<crate::types::Mono> {
     cycle.memory.start.not_before.filter(|moment| *moment > cycle.view.now)
 }
 
-fn copy_anew(cycle: &mut Cycle<'_>) -> Maybe {
+fn copy_anew(cycle: &mut Cycle<'_>) -> StageResult {
     if let Some(moment) = too_early(cycle) {
         cycle.wake_at(moment);
-        return Ok(Some(Rule::ReinitializingDiverged));
+        return Ok(Some(Decision::ReinitializingDiverged));
     }
     let Some((_, source)) = upstream::to_clone(cycle.view, &cycle.cluster, false) else { return Ok(None) };
     let follow = upstream::to_follow(cycle.view, &cycle.cluster);
@@ -233,5 +233,5 @@ fn copy_anew(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
-    Ok(Some(refused.unwrap_or(Rule::ReinitializingDiverged)))
+    Ok(Some(refused.unwrap_or(Decision::ReinitializingDiverged)))
 }

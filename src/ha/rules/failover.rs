@@ -4,11 +4,11 @@ use super::link_check::{self, Links};
 use super::{candidates, demote, election_log, restart};
 use crate::cluster::{Failover, MemberData, PeerStatus, SwitchoverState};
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::election::Request;
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
-use crate::ha::{Cause, Command, Rule, upstream};
+use crate::ha::{Cause, Command, Decision, upstream};
 use crate::types::Lsn;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ enum Verdict {
 }
 
 /// The leader's part, after its lock was renewed: begins a demotion, or clears a request that cannot be met.
-pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(key) = cycle.cluster.failover.clone().filter(|key| !key.is_empty()) else {
         cycle.memory.link_check = None;
         return Ok(None);
@@ -56,7 +56,7 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
             let cause = if key.leader.is_some() { Cause::Switchover } else { Cause::ManualFailover };
             cycle.memory.link_check = None;
             demote::begin(cycle, DemoteMode::Graceful, cause)?;
-            (Some(Rule::DemotingFor(action.to_owned())), key.candidate.clone())
+            (Some(Decision::DemotingFor(action.to_owned())), key.candidate.clone())
         }
         Verdict::Wait => (None, key.candidate.clone()),
         Verdict::Name(member) => (None, Some(member)),
@@ -73,7 +73,7 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> Maybe {
     if key.scheduled_at.is_some() || candidate != key.candidate {
         let site = if candidate == key.candidate { key.site } else { None };
         let expect = Some(key.revision);
-        cycle.tail(Command::WriteFailover { leader: key.leader, candidate, site, scheduled_at: None, expect });
+        cycle.defer(Command::WriteFailover { leader: key.leader, candidate, site, scheduled_at: None, expect });
     }
     Ok(rule)
 }
@@ -94,7 +94,7 @@ fn awaits_reconnection(cycle: &Cycle<'_>, key: &Failover) -> bool {
         && !streaming.any(|row| is_successor(renamed.member(&row.application_name)))
 }
 
-fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Result<Verdict, Stop> {
+fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> Result<Verdict, EarlyExit> {
     let me = cycle.me();
     let title = election_log::title(action);
     let candidate = key.candidate.as_deref();
@@ -120,7 +120,7 @@ fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> R
 }
 
 /// A standby with a hung postmaster streams and reports its status, but cannot be promoted. `None`: there is no candidate.
-fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>) -> Result<Option<Verdict>, Stop> {
+fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>) -> Result<Option<Verdict>, EarlyExit> {
     let survey = candidates::survey(cycle, reached)?;
     if survey.successors.is_empty() {
         return Ok(None);
@@ -161,5 +161,5 @@ fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>)
 fn clear(cycle: &mut Cycle<'_>, key: &Failover) {
     cycle.memory.link_check = None;
     let expect = Some(key.revision);
-    cycle.tail(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
+    cycle.defer(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
 }

@@ -4,10 +4,10 @@
 use super::{demote, retention, slots};
 use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role, host_and_port};
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
-use crate::ha::{Cause, Command, JobKind, Level, Outcome, Rule};
+use crate::ha::{Cause, Command, Decision, JobKind, Level, Outcome};
 use crate::types::lease::USUAL_MIN_TTL;
 use indexmap::IndexMap;
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     if let Some(members) = &mut cycle.memory.failsafe.members {
         members.extend(map.clone());
     }
-    cycle.tail(Command::WriteFailsafe(map));
+    cycle.defer(Command::WriteFailsafe(map));
 }
 
 /// Whether a member that is not a primary yet must change the map. One that may still release the lock must not exclude
@@ -79,7 +79,7 @@ fn resolve_names(cycle: &mut Cycle<'_>, map: &IndexMap<String, String>) {
     let urls: Vec<String> = others.filter(has_name).cloned().collect();
     if !urls.is_empty() {
         cycle.memory.failsafe.resolved_at = Some(now);
-        cycle.tail(Command::ResolvePeers(urls));
+        cycle.defer(Command::ResolvePeers(urls));
     }
 }
 
@@ -109,7 +109,7 @@ pub(super) fn end(cycle: &mut Cycle<'_>) {
 /// A primary may continue without the DCS if it still has the right to lead, and all members in the map
 /// consent. Once that right has expired, another member may have been the leader, and consent would prove nothing.
 /// `None`: it must step down.
-pub(super) fn round(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn round(cycle: &mut Cycle<'_>) -> StageResult {
     let view = cycle.view;
     let has_read_own_lock = view.cluster.is_ok() && cycle.facts.has_lock;
     let leads = cycle.facts.is_leader || has_read_own_lock;
@@ -150,7 +150,7 @@ pub(super) fn round(cycle: &mut Cycle<'_>) -> Maybe {
     cycle.right_renewed(outcome);
     cycle.memory.failsafe.positions = answers.iter().filter_map(|a| Some((a.name.clone(), a.position?))).collect();
     slots::without_store(cycle)?;
-    Ok(Some(Rule::FailsafeLeader))
+    Ok(Some(Decision::FailsafeLeader))
 }
 
 /// The read of a short lease can time out during an election in the DCS, whose leader may have been on the host of a
@@ -159,16 +159,16 @@ fn may_renew(cycle: &Cycle<'_>) -> bool {
     cycle.view.global.ttl < USUAL_MIN_TTL && cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now)
 }
 
-fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>>) -> Maybe {
+fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>>) -> StageResult {
     match renewal {
         Some(Ok(outcome @ Outcome::Leased { .. })) => {
             cycle.right_renewed(&outcome);
             cycle.wake_within(Duration::ZERO);
-            Ok(Some(Rule::LeaseOutlastsStore(cycle.view.global.ttl.as_secs())))
+            Ok(Some(Decision::LeaseOutlastsStore(cycle.view.global.ttl.as_secs())))
         }
         Some(Err(Failure::Conflict)) => {
             demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
-            Ok(Some(Rule::LostLockDemoted))
+            Ok(Some(Decision::LostLockDemoted))
         }
         _ => Ok(None),
     }

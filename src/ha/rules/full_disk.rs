@@ -1,12 +1,12 @@
 //! Fails over when the primary's disk is full, because it then rejects writes or crashes.
 
 use super::{candidates, demote};
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Rule};
+use crate::ha::{Cause, Decision};
 
 /// Whether a standby with a full disk leaves the promotion to another member that has free space.
-pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let chosen = candidates::request(cycle).is_some();
     if !cycle.view.server.facts.disk_full || cycle.facts.paused || chosen {
         return Ok(false);
@@ -16,7 +16,7 @@ pub(super) fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
 }
 
 /// Demotes the primary when its disk has been full for `retry_timeout`. It stays if no other member has free space.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.view.server.facts.disk_full || cycle.facts.paused {
         cycle.memory.health.disk_full_since = None;
         return Ok(None);
@@ -35,5 +35,5 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     cycle.memory.health.disk_full_since = None;
     demote::begin(cycle, DemoteMode::Graceful, Cause::DiskFull)?;
-    Ok(Some(Rule::DemotedDiskFull))
+    Ok(Some(Decision::DemotedDiskFull))
 }

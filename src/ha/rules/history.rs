@@ -4,10 +4,10 @@ use super::{former_primary, timelines};
 use crate::cluster::{History, HistoryLine, NodeStatus, WalEnd};
 use crate::ha::Command;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 
 /// Writes `history` and `timeline` when they do not describe the primary's timeline.
-pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(), Stop> {
+pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(), EarlyExit> {
     let (stored, timeline) = (cycle.cluster.history.clone().unwrap_or_default(), status.timeline);
     let lineage = cycle.cluster.lineage();
     let published = if lineage.is_history_pending() { None } else { lineage.published() };
@@ -34,7 +34,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(),
     // Written first: on Kubernetes both keys are in one object, and a write of `history` changes its version.
     timelines::publish(cycle, status, changed.as_ref().unwrap_or(&stored));
     if let Some(history) = changed {
-        cycle.tail(Command::WriteHistory(history));
+        cycle.defer(Command::WriteHistory(history));
     }
     Ok(())
 }
@@ -42,7 +42,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(),
 /// A standby leader that streams is on the remote cluster's history. If the records contradict it, as after a drill, all
 /// members would count as diverged at the next promotion. They are replaced and not removed, because they must still
 /// exclude a member that has been down since the drill.
-pub(super) fn follow_remote(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn follow_remote(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let Some(status) = &cycle.view.status else { return Ok(()) };
     let stored = cycle.cluster.history.clone().unwrap_or_default();
     let has_records = !stored.lines.is_empty() || cycle.cluster.lineage().published().is_some();
@@ -74,7 +74,7 @@ pub(super) fn follow_remote(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     let history = merge(local, &stored, cycle.view.global.max_timelines_history);
     if timelines::publish_remote(cycle, timeline, end.start, &history)? && history != *stored {
         cycle.info(format!("Replacing the history key with that of the remote cluster's timeline {timeline}"));
-        cycle.tail(Command::WriteHistory(history));
+        cycle.defer(Command::WriteHistory(history));
     }
     Ok(())
 }

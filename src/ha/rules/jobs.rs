@@ -5,14 +5,14 @@
 
 use super::{failsafe, requests, sync, unresponsive};
 use crate::cluster::{CallbackEvent, PgState, Readiness, Role, Upstream};
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::RewindState;
 use crate::ha::{AnswerKind, Job, JobEnd, JobKind, JobPhase, JobResult, Level};
 use std::time::Duration;
 
 /// First stage: never ends the cycle.
-pub(super) fn settle(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn settle(cycle: &mut Cycle<'_>) -> StageResult {
     for end in &cycle.view.server.ended {
         remember(cycle, end);
         answer(cycle, end);

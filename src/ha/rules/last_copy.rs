@@ -7,7 +7,7 @@
 use super::ancestry::{self, Doubt, Evidence, Relation};
 use super::{by_hand, former_primary};
 use crate::ha::Level;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::rewind::{HistoryPoint, LeaderHistory, LocalPoint, RewindState, last_common_point};
 use crate::types::{Lsn, Timeline};
 
@@ -38,7 +38,7 @@ pub(super) fn may_discard(
     leader: &str,
     relation: Relation,
     evidence: Evidence<'_>,
-) -> Result<bool, Stop> {
+) -> Result<bool, EarlyExit> {
     let check = match (relation, evidence) {
         _ if cycle.in_standby_cluster() => Ok(()),
         (Relation::Contained, _) => Ok(()),
@@ -66,7 +66,7 @@ fn is_loss_accepted(
     relation: Relation,
     local: LocalPoint,
     leader: LeaderHistory<'_>,
-) -> Result<Check, Stop> {
+) -> Result<Check, EarlyExit> {
     let check = |cycle: &Cycle<'_>, fork| {
         was_dcs_complete(cycle, local, fork)?;
         was_elected(cycle, relation, local, leader, fork)
@@ -129,7 +129,7 @@ pub(super) enum Protection {
 }
 
 /// This depends on the DCS and the data directory, so it outlasts the agent, and ends when the data is replaced.
-pub(super) fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, Stop> {
+pub(super) fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, EarlyExit> {
     if by_hand::is_replacing(cycle) {
         return Ok(Protection::None);
     }

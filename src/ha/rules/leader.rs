@@ -5,13 +5,13 @@ use super::{
     unresponsive, wal_stall,
 };
 use crate::cluster::{Member, PgState, Role};
-use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
+use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Cause, Command, JobKind, JobResult, Level, Rule};
+use crate::ha::{Cause, Command, Decision, JobKind, JobResult, Level};
 use std::time::Duration;
 
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.facts.has_lock {
         return Ok(None);
     }
@@ -22,7 +22,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     let standby_cluster = cycle.in_standby_cluster();
     if waiting && !chosen && !standby_cluster {
         cycle.release(None)?;
-        return Ok(Some(Rule::ReleasedNotPrimary));
+        return Ok(Some(Decision::ReleasedNotPrimary));
     }
     let Some(lease) = cycle.renew()? else { return lost(cycle).map(Some) };
     upkeep(cycle);
@@ -31,7 +31,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         && !standby_cluster
         && (cycle.view.status.is_none() || matches!(cycle.role, Role::Primary | Role::Promoted))
     {
-        return Ok(Some(Rule::WaitingForPromotion));
+        return Ok(Some(Decision::WaitingForPromotion));
     }
     if let Some(rule) = failover::from_leader(cycle)? {
         // The coming election must know which timelines this primary has abandoned.
@@ -43,7 +43,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if standby_cluster {
         return lead_standby_cluster(cycle).map(Some);
     }
-    enforce(cycle, lease, Rule::Leader).map(Some)
+    enforce(cycle, lease, Decision::Leader).map(Some)
 }
 
 /// The holder of a standby cluster's lock follows the remote server.
@@ -55,25 +55,25 @@ fn lead_standby_cluster(cycle: &mut Cycle<'_>) -> Step {
         && leads
         && cycle.cluster.sync.leader.is_some()
     {
-        cycle.tail(Command::DeleteSync(revision));
+        cycle.defer(Command::DeleteSync(revision));
     }
     if leads {
         history::follow_remote(cycle)?;
     }
-    let followed = if leads { Rule::StandbyLeader } else { Rule::BecameStandbyLeader };
-    replica::follow(cycle, Rule::DemotingCluster, followed)
+    let followed = if leads { Decision::StandbyLeader } else { Decision::BecameStandbyLeader };
+    replica::follow(cycle, Decision::DemotingCluster, followed)
 }
 
 fn lost(cycle: &mut Cycle<'_>) -> Step {
     cycle.log(Level::Error, "failed to update leader lock");
     if !cycle.facts.is_primary {
-        return Ok(Rule::LostLockNotPromoting);
+        return Ok(Decision::LostLockNotPromoting);
     }
     if cycle.facts.paused {
-        return Ok(Rule::LostLockPaused);
+        return Ok(Decision::LostLockPaused);
     }
     demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
-    Ok(Rule::LostLockDemoted)
+    Ok(Decision::LostLockDemoted)
 }
 
 /// After renewing the lock, writes `initialize`, `failsafe` and `config` if they are missing or out of date.
@@ -82,24 +82,24 @@ pub(super) fn upkeep(cycle: &mut Cycle<'_>) {
         && let Some(system_id) = cycle.facts.system_id
     {
         let create_only = cycle.cluster.initialize.is_none();
-        cycle.tail(Command::Initialize { system_id: Some(system_id), create_only });
+        cycle.defer(Command::Initialize { system_id: Some(system_id), create_only });
     }
     failsafe::publish(cycle);
     let config = &*cycle.view.me.dynamic_config;
     if cycle.cluster.config.as_ref().is_none_or(|c| c.data.is_empty()) && !config.is_empty() {
-        cycle.tail(Command::WriteConfig { data: config.clone(), expect: None });
+        cycle.defer(Command::WriteConfig { data: config.clone(), expect: None });
     }
 }
 
 /// Ensures that the lock holder is a primary and that its watchdog is active.
-pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> Step {
+pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -> Step {
     if !cycle.facts.paused {
         if cycle.memory.promotion.pre_promote_failed {
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.promotion.pre_promote_failed = false;
             cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
             cycle.release(None)?;
-            return Ok(Rule::PromotionCancelled);
+            return Ok(Decision::PromotionCancelled);
         }
         if !cycle.activate_watchdog()? {
             return without_watchdog(cycle);
@@ -111,7 +111,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> St
         }
         let Some(status) = &cycle.view.status else {
             return match wal_stall::rule(cycle)? {
-                Some(Rule::DemotedWalStalled) => Ok(Rule::DemotedWalStalled),
+                Some(Decision::DemotedWalStalled) => Ok(Decision::DemotedWalStalled),
                 _ => unresponsive::rule(cycle),
             };
         };
@@ -130,12 +130,12 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> St
         return Ok(message);
     }
     if cycle.role == Role::Promoted {
-        return Ok(promotion::supervise(cycle)?.unwrap_or(Rule::PromotionUnfinished));
+        return Ok(promotion::supervise(cycle)?.unwrap_or(Decision::PromotionUnfinished));
     }
     // The status was queried before the promotion ended. A second promotion would reserve another timeline.
     if cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::Promote && end.result == JobResult::Done) {
         cycle.wake_within(Duration::ZERO);
-        return Ok(Rule::PromotionUnfinished);
+        return Ok(Decision::PromotionUnfinished);
     }
     promotion::next_step(cycle)
 }
@@ -144,12 +144,12 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Rule) -> St
 fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
     if cycle.facts.is_primary || cycle.role == Role::Promoted {
         demote::begin(cycle, DemoteMode::Immediate, Cause::Watchdog)?;
-        return Ok(Rule::DemotedWithoutWatchdog);
+        return Ok(Decision::DemotedWithoutWatchdog);
     }
     cycle.release(None)?;
     // An activation that timed out may still have armed it.
-    cycle.tail(Command::WatchdogDisable);
-    Ok(Rule::NotPromotedWithoutWatchdog)
+    cycle.defer(Command::WatchdogDisable);
+    Ok(Decision::NotPromotedWithoutWatchdog)
 }
 
 /// A rewound or cloned member becomes consistent only with the primary's next WAL record. On an idle primary that can
@@ -157,7 +157,7 @@ fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
 fn help_starting_members(cycle: &mut Cycle<'_>) {
     let waits = |m: &Member| m.data.state == Some(PgState::Starting) && m.name != cycle.view.me.name.as_str();
     if cycle.cluster.members.iter().any(waits) {
-        cycle.tail(Command::ProduceWal);
+        cycle.defer(Command::ProduceWal);
     }
 }
 
@@ -172,6 +172,6 @@ fn checkpoint(cycle: &mut Cycle<'_>) {
     if status.control_timeline.or(control) == Some(status.timeline) {
         cycle.memory.rewind = RewindState::Checkpoint;
     } else {
-        cycle.tail(Command::CheckpointAfterPromote);
+        cycle.defer(Command::CheckpointAfterPromote);
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn check(cycle: &mut Cycle<'_>, candidates: &[&PeerStatus]) -> Links 
     }
     if is_new {
         check.since = now;
-        cycle.tail(Command::ProduceWal);
+        cycle.defer(Command::ProduceWal);
         return Links::Pending;
     }
     if now.since(check.since) < TIMEOUT {

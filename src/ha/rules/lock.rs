@@ -6,9 +6,9 @@
 
 use super::{archive, candidates, demote, promotion, recover};
 use crate::cluster::Readiness;
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::{DemoteMode, LockMemory};
-use crate::ha::{Cause, Rule};
+use crate::ha::{Cause, Decision};
 use crate::types::lease::scaled;
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ enum Reason {
     None,
 }
 
-fn reason(cycle: &Cycle<'_>, rule: &Rule) -> Reason {
-    if is_at_work(cycle) || matches!(rule, Rule::Operation(_)) {
+fn reason(cycle: &Cycle<'_>, rule: &Decision) -> Reason {
+    if is_at_work(cycle) || matches!(rule, Decision::Operation(_)) {
         return Reason::Work;
     }
     if is_left_to_operator(cycle) {
@@ -62,7 +62,7 @@ fn serves(cycle: &Cycle<'_>) -> bool {
 }
 
 /// Runs at the end of every cycle. It issues no command, so it also covers a cycle that has failed.
-pub(super) fn record(cycle: &mut Cycle<'_>, rule: &Rule) {
+pub(super) fn record(cycle: &mut Cycle<'_>, rule: &Decision) {
     let (before, now) = (std::mem::take(&mut cycle.memory.lock), cycle.view.now);
     if !cycle.facts.has_lock {
         return;
@@ -108,7 +108,7 @@ fn has_waited_too_long(cycle: &Cycle<'_>) -> bool {
 }
 
 /// Gives up a lock whose deadline has passed. A running server is stopped only if another member can take over.
-pub(super) fn enforce(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn enforce(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.facts.has_lock || is_at_work(cycle) || is_left_to_operator(cycle) {
         return Ok(None);
     }
@@ -119,11 +119,11 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>) -> Maybe {
         cycle.disable_watchdog();
         recover::announce_demotion(cycle);
         cycle.release(None)?;
-        return Ok(Some(Rule::ResignedWithoutProgress));
+        return Ok(Some(Decision::ResignedWithoutProgress));
     }
     if cycle.renew()?.is_none() {
         demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
-        return Ok(Some(Rule::LostLockDemoted));
+        return Ok(Some(Decision::LostLockDemoted));
     }
     if !candidates::exists(cycle, None)? {
         // This renewal must not restart the deadline.
@@ -131,5 +131,5 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
-    Ok(Some(Rule::ResignedWithoutProgress))
+    Ok(Some(Decision::ResignedWithoutProgress))
 }

@@ -2,12 +2,12 @@
 
 use super::senders::{self, UnsentWal};
 use super::{candidates, demote, diverged, leader, postmaster, promotion};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Command, Job, JobKind, JobPhase, JobReport, Rule};
+use crate::ha::{Cause, Command, Decision, Job, JobKind, JobPhase, JobReport};
 
 /// Renews the lock during the job. Without the lock, ensures that the server does not become or stay a primary.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(job) = cycle.view.server.job.clone() else { return Ok(None) };
     let action = cycle.action();
     let owner = cycle.facts.leader.clone().unwrap_or_else(|| "None".to_owned());
@@ -20,13 +20,13 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         let promotion = job.job.kind().is_part_of_promotion();
         // The server may have been promoted manually meanwhile.
         if promotion && job.phase != JobPhase::Promoting && !demote::may_write(cycle) {
-            cycle.tail(Command::CancelJob);
-            return Ok(Some(Rule::LostLeaderBeforePromote));
+            cycle.defer(Command::CancelJob);
+            return Ok(Some(Decision::LostLeaderBeforePromote));
         }
         if demote::may_write(cycle) {
             cycle.info(format!("Demoting primary during {action}"));
             demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
-            return Ok(Some(Rule::LostLeaderDuringJob(action)));
+            return Ok(Some(Decision::LostLeaderDuringJob(action)));
         }
     }
     if cycle.facts.unlocked {
@@ -34,16 +34,16 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     leave_lost_source(cycle, &job);
     end_diverged_start(cycle, &job)?;
-    Ok(Some(Rule::JobInProgress(action)))
+    Ok(Some(Decision::JobInProgress(action)))
 }
 
 /// A standby that was started while there was no primary can wait for WAL of a history that it has left. It would be
 /// repaired only after the timeout of its start.
-fn end_diverged_start(cycle: &mut Cycle<'_>, job: &JobReport) -> Result<(), Stop> {
+fn end_diverged_start(cycle: &mut Cycle<'_>, job: &JobReport) -> Result<(), EarlyExit> {
     let is_waiting = job.job.kind() == JobKind::Follow && job.phase == JobPhase::WaitReady && !job.cancelled;
     let is_slow = cycle.view.now.since(job.since) >= cycle.view.global.loop_wait;
     if is_waiting && is_slow && !cycle.facts.paused && diverged::is_found_now(cycle)? {
-        cycle.tail(Command::CancelJob);
+        cycle.defer(Command::CancelJob);
     }
     Ok(())
 }
@@ -54,7 +54,7 @@ fn leave_lost_source(cycle: &mut Cycle<'_>, job: &JobReport) {
     let has_left = upstream.is_member && upstream.name != leader && cycle.cluster.member(&upstream.name).is_none();
     if has_left && !job.cancelled {
         cycle.warn(format!("Cancelling pg_rewind: {} has left the cluster, and {leader} is the leader", upstream.name));
-        cycle.tail(Command::CancelJob);
+        cycle.defer(Command::CancelJob);
     }
 }
 
@@ -64,16 +64,16 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
         let restarts = job.job.kind() == JobKind::Restart && !cycle.view.server.facts.recovery_files;
         if (restarts || job.job.kind() == JobKind::StartPrimary) && !cycle.facts.paused {
             demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?;
-            return Ok(Rule::DemotingCluster);
+            return Ok(Decision::DemotingCluster);
         }
         if job.job.kind().is_part_of_promotion() && job.phase != JobPhase::Promoting {
-            cycle.tail(Command::CancelJob);
+            cycle.defer(Command::CancelJob);
         }
     }
     if job.job.kind() == JobKind::Restart {
         if postmaster::hangs_in_stop(cycle)? {
             demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
-            return Ok(Rule::DemotedMute);
+            return Ok(Decision::DemotedMute);
         }
         senders::end_stalled(cycle, UnsentWal::Lost)?;
     }
@@ -86,7 +86,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     if too_long && !job.cancelled && !cycle.facts.paused && candidates::exists(cycle, None)? {
         cycle.info("Demoting self because crash recovery is taking too long");
         demote::begin(cycle, DemoteMode::Immediate, Cause::Crash)?;
-        return Ok(Rule::CrashRecoveryTimedOut);
+        return Ok(Decision::CrashRecoveryTimedOut);
     }
-    Ok(Rule::LeaderDuringJob(action))
+    Ok(Decision::LeaderDuringJob(action))
 }

@@ -4,9 +4,9 @@ use super::{candidates, demote};
 use crate::cluster::{ControlState, Readiness, Role};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Rule};
+use crate::ha::{Cause, Decision};
 
 /// The bytes of WAL that crash recovery of this primary has to replay, up to its last published position.
 fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
@@ -23,7 +23,7 @@ fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
 }
 
 /// For the holder of a renewed lock, whose server is down or has just begun its recovery.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     let (global, sync) = (&cycle.view.global, &cycle.cluster.sync);
     let is_synchronous = global.synchronous_mode != SynchronousMode::Off
         && sync.leader.as_deref() == Some(cycle.me())
@@ -51,5 +51,5 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     cycle.info(format!("Crash recovery would replay {} MB of WAL (maximum_wal_on_crash_recovery)", own >> 20));
     cycle.info("Primary crashed. Failing over.");
     demote::begin(cycle, DemoteMode::Immediate, Cause::Crash)?;
-    Ok(Some(Rule::FailedOverAfterCrash))
+    Ok(Some(Decision::FailedOverAfterCrash))
 }

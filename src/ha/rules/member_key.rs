@@ -5,13 +5,15 @@ use crate::cluster::{GuardState, MemberData, NodeStatus, PgState, Role};
 use crate::ha::cycle::Cycle;
 use crate::ha::memory::ServerClaim;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Command, Rule, short_leases};
+use crate::ha::{Command, Decision, short_leases};
 use crate::types::Timeline;
 
 /// The command that writes it; `None` if the DCS is unreachable.
-pub(super) fn command(cycle: &mut Cycle<'_>, rule: &Rule) -> Option<Command> {
-    let without_store =
-        matches!(rule, Rule::StoreSilent | Rule::FailsafeLeader | Rule::LeaseOutlastsStore(_) | Rule::DemotedOffline);
+pub(super) fn command(cycle: &mut Cycle<'_>, rule: &Decision) -> Option<Command> {
+    let without_store = matches!(
+        rule,
+        Decision::StoreSilent | Decision::FailsafeLeader | Decision::LeaseOutlastsStore(_) | Decision::DemotedOffline
+    );
     if cycle.view.cluster.is_err() || without_store { None } else { Some(Command::TouchMember(Box::new(data(cycle)))) }
 }
 

@@ -4,10 +4,10 @@ use super::ancestry::{self, Evidence};
 use super::{archive, diverged, last_copy};
 use crate::cluster::{DataDir, PgState, ReplicationFault, Role, Upstream};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{Stall, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::{Job, Level, Rule, upstream};
+use crate::ha::{Decision, Job, Level, upstream};
 use crate::types::Lsn;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 
 /// Checks whether the upstream of a stalled standby still has its WAL. If not, reinitializes the standby when the
 /// setting allows it.
-pub(super) fn check(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn check(cycle: &mut Cycle<'_>) -> StageResult {
     let Some((whom, position)) = stalled(cycle) else { return Ok(None) };
     let now = cycle.view.now;
     let next = Stall { position, probe_at: now + (cycle.view.global.loop_wait * STALLED_CYCLES).max(SHORTEST_STALL) };
@@ -101,7 +101,7 @@ fn is_diverged(cycle: &Cycle<'_>) -> bool {
 }
 
 /// `None`: it is not known, or the server has another history.
-fn probe(cycle: &mut Cycle<'_>, server: &Upstream, from: Lsn) -> Result<Option<bool>, Stop> {
+fn probe(cycle: &mut Cycle<'_>, server: &Upstream, from: Lsn) -> Result<Option<bool>, EarlyExit> {
     Ok(cycle.ask(call::is_wal_removed(server.clone(), from))?.ok())
 }
 
@@ -112,7 +112,7 @@ fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {
 }
 
 /// The data directory is discarded only if the leader has shown in this cycle that it has all of its contents.
-fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
+fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageResult {
     let (view, cluster) = (cycle.view, cycle.cluster.clone());
     let allowed =
         view.global.remove_data_directory_on_missing_wal && !cycle.facts.paused && !cycle.in_standby_cluster();
@@ -140,5 +140,5 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Maybe {
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
-    Ok(Some(refused.unwrap_or(Rule::ReinitializingMissingWal)))
+    Ok(Some(refused.unwrap_or(Decision::ReinitializingMissingWal)))
 }

@@ -53,9 +53,9 @@ mod timelines;
 mod unresponsive;
 mod wal_stall;
 
-use super::cycle::{Cycle, Maybe, Step, Stop};
+use super::cycle::{Cycle, EarlyExit, StageResult, Step};
 use super::invariant::Violation;
-use super::{Command, Level, Round, Rule, View};
+use super::{Command, Decision, Level, Round, View};
 
 /// A stage of the cycle. The first stage that returns a rule ends the cycle.
 struct Stage {
@@ -63,7 +63,7 @@ struct Stage {
     name: &'static str,
     /// The stage's description in the diagram.
     says: &'static str,
-    run: fn(&mut Cycle<'_>) -> Maybe,
+    run: fn(&mut Cycle<'_>) -> StageResult,
 }
 
 /// The order of precedence. The diagram in `docs/internals/rules.md` is generated from this list.
@@ -139,20 +139,20 @@ pub(super) fn walk(view: &View) -> Round {
     let mut cycle = Cycle::new(view);
     jobs::forget_standby_timeline(&mut cycle);
     let step = match stages(&mut cycle) {
-        Err(Stop::Silent) => silent::step_down(&mut cycle),
+        Err(EarlyExit::Silent) => silent::step_down(&mut cycle),
         other => other,
     };
     let rule = match step {
         Ok(rule) => rule,
-        Err(Stop::Need(commands)) => return cycle.into_need(commands),
-        Err(Stop::End(rule)) => *rule,
+        Err(EarlyExit::Need(commands)) => return cycle.into_need(commands),
+        Err(EarlyExit::End(rule)) => *rule,
         // A second DCS failure in this cycle needs no further action.
-        Err(Stop::Silent) => Rule::StoreSilent,
-        Err(Stop::Bug(text)) => {
+        Err(EarlyExit::Silent) => Decision::StoreSilent,
+        Err(EarlyExit::Bug(text)) => {
             cycle.log(Level::Error, text);
-            Rule::Bug
+            Decision::Bug
         }
-        Err(Stop::Refused(violation)) => refuse(&mut cycle, violation),
+        Err(EarlyExit::Refused(violation)) => refuse(&mut cycle, violation),
     };
     lock::record(&mut cycle, &rule);
     requests::refuse_rest(&mut cycle);
@@ -164,16 +164,16 @@ pub(super) fn walk(view: &View) -> Round {
 
 /// Ends a cycle whose job was refused. A member that must not be promoted leaves the lock to the others, unless its
 /// server may already accept writes.
-fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Rule {
+fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Decision {
     if violation.invariant.forbids_promotion() && !demote::may_write(cycle) {
-        cycle.tail(Command::ReleaseLeader { optime: None });
+        cycle.defer(Command::ReleaseLeader { optime: None });
         cycle.forget_lease();
         cycle.disable_watchdog();
         cycle.memory.takeover = None;
         cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
     }
     cycle.refused = Some(violation);
-    Rule::Bug
+    Decision::Bug
 }
 
 pub(super) fn walk_as_witness(view: &View) -> Round {
@@ -182,11 +182,11 @@ pub(super) fn walk_as_witness(view: &View) -> Round {
         cycle.memory.operation.step = None;
     }
     match operation::members::advance(&mut cycle) {
-        Ok(()) => cycle.into_finish(Rule::Operation("witness".to_owned()), None),
-        Err(Stop::Need(commands)) => cycle.into_need(commands),
+        Ok(()) => cycle.into_finish(Decision::Operation("witness".to_owned()), None),
+        Err(EarlyExit::Need(commands)) => cycle.into_need(commands),
         Err(other) => {
             cycle.log(Level::Error, format!("{other:?}"));
-            cycle.into_finish(Rule::Bug, None)
+            cycle.into_finish(Decision::Bug, None)
         }
     }
 }
@@ -208,11 +208,11 @@ fn first(cycle: &mut Cycle<'_>) -> Step {
         match (stage.run)(cycle) {
             Ok(None) => {}
             Ok(Some(rule)) => return Ok(rule),
-            Err(Stop::End(rule)) => return Ok(*rule),
+            Err(EarlyExit::End(rule)) => return Ok(*rule),
             Err(other) => return Err(other),
         }
     }
-    Err(Stop::Bug("no stage of the cycle returned a rule".to_owned()))
+    Err(EarlyExit::Bug("no stage of the cycle returned a rule".to_owned()))
 }
 
 /// The name and description of each stage, in order.

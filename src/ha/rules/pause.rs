@@ -1,11 +1,11 @@
 //! Maintenance mode.
 
-use crate::ha::Rule;
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::Decision;
+use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::rewind::RewindState;
 
 /// Handles entering and leaving maintenance mode. Never ends the cycle.
-pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.facts.paused {
         cycle.disable_watchdog();
     } else if cycle.memory.pause.was_paused {
@@ -19,18 +19,18 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> Maybe {
 }
 
 /// A stopped server in pause is left alone, unless it was stopped for a switchover and has to be rewound.
-pub(super) fn stopped(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn stopped(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.facts.running || !cycle.facts.paused {
         return Ok(None);
     }
     if cycle.facts.has_lock {
         cycle.release(None)?;
-        return Ok(Some(Rule::PausedReleasedNotRunning));
+        return Ok(Some(Decision::PausedReleasedNotRunning));
     }
     if !cycle.memory.pause.has_switched_over {
-        return Ok(Some(Rule::PausedNotRunning));
+        return Ok(Some(Decision::PausedNotRunning));
     }
     let is_rewound = cycle.memory.rewind == RewindState::Success;
     let awaits_repair = cycle.memory.rewind.is_needed() && cycle.facts.can_repair;
-    Ok(if is_rewound || awaits_repair { None } else { Some(Rule::PausedNotRunning) })
+    Ok(if is_rewound || awaits_repair { None } else { Some(Decision::PausedNotRunning) })
 }

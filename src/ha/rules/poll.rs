@@ -3,7 +3,7 @@
 use super::sync;
 use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision, WalEnd};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::types::Timeline;
 use indexmap::IndexMap;
 
@@ -76,7 +76,7 @@ fn is_lost(cycle: &Cycle<'_>, former: &Member) -> bool {
 }
 
 /// Asks the members for their status. The answers come in the same order.
-pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerStatus>, Stop> {
+pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerStatus>, EarlyExit> {
     if members.is_empty() {
         return Ok(Vec::new());
     }
@@ -106,7 +106,7 @@ pub(super) fn all_answers(
     cycle: &mut Cycle<'_>,
     members: &[Member],
     status: &NodeStatus,
-) -> Result<Vec<PeerStatus>, Stop> {
+) -> Result<Vec<PeerStatus>, EarlyExit> {
     let mut answers = ask(cycle, members)?;
     let current = status_on_earlier_timeline(cycle, status)?;
     let own = own_answer(cycle, current.as_deref().unwrap_or(status), &answers)?;
@@ -117,7 +117,10 @@ pub(super) fn all_answers(
 
 /// Reads the status of a standby on an earlier timeline again. The cycle can have taken seconds, in which a former
 /// primary has returned and sent it WAL beyond the switch point.
-fn status_on_earlier_timeline(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<Option<Box<NodeStatus>>, Stop> {
+fn status_on_earlier_timeline(
+    cycle: &mut Cycle<'_>,
+    status: &NodeStatus,
+) -> Result<Option<Box<NodeStatus>>, EarlyExit> {
     let own = status.wal_end().timeline().or(checkpoint_timeline(cycle));
     let is_earlier = own.is_some_and(|own| own < cycle.facts.cluster_timeline);
     if !status.in_recovery || !is_earlier || cycle.in_standby_cluster() {
@@ -133,7 +136,7 @@ pub(super) fn checkpoint_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
 
 /// A primary has written on since its status was read, so its standbys can seem to be ahead of it. Only a position that
 /// is read after their answers shows whether they are.
-fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<WalEnd, Stop> {
+fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<WalEnd, EarlyExit> {
     let end = status.wal_end();
     if status.in_recovery || peers.iter().all(|peer| peer.position <= end.received) {
         return Ok(end);
@@ -146,7 +149,7 @@ fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus])
 
 /// The status that this member's REST API would return. A standby queries its server for the timeline if the known one
 /// may be out of date.
-fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, Stop> {
+fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, EarlyExit> {
     let (view, end) = (cycle.view, own_wal_end(cycle, status, peers)?);
     let newest_timeline = view.server.facts.newest_timeline;
     let seen = peers.iter().filter_map(PeerStatus::evidence).max().max(Some(cycle.facts.cluster_timeline));

@@ -2,7 +2,7 @@
 
 use super::candidates;
 use crate::ha::JobPhase;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 
 /// Whether the postmaster has accepted no connection for `ttl`. An overloaded one is not replaced sooner than after
 /// 20 s, even with a short lease.
@@ -11,13 +11,13 @@ pub(super) fn accepts_no_connection(cycle: &Cycle<'_>) -> bool {
 }
 
 /// For a planned stop. After the shutdown checkpoint, a healthy postmaster accepts no connections.
-pub(super) fn hangs_in_stop(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn hangs_in_stop(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let phase = cycle.view.server.job.as_ref().map(|job| &job.phase);
     let is_stopping = cycle.facts.has_lock && matches!(phase, Some(JobPhase::Checkpoint | JobPhase::Stopping));
     Ok(is_stopping && is_hung_and_replaceable(cycle)?)
 }
 
-pub(super) fn is_hung_and_replaceable(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn is_hung_and_replaceable(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     if !accepts_no_connection(cycle) {
         return Ok(false);
     }

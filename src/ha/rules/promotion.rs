@@ -2,11 +2,11 @@
 
 use super::{archive, candidates, demote, diverged, full_disk, slots, sync_primary, takeover, timelines, unresponsive};
 use crate::cluster::NodeStatus;
-use crate::ha::cycle::{Cycle, Maybe, Step};
+use crate::ha::cycle::{Cycle, StageResult, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
 use crate::ha::takeover::{Origin, Stage};
-use crate::ha::{Cause, Command, Job, Rule};
+use crate::ha::{Cause, Command, Decision, Job};
 use crate::types::{Timeline, UnchangedLsn};
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
     };
     if full_disk::gives_way(cycle)? {
         cycle.release(None)?;
-        return Ok(Rule::NotPromotedDiskFull);
+        return Ok(Decision::NotPromotedDiskFull);
     }
     if let Some(rule) = give_up(cycle)? {
         return Ok(rule);
@@ -37,13 +37,13 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
     }
     if let Some(moment) = diverged::too_early(cycle) {
         cycle.wake_at(moment);
-        return Ok(Rule::JobInProgress("promote".to_owned()));
+        return Ok(Decision::JobInProgress("promote".to_owned()));
     }
     let (me, takeover) = (&cycle.view.me, cycle.memory.takeover.as_deref());
     let is_elected = takeover.is_some_and(|takeover| takeover.origin != Origin::Found);
-    let announcement = if is_elected { Rule::Promoted } else { Rule::PromotedWithLock };
+    let announcement = if is_elected { Decision::Promoted } else { Decision::PromotedWithLock };
     let (archived, rule) = match takeover.and_then(|takeover| takeover.prepared) {
-        Some(archived) => (archived, Rule::LeaderDuringJob("promote".to_owned())),
+        Some(archived) => (archived, Decision::LeaderDuringJob("promote".to_owned())),
         None if !me.has_pre_promote && !me.has_restore_command => (Timeline(0), announcement),
         None => {
             let timeline = me.has_restore_command.then(|| timelines::next_number(cycle, status, Timeline(0)));
@@ -64,17 +64,17 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
 }
 
 /// `archived` is the newest timeline in the archive. `None`: the promotion has begun.
-fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> Maybe {
+fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> StageResult {
     // This comes last, because a number that is reserved and not used leaves a gap in the archive.
     let Some(timeline) = timelines::reserve(cycle, status, archived)? else {
-        return Ok(Some(Rule::JobInProgress("promote".to_owned())));
+        return Ok(Some(Decision::JobInProgress("promote".to_owned())));
     };
     if !sync_primary::before_promotion(cycle)? {
-        return Ok(Some(Rule::PromotionPostponed));
+        return Ok(Some(Decision::PromotionPostponed));
     }
     // The steps above can have used up most of a short lease.
     if cycle.view.global.has_short_lease() && cycle.renew()?.is_none() {
-        return Ok(Some(Rule::LostLockNotPromoting));
+        return Ok(Some(Decision::LostLockNotPromoting));
     }
     let job = Job::Promote { wait: cycle.view.global.loop_wait, timeline: Some(timeline) };
     if let Err(refused) = cycle.start("promote", job)? {
@@ -104,18 +104,18 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 }
 
 /// Releases the lock of a standby that crashes in each promotion. Its restarts succeed, so no start timeout applies.
-fn give_up(cycle: &mut Cycle<'_>) -> Maybe {
+fn give_up(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.promotion.attempts < MAX_ATTEMPTS || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
     cycle.memory.promotion.attempts = 0;
     cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
     cycle.release(None)?;
-    Ok(Some(Rule::NotPromotedAfterFailures))
+    Ok(Some(Decision::NotPromotedAfterFailures))
 }
 
 /// For the lock holder. `Some`: the promotion is abandoned.
-pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn supervise(cycle: &mut Cycle<'_>) -> StageResult {
     let view = cycle.view;
     let Some(status) = view.status.as_ref().filter(|status| status.in_recovery && cycle.is_promoting()) else {
         return Ok(None);
@@ -127,7 +127,7 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
     cycle.wake_within(CONFLICT_TIMEOUT);
     let standstill = replay.duration(view.now);
     if standstill >= CONFLICT_TIMEOUT {
-        cycle.tail(Command::EndRecoveryConflicts);
+        cycle.defer(Command::EndRecoveryConflicts);
     }
     let timeout = view.global.primary_start_timeout.max(view.global.usual_ttl()).max(MIN_TIMEOUT);
     if standstill < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
@@ -136,5 +136,5 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Maybe {
     // Its end-of-recovery record would make it win again.
     cycle.memory.candidacy.no_race_until = Some(view.now + view.global.usual_ttl());
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
-    Ok(Some(Rule::PromotionTimedOut))
+    Ok(Some(Decision::PromotionTimedOut))
 }

@@ -4,10 +4,10 @@ use super::{candidates, election_log, failsafe, leader, poll, replica, takeover}
 use crate::cluster::{Branch, Member, NodeStatus, PeerStatus};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Lease, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, Lease, StageResult, Step};
 use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, elect};
 use crate::ha::takeover::Origin;
-use crate::ha::{Cause, Command, Event, Rule, Victory, upstream};
+use crate::ha::{Cause, Command, Decision, Event, Victory, upstream};
 use crate::types::lease::scaled;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ enum Action {
 }
 
 /// Applies when no member holds the lock.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     cycle.memory.candidacy.unfenced_primary = None;
     if !cycle.facts.unlocked {
         cycle.memory.race.since = None;
@@ -35,7 +35,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     if let Some(left) = backoff(cycle) {
         cycle.wake_within(left);
-        return Ok(Some(Rule::RaceBackoff(left.as_secs_f64().round() as u64)));
+        return Ok(Some(Decision::RaceBackoff(left.as_secs_f64().round() as u64)));
     }
     let mut action = take_part(cycle)?;
     if action == Action::StandBack {
@@ -44,7 +44,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     let Some(lease) = cycle.acquire()? else {
         cycle.memory.takeover = None;
         cycle.reload()?;
-        return replica::follow(cycle, Rule::LostRaceDemoted, Rule::LostRaceFollowing).map(Some);
+        return replica::follow(cycle, Decision::LostRaceDemoted, Decision::LostRaceFollowing).map(Some);
     };
     // Another member can have led while a slow DCS was granting the lock.
     let max_age = scaled(ANSWERS_HOLD, cycle.view.global.ttl);
@@ -67,7 +67,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 /// Never ends the cycle. An agent that starts in an existing cluster and sees no other member gives the others one
 /// `loop_wait` to publish their keys, which may all have expired during an outage of the DCS. With a short lease it
 /// waits one `ttl`.
-pub(super) fn await_members(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn await_members(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.candidacy.members_awaited.is_none() && cycle.view.cluster.is_ok() {
         let (cluster, global) = (&cycle.cluster, &cycle.view.global);
         let exists = cluster.initialize.as_ref().is_some_and(|text| !text.is_empty())
@@ -81,7 +81,7 @@ pub(super) fn await_members(cycle: &mut Cycle<'_>) -> Maybe {
 }
 
 /// Whether this member skips the election for a reason that only it knows.
-fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let (now, facts) = (cycle.view.now, &cycle.facts);
     let is_chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
     if cycle.memory.candidacy.no_race_until.is_some_and(|until| now < until) {
@@ -108,16 +108,20 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     cycle.info("No other member was registered when this agent started, waiting for their keys before the leader race");
     cycle.wake_at(until);
     let is_current = cycle.view.status.as_ref().is_none_or(|status| status.timeline >= cycle.facts.cluster_timeline);
-    if cycle.facts.is_primary && is_current { Err(Stop::End(Box::new(Rule::AwaitingMembers))) } else { Ok(true) }
+    if cycle.facts.is_primary && is_current {
+        Err(EarlyExit::End(Box::new(Decision::AwaitingMembers)))
+    } else {
+        Ok(true)
+    }
 }
 
-fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
+fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     cycle.memory.takeover = None;
     if abstains(cycle)? {
         return Ok(Action::StandBack);
     }
     let (view, me) = (cycle.view, cycle.me());
-    let Some(status) = &view.status else { return Err(Stop::End(Box::new(Rule::ServerSilent))) };
+    let Some(status) = &view.status else { return Err(EarlyExit::End(Box::new(Decision::ServerSilent))) };
     let members = poll::members(cycle);
     let answers = poll::all_answers(cycle, &members, status)?;
 
@@ -132,7 +136,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, Stop> {
     let Some(own) = result.candidate(me) else { return Ok(Action::StandBack) };
     if let Verdict::Undecided { left, .. } = own.verdict {
         cycle.wake_within(RETRY.min(left));
-        return Err(Stop::End(Box::new(Rule::AwaitingMembers)));
+        return Err(EarlyExit::End(Box::new(Decision::AwaitingMembers)));
     }
     let has_failed_to_catch_up = own.must_catch_up && cycle.memory.race.no_catch_up_until > Some(view.now);
     let has_won = result.winners().contains(&own.name) && !has_failed_to_catch_up;
@@ -171,7 +175,7 @@ fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory
 
 /// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too. So its server is
 /// probed.
-fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Result<bool, Stop> {
+fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Result<bool, EarlyExit> {
     let is_silent = |former: &&Member| answers.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
     let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_silent);
     let was_paused = former.is_some_and(|former| former.data.pause == Some(true));
@@ -217,8 +221,8 @@ fn stand_back(cycle: &mut Cycle<'_>) -> Step {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
     }
     match cycle.facts.nofailover {
-        true => replica::follow(cycle, Rule::NotAllowedDemoted, Rule::NotAllowedFollowing),
-        false => replica::follow(cycle, Rule::NotHealthiestDemoted, Rule::NotHealthiestFollowing),
+        true => replica::follow(cycle, Decision::NotAllowedDemoted, Decision::NotAllowedFollowing),
+        false => replica::follow(cycle, Decision::NotHealthiestDemoted, Decision::NotHealthiestFollowing),
     }
 }
 
@@ -229,9 +233,9 @@ fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
     if cycle.in_standby_cluster() {
         // The standby leader follows the remote server from now on.
         cycle.reload()?;
-        return replica::follow(cycle, Rule::DemotingCluster, Rule::AcquiredStandbyLock);
+        return replica::follow(cycle, Decision::DemotingCluster, Decision::AcquiredStandbyLock);
     }
-    leader::enforce(cycle, lease, Rule::AcquiredLock)
+    leader::enforce(cycle, lease, Decision::AcquiredLock)
 }
 
 /// Clears the `failover` key, unless a primary has taken its lock back and still has to hand over.
@@ -256,8 +260,8 @@ fn settle_request(cycle: &mut Cycle<'_>) {
         cycle.info("Updating failover key after acquiring leader lock...");
         // Without its time a scheduled request would be due at once.
         let (candidate, scheduled_at) = (key.candidate, key.scheduled_text);
-        return cycle.tail(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at, expect });
+        return cycle.defer(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at, expect });
     }
     cycle.info("Cleaning up failover key after acquiring leader lock...");
-    cycle.tail(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
+    cycle.defer(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
 }

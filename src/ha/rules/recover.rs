@@ -2,16 +2,16 @@
 
 use super::{attachment, candidates, demote, diverged, long_recovery, restored};
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
-use crate::ha::cycle::{Cycle, Lease, Maybe, Step};
+use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::{Cause, Job, Rule};
+use crate::ha::{Cause, Decision, Job};
 
 /// Checks the result of a start attempt, in the first cycle after it.
-pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn look_back(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.repair.remove_data && !cycle.facts.running && !cycle.facts.paused {
         let refused = cycle.start("removing data directory", Job::RemoveData)?.err();
-        return Ok(Some(refused.unwrap_or(Rule::RemovingData)));
+        return Ok(Some(refused.unwrap_or(Decision::RemovingData)));
     }
     if !cycle.memory.start.recovering {
         return Ok(None);
@@ -23,11 +23,11 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> Maybe {
     if (open || !diverged::is_at_issue(cycle)) && !cycle.facts.running {
         cycle.disable_watchdog();
         if !cycle.facts.has_lock {
-            return Ok(Some(Rule::FailedStart));
+            return Ok(Some(Decision::FailedStart));
         }
         announce_demotion(cycle);
         cycle.release(None)?;
-        return Ok(Some(Rule::ReleasedAfterFailedStart));
+        return Ok(Some(Decision::ReleasedAfterFailedStart));
     }
     cycle.memory.start.crash_recovery = None;
     if cycle.memory.rewind == RewindState::Success {
@@ -45,7 +45,7 @@ pub(super) fn announce_demotion(cycle: &mut Cycle<'_>) {
 }
 
 /// Starts a stopped server: as a primary if it was one and still holds the lock, otherwise as a standby.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.facts.running {
         return Ok(None);
     }
@@ -55,7 +55,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if lease.is_some() && time_limit.is_zero() && candidates::exists(cycle, None)? {
         cycle.info("Primary crashed. Failing over.");
         demote::begin(cycle, DemoteMode::Immediate, Cause::Crash)?;
-        return Ok(Some(Rule::FailedOverAfterCrash));
+        return Ok(Some(Decision::FailedOverAfterCrash));
     }
     if lease.is_some()
         && let Some(rule) = long_recovery::rule(cycle)?
@@ -67,7 +67,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         && !diverged::is_at_issue(cycle)
     {
         cycle.wake_at(moment);
-        return Ok(Some(Rule::FailedStart));
+        return Ok(Some(Decision::FailedStart));
     }
     if lease.is_some() && !time_limit.is_zero() && was_primary(cycle) {
         return start_primary(cycle).map(Some);
@@ -111,11 +111,11 @@ fn start_primary(cycle: &mut Cycle<'_>) -> Step {
         cycle.memory.start.recovering = true;
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
-    Ok(refused.unwrap_or(Rule::StartingPrimary))
+    Ok(refused.unwrap_or(Decision::StartingPrimary))
 }
 
 /// Runs crash recovery in single-user mode if the server was not shut down cleanly.
-fn clean_up(cycle: &mut Cycle<'_>) -> Maybe {
+fn clean_up(cycle: &mut Cycle<'_>) -> StageResult {
     let facts = &cycle.view.server.facts;
     let dirty = matches!(
         facts.control.as_ref().map(|c| c.state),
@@ -149,7 +149,7 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     let (rule, whom) = if lease.is_some() && !cycle.in_standby_cluster() {
         // Reset, so that the checkpoint after the coming promotion is requested.
         cycle.memory.rewind = RewindState::Initial;
-        (Rule::StartingReadOnly, None)
+        (Decision::StartingReadOnly, None)
     } else {
         // A running standby repeats a failed pg_rewind by itself, but a diverged server may be unable to start.
         let is_retry_due = cycle.memory.rewind == RewindState::Failed && cycle.memory.repair.has_started_unrewound;
@@ -159,17 +159,17 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
         if let Some(rule) = diverged::repair(cycle)? {
             return Ok(rule);
         }
-        let mut rule = Rule::StartingSecondary;
+        let mut rule = Decision::StartingSecondary;
         if cycle.in_standby_cluster() && lease.is_some() {
-            (rule, role) = (Rule::StartingStandbyLeader, Role::StandbyLeader);
+            (rule, role) = (Decision::StartingStandbyLeader, Role::StandbyLeader);
         } else if cycle.in_standby_cluster() && cycle.facts.unlocked {
-            rule = Rule::StartingBehindRemote;
+            rule = Decision::StartingBehindRemote;
         }
         (rule, attachment::upstream_at_start(cycle)?)
     };
     if let Some(moment) = diverged::too_early(cycle) {
         cycle.wake_at(moment);
-        return Ok(Rule::FailedStart);
+        return Ok(Decision::FailedStart);
     }
     let timeout = lease.map(|_| cycle.view.global.primary_start_timeout).filter(|timeout| !timeout.is_zero());
     let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);

@@ -1,7 +1,7 @@
 //! What happens if a rule asks for a job that violates an invariant.
 
 use super::refuse;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::invariant::check_round;
 use crate::ha::testing::{secs, view};
 use crate::ha::{Command, Job, Round, View};
@@ -9,7 +9,7 @@ use crate::ha::{Command, Job, Round, View};
 /// The invariants that are logged, and whether the lock is released. `None`: the job is started.
 fn attempt(view: &View, job: Job) -> Option<(Vec<&'static str>, bool)> {
     let mut cycle = Cycle::new(view);
-    let Err(Stop::Refused(violation)) = cycle.start("test", job) else { return None };
+    let Err(EarlyExit::Refused(violation)) = cycle.start("test", job) else { return None };
     let rule = refuse(&mut cycle, violation);
     let round = cycle.into_finish(rule, None);
     let Round::Done(finish) = &round else { unreachable!() };

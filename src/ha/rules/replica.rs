@@ -3,30 +3,30 @@
 use super::{abandoned, attachment, cut_off, demote, diverged, slots, sync_quorum, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
-use crate::ha::{Cause, Command, Job, Rule, upstream};
+use crate::ha::{Cause, Command, Decision, Job, upstream};
 use crate::types::Timeline;
 
 /// Applies when another member holds the lock.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(leader) = cycle.facts.leader.clone() else { return Ok(None) };
     if cycle.in_standby_cluster() {
-        return follow(cycle, Rule::DemotedInStandbyCluster, Rule::StandbyReplica(leader)).map(Some);
+        return follow(cycle, Decision::DemotedInStandbyCluster, Decision::StandbyReplica(leader)).map(Some);
     }
     timelines::withdraw_outdated(cycle);
-    follow(cycle, Rule::DemotedWithoutLock, Rule::Replica(leader)).map(Some)
+    follow(cycle, Decision::DemotedWithoutLock, Decision::Replica(leader)).map(Some)
 }
 
 /// Points the server at its upstream. A running primary is demoted (rule `demoted`), except in maintenance mode.
-pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> Step {
+pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Decision, followed: Decision) -> Step {
     let whom = upstream::to_follow(cycle.view, &cycle.cluster);
     // The promotion has been signalled, so the server is about to become a primary.
     let soon_primary = cycle.role == Role::Promoted && cycle.facts.running && !cycle.facts.paused;
     if cycle.facts.is_primary || soon_primary {
         if cycle.facts.paused {
             cycle.set_role(Role::Primary);
-            return Ok(Rule::PausedPrimaryWithoutLock);
+            return Ok(Decision::PausedPrimaryWithoutLock);
         }
         match cycle.in_standby_cluster() {
             true => demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?,
@@ -48,7 +48,7 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
         // An operator is starting a primary manually, and it does not report its role yet.
         let by_hand = cycle.facts.running && !cycle.view.server.facts.recovery_files;
         if whom.is_none() || by_hand {
-            return Ok(Rule::PausedNoUpstream);
+            return Ok(Decision::PausedNoUpstream);
         }
     }
     heed_remote_promotion(cycle)?;
@@ -70,7 +70,7 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
     let role = upstream::role(whom.as_ref(), cycle.facts.has_lock);
     if cycle.in_standby_cluster() && whom.is_none() && !cycle.view.me.tags.nostream() {
         keep_or_become_replica(cycle);
-        return Ok(Rule::KeepsOldStandbyLeader);
+        return Ok(Decision::KeepsOldStandbyLeader);
     }
     if adjust_recovery(cycle, whom.clone(), role)? {
         return Ok(followed);
@@ -91,7 +91,7 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Rule, followed: Rule) -> St
 }
 
 /// Lets the holder of the lock catch up from another standby.
-pub(super) fn stream_from(cycle: &mut Cycle<'_>, source: Upstream) -> Result<(), Stop> {
+pub(super) fn stream_from(cycle: &mut Cycle<'_>, source: Upstream) -> Result<(), EarlyExit> {
     let name = source.name.clone();
     if adjust_recovery(cycle, Some(source), Role::Replica)? {
         cycle.info(format!("Streaming from {name}, which has WAL that I lack"));
@@ -105,7 +105,7 @@ fn may_repair(cycle: &Cycle<'_>) -> bool {
 }
 
 /// A standby cluster detects a promotion in the remote cluster by the history file that arrives with the WAL.
-fn heed_remote_promotion(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn heed_remote_promotion(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let armed = cycle.memory.rewind.is_needed() || !cycle.facts.wants_repair;
     if !cycle.in_standby_cluster() || armed {
         return Ok(());
@@ -133,13 +133,13 @@ fn keep_or_become_replica(cycle: &mut Cycle<'_>) {
 fn resume_replay(cycle: &mut Cycle<'_>) {
     let halted = cycle.view.status.as_ref().is_some_and(|s| s.in_recovery && s.replay_paused);
     if halted && !cycle.facts.paused && !cycle.facts.starting && cycle.facts.version_at_least(140_000) {
-        cycle.tail(Command::ResumeReplay);
+        cycle.defer(Command::ResumeReplay);
     }
 }
 
 /// Compares and applies the recovery settings. Slots and the local timeline are handled in the same batch. Returns
 /// whether the settings were changed, or that has to wait.
-fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) -> Result<bool, Stop> {
+fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) -> Result<bool, EarlyExit> {
     let whom = if attachment::must_disconnect(cycle)? { None } else { whom };
     let whom = whom.map(Box::new);
     let others = (wants_own_timeline(cycle).then(call::query_own_timeline), slots::question(cycle));
@@ -177,7 +177,12 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     Ok(false)
 }
 
-fn change_recovery(cycle: &mut Cycle<'_>, whom: Option<Box<Upstream>>, role: Role, restart: bool) -> Result<(), Stop> {
+fn change_recovery(
+    cycle: &mut Cycle<'_>,
+    whom: Option<Box<Upstream>>,
+    role: Role,
+    restart: bool,
+) -> Result<(), EarlyExit> {
     let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
     if restart {
         let job = Job::Follow { upstream: whom, role, timeout: None };
@@ -186,7 +191,7 @@ fn change_recovery(cycle: &mut Cycle<'_>, whom: Option<Box<Upstream>>, role: Rol
             cycle.memory.callbacks.start_event = Some(restarted);
         }
     } else {
-        cycle.tail(Command::ReloadRecovery { upstream: whom, role });
+        cycle.defer(Command::ReloadRecovery { upstream: whom, role });
         cycle.role = role;
         match event {
             StartEvent::RoleChange(role) => cycle.callback(CallbackEvent::OnRoleChange, role),

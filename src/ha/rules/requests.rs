@@ -2,10 +2,10 @@
 
 use super::restart;
 use crate::cluster::ScheduledRestartData;
-use crate::ha::cycle::{Cycle, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::memory::{ScheduledRestart, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::{AnswerKind, Command, Job, PendingRequest, Request, RequestId, Rule, upstream};
+use crate::ha::{AnswerKind, Command, Decision, Job, PendingRequest, Request, RequestId, upstream};
 
 /// Requests that need neither the cluster nor the server.
 pub(super) fn settle(cycle: &mut Cycle<'_>) {
@@ -39,7 +39,7 @@ fn schedule(cycle: &mut Cycle<'_>, pending: &PendingRequest) {
 }
 
 /// Handles restart and reinitialize requests at the end of a cycle whose result is `rule`.
-pub(super) fn act(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
+pub(super) fn act(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
     let ending = cycle.memory.process_end.is_some() || cycle.exit.is_some();
     if ending || cycle.view.cluster.is_err() {
         return Ok(rule);
@@ -85,7 +85,7 @@ fn restart_now(
     id: RequestId,
     filter: &crate::ha::request::RestartFilter,
     timeout: Option<std::time::Duration>,
-) -> Result<Option<Rule>, Stop> {
+) -> Result<Option<Decision>, EarlyExit> {
     if let Some(text) = busy(cycle) {
         cycle.answer(id, AnswerKind::NotDone, text);
         return Ok(None);
@@ -102,7 +102,7 @@ fn restart_now(
     match restart::start(cycle, filter, timeout)? {
         Ok(job) => {
             cycle.memory.jobs.waiting.push((job, id));
-            Ok(Some(Rule::RestartInitiated))
+            Ok(Some(Decision::RestartInitiated))
         }
         Err(text) => {
             cycle.answer(id, AnswerKind::NotDone, text);
@@ -111,7 +111,12 @@ fn restart_now(
     }
 }
 
-fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: bool) -> Result<Option<Rule>, Stop> {
+fn reinitialize(
+    cycle: &mut Cycle<'_>,
+    id: RequestId,
+    force: bool,
+    from_leader: bool,
+) -> Result<Option<Decision>, EarlyExit> {
     let refusal = if cycle.facts.unlocked {
         Some("Cluster has no leader, can not reinitialize".to_owned())
     } else if cycle.facts.has_lock {
@@ -128,7 +133,7 @@ fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: 
     if cycle.job.is_some() {
         // The next cycle begins when the job has ended; the request waits for it.
         cycle.warn(format!("Cancelling long running task {}", cycle.action()));
-        cycle.tail(Command::CancelJob);
+        cycle.defer(Command::CancelJob);
         return Ok(None);
     }
     let Some((from, source)) = upstream::to_clone(cycle.view, &cycle.cluster, from_leader) else {
@@ -144,7 +149,7 @@ fn reinitialize(cycle: &mut Cycle<'_>, id: RequestId, force: bool, from_leader: 
             cycle.memory.callbacks.start_event = Some(StartEvent::Start);
             cycle.memory.start.recovering = false;
             cycle.answer(id, AnswerKind::Done, "reinitialize started");
-            Ok(Some(Rule::JobInProgress("reinitialize".to_owned())))
+            Ok(Some(Decision::JobInProgress("reinitialize".to_owned())))
         }
         Err(_) => {
             cycle.answer(id, AnswerKind::NotDone, format!("{} already in progress", cycle.action()));

@@ -1,10 +1,10 @@
 //! Immediate and scheduled restarts, and the time window of scheduled actions.
 
 use super::sync;
-use crate::ha::cycle::{Cycle, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::memory::StartEvent;
 use crate::ha::request::RestartFilter;
-use crate::ha::{Cause, Job, JobId, Rule};
+use crate::ha::{Cause, Decision, Job, JobId};
 use crate::types::{PgVersion, Wall};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ pub(super) fn isoformat(at: Wall) -> String {
 }
 
 /// Starts a scheduled restart that is due, at the end of a cycle that started no job.
-pub(super) fn scheduled(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
+pub(super) fn scheduled(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
     let Some(restart) = cycle.memory.scheduled_restart.clone() else { return Ok(rule) };
     // Without a leader or the DCS, the leader race has priority.
     let idle = cycle.job.is_none() && cycle.memory.demotion.is_none() && cycle.facts.running && !cycle.facts.unlocked;
@@ -82,7 +82,7 @@ pub(super) fn scheduled(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
     }
     let seconds = restart.data.rest.get("timeout").and_then(serde_json::Value::as_u64);
     match start(cycle, &filter, seconds.map(Duration::from_secs))? {
-        Ok(_) => Ok(Rule::RestartInitiated),
+        Ok(_) => Ok(Decision::RestartInitiated),
         Err(reason) => {
             cycle.warn(format!("Scheduled restart: {reason}"));
             Ok(rule)
@@ -109,7 +109,7 @@ pub(super) fn start(
     cycle: &mut Cycle<'_>,
     filter: &RestartFilter,
     timeout: Option<Duration>,
-) -> Result<Result<JobId, String>, Stop> {
+) -> Result<Result<JobId, String>, EarlyExit> {
     if let Some(reason) = mismatch(cycle, filter) {
         cycle.info(format!("not proceeding with the restart: {reason}"));
         return Ok(Err("restart conditions are not satisfied".to_owned()));
@@ -127,7 +127,7 @@ pub(super) fn start(
             cycle.memory.callbacks.start_event = Some(StartEvent::Restart);
             Ok(Ok(id))
         }
-        Err(Rule::JobRefused(_, other)) => Ok(Err(format!("{other} already in progress"))),
+        Err(Decision::JobRefused(_, other)) => Ok(Err(format!("{other} already in progress"))),
         Err(_) => Ok(Err("restart failed".to_owned())),
     }
 }

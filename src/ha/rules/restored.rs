@@ -2,9 +2,9 @@
 
 use super::{poll, sync};
 use crate::cluster::PeerStatus;
-use crate::ha::Rule;
+use crate::ha::Decision;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::types::{Lsn, Timeline};
 
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
@@ -19,13 +19,13 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 }
 
 /// The status of the other members. They are asked only in a synchronous mode.
-fn ask_members(cycle: &mut Cycle<'_>) -> Result<Vec<PeerStatus>, Stop> {
+fn ask_members(cycle: &mut Cycle<'_>) -> Result<Vec<PeerStatus>, EarlyExit> {
     let members = if sync::is_active(cycle) { poll::members(cycle) } else { Vec::new() };
     poll::ask(cycle, &members)
 }
 
 /// A position that this stopped primary is known to have written, if its WAL ends before it.
-pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, Stop> {
+pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, EarlyExit> {
     let facts = &cycle.view.server.facts;
     if cycle.in_standby_cluster() {
         return Ok(None);
@@ -53,7 +53,7 @@ pub(super) fn missing_position(cycle: &mut Cycle<'_>) -> Result<Option<Lsn>, Sto
 }
 
 /// The furthest position on this timeline that a standby is known to have received.
-fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<Lsn>, Stop> {
+fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<Lsn>, EarlyExit> {
     let mut lines = cycle.cluster.history.iter().flat_map(|history| &history.lines);
     if let Some(switch_point) = lines.find(|line| line.timeline == timeline) {
         return Ok(Some(switch_point.lsn));
@@ -67,7 +67,7 @@ fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<
 /// A start as a standby would drop the recovery target of a restored data directory, and replay what the restore was
 /// meant to undo. So the agent leaves it to the operator until that recovery has ended, or until another member runs as
 /// the primary and so decides the cluster's history.
-pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(target) = cycle.view.server.facts.recovery_target.clone() else { return Ok(None) };
     if cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery) {
         return Ok(None);
@@ -88,5 +88,5 @@ pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.facts.has_lock {
         cycle.release(None)?;
     }
-    Ok(Some(Rule::RecoveryTargetPending(target)))
+    Ok(Some(Decision::RecoveryTargetPending(target)))
 }

@@ -35,7 +35,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         archive: archive_gaps::to_publish(&cycle.cluster, cycle.view.status.as_ref()),
         current_site: cycle.view.me.site.clone().or(cycle.cluster.status.current_site.as_ref().map(|_| String::new())),
     };
-    cycle.tail(Command::WriteStatus(status));
+    cycle.defer(Command::WriteStatus(status));
 }
 
 /// The position that enough standbys of the `sync` key have for every election to find it. `None` leaves the published

@@ -4,7 +4,7 @@
 use super::candidates;
 use crate::cluster::{ControlState, slot_name};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::{Command, JobKind, JobPhase, ReplicationClient};
 use crate::types::Lsn;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub(super) enum UnsentWal {
     Lost,
 }
 
-pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<(), Stop> {
+pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<(), EarlyExit> {
     let server = &cycle.view.server;
     let Some((postmaster, signalled_at)) = server.last_stop else { return Ok(()) };
     if server.facts.postmaster != Some(postmaster) || server.facts.recovery_files {
@@ -45,14 +45,14 @@ pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<()
         }
     }
     if !timeouts.is_empty() {
-        cycle.tail(Command::EndStalledSenders(timeouts));
+        cycle.defer(Command::EndStalledSenders(timeouts));
     }
     Ok(())
 }
 
 /// Whether a service stop may release the lock before the shutdown checkpoint. Patroni's lease expires at this time.
 /// The server then finishes its stop, so the client still gets everything, but the former primary needs a rewind.
-pub(super) fn may_release_early(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn may_release_early(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let server = &cycle.view.server;
     let (Some(ended), Some((_, signalled_at))) = (server.writes_ended(), server.last_stop) else { return Ok(false) };
     let waited = cycle.view.now.since(signalled_at);
@@ -86,7 +86,7 @@ fn slots_of_members(cycle: &Cycle<'_>) -> Vec<String> {
 
 /// A sender with a full socket prevents the shutdown checkpoint, so the end of WAL is read from the disk. After that
 /// checkpoint, such a successor gets the lock instead, except in a restart.
-fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop> {
+fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, EarlyExit> {
     let Some(control) = &cycle.view.server.facts.control else { return Ok(None) };
     // Until the first checkpoint after a promotion, the control file names the wrong segments.
     let is_current = control.timeline >= cycle.facts.cluster_timeline;

@@ -1,14 +1,14 @@
 //! The cycle while the DCS is unreachable and the current leader is unknown.
 
 use super::{cut_off, demote, failsafe, slots};
-use crate::ha::cycle::{Cycle, Maybe, Step};
+use crate::ha::cycle::{Cycle, StageResult, Step};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Command, JobKind, JobPhase, Level, Rule};
+use crate::ha::{Cause, Command, Decision, JobKind, JobPhase, Level};
 use crate::types::lease;
 use std::time::Duration;
 
 /// Applies when the DCS could not be read.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     match &cycle.view.cluster {
         Ok(_) => Ok(None),
         Err(failure) => {
@@ -51,7 +51,7 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
         cycle.log(Level::Error, "Error communicating with DCS");
     }
     if cycle.memory.process_end.is_some() {
-        return Ok(Rule::Stopping);
+        return Ok(Decision::Stopping);
     }
     if cycle.memory.demotion.is_some() {
         return demote::proceed(cycle);
@@ -59,18 +59,18 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
     let job = cycle.view.server.job.as_ref();
     if job.is_some_and(|j| j.job.kind().is_part_of_promotion() && j.phase != JobPhase::Promoting) {
         // The lock could expire before the promotion is signalled.
-        cycle.tail(Command::CancelJob);
+        cycle.defer(Command::CancelJob);
     }
     let starts_primary = job.is_some_and(|j| {
         matches!(j.job.kind(), JobKind::StartPrimary | JobKind::Restart | JobKind::Promote) && demote::may_write(cycle)
     });
     let primary = cycle.facts.is_primary || starts_primary;
     if cycle.facts.paused || cycle.memory.bootstrap.is_running {
-        return Ok(Rule::StoreSilent);
+        return Ok(Decision::StoreSilent);
     }
     if !primary {
         slots::without_store(cycle)?;
-        return Ok(Rule::StoreSilent);
+        return Ok(Decision::StoreSilent);
     }
     // The cluster that has removed this host can have another primary.
     let is_revoked = cycle.view.cluster.as_ref().is_err_and(|failure| failure.is_revoked);
@@ -79,9 +79,9 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
     }
     if !is_revoked && let Some(left) = lease_left(cycle) {
         cut_off::hold_commits(cycle);
-        return Ok(Rule::LeaseOutlastsStore(left.as_secs()));
+        return Ok(Decision::LeaseOutlastsStore(left.as_secs()));
     }
     cycle.info("demoting self because DCS is not accessible and I was a leader");
     demote::begin(cycle, DemoteMode::Offline, Cause::DcsUnreachable)?;
-    Ok(Rule::DemotedOffline)
+    Ok(Decision::DemotedOffline)
 }

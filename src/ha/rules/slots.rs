@@ -3,17 +3,17 @@
 use crate::cluster::{Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
 use crate::config::python::repr;
 use crate::ha::call::{self, Call};
-use crate::ha::cycle::{Cycle, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::facts::Facts;
 use crate::ha::failsafe;
 use crate::ha::memory::StartEvent;
 use crate::ha::slot_plan::{self, Node};
-use crate::ha::{Command, Job, JobKind, Level, Rule, upstream};
+use crate::ha::{Command, Decision, Job, JobKind, Level, upstream};
 use serde_json::Value;
 use std::sync::Arc;
 
 /// Synchronizes the slots, unless this cycle already has or the server cannot be queried.
-pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let question = question(cycle);
     if let Some(Ok(report)) = cycle.ask(question)? {
         found(cycle, report);
@@ -30,7 +30,7 @@ pub(super) fn question(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
 
 /// In failsafe mode, slots are maintained without the DCS, from the last state that had a leader and the failsafe
 /// messages since. No slots are copied.
-pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     if !cycle.view.global.failsafe_mode {
         return Ok(());
     }
@@ -114,7 +114,7 @@ fn follows_primary(cycle: &Cycle<'_>) -> bool {
 }
 
 /// Starts the copy of logical slots that are missing here. Not in pause: it restarts the server.
-pub(super) fn copy(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
+pub(super) fn copy(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
     let slots = std::mem::take(&mut cycle.slots_to_copy);
     let reloads = cycle.will(|c| matches!(c, Command::ReloadRecovery { .. }));
     let free = cycle.job.is_none() && cycle.view.server.job.is_none() && cycle.exit.is_none() && !reloads;
@@ -130,7 +130,7 @@ pub(super) fn copy(cycle: &mut Cycle<'_>, rule: Rule) -> Step {
         return Ok(rule);
     }
     cycle.memory.callbacks.start_event = Some(StartEvent::Start);
-    Ok(Rule::CopyingSlots(names))
+    Ok(Decision::CopyingSlots(names))
 }
 
 /// Warns at the start of a promotion that consumers of these slots may miss changes.
@@ -160,6 +160,6 @@ pub(super) fn enforce_feedback(cycle: &mut Cycle<'_>) {
     let wanted = slot_plan::needs_feedback(node);
     if wanted != cycle.memory.slots.feedback {
         cycle.memory.slots.feedback = wanted;
-        cycle.tail(Command::EnforceFeedback(wanted));
+        cycle.defer(Command::EnforceFeedback(wanted));
     }
 }

@@ -1,12 +1,12 @@
 //! The cycle while the server is starting.
 
 use super::{candidates, demote, failover, leader, long_recovery};
-use crate::ha::cycle::{Cycle, Maybe};
+use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Rule};
+use crate::ha::{Cause, Decision};
 
 /// The lock holder's start has a timeout. A standby continues with the later stages.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.facts.starting || cycle.facts.paused {
         cycle.memory.start.timeout = None;
         return Ok(None);
@@ -18,12 +18,12 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     if cycle.renew()?.is_none() {
         cycle.info("Lost lock while starting up. Demoting self.");
         demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
-        return Ok(Some(Rule::LostLeaderWhileStarting));
+        return Ok(Some(Decision::LostLeaderWhileStarting));
     }
     leader::upkeep(cycle);
     if cycle.in_standby_cluster() && !cycle.view.server.facts.recovery_files {
         demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?;
-        return Ok(Some(Rule::DemotingCluster));
+        return Ok(Some(Decision::DemotingCluster));
     }
     let time_limit = cycle.memory.start.timeout.unwrap_or(cycle.view.global.primary_start_timeout);
     let left = time_limit.saturating_sub(cycle.view.now.since(cycle.view.server.state_since));
@@ -31,9 +31,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         if candidates::exists(cycle, None)? {
             cycle.info("Demoting self because primary startup is taking too long");
             demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
-            return Ok(Some(Rule::StartTimedOut));
+            return Ok(Some(Decision::StartTimedOut));
         }
-        return Ok(Some(Rule::StartTimedOutAlone));
+        return Ok(Some(Decision::StartTimedOutAlone));
     }
     // After the crash of a backend, the postmaster runs the recovery. Later, most of it may be done.
     let has_just_begun = cycle.view.now.since(cycle.view.server.state_since) <= cycle.view.global.ttl;
@@ -44,5 +44,5 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
         return Ok(Some(rule));
     }
     cycle.wake_within(left);
-    Ok(Some(Rule::StillStarting(left.as_secs_f64().round() as u64)))
+    Ok(Some(Decision::StillStarting(left.as_secs_f64().round() as u64)))
 }

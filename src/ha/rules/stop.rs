@@ -3,9 +3,9 @@
 use super::senders::{self, UnsentWal};
 use super::{bootstrap, candidates, demote, postmaster, sync};
 use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::ProcessEnd;
-use crate::ha::{Cause, Command, Event, Exit, Job, JobKind, JobPhase, JobResult, Level, Rule};
+use crate::ha::{Cause, Command, Decision, Event, Exit, Job, JobKind, JobPhase, JobResult, Level};
 use crate::types::Lsn;
 use std::time::Duration;
 
@@ -17,18 +17,18 @@ const RETRY: Duration = Duration::from_secs(1);
 const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Applies after a termination signal or a fatal error.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.process_end.is_none() {
         if !cycle.view.stopping {
             return Ok(None);
         }
         begin(cycle, Exit { code: 0, reason: String::new(), leave_postgres: false })?;
-        return Ok(Some(Rule::Stopping));
+        return Ok(Some(Decision::Stopping));
     }
     proceed(cycle).map(Some)
 }
 
-pub(super) fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), Stop> {
+pub(super) fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), EarlyExit> {
     let leads = cycle.memory.lease_until.is_some();
     cycle.emit(if leads { Event::Demoting(Cause::Shutdown) } else { Event::Stopping(Cause::Shutdown) });
     let leave = cycle.facts.paused && cycle.view.stopping;
@@ -39,7 +39,7 @@ pub(super) fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), Stop> {
 }
 
 fn proceed(cycle: &mut Cycle<'_>) -> Step {
-    let Some(end) = cycle.memory.process_end.clone() else { return Ok(Rule::Stopping) };
+    let Some(end) = cycle.memory.process_end.clone() else { return Ok(Decision::Stopping) };
     if end.exit.leave_postgres {
         if let Some(job) = &cycle.view.server.job {
             let starts_again = matches!(job.job.kind(), JobKind::Restart | JobKind::Follow);
@@ -50,26 +50,26 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
                     let waited = cycle.view.now.since(end.since);
                     if waited < RESTART_TIMEOUT {
                         cycle.wake_within(RESTART_TIMEOUT.saturating_sub(waited));
-                        return Ok(Rule::Stopping);
+                        return Ok(Decision::Stopping);
                     }
                     cycle.warn(
                         "PostgreSQL is still stopping for a restart. \
                          The agent is exiting, so start it manually once it has stopped",
                     );
-                    cycle.tail(Command::CancelJob);
+                    cycle.defer(Command::CancelJob);
                 }
-                _ => cycle.tail(Command::CancelJob),
+                _ => cycle.defer(Command::CancelJob),
             }
         }
         cycle.info("Leader key is not deleted and Postgresql is not stopped due paused state");
         cycle.disable_watchdog();
         cycle.exit = Some(end.exit);
-        return Ok(Rule::Stopping);
+        return Ok(Decision::Stopping);
     }
     if let Some(job) = &cycle.view.server.job {
         match job.job.kind() {
             JobKind::Stop => return beside_stop(cycle, &end),
-            JobKind::MoveDataAside => return Ok(Rule::Stopping),
+            JobKind::MoveDataAside => return Ok(Decision::Stopping),
             _ => {}
         }
         let led = cycle.facts.has_lock;
@@ -77,9 +77,9 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
             stop_at_once(cycle)?;
         } else if !job.cancelled {
             cycle.warn(format!("Cancelling long running task {}", cycle.action()));
-            cycle.tail(Command::CancelJob);
+            cycle.defer(Command::CancelJob);
         }
-        return Ok(Rule::Stopping);
+        return Ok(Decision::Stopping);
     }
     if cycle.facts.running {
         return match end.stopped {
@@ -93,7 +93,7 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
 
 /// Renews the lock while the server may write. Returns whether it is held. After an unconfirmed renewal it counts as
 /// held until the lease expires, which the fence enforces.
-fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, Stop> {
+fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, EarlyExit> {
     let silent = cycle.view.cluster.is_err();
     let is_lost = !silent && !cycle.facts.has_lock;
     if end.released || is_lost {
@@ -104,7 +104,7 @@ fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, Stop> {
     }
     match cycle.renew() {
         Ok(lease) => Ok(lease.is_some()),
-        Err(Stop::Silent) => Ok(cycle.facts.is_leader),
+        Err(EarlyExit::Silent) => Ok(cycle.facts.is_leader),
         Err(other) => Err(other),
     }
 }
@@ -112,7 +112,7 @@ fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, Stop> {
 fn stop_server(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     let leads = cycle.facts.has_lock;
     if end.stop.is_none() && sync::must_wait_for_release(cycle) {
-        return Ok(Rule::Stopping);
+        return Ok(Decision::Stopping);
     }
     if !keep_lock(cycle, end)? && leads && cycle.facts.is_primary {
         stop_at_once(cycle)?;
@@ -120,17 +120,17 @@ fn stop_server(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
         let timeout = demote::stop_timeout(cycle);
         start_stop(cycle, Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout, role: None })?;
     }
-    Ok(Rule::Stopping)
+    Ok(Decision::Stopping)
 }
 
 /// The lock is lost: no time for a clean stop.
-fn stop_at_once(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn stop_at_once(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     cycle.log(Level::Error, "failed to update leader lock");
     let timeout = Some(cycle.view.global.retry_timeout);
     start_stop(cycle, Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None })
 }
 
-fn start_stop(cycle: &mut Cycle<'_>, job: Job) -> Result<(), Stop> {
+fn start_stop(cycle: &mut Cycle<'_>, job: Job) -> Result<(), EarlyExit> {
     match cycle.start("stop", job)? {
         Ok(id) => {
             if let Some(end) = cycle.memory.process_end.as_mut() {
@@ -138,7 +138,7 @@ fn start_stop(cycle: &mut Cycle<'_>, job: Job) -> Result<(), Stop> {
             }
         }
         Err(_) => {
-            cycle.tail(Command::CancelJob);
+            cycle.defer(Command::CancelJob);
             cycle.wake_within(RETRY);
         }
     }
@@ -169,27 +169,27 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
         if !lost_before && still_fast && writable {
             stop_at_once(cycle)?;
         }
-        return Ok(Rule::Stopping);
+        return Ok(Decision::Stopping);
     }
     let Some((checkpoint, release)) = demote::shut_down_point(cycle) else {
         if senders::may_release_early(cycle)? {
             release_lock(cycle, None)?;
         }
-        return Ok(Rule::Stopping);
+        return Ok(Decision::Stopping);
     };
     if candidates::exists(cycle, Some(checkpoint))? {
         release_lock(cycle, Some(release))?;
     } else {
         let status = Status { optime: Some(release), ..cycle.cluster.status.clone() };
         if status != cycle.cluster.status {
-            cycle.tail(Command::WriteStatus(status));
+            cycle.defer(Command::WriteStatus(status));
         }
         cycle.wake_within(RETRY);
     }
-    Ok(Rule::Stopping)
+    Ok(Decision::Stopping)
 }
 
-fn release_lock(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), Stop> {
+fn release_lock(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), EarlyExit> {
     cycle.release(optime)?;
     if let Some(end) = cycle.memory.process_end.as_mut() {
         end.released = true;
@@ -207,7 +207,7 @@ fn escalate(cycle: &mut Cycle<'_>) -> Step {
     }
     let timeout = Some(cycle.view.global.retry_timeout);
     start_stop(cycle, Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None })?;
-    Ok(Rule::Stopping)
+    Ok(Decision::Stopping)
 }
 
 fn failed(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
@@ -216,12 +216,12 @@ fn failed(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     cycle.log(Level::Error, format!("PostgreSQL shutdown failed, leader key not removed.{watchdog}"));
     let code = if end.exit.code == 0 { 1 } else { end.exit.code };
     cycle.exit = Some(Exit { code, leave_postgres: true, ..end.exit });
-    Ok(Rule::Stopping)
+    Ok(Decision::Stopping)
 }
 
 /// Cleans up an interrupted bootstrap. Its data directory is unusable, and its `initialize` key would block all members
 /// indefinitely. Returns whether that takes longer than this cycle.
-fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let moved = cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::MoveDataAside);
     let facts = &cycle.view.server.facts;
     // A partial copy is reported as an empty directory.
@@ -231,7 +231,7 @@ fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     }
     if !bootstrap::is_taken(cycle) {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
-        cycle.tail(Command::CancelInitialize);
+        cycle.defer(Command::CancelInitialize);
     }
     cycle.memory.bootstrap.is_running = false;
     Ok(false)
@@ -243,7 +243,7 @@ fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     let is_complete = cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed;
     let unfinished = cycle.memory.bootstrap.is_running && !is_complete;
     if unfinished && give_up_bootstrap(cycle)? {
-        return Ok(Rule::Stopping);
+        return Ok(Decision::Stopping);
     }
     let leads_without_dcs = cycle.view.cluster.is_err() && cycle.facts.is_leader;
     let holds = cycle.facts.has_lock || leads_without_dcs;
@@ -259,5 +259,5 @@ fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     }
     cycle.disable_watchdog();
     cycle.exit = Some(end.exit);
-    Ok(Rule::Stopping)
+    Ok(Decision::Stopping)
 }

@@ -5,7 +5,7 @@
 use crate::cluster::{NodeStatus, SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::memory::ServerClaim;
 use crate::ha::sync::names::Filler;
 use crate::ha::sync::senders::Context;
@@ -77,7 +77,7 @@ pub(super) fn filler(cycle: &Cycle<'_>) -> Filler {
 
 /// In a strict mode that keeps its names, leaves the list as in the key while no standby is active, so commits wait.
 /// Returns whether that applies; the caller then does nothing else.
-pub(super) fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Result<bool, Stop> {
+pub(super) fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Result<bool, EarlyExit> {
     if !cycle.view.global.keeps_sync_names() || !observed.active.is_empty() {
         cycle.memory.sync.holding = false;
         return Ok(false);
@@ -122,7 +122,7 @@ pub(super) fn alone(cycle: &Cycle<'_>) -> SyncState {
 }
 
 /// Writes the key if it is empty. Otherwise a cluster that never had a standby would never have a key.
-pub(super) fn activate(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn activate(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     if !cycle.cluster.sync.is_empty() {
         return Ok(true);
     }
@@ -138,7 +138,7 @@ pub(super) fn activate(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
 
 /// Compare-and-swaps the key. Any failure ends the synchronous replication steps of this cycle. An unknown outcome must
 /// be settled before the next change.
-pub(super) fn write(cycle: &mut Cycle<'_>, state: SyncState) -> Result<bool, Stop> {
+pub(super) fn write(cycle: &mut Cycle<'_>, state: SyncState) -> Result<bool, EarlyExit> {
     let failure = match cycle.ask(call::write_sync(state.clone()))? {
         Ok(revision) => {
             Arc::make_mut(&mut cycle.cluster).sync = SyncState { revision: Some(revision), ..state };
@@ -155,7 +155,7 @@ pub(super) fn write(cycle: &mut Cycle<'_>, state: SyncState) -> Result<bool, Sto
 }
 
 /// Sets the list, and returns whether it is in effect.
-pub(super) fn set_list(cycle: &mut Cycle<'_>, text: &str) -> Result<bool, Stop> {
+pub(super) fn set_list(cycle: &mut Cycle<'_>, text: &str) -> Result<bool, EarlyExit> {
     let outcome = cycle.ask(call::set_sync_names(SyncNames::Own(text.to_owned())))?;
     cycle.memory.sync.owned = true;
     let status = match outcome {
@@ -209,7 +209,7 @@ pub(super) fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
         cycle.warn(error);
     }
     if changed {
-        cycle.tail(Command::ProduceWal);
+        cycle.defer(Command::ProduceWal);
     }
     Some(observed)
 }
@@ -229,7 +229,7 @@ pub(super) fn examine_senders(cycle: &mut Cycle<'_>, status: &NodeStatus) {
         cycle.warn(warning);
     }
     if findings.needs_wal {
-        cycle.tail(Command::ProduceWal);
+        cycle.defer(Command::ProduceWal);
     }
 }
 

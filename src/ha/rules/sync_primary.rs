@@ -9,13 +9,13 @@ use super::{sync_priority, sync_quorum, sync_reconnect};
 use crate::cluster::{SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::sync::appearance::Changed;
 use crate::ha::sync::{NameSet, SyncMemory, names};
 use std::sync::Arc;
 
 /// Runs on a primary after it has renewed the lock.
-pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     if !settle(cycle)? {
         return Ok(());
     }
@@ -28,7 +28,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 }
 
 /// Whether the list that the server shows is in effect. Until then only this member is known to have all commits.
-fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let Some(status) = cycle.view.status.as_ref().filter(|status| status.waits_for_nobody_yet) else { return Ok(true) };
     let listed = names::parse(&status.synchronous_standby_names).unwrap_or_default();
     let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
@@ -56,7 +56,7 @@ fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
 
 /// Returns whether the server may be promoted: either the key allows no other member to take over, or the list already
 /// waits for as many standbys as the key promises.
-pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     sync::forget(cycle);
     // The key and the list are both written below, which supersedes any unconfirmed change.
     cycle.memory.sync.unsettled = false;
@@ -113,7 +113,7 @@ fn kept_standbys(cycle: &Cycle<'_>) -> NameSet {
 }
 
 /// Deletes the key first, so that it no longer restricts a failover. Then restores the user's list.
-fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let state = cycle.cluster.sync.clone();
     // An earlier agent process may have left its own list. If the list is the user's, nothing changes.
     let left_behind = !cycle.memory.sync.given_back
@@ -142,7 +142,7 @@ fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 /// An unconfirmed change from an earlier cycle could take effect at any time. Rewriting the key unchanged gives it a
 /// new revision, so the old write fails. Changes of the list are applied in order, so setting it again has the same
 /// effect.
-fn settle(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+fn settle(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     if !cycle.memory.sync.unsettled {
         return Ok(true);
     }

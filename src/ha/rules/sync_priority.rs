@@ -2,12 +2,12 @@
 
 use super::sync;
 use crate::cluster::SyncState;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::sync::{NameSet, Observed, names};
 
 /// Adapts the list and the key to the active standbys. A name is removed from the key before commits stop waiting for
 /// it. It is added only after the standby has confirmed all WAL up to the time it was listed.
-pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     if !sync::activate(cycle)? {
         return Ok(());
     }
@@ -38,7 +38,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 }
 
 /// Corrects a key that names another leader or unconfirmed standbys. `None`: the write failed.
-fn correct(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<Option<NameSet>, Stop> {
+fn correct(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<Option<NameSet>, EarlyExit> {
     let state = cycle.cluster.sync.clone();
     let mut voters = sync::voters(&state);
     if !state.leader_matches(cycle.me()) {
@@ -72,7 +72,7 @@ fn correct(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<Option<NameSet>
 }
 
 /// Sets the list, then writes the key with the standbys that are confirmed by then.
-fn assign(cycle: &mut Cycle<'_>, observed: &Observed, common: &NameSet, star: bool) -> Result<(), Stop> {
+fn assign(cycle: &mut Cycle<'_>, observed: &Observed, common: &NameSet, star: bool) -> Result<(), EarlyExit> {
     let picked = &observed.active;
     if star {
         cycle.warn("No standbys available!");
@@ -107,7 +107,7 @@ fn assign(cycle: &mut Cycle<'_>, observed: &Observed, common: &NameSet, star: bo
     Ok(())
 }
 
-fn write(cycle: &mut Cycle<'_>, standbys: &NameSet) -> Result<bool, Stop> {
+fn write(cycle: &mut Cycle<'_>, standbys: &NameSet) -> Result<bool, EarlyExit> {
     let state = SyncState { sync_standby: standbys.to_vec(), ..sync::alone(cycle) };
     sync::write(cycle, state)
 }

@@ -5,7 +5,7 @@ use super::{candidates, sync};
 use crate::cluster::{SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::Command;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::quorum::{Goal, QuorumState, Transition, transitions};
 use crate::ha::sync::{NameSet, Observed, names};
 use crate::types::Mono;
@@ -15,7 +15,7 @@ use std::time::Duration;
 const RESTART: Duration = Duration::from_secs(1);
 
 /// Adapts the list and the key to the active standbys. After a promotion they get `loop_wait` to reconnect.
-pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let (now, loop_wait) = (cycle.view.now, cycle.view.global.loop_wait);
     let since = *cycle.memory.sync.quorum_since.get_or_insert(now);
     let confirming = cycle.memory.sync.confirm_until.take().filter(|until| now < *until);
@@ -83,7 +83,7 @@ enum Taken {
 }
 
 /// The steps to the goal, up to the first that sets the list.
-fn take_steps(cycle: &mut Cycle<'_>, observed: &Observed, confirm_until: Mono) -> Result<Taken, Stop> {
+fn take_steps(cycle: &mut Cycle<'_>, observed: &Observed, confirm_until: Mono) -> Result<Taken, EarlyExit> {
     let (steps, broken) = transitions(state(cycle, observed), goal(cycle, observed));
     if let Some(why) = broken {
         cycle.warn(why);
@@ -131,7 +131,7 @@ fn goal(cycle: &Cycle<'_>, observed: &Observed) -> Goal {
     }
 }
 
-pub(super) fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &NameSet) -> Result<bool, Stop> {
+pub(super) fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &NameSet) -> Result<bool, EarlyExit> {
     let (count, joined) = (voters.len(), voters.joined());
     cycle.info(format!("Setting leader to {leader}, quorum to {quorum} of {count} ({joined})"));
     let state = SyncState {
@@ -148,7 +148,7 @@ pub(super) fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &N
 }
 
 /// `None`: the list is not in effect.
-fn set_list(cycle: &mut Cycle<'_>, num: i64, of: &NameSet) -> Result<Option<Observed>, Stop> {
+fn set_list(cycle: &mut Cycle<'_>, num: i64, of: &NameSet) -> Result<Option<Observed>, EarlyExit> {
     let (count, joined) = (of.len(), of.joined());
     cycle.info(format!("Setting synchronous replication to {num} of {count} ({joined})"));
     let mut num = usize::try_from(num).unwrap_or(0);
@@ -163,7 +163,7 @@ fn set_list(cycle: &mut Cycle<'_>, num: i64, of: &NameSet) -> Result<Option<Obse
 }
 
 /// `synchronous_mode_strict` was switched on or off while there is no standby.
-fn mind_strictness(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<(), Stop> {
+fn mind_strictness(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<(), EarlyExit> {
     let strict = cycle.view.global.synchronous_mode_strict;
     let alone = observed.listed.is_empty() && observed.active.is_empty();
     // A list that requires a standby but has no `*` can never be satisfied here.
@@ -177,7 +177,7 @@ fn mind_strictness(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<(), Sto
 /// The list for a promotion: it waits for as many of the key's other members as the key promises. This member first
 /// writes itself into the key as the leader. A late write by the former leader then fails, and the former leader can no
 /// longer use the key as proof that it was the last leader. `None`: the write failed.
-pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<String>, Stop> {
+pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<String>, EarlyExit> {
     let (key, text) = plan_promotion(cycle);
     Ok(sync::write(cycle, key)?.then_some(text))
 }
@@ -193,7 +193,7 @@ pub(super) fn set_list_of_standby(cycle: &mut Cycle<'_>) {
     let text = if is_candidate && sync::quorum_is_active(cycle) { plan_promotion(cycle).1 } else { String::new() };
     if status.synchronous_standby_names != text {
         cycle.memory.sync.owned = true;
-        cycle.tail(Command::SetSyncNames(SyncNames::Own(text)));
+        cycle.defer(Command::SetSyncNames(SyncNames::Own(text)));
     }
 }
 

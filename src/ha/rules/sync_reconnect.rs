@@ -4,7 +4,7 @@
 use super::{poll, sync, sync_quorum};
 use crate::cluster::{Member, PeerStatus};
 use crate::config::settings::SynchronousMode;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::sync::appearance::Changed;
 use crate::ha::sync::{NameSet, names};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Whether the `sync` key and `synchronous_standby_names` must not be adapted to the connected standbys yet. A
 /// connection that cannot be trusted is no standby, and only its name is removed.
-pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let cluster = Arc::clone(&cycle.cluster);
     let (key, now) = (&cluster.sync, cycle.view.now);
     if !key.leader_matches(cycle.me()) {
@@ -70,7 +70,7 @@ pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
     Ok(true)
 }
 
-fn shorten_list(cycle: &mut Cycle<'_>, num: usize, rest: &NameSet) -> Result<bool, Stop> {
+fn shorten_list(cycle: &mut Cycle<'_>, num: usize, rest: &NameSet) -> Result<bool, EarlyExit> {
     cycle.info(format!("Setting synchronous replication to {num} of {} ({})", rest.len(), rest.joined()));
     let text = names::any_of(num, rest, cycle.facts.version, sync::filler(cycle));
     sync::set_list(cycle, &text)
@@ -78,7 +78,7 @@ fn shorten_list(cycle: &mut Cycle<'_>, num: usize, rest: &NameSet) -> Result<boo
 
 /// Whether `num` of these standbys have all commits up to the change of the list. Any of those can have been confirmed
 /// under a removed name.
-fn have_all_commits(cycle: &mut Cycle<'_>, num: usize, standbys: &NameSet) -> Result<bool, Stop> {
+fn have_all_commits(cycle: &mut Cycle<'_>, num: usize, standbys: &NameSet) -> Result<bool, EarlyExit> {
     let Some(status) = cycle.latest_status.as_deref().or(cycle.view.status.as_ref()) else { return Ok(false) };
     let (timeline, written) = (status.timeline, status.commits_end.unwrap_or(status.write_lsn));
     let members: Vec<Member> = standbys.iter().filter_map(|name| cycle.cluster.member(name)).cloned().collect();
@@ -90,7 +90,7 @@ fn have_all_commits(cycle: &mut Cycle<'_>, num: usize, standbys: &NameSet) -> Re
     Ok(answers.iter().filter(has_all).count() >= num)
 }
 
-fn write_key(cycle: &mut Cycle<'_>, num: usize, voters: &NameSet) -> Result<(), Stop> {
+fn write_key(cycle: &mut Cycle<'_>, num: usize, voters: &NameSet) -> Result<(), EarlyExit> {
     let quorum = i64::try_from(voters.len().saturating_sub(num)).unwrap_or(i64::MAX);
     sync_quorum::write(cycle, cycle.me(), quorum, voters).map(|_| ())
 }

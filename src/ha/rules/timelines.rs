@@ -3,7 +3,7 @@
 use crate::cluster::{History, NodeStatus, PublishedTimeline, TimelineOrigin, TimelineStart, TimelineState};
 use crate::ha::Command;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub(super) fn reserve(
     cycle: &mut Cycle<'_>,
     status: &NodeStatus,
     archived: Timeline,
-) -> Result<Option<Timeline>, Stop> {
+) -> Result<Option<Timeline>, EarlyExit> {
     let (mut state, lineage, me) = (stored(cycle), cycle.cluster.lineage(), cycle.me());
     let number = next_number(cycle, status, archived);
     let is_reserved = state.reserved == number && state.reserved_by.as_deref() == Some(me);
@@ -103,7 +103,7 @@ pub(super) fn warn_of_gap(cycle: &mut Cycle<'_>, status: &NodeStatus, number: Ti
 }
 
 /// Releases the number of a promotion that has not begun, so that the next promotion does not skip it.
-pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let state = stored(cycle);
     let is_unused = cycle.view.server.facts.newest_timeline.is_some_and(|newest| newest < state.reserved);
     if state.reserved_by.as_deref() == Some(cycle.me()) && is_unused {
@@ -153,7 +153,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
         ..TimelineState::default()
     };
     if wanted != state {
-        cycle.tail(Command::WriteTimeline(Box::new(wanted)));
+        cycle.defer(Command::WriteTimeline(Box::new(wanted)));
     }
 }
 
@@ -164,7 +164,7 @@ pub(super) fn publish_remote(
     timeline: Timeline,
     start: Option<TimelineStart>,
     history: &History,
-) -> Result<bool, Stop> {
+) -> Result<bool, EarlyExit> {
     let state = stored(cycle);
     let lineage = cycle.cluster.lineage();
     let before = cycle.cluster.history.clone().unwrap_or_default();
@@ -213,7 +213,7 @@ pub(super) fn publish_switch_point(cycle: &mut Cycle<'_>, status: &NodeStatus) {
     if let Some(lsn) = status.promoted_at
         && is_due
     {
-        cycle.tail(Command::WriteTimeline(Box::new(TimelineState { left: Some((timeline, lsn)), ..stored(cycle) })));
+        cycle.defer(Command::WriteTimeline(Box::new(TimelineState { left: Some((timeline, lsn)), ..stored(cycle) })));
     }
 }
 
@@ -225,6 +225,6 @@ pub(super) fn withdraw_outdated(cycle: &mut Cycle<'_>) {
     };
     let is_settled = leader.is_primary() && leader.is_running() && leader.data.checkpoint_after_promote != Some(false);
     if is_settled && leader.name != current.leader.as_str() {
-        cycle.tail(Command::WriteTimeline(Box::new(TimelineState { current: None, ..stored(cycle) })));
+        cycle.defer(Command::WriteTimeline(Box::new(TimelineState { current: None, ..stored(cycle) })));
     }
 }

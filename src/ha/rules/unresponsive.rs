@@ -2,9 +2,9 @@
 
 use super::{candidates, demote, postmaster};
 use crate::cluster::Readiness;
-use crate::ha::cycle::{Cycle, Maybe, Step};
+use crate::ha::cycle::{Cycle, StageResult, Step};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Rule};
+use crate::ha::{Cause, Decision};
 use crate::types::lease;
 
 /// Records when the server last responded. An error counts as a response: a server that rejects the agent (wrong
@@ -33,24 +33,24 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
     let time_limit = if global.has_short_lease() { global.ttl - lease::margin(global.ttl) } else { global.ttl };
     let left = time_limit.saturating_sub(cycle.view.now.since(since));
     if cycle.facts.paused || !demote::gives_no_answer(cycle) {
-        return Ok(Rule::ServerSilent);
+        return Ok(Decision::ServerSilent);
     }
     if !left.is_zero() {
         cycle.wake_within(left);
-        return Ok(Rule::ServerSilent);
+        return Ok(Decision::ServerSilent);
     }
     if !candidates::exists(cycle, None)? {
-        return Ok(Rule::ServerSilent);
+        return Ok(Decision::ServerSilent);
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
-    Ok(Rule::DemotedMute)
+    Ok(Decision::DemotedMute)
 }
 
 /// For a primary whose existing sessions work. The demotion ends all of them before it releases the lock.
-pub(super) fn hung_postmaster(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn hung_postmaster(cycle: &mut Cycle<'_>) -> StageResult {
     if !postmaster::is_hung_and_replaceable(cycle)? {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
-    Ok(Some(Rule::DemotedMute))
+    Ok(Some(Decision::DemotedMute))
 }

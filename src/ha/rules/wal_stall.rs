@@ -3,9 +3,9 @@
 
 use super::{candidates, demote, poll};
 use crate::cluster::WalFlush;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{DemoteMode, WalStall};
-use crate::ha::{Cause, Command, FlushState, Rule};
+use crate::ha::{Cause, Command, Decision, FlushState};
 use crate::types::{Mono, UnchangedLsn};
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
 }
 
 /// For the primary that holds the lock.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     // The stall is timed by its observations, which can be older than this cycle.
     let Some(FlushState { at: now, lsn, wal_flush }) = flush_state(cycle) else { return Ok(None) };
     if wal_flush == WalFlush::Done {
@@ -58,7 +58,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     stall.waiting_since = (wal_flush == WalFlush::Awaited).then(|| stall.waiting_since.unwrap_or(now));
     if stall.waiting_since.is_none() && stall.flush.since < now && !std::mem::replace(&mut stall.forced, true) {
         // A process that hangs in open() shows no wait event. The WAL writer shows one when it queues up behind it.
-        cycle.tail(Command::ProduceWal);
+        cycle.defer(Command::ProduceWal);
         cycle.wake_within(RECHECK);
     }
     let (left, standstill) = (deadline(cycle, &stall).map(|deadline| deadline.since(now)), stall.flush.duration(now));
@@ -77,15 +77,15 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     }
     cycle.warn(format!("PostgreSQL has flushed no WAL for {} s. Check the disk of pg_wal", standstill.as_secs()));
     if !stalls_alone {
-        return Ok(Some(Rule::WalStalled));
+        return Ok(Some(Decision::WalStalled));
     }
     demote::begin(cycle, DemoteMode::Immediate, Cause::WalStall)?;
-    Ok(Some(Rule::DemotedWalStalled))
+    Ok(Some(Decision::DemotedWalStalled))
 }
 
 /// Whether a member can take over that has written to its own disk during the stall. Python Patroni and older agents
 /// cannot show that, and count as if they had.
-fn has_successor(cycle: &mut Cycle<'_>, standstill: Duration) -> Result<bool, Stop> {
+fn has_successor(cycle: &mut Cycle<'_>, standstill: Duration) -> Result<bool, EarlyExit> {
     let mut members = poll::members(cycle);
     for url in members.iter_mut().filter_map(|member| member.data.api_url.as_mut()) {
         url.push_str("?check=disk");

@@ -9,7 +9,7 @@
 use super::NameSet;
 use super::appearance::Changed;
 use crate::cluster::{Cluster, Member, ReplicationConnection, slot_name};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::types::{Lsn, Mono, PgVersion};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub struct Context<'a> {
     /// The members and the `sync` key.
     pub cluster: &'a Cluster,
     /// The dynamic configuration.
-    pub global: &'a Global,
+    pub global: &'a DynamicConfig,
     /// The primary's version.
     pub version: Option<PgVersion>,
     /// The primary's name.

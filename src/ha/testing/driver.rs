@@ -4,7 +4,7 @@ use super::secs;
 use crate::cluster::*;
 use crate::ha::invariant::check_round;
 use crate::ha::{
-    Answer, AnswerKind, Command, Finish, Job, JobId, JobKind, MAX_ROUNDS, Outcome, Round, Rule, View, decide,
+    Answer, AnswerKind, Command, CycleResult, Decision, Job, JobId, JobKind, MAX_ROUNDS, Outcome, Round, View, decide,
 };
 use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
@@ -223,7 +223,7 @@ impl World {
 #[derive(Debug)]
 pub(in crate::ha) struct Course {
     pub(in crate::ha) asked: Vec<Command>,
-    pub(in crate::ha) finish: Finish,
+    pub(in crate::ha) finish: CycleResult,
 }
 
 /// Runs a cycle to its end; every round must keep the invariants.
@@ -250,7 +250,7 @@ pub(in crate::ha) fn drive(view: &View, mut answer: impl FnMut(&View, &Command) 
                 }
             }
             Round::Done(finish) => {
-                assert_ne!(finish.rule, Rule::Bug, "{:?}", finish.log);
+                assert_ne!(finish.rule, Decision::Bug, "{:?}", finish.log);
                 return Course { asked: view.done.into_iter().map(|(c, _)| c).collect(), finish: *finish };
             }
         }

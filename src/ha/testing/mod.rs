@@ -12,7 +12,7 @@ use super::{
     StoreFailure, View, WatchdogReport,
 };
 use crate::cluster::*;
-use crate::config::{Global, StandbyCluster};
+use crate::config::{DynamicConfig, StandbyCluster};
 use crate::ha::takeover::{Origin, Stage, Takeover};
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use indexmap::IndexMap;
@@ -50,7 +50,7 @@ pub(crate) fn view() -> View {
         now: Mono(secs(100_000)),
         wall: "2026-05-01T12:00:00Z".parse::<Wall>().unwrap(),
         me,
-        global: Global::default(),
+        global: DynamicConfig::default(),
         cluster: Ok(Arc::new(Cluster {
             initialize: Some(SYSTEM_ID.to_string()),
             config: Some(ClusterConfig {
@@ -79,7 +79,7 @@ pub(crate) fn view() -> View {
 }
 
 /// The result of a cycle with this view.
-pub(crate) fn finish(view: &View) -> super::Finish {
+pub(crate) fn finish(view: &View) -> super::CycleResult {
     run(view, &world()).finish
 }
 

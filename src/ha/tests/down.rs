@@ -4,7 +4,7 @@ use crate::cluster::ControlState as S;
 use crate::cluster::*;
 use crate::ha::rewind::RewindState;
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, JobResult, Outcome, Rule, View};
+use crate::ha::{Command, Decision, Job, JobKind, JobResult, Outcome, View};
 use crate::types::{Lsn, Mono, Timeline};
 
 const SECONDARY: &str = "starting as a secondary";
@@ -67,7 +67,7 @@ fn a_long_crash_recovery_is_avoided_only_if_all_synchronous_standbys_are_faster(
     };
     let fails_over = |view: View, replayed| {
         let world = world().peer(PeerStatus { replayed: Lsn(replayed), ..peer("b", 1000) });
-        run(&view, &world).finish.rule == Rule::FailedOverAfterCrash
+        run(&view, &world).finish.rule == Decision::FailedOverAfterCrash
     };
     let down = || with(crashed(S::InProduction), &["b"]);
     assert!(fails_over(down(), 1000) && !fails_over(down(), 940));
@@ -380,7 +380,7 @@ fn a_primary_on_a_full_disk_fails_over_to_a_member_with_free_space() {
     assert_eq!(full(0).global.retry_timeout, secs(10));
     let stays = |view: View, world: World| {
         let course = run(&view, &world);
-        assert_eq!((&course.finish.rule, course.job()), (&Rule::Leader, None));
+        assert_eq!((&course.finish.rule, course.job()), (&Decision::Leader, None));
         course
     };
     let first = stays(full(0).change(|v| v.memory.health.disk_full_since = None), other(false));
@@ -414,7 +414,7 @@ fn a_primary_that_is_unresponsive_for_a_ttl_fails_over() {
     assert_eq!(mute(0).global.ttl, secs(30));
     let waits = |view: View, world: World| {
         let course = run(&view, &world);
-        assert_eq!((&course.finish.rule, course.job()), (&Rule::ServerSilent, None));
+        assert_eq!((&course.finish.rule, course.job()), (&Decision::ServerSilent, None));
         course.finish.memory.health.last_sign
     };
     let now = mute(0).now;

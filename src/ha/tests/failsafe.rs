@@ -3,7 +3,7 @@
 use crate::cluster::*;
 use crate::ha::memory::FailsafeCaller;
 use crate::ha::testing::*;
-use crate::ha::{Command, JobKind, JobPhase, Outcome, Rule, View};
+use crate::ha::{Command, Decision, JobKind, JobPhase, Outcome, View};
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use serde_json::json;
@@ -51,19 +51,19 @@ fn a_short_lease_outlasts_the_loss_of_the_standby_that_led_the_dcs() {
         let view = alone(&["a", "b", "c"]).lease(5).change(|v| v.global.ttl = secs(ttl));
         run(&view, &agree(&["b"]).change(|w| w.renew = renewal)).finish.rule
     };
-    assert_eq!([rule(8, None), rule(20, None)], [Rule::LeaseOutlastsStore(8), Rule::DemotedOffline]);
-    assert_eq!(rule(8, Some(Outcome::Conflict)), Rule::LostLockDemoted);
-    assert_eq!(rule(8, Some(Outcome::Unknown("late".to_owned()))), Rule::DemotedOffline);
-    assert_eq!(rule(4, None), Rule::LeaseOutlastsStore(4));
+    assert_eq!([rule(8, None), rule(20, None)], [Decision::LeaseOutlastsStore(8), Decision::DemotedOffline]);
+    assert_eq!(rule(8, Some(Outcome::Conflict)), Decision::LostLockDemoted);
+    assert_eq!(rule(8, Some(Outcome::Unknown("late".to_owned()))), Decision::DemotedOffline);
+    assert_eq!(rule(4, None), Decision::LeaseOutlastsStore(4));
 }
 
 #[test]
 fn a_refusal_or_another_holder_demotes_whatever_the_other_request_returns() {
     let view = alone(&["a", "b", "c"]).lease(5).change(|v| v.global.ttl = secs(8));
     let refusal = agree(&["b"]).change(|w| w.refuse = vec!["c".to_owned()]);
-    assert_eq!(run(&view, &refusal).finish.rule, Rule::DemotedOffline);
+    assert_eq!(run(&view, &refusal).finish.rule, Decision::DemotedOffline);
     let taken = agree(&["b", "c"]).change(|w| w.renew = Some(Outcome::Conflict));
-    assert_eq!(run(&view, &taken).finish.rule, Rule::LostLockDemoted);
+    assert_eq!(run(&view, &taken).finish.rule, Decision::LostLockDemoted);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_key_that_expires_before_the_renewal_demotes_only_a_primary_without_consent(
         let view = view().primary().leader("a").change(|v| v.memory.failsafe.until = Some(v.now + secs(left)));
         run(&view, &expired).finish.rule
     };
-    assert_eq!([rule(5), rule(0)], [Rule::LeaseOutlastsStore(5), Rule::LostLockDemoted]);
+    assert_eq!([rule(5), rule(0)], [Decision::LeaseOutlastsStore(5), Decision::LostLockDemoted]);
 }
 
 fn called(view: View, by: &str, left: u64) -> View {
@@ -173,8 +173,8 @@ fn an_interrupted_right_to_lead_is_not_taken_up_again() {
         let back = on(view().primary().member("b", 900), &["a", "b"]).change(|b| b.memory = v.memory.clone());
         run(&back, &agree(&["b"]).change(|w| w.acquire = Some(Outcome::Unknown("late".to_owned()))))
     };
-    assert_eq!(unlocked(carried).finish.rule, Rule::FailsafeLeader);
-    assert_eq!(unlocked(late(alone(&["a", "b"]))).finish.rule, Rule::DemotedOffline);
+    assert_eq!(unlocked(carried).finish.rule, Decision::FailsafeLeader);
+    assert_eq!(unlocked(late(alone(&["a", "b"]))).finish.rule, Decision::DemotedOffline);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn a_called_member_treats_the_caller_as_the_leader() {
     let gone = on(view().member("c", 1000), &["a", "b", "c"]);
     says(called(gone, "b", 1), world(), FOLLOWS);
     // the consent ends when it expires or another member leads; it stays valid when the mode is turned off
-    assert_eq!(run(&called(free(), "b", 0), &world()).finish.rule, Rule::Promoted);
+    assert_eq!(run(&called(free(), "b", 0), &world()).finish.rule, Decision::Promoted);
     let led = called(free().leader("c"), "b", 20);
     says(led, world(), "no action. I am (a), a secondary, and following a leader (c)");
     let off = called(free(), "b", 20).change(|v| v.global.failsafe_mode = false);
@@ -250,10 +250,10 @@ fn only_members_in_the_map_race_and_all_of_them_are_polled() {
     assert!(course.logged("I am not in the failsafe map") && !course.asked.contains(&Command::AcquireLeader));
     let chosen = free(&["b", "c"]).failover(None, Some("a"));
     assert!(!run(&chosen, &world()).asked.contains(&Command::AcquireLeader), "nor when it is chosen");
-    assert_eq!(run(&free(&[]), &world()).finish.rule, Rule::Promoted);
-    assert_eq!(run(&free(&["b"]).change(|v| v.global.failsafe_mode = false), &world()).finish.rule, Rule::Promoted);
+    assert_eq!(run(&free(&[]), &world()).finish.rule, Decision::Promoted);
+    assert_eq!(run(&free(&["b"]).change(|v| v.global.failsafe_mode = false), &world()).finish.rule, Decision::Promoted);
     // c has no key any more
-    assert_eq!(run(&free(&["a", "b", "c"]), &world().peer(peer("c", 900))).finish.rule, Rule::Promoted);
+    assert_eq!(run(&free(&["a", "b", "c"]), &world().peer(peer("c", 900))).finish.rule, Decision::Promoted);
     let course = says(free(&["a", "b", "c"]), world().peer(peer("c", 1001)), NOT_FIRST);
     assert!(course.logged("Wal position of c is ahead"));
     let primary = PeerStatus { in_recovery: Some(false), ..peer("c", 0) };
@@ -267,7 +267,7 @@ fn a_member_that_does_not_race_is_not_waited_for() {
     let ahead = || world().peer(peer("b", 900)).peer(peer("c", 1100));
     says(free(&["a", "b", "c"]), ahead(), NOT_FIRST);
     let course = run(&free(&["a", "b"]), &ahead());
-    assert_eq!(course.finish.rule, Rule::Promoted);
+    assert_eq!(course.finish.rule, Decision::Promoted);
     assert!(course.logged("Ignoring c: it is not in the failsafe map"));
     // Unless it is a primary.
     let primary = PeerStatus { in_recovery: Some(false), ..peer("c", 0) };
@@ -276,12 +276,12 @@ fn a_member_that_does_not_race_is_not_waited_for() {
     // Nor when a switchover names it.
     let chosen = |names: &[&str]| free(names).failover(Some("b"), Some("c")).cannot_catch_up();
     assert!(!run(&chosen(&["a", "b", "c"]), &ahead()).asked.contains(&Command::AcquireLeader));
-    assert_eq!(run(&chosen(&["a", "b"]), &ahead()).finish.rule, Rule::Promoted);
+    assert_eq!(run(&chosen(&["a", "b"]), &ahead()).finish.rule, Decision::Promoted);
     // Nor does the former leader of a switchover.
     for candidate in [None, Some("c")] {
         let former = |names: &[&str]| free(names).failover(Some("a"), candidate).cannot_catch_up();
         assert!(!run(&former(&["a", "b"]), &ahead()).asked.contains(&Command::AcquireLeader), "{candidate:?}");
-        assert_eq!(run(&former(&["a"]), &ahead()).finish.rule, Rule::Promoted, "{candidate:?}");
+        assert_eq!(run(&former(&["a"]), &ahead()).finish.rule, Decision::Promoted, "{candidate:?}");
     }
 }
 
@@ -293,10 +293,10 @@ fn a_new_process_may_have_promised_something() {
     let course = says(free(), answers(&["b"]), NOT_FIRST);
     assert!(course.logged("c may rely on a failsafe consent"));
     assert_eq!(course.finish.wake_in, Some(secs(1)));
-    assert_eq!(run(&free(), &answers(&["b", "c"])).finish.rule, Rule::Promoted);
+    assert_eq!(run(&free(), &answers(&["b", "c"])).finish.rule, Decision::Promoted);
     assert_eq!(
         run(&on(view(), &["a"]).change(|v| v.memory = fresh(view()).memory), &world()).finish.rule,
-        Rule::Promoted
+        Decision::Promoted
     );
     // a member whose key shows a standby or a stopped server cannot be the leader
     let known = |state, role| {
@@ -304,9 +304,9 @@ fn a_new_process_may_have_promised_something() {
             |v: View, name: &str| v.member_with(name, |m| (m.data.state, m.data.role) = (Some(state), Some(role)));
         run(&member(member(free(), "b"), "c"), &world()).finish.rule
     };
-    assert_eq!(known(PgState::Running, Role::Replica), Rule::Promoted);
-    assert_eq!(known(PgState::Stopped, Role::Primary), Rule::Promoted);
-    assert_eq!(known(PgState::Running, Role::Primary), Rule::NotHealthiestFollowing);
+    assert_eq!(known(PgState::Running, Role::Replica), Decision::Promoted);
+    assert_eq!(known(PgState::Stopped, Role::Primary), Decision::Promoted);
+    assert_eq!(known(PgState::Running, Role::Primary), Decision::NotHealthiestFollowing);
     // set once, at the first read of the DCS
     let first = |v: View| run(&v, &world()).finish.memory.failsafe.promised_until;
     assert_eq!(first(view().leader("b")), Some(view().now + secs(30)));

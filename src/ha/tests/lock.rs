@@ -2,7 +2,7 @@
 
 use crate::cluster::*;
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, JobPhase, Rule, View};
+use crate::ha::{Command, Decision, Job, JobKind, JobPhase, View};
 use crate::types::Lsn;
 
 fn holder() -> View {
@@ -39,7 +39,7 @@ fn deadline(view: View, world: &World) -> Option<u64> {
 fn a_stopped_leader_without_a_control_file_releases_the_lock_and_calls_back() {
     let crashed = || without_control_file().down(ControlState::InProduction);
     let (second, course) = gives_up(crashed(), &world(), |_, _| ()).unwrap();
-    assert_eq!((second, &course.finish.rule, course.release()), (2, &Rule::ResignedWithoutProgress, Some(None)));
+    assert_eq!((second, &course.finish.rule, course.release()), (2, &Decision::ResignedWithoutProgress, Some(None)));
     let demoted = [(CallbackEvent::OnRoleChange, Role::Demoted)];
     assert_eq!(course.callbacks(), demoted);
     assert_eq!(run(&crashed().leader("b"), &world()).callbacks(), demoted);

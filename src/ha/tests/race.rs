@@ -321,7 +321,7 @@ fn a_failover_key_decides_who_may_race() {
     // the old leader does not compete, but its WAL is fetched first, and lag counts
     assert_eq!(
         run(&key(Some("b"), None), &world().peer(peer("b", 9000))).finish.rule,
-        crate::ha::Rule::CatchingUp("b".to_owned())
+        crate::ha::Decision::CatchingUp("b".to_owned())
     );
     wins(key(Some("b"), None).cannot_catch_up(), world().peer(peer("b", 9000)));
     stands_back(key(Some("b"), None), world().peer(peer("c", 9000)));

@@ -2,7 +2,7 @@
 
 use super::sync::{key, leading, listed, steps, streams};
 use crate::cluster::PeerStatus;
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::CrossSite::{self, *};
 use crate::config::settings::SynchronousMode::{self, On, Quorum};
 use crate::ha::election::{Election, Occasion, Request, elect};
@@ -105,7 +105,7 @@ fn synchronous_standbys_are_chosen_by_site() {
 fn strictly_remote(view: View, mode: &str) -> View {
     let dynamic =
         json!({"synchronous_mode": mode, "synchronous_mode_strict": true, "synchronous_cross_site": "Remote_Only"});
-    view.change(|v| v.global = Global::of_dynamic(dynamic.as_object().unwrap()).0)
+    view.change(|v| v.global = DynamicConfig::of_dynamic(dynamic.as_object().unwrap()).0)
 }
 
 #[test]

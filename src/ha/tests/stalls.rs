@@ -5,7 +5,7 @@ use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{On, Quorum};
 use crate::ha::memory::WalStall;
 use crate::ha::testing::*;
-use crate::ha::{Command, FlushState, Job, JobKind, JobPhase, JobResult, Rule, StatusError, View};
+use crate::ha::{Command, Decision, FlushState, Job, JobKind, JobPhase, JobResult, StatusError, View};
 use crate::types::{Lsn, UnchangedLsn};
 
 fn successor() -> World {
@@ -63,21 +63,21 @@ fn a_primary_that_flushes_no_wal_steps_down_within_ttl() {
     };
     let with_timeout = |seconds| stalled().change(|v| v.global.primary_stall_timeout = Some(secs(seconds)));
     let resumed = stalled().change(|v| v.memory.health.wal_stall.as_mut().unwrap().successor_since = None);
-    assert_eq!(run(&with_timeout(20), &wrote("1.5")).finish.rule, Rule::DemotedWalStalled);
+    assert_eq!(run(&with_timeout(20), &wrote("1.5")).finish.rule, Decision::DemotedWalStalled);
 
     for (case, view, world, rule) in [
-        ("the standby's write is pending", stalled(), wrote("null"), Rule::WalStalled),
-        ("it wrote before the stall", stalled(), wrote("21"), Rule::WalStalled),
-        ("the storage has just resumed", resumed, wrote("1"), Rule::WalStalled),
-        ("disabled", with_timeout(0), successor(), Rule::WalStalled),
-        ("a longer timeout", with_timeout(21), successor(), Rule::Leader),
-        ("no successor", stalled(), world(), Rule::WalStalled),
-        ("maintenance mode", stalled().paused(), successor(), Rule::WalStalled),
-        ("too early", unflushed(WalFlush::Awaited, 1000, 19, Some(19)), successor(), Rule::Leader),
-        ("slow but moving", unflushed(WalFlush::Awaited, 999, 60, Some(60)), successor(), Rule::Leader),
-        ("flushed", unflushed(WalFlush::Done, 1000, 60, Some(60)), successor(), Rule::Leader),
-        ("no commit waits", unflushed(WalFlush::Pending, 1000, 60, Some(60)), successor(), Rule::Leader),
-        ("the first flush in a long time", unflushed(WalFlush::Awaited, 1000, 60, None), successor(), Rule::Leader),
+        ("the standby's write is pending", stalled(), wrote("null"), Decision::WalStalled),
+        ("it wrote before the stall", stalled(), wrote("21"), Decision::WalStalled),
+        ("the storage has just resumed", resumed, wrote("1"), Decision::WalStalled),
+        ("disabled", with_timeout(0), successor(), Decision::WalStalled),
+        ("a longer timeout", with_timeout(21), successor(), Decision::Leader),
+        ("no successor", stalled(), world(), Decision::WalStalled),
+        ("maintenance mode", stalled().paused(), successor(), Decision::WalStalled),
+        ("too early", unflushed(WalFlush::Awaited, 1000, 19, Some(19)), successor(), Decision::Leader),
+        ("slow but moving", unflushed(WalFlush::Awaited, 999, 60, Some(60)), successor(), Decision::Leader),
+        ("flushed", unflushed(WalFlush::Done, 1000, 60, Some(60)), successor(), Decision::Leader),
+        ("no commit waits", unflushed(WalFlush::Pending, 1000, 60, Some(60)), successor(), Decision::Leader),
+        ("the first flush in a long time", unflushed(WalFlush::Awaited, 1000, 60, None), successor(), Decision::Leader),
     ] {
         let course = run(&view, &world);
         assert_eq!((&course.finish.rule, course.job()), (&rule, None), "{case}");
@@ -94,11 +94,11 @@ fn a_preferred_standby_on_the_stalled_storage_does_not_prevent_the_failover() {
     let preferred = || PeerStatus { replayed: Lsn(1000), ..wrote("b", 1000, 99) };
     let other = |age| PeerStatus { replayed: Lsn(900), ..wrote("c", 1000, age) };
     for (case, view, c, rule) in [
-        ("it is outranked", stalled(), other(1), Rule::DemotedWalStalled),
-        ("it has less WAL", stalled(), wrote("c", 900, 1), Rule::DemotedWalStalled),
-        ("it needs the other's vote", with_mode(Quorum, 1, &["b", "c"]), other(1), Rule::DemotedWalStalled),
-        ("it may lack commits", with_mode(On, 0, &["b"]), other(1), Rule::WalStalled),
-        ("it shares the storage too", stalled(), other(99), Rule::WalStalled),
+        ("it is outranked", stalled(), other(1), Decision::DemotedWalStalled),
+        ("it has less WAL", stalled(), wrote("c", 900, 1), Decision::DemotedWalStalled),
+        ("it needs the other's vote", with_mode(Quorum, 1, &["b", "c"]), other(1), Decision::DemotedWalStalled),
+        ("it may lack commits", with_mode(On, 0, &["b"]), other(1), Decision::WalStalled),
+        ("it shares the storage too", stalled(), other(99), Decision::WalStalled),
     ] {
         assert_eq!(run(&view, &world().peer(preferred()).peer(c)).finish.rule, rule, "{case}");
     }
@@ -144,15 +144,15 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
     ] {
         let course = run(&view, &successor());
         assert_eq!(course.finish.commands.contains(&Command::EndRecoveryConflicts), ends_conflicts, "{case}");
-        assert!(course.finish.rule != Rule::Leader && course.job().is_none(), "{case}");
+        assert!(course.finish.rule != Decision::Leader && course.job().is_none(), "{case}");
         assert_eq!(course.finish.wake_in, Some(secs(1)), "{case}");
     }
-    assert_eq!(run(&promoting(1000, 300), &world()).finish.rule, Rule::PromotionUnfinished);
+    assert_eq!(run(&promoting(1000, 300), &world()).finish.rule, Decision::PromotionUnfinished);
     let impatient = promoting(1000, 299).change(|v| {
         v.global.primary_start_timeout = secs(0);
         (v.memory.lock.waited, v.memory.lock.replayed) = (secs(299), Some(Lsn(1000)));
     });
-    assert_eq!(run(&impatient, &successor()).finish.rule, Rule::PromotionUnfinished);
+    assert_eq!(run(&impatient, &successor()).finish.rule, Decision::PromotionUnfinished);
     let sentence = "demoting self because WAL replay has stalled during the promotion";
     let course = does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
     assert_eq!(course.finish.memory.candidacy.no_race_until, Some(view().now + secs(30)));
@@ -190,16 +190,16 @@ fn a_primary_that_rejects_the_status_query_is_replaced_only_if_a_part_of_it_hang
         (
             "a locked catalog",
             rejecting(1, WalFlush::Done).change(|v| v.memory.lock.waited = secs(999)),
-            Rule::ServerSilent,
+            Decision::ServerSilent,
         ),
-        ("no error for ttl", rejecting(30, WalFlush::Done), Rule::DemotedMute),
+        ("no error for ttl", rejecting(30, WalFlush::Done), Decision::DemotedMute),
         (
             "the postmaster",
             rejecting(1, WalFlush::Done).change(|v| v.server.connection_wait = secs(30)),
-            Rule::DemotedMute,
+            Decision::DemotedMute,
         ),
-        ("the WAL disk", rejecting(0, WalFlush::Awaited), Rule::DemotedWalStalled),
-        ("an old flush position", rejecting(10, WalFlush::Awaited), Rule::ServerSilent),
+        ("the WAL disk", rejecting(0, WalFlush::Awaited), Decision::DemotedWalStalled),
+        ("an old flush position", rejecting(10, WalFlush::Awaited), Decision::ServerSilent),
     ] {
         assert_eq!(run(&view, &successor()).finish.rule, rule, "{case}");
     }

@@ -3,7 +3,7 @@
 use crate::cluster::*;
 use crate::ha::rewind::RewindState;
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, JobPhase, JobResult, Outcome, Rule, View};
+use crate::ha::{Command, Decision, Job, JobKind, JobPhase, JobResult, Outcome, View};
 use crate::types::{Lsn, Timeline};
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ fn a_primary_asks_a_silent_store_again_as_long_as_its_lease_allows() {
     // The failed renewal took an unknown time, so the next cycle starts at once.
     holds(led().lease(20), mute(world()), 14, Duration::ZERO);
     let demoted = |view: View, world: World| {
-        assert_eq!(run(&view, &world).finish.rule, Rule::DemotedOffline);
+        assert_eq!(run(&view, &world).finish.rule, Decision::DemotedOffline);
     };
     demoted(led().silent().lease(5), world());
     demoted(led().silent().change(|v| v.memory.lease_until = None), world());
@@ -137,7 +137,7 @@ fn a_promotion_is_called_off_when_the_store_falls_silent() {
     let course = says(view().silent().job(promote.clone(), JobPhase::PrePromote), world(), "DCS is not accessible");
     assert!(course.finish.commands.contains(&Command::CancelJob));
     let course = run(&view().silent().job(promote, JobPhase::Promoting), &world());
-    assert_eq!(course.finish.rule, Rule::DemotedOffline);
+    assert_eq!(course.finish.rule, Decision::DemotedOffline);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_standby_with_the_lock_is_promoted() {
     // another job is running
     let world = world().change(|w| w.job = Some(Outcome::Conflict));
     let course = run(&view().leader("a"), &world);
-    assert!(matches!(course.finish.rule, Rule::JobRefused(..)));
+    assert!(matches!(course.finish.rule, Decision::JobRefused(..)));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::histories::{NOT_FIRST, PROMOTED, WON, cluster, on, promoted_to, reser
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{On, Quorum};
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobEnd, JobId, JobKind, JobResult, Rule, View};
+use crate::ha::{Command, Decision, Job, JobEnd, JobId, JobKind, JobResult, View};
 use crate::types::{Lsn, Timeline};
 
 /// The next cycle of the member that has taken the lock, so many seconds later.
@@ -28,12 +28,12 @@ fn voter(ballot: Option<u64>, lsn: u64) -> World {
 fn a_vote_counts_when_the_voter_has_detached_for_this_takeover() {
     let view = || synchronous(Quorum, 1000, 1000);
     let asked = run(&view(), &voter(Some(0), 1000));
-    assert_eq!((&asked.finish.rule, asked.job(), written(&asked)), (&Rule::AwaitingVotes, None, None));
+    assert_eq!((&asked.finish.rule, asked.job(), written(&asked)), (&Decision::AwaitingVotes, None, None));
     let ballot = asked.member_key().unwrap().ballot.unwrap();
     let next = |cast, lsn, seconds| run(&later(view(), &asked, seconds), &voter(Some(cast), lsn));
-    assert_eq!(next(ballot - 1, 1000, 1).finish.rule, Rule::AwaitingVotes, "an earlier takeover");
+    assert_eq!(next(ballot - 1, 1000, 1).finish.rule, Decision::AwaitingVotes, "an earlier takeover");
     assert_eq!(promoted_to(&next(ballot, 1000, 1)), Some(2));
-    assert_eq!(next(ballot, 1100, 1).finish.rule, Rule::CatchingUp("c".to_owned()), "it confirmed more meanwhile");
+    assert_eq!(next(ballot, 1100, 1).finish.rule, Decision::CatchingUp("c".to_owned()), "it confirmed more meanwhile");
     let late = next(0, 1000, 30);
     assert!(late.job().is_some() && late.logged("has not detached"));
     // Patroni cannot detach.
@@ -57,7 +57,7 @@ fn a_synchronous_standby_catches_up_under_the_lock() {
         assert!(first.asked.contains(&Command::AcquireLeader));
         assert_eq!((source(&first), first.job()), (Some(("c", None)), None));
         let next = |lsn, seconds| run(&later(view().replica(lsn), &first, seconds), &voter(None, 2000));
-        assert_eq!(next(1200, 3).finish.rule, Rule::CatchingUp("c".to_owned()));
+        assert_eq!(next(1200, 3).finish.rule, Decision::CatchingUp("c".to_owned()));
         assert_eq!(promoted_to(&next(2000, 3)), Some(2));
         let stalled = next(1000, 3);
         assert_eq!((stalled.job().is_some(), stalled.release().is_none()), (is_promoted_without, is_promoted_without));
@@ -183,9 +183,9 @@ fn a_pending_recovery_target_keeps_the_server_stopped_until_there_is_a_primary()
 #[test]
 fn a_manual_failover_to_another_member_gives_no_right() {
     let view = synchronous(Quorum, 1000, 1000).failover(None, Some("b"));
-    assert_eq!(run(&view, &voter(Some(0), 1000)).finish.rule, Rule::AwaitingVotes);
+    assert_eq!(run(&view, &voter(Some(0), 1000)).finish.rule, Decision::AwaitingVotes);
     let waited = view.change(|v| v.memory.race.since = Some(v.now - secs(10)));
-    assert_eq!(run(&waited, &voter(None, 2000)).finish.rule, Rule::CatchingUp("c".to_owned()));
+    assert_eq!(run(&waited, &voter(None, 2000)).finish.rule, Decision::CatchingUp("c".to_owned()));
 }
 
 /// The agent of `b`, whose server is down.
@@ -215,7 +215,7 @@ fn a_candidate_that_has_missed_the_last_wal_waits_for_the_former_leader() {
     let first = run(&view(), &stopped(Some(1100)));
     assert!(first.asked.contains(&Command::AcquireLeader) && first.job().is_none());
     let next = |world: World, seconds| run(&later(view(), &first, seconds), &world);
-    assert_eq!(next(world().peer(peer("b", 1200)), 3).finish.rule, Rule::CatchingUp("b".to_owned()));
+    assert_eq!(next(world().peer(peer("b", 1200)), 3).finish.rule, Decision::CatchingUp("b".to_owned()));
     assert_eq!(promoted_to(&next(stopped(None), 30)), Some(2));
     let former = world().peer(peer("b", 1200));
     let stalled = run(&later(view(), &next(former.clone(), 3), 6), &former);

@@ -2,7 +2,7 @@
 
 use crate::cluster::operation::*;
 use crate::cluster::{ControlState, DataDir, Milestone, PeerStatus, PgState, Revision, SavedUpgrade, UpgradeFiles};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::election::{Election, Occasion, elect};
 use crate::ha::memory::{Archiving, DemoteMode, Demotion};
@@ -107,7 +107,7 @@ fn the_kept_standby_votes_until_it_may_have_been_copied() {
             (cluster.leader, cluster.sync.leader, cluster.sync.quorum) = (None, Some("b".to_owned()), 1);
             cluster.sync.sync_standby = vec!["a".to_owned(), "c".to_owned()];
         });
-        let global = Global { synchronous_mode: SynchronousMode::Quorum, ..Global::default() };
+        let global = DynamicConfig { synchronous_mode: SynchronousMode::Quorum, ..DynamicConfig::default() };
         let cluster = view.cluster.as_ref().unwrap();
         let answers = [peer("a", 1000), PeerStatus::unreachable("b"), PeerStatus::unreachable("c")];
         let occasion = Occasion::Vacancy { former_leader: Some("b"), elapsed: secs(0) };

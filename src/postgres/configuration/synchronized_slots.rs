@@ -3,14 +3,14 @@
 
 use super::parameters::{self, Parameters};
 use crate::cluster::{slot_name, sync_list};
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
 use crate::types::PgVersion;
 
 const NAME: &str = "synchronized_standby_slots";
 
 /// Derives `synchronized_standby_slots` from the `synchronous_standby_names` among these parameters, so that one reload changes both.
-pub(crate) fn apply(global: &Global, parameters: &mut Parameters, version: PgVersion) {
+pub(crate) fn apply(global: &DynamicConfig, parameters: &mut Parameters, version: PgVersion) {
     let is_synchronous = global.synchronous_mode != SynchronousMode::Off && global.standby_cluster.is_none();
     if !(global.manage_synchronized_standby_slots && is_synchronous && global.use_slots && version.at_least(170_000)) {
         return;
@@ -48,7 +48,7 @@ mod tests {
     fn applied(dynamic: &Value, standbys: Option<&str>, version: u32) -> Option<String> {
         let mut parameters = Parameters::from_iter([(NAME.to_owned(), "users".to_owned())]);
         parameters.extend(standbys.map(|text| ("synchronous_standby_names".to_owned(), text.to_owned())));
-        apply(&Global::of_dynamic(dynamic.as_object().unwrap()).0, &mut parameters, PgVersion(version));
+        apply(&DynamicConfig::of_dynamic(dynamic.as_object().unwrap()).0, &mut parameters, PgVersion(version));
         parameters.get(NAME).cloned()
     }
 

@@ -1,6 +1,6 @@
 //! Starts the postmaster, detached, with the controlled parameters on its command line.
 
-use super::libpq_environment::{Heir, is_inherited};
+use super::libpq_environment::{ChildKind, is_inherited};
 use super::postmaster;
 use super::start_log::StartLog;
 use crate::cluster::Postmaster;
@@ -70,7 +70,7 @@ pub async fn launch(
 /// Passes on the agent's environment, without the agent's own variables.
 fn set_environment(command: &mut Command, instance: &Instance) {
     let has_password = instance.replication_user().password.is_some();
-    let inherited = std::env::vars_os().filter(|(name, _)| is_inherited(name, Heir::Server, has_password));
+    let inherited = std::env::vars_os().filter(|(name, _)| is_inherited(name, ChildKind::Server, has_password));
     command.env_clear().envs(inherited.filter_map(|(name, value)| Some((kept(name)?, value))));
     if let Some(name) = &instance.settings().postgresql.krbsrvname {
         command.env("PGKRBSRVNAME", name);

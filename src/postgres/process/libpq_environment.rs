@@ -16,7 +16,7 @@ const PASSWORD: &str = "PGPASSWORD";
 
 /// The kind of process that inherits the agent's environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heir {
+pub enum ChildKind {
     /// A PostgreSQL binary that gets a complete connection string.
     Program,
     /// The server. Its WAL receiver gets a complete connection string, but scripts such as `archive_command` may rely
@@ -28,19 +28,19 @@ pub enum Heir {
 
 /// Whether a variable is passed on. `has_password` means that a password is configured and is in a password file.
 #[must_use]
-pub fn is_inherited(name: &OsStr, heir: Heir, has_password: bool) -> bool {
+pub fn is_inherited(name: &OsStr, child_kind: ChildKind, has_password: bool) -> bool {
     let Some(name) = name.to_str() else { return true };
-    match heir {
+    match child_kind {
         _ if name == PASSWORD => !has_password,
-        Heir::Program => !MISLEADING.contains(&name) && !DEFAULTS.contains(&name),
-        Heir::Server => !MISLEADING.contains(&name),
-        Heir::Script => true,
+        ChildKind::Program => !MISLEADING.contains(&name) && !DEFAULTS.contains(&name),
+        ChildKind::Server => !MISLEADING.contains(&name),
+        ChildKind::Script => true,
     }
 }
 
 /// Removes the variables that a command must not inherit.
-pub fn clean(command: &mut Command, heir: Heir, has_password: bool) {
-    for (name, _) in std::env::vars_os().filter(|(name, _)| !is_inherited(name, heir, has_password)) {
+pub fn clean(command: &mut Command, child_kind: ChildKind, has_password: bool) {
+    for (name, _) in std::env::vars_os().filter(|(name, _)| !is_inherited(name, child_kind, has_password)) {
         command.env_remove(name);
     }
 }
@@ -59,10 +59,14 @@ mod tests {
             ("PGDATA", [true, true, true]),
             ("PATH", [true, true, true]),
         ] {
-            let heirs = [Heir::Program, Heir::Server, Heir::Script];
-            assert_eq!(heirs.map(|heir| is_inherited(OsStr::new(name), heir, true)), with_password, "{name}");
+            let heirs = [ChildKind::Program, ChildKind::Server, ChildKind::Script];
+            assert_eq!(
+                heirs.map(|child_kind| is_inherited(OsStr::new(name), child_kind, true)),
+                with_password,
+                "{name}"
+            );
             let expected = if name == PASSWORD { [true; 3] } else { with_password };
-            assert_eq!(heirs.map(|heir| is_inherited(OsStr::new(name), heir, false)), expected, "{name}");
+            assert_eq!(heirs.map(|child_kind| is_inherited(OsStr::new(name), child_kind, false)), expected, "{name}");
         }
     }
 }

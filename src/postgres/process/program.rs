@@ -2,7 +2,7 @@
 
 use super::activity;
 use super::last_lines::{self, LastLines};
-use super::libpq_environment::{self, Heir};
+use super::libpq_environment::{self, ChildKind};
 use super::process_tree::{any_left, descendants, kill_listed, kill_tree, signal_group};
 use super::progress::{ProgressBoard, ProgressReader};
 use crate::cluster::Work;
@@ -40,7 +40,7 @@ const LONGEST_OUTPUT: usize = 1024 * 1024;
 pub struct Program {
     words: Vec<OsString>,
     environment: Vec<(String, String)>,
-    heir: Heir,
+    child_kind: ChildKind,
     umask: u32,
     deadline: Option<Duration>,
     idle_timeout: Duration,
@@ -88,7 +88,7 @@ impl Program {
         Self {
             words: vec![program.into()],
             environment: Vec::new(),
-            heir: Heir::Script,
+            child_kind: ChildKind::Script,
             umask: 0o077,
             deadline: None,
             idle_timeout: IDLE_TIMEOUT,
@@ -111,7 +111,7 @@ impl Program {
     /// A PostgreSQL binary of any version, with the configured environment.
     #[must_use]
     pub fn of_version(instance: &Instance, program: PathBuf) -> Self {
-        Self { heir: Heir::Program, ..Self::new(program).for_server(instance) }
+        Self { child_kind: ChildKind::Program, ..Self::new(program).for_server(instance) }
     }
 
     #[must_use]
@@ -277,7 +277,7 @@ impl Program {
         }
         clean_environment(&mut command);
         let has_password = self.environment.iter().any(|(name, _)| name == "PGPASSFILE");
-        libpq_environment::clean(command.as_std_mut(), self.heir, has_password);
+        libpq_environment::clean(command.as_std_mut(), self.child_kind, has_password);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         start_with_umask(command.as_std_mut(), self.umask);
         command.spawn().map_err(|e| PgError::Program(format!("Failed to execute {}: {e}", self.shown())))

@@ -193,7 +193,7 @@ mod tests {
             (json!({"postgresql": {"use_slots": "ture"}}), true),
             (json!({"postgresql": {"use_slots": "off"}}), false),
         ] {
-            let (global, _) = crate::config::Global::of_dynamic(dynamic.as_object().unwrap());
+            let (global, _) = crate::config::DynamicConfig::of_dynamic(dynamic.as_object().unwrap());
             for slot in [slot(|_| ()), slot(|s| s.logical = logical())] {
                 assert_eq!(is_ignored(&slot, &global.ignore_slots), kept, "{dynamic}");
             }

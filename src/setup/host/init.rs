@@ -9,7 +9,7 @@ use super::output::{Format, Invitation, Outcome};
 use super::service::Service;
 use super::sizing::{Capacity, merge};
 use super::template::{ExternalDcs, Template};
-use super::wait::{BUDGET, Observer};
+use super::wait::{Observer, TIME_LIMIT};
 use super::{activate, block_on, default_server, files, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
@@ -243,7 +243,7 @@ pub(super) fn read_cluster(machine: &Machine<'_>, dcs: &ExternalDcs, scope: &str
     let read = async {
         let store = dcs_config(&dcs.tree(), None)?.store.map_err(text)?;
         let client = dcs::connect_for_ctl(&store, &dcs.namespace, scope, None, Clock::system()).map_err(text)?;
-        client.load_now(BUDGET).await.map_err(text)
+        client.load_now(TIME_LIMIT).await.map_err(text)
     };
     let failed = |error| format!("the DCS cannot be read from this host: {error}; check its address and credentials");
     machine.as_user(|| block_on(read)).map_err(failed)
@@ -265,13 +265,13 @@ async fn finish(
             }
             Ok(())
         };
-        token::change(observer.dcs.as_ref(), BUDGET, add).await?;
+        token::change(observer.dcs.as_ref(), TIME_LIMIT, add).await?;
         observer.until_ready(&state.name, service.log()).await?;
     }
     let (ca_file, now) = (authority_file(state, &machine.dir), Clock::system().wall());
     let token = membership::read(&ca_file).and_then(|authorities| JoinToken::new(&authorities)).map_err(text)?;
     let enter = |membership: &mut Membership| token.enter(membership, DEFAULT_TTL, "patroni init", now);
-    token::change(observer.dcs.as_ref(), BUDGET, enter).await?;
+    token::change(observer.dcs.as_ref(), TIME_LIMIT, enter).await?;
     let (scope, peer) = (&state.scope, state.entry().map_err(text)?.join_address());
     say(format!("\nThe cluster {scope} is running."));
     adopt::report_pending_restart(&cluster, state);

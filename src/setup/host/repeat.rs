@@ -2,7 +2,7 @@
 
 use super::args::{DEFAULT_LOCALE, HostArguments, InitArguments, PROXY_PORT, RAFT_PORT};
 use super::machine::Machine;
-use super::wait::{BUDGET, Observer};
+use super::wait::{Observer, TIME_LIMIT};
 use super::{block_on, text, vip};
 use crate::cluster::membership::API_PORT;
 use crate::config::CtlConfig;
@@ -96,7 +96,7 @@ pub fn check_init(
 
 /// Null if the DCS cannot be read.
 fn current_ttl(args: &HostArguments) -> Value {
-    let cluster = block_on(async { Observer::new(&args.config)?.dcs.load_now(BUDGET).await.map_err(text) });
+    let cluster = block_on(async { Observer::new(&args.config)?.dcs.load_now(TIME_LIMIT).await.map_err(text) });
     cluster.ok().and_then(|cluster| cluster.config.as_ref()?.data.get("ttl").cloned()).unwrap_or_default()
 }
 

@@ -8,7 +8,7 @@ use super::{block_on, output, say, stream, text, wait};
 use crate::cluster::slot_name;
 use crate::config::backup::Policy;
 use crate::config::settings::SynchronousMode;
-use crate::config::{Global, parameters};
+use crate::config::{DynamicConfig, parameters};
 use crate::membership::REPLICATION_USER;
 use crate::membership::join::{Adoption, Description};
 use crate::net::HttpClient;
@@ -229,7 +229,8 @@ fn check_host(adopted: &Adopted, address: &str, cluster: &Description) -> Result
     if let Some(manager) = MANAGERS.iter().find(|name| running.iter().any(|it| it.trim_ascii() == name.as_bytes())) {
         return Err(format!("{manager} is running, and could promote it; stop and disable that on all hosts"));
     }
-    if !resolve(address, adopted.port)?.iter().any(|place| TcpStream::connect_timeout(place, wait::BUDGET).is_ok()) {
+    if !resolve(address, adopted.port)?.iter().any(|place| TcpStream::connect_timeout(place, wait::TIME_LIMIT).is_ok())
+    {
         return Err(format!("it does not listen on {address}; add that to listen_addresses, and restart it"));
     }
     if !cluster.adopted && adopted.local["config_dir"] != adopted.local["data_dir"] {
@@ -264,8 +265,8 @@ fn check_slots(old: &str, new: &str, present: &[&str], limit: usize, dynamic: &V
     Ok(())
 }
 
-fn global(dynamic: &Value) -> Global {
-    Global::of_dynamic(dynamic.as_object().unwrap_or(&Map::new())).0
+fn global(dynamic: &Value) -> DynamicConfig {
+    DynamicConfig::of_dynamic(dynamic.as_object().unwrap_or(&Map::new())).0
 }
 
 /// The cluster's value of a parameter.

@@ -5,7 +5,7 @@
 
 use super::adopt::{AUTO_CONF, Adopted, edit, value};
 use super::machine::Machine;
-use super::wait::{BUDGET, Observer};
+use super::wait::{Observer, TIME_LIMIT};
 use super::{block_on, say, text};
 use crate::cluster::slot_name;
 use crate::membership::{self, REPLICATION_USER, State, tls_files};
@@ -136,7 +136,7 @@ pub fn forget_old_slot(machine: &Machine<'_>) -> Result<(), String> {
     let old = machine.as_user(|| membership::read(&file).map_err(text))?;
     let result = block_on(retry(async || {
         let dcs = Observer::new(&machine.args.config)?.dcs;
-        let config = dcs.load_now(BUDGET).await.map_err(text)?.config.clone().ok_or("the config key is missing")?;
+        let config = dcs.load_now(TIME_LIMIT).await.map_err(text)?.config.clone().ok_or("the config key is missing")?;
         let mut data = Map::clone(&config.data);
         if let Some(Value::Array(ignored)) = data.get_mut("ignore_slots") {
             ignored.retain(|slot| slot["name"] != old);
@@ -144,7 +144,7 @@ pub fn forget_old_slot(machine: &Machine<'_>) -> Result<(), String> {
         if data == *config.data {
             return Ok(());
         }
-        dcs.write_config(&data, Some(config.revision), BUDGET).await.map_err(text)
+        dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await.map_err(text)
     }));
     result.map_err(|error| format!("ignore_slots cannot be updated: {error}; run this command again"))?;
     machine.as_user(|| crate::postgres::files::remove(&file).map_err(text))

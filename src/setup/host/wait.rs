@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub const BUDGET: Duration = Duration::from_secs(5);
+pub const TIME_LIMIT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(200);
 const PEER_POLL: Duration = Duration::from_secs(1);
 /// The wait ends when nothing has changed for this long.
@@ -31,7 +31,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// A member's GET /doctor.
 pub async fn checkup(http: &HttpClient, address: &str, port: u16) -> Option<ServerCheckup> {
     let url = format!("https://{}/doctor", crate::types::address::join(address, port));
-    let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: BUDGET * 2 };
+    let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: TIME_LIMIT * 2 };
     serde_json::from_slice::<Checkup>(&http.send(request).await.ok()?.body).ok().map(|it| it.server)
 }
 
@@ -54,7 +54,7 @@ pub async fn until_joinable(http: &HttpClient, peer: &str, seconds: u32) -> Resu
 async fn check_peer(http: &HttpClient, peer: &str) -> Result<(), String> {
     let get = async |path: &str| {
         let url = format!("https://{peer}/{path}");
-        http.send(HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: BUDGET })
+        http.send(HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: TIME_LIMIT })
             .await
             .map_err(text)
     };
@@ -187,7 +187,11 @@ impl Observer {
 
     /// The response to GET /patroni.
     pub async fn member_status(&self, url: &str) -> Option<serde_json::Value> {
-        self.http.send(HttpRequest { method: hyper::Method::GET, url, body: None, timeout: BUDGET }).await.ok()?.json()
+        self.http
+            .send(HttpRequest { method: hyper::Method::GET, url, body: None, timeout: TIME_LIMIT })
+            .await
+            .ok()?
+            .json()
     }
 
     async fn server_status(&self, cluster: &Cluster, member: &Member) -> Result<Status, String> {

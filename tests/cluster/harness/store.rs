@@ -305,7 +305,7 @@ fn ask(raft: &RaftSettings, request: Request, time_limit: Duration) -> Option<An
         let clock = Clock::system();
         let wire = Arc::new(Wire::new(Arc::new(Security::new(raft).unwrap()), clock.clone()));
         Client::new(None, wire, raft.partner_addrs.clone(), 0, clock)
-            .ask(request, Retries::Budget, time_limit)
+            .ask(request, Retries::UntilTimeout, time_limit)
             .await
             .ok()
     })

@@ -1,7 +1,7 @@
 //! Members whose pods outlive them.
 
 use super::side::{SCOPE, lead, on_mock, until};
-use crate::dcs_conformance::bench::{BUDGET, conflict};
+use crate::dcs_conformance::bench::{TIME_LIMIT, conflict};
 use patroni::cluster::MemberData;
 use serde_json::{Value, json};
 use std::net::TcpListener;
@@ -17,7 +17,7 @@ fn only_a_member_that_is_unready_and_unreachable_expires() {
         let mut others = Vec::new();
         for (name, ready, port) in [("b", "False", closed), ("c", "False", open), ("d", "True", closed)] {
             let dcs = bench.member(name, false).await;
-            dcs.touch_member(&data(port), BUDGET).await.unwrap();
+            dcs.touch_member(&data(port), TIME_LIMIT).await.unwrap();
             let status = json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}});
             bench.change("PATCH", &format!("pods/{name}"), status).await;
             others.push(dcs);
@@ -26,11 +26,11 @@ fn only_a_member_that_is_unready_and_unreachable_expires() {
         a.set_ttl(Duration::from_secs(1));
         lead(&*a).await;
         let members = async || {
-            a.renew_leader(BUDGET).await.unwrap();
-            others[0].load_now(BUDGET).await.unwrap().members.iter().map(|it| it.name.as_str()).collect::<String>()
+            a.renew_leader(TIME_LIMIT).await.unwrap();
+            others[0].load_now(TIME_LIMIT).await.unwrap().members.iter().map(|it| it.name.as_str()).collect::<String>()
         };
         until("acd".to_owned(), &members).await;
-        others[0].touch_member(&data(closed), BUDGET).await.unwrap();
+        others[0].touch_member(&data(closed), TIME_LIMIT).await.unwrap();
         assert_eq!(members().await, "abcd");
     });
 }
@@ -42,7 +42,7 @@ fn the_leader_removes_the_label_of_its_predecessor() {
         let (a, b) = (bench.member("a", false).await, bench.member("b", false).await);
         let role = async || bench.object(SCOPE, "pods/a").await.unwrap()["metadata"]["labels"]["role"].take();
         lead(&*a).await;
-        a.touch_member(&MemberData::default(), BUDGET).await.unwrap();
+        a.touch_member(&MemberData::default(), TIME_LIMIT).await.unwrap();
         assert_eq!(role().await, "primary");
         bench.depose().await;
         lead(&*b).await;
@@ -60,11 +60,11 @@ fn the_failsafe_map_changes_only_together_with_the_lock_record() {
         let lock = async || bench.object(SCOPE, "endpoints/db").await.unwrap()["metadata"]["annotations"].take();
         lead(&*a).await;
         let before = lock().await;
-        a.write_failsafe(&map("a"), BUDGET).await.unwrap();
+        a.write_failsafe(&map("a"), TIME_LIMIT).await.unwrap();
         assert_ne!(lock().await["renewTime"], before["renewTime"]);
         bench.depose().await;
         lead(&*b).await;
-        a.load_now(BUDGET).await.unwrap();
-        conflict(a.write_failsafe(&map("c"), BUDGET).await);
+        a.load_now(TIME_LIMIT).await.unwrap();
+        conflict(a.write_failsafe(&map("c"), TIME_LIMIT).await);
     });
 }

@@ -1,7 +1,7 @@
 //! How members that use Endpoints maintain the Kubernetes services.
 
 use super::{KubernetesBench, on_api_server};
-use crate::dcs_conformance::bench::{BUDGET, Bench, data};
+use crate::dcs_conformance::bench::{Bench, TIME_LIMIT, data};
 use patroni::clock::Clock;
 use patroni::config::Store;
 use serde_json::{Value, json};
@@ -21,16 +21,16 @@ fn the_endpoints_lead_to_the_leader() {
             let mut settings = bench.settings(scope, name);
             settings.store = Store::new("kubernetes", section.as_object().cloned().unwrap());
             let dcs = patroni::dcs::connect(&settings, Clock::system()).unwrap();
-            dcs.load(BUDGET).await.unwrap();
-            dcs.acquire_leader(BUDGET).await.unwrap();
-            dcs.renew_leader(BUDGET).await.unwrap();
+            dcs.load(TIME_LIMIT).await.unwrap();
+            dcs.acquire_leader(TIME_LIMIT).await.unwrap();
+            dcs.renew_leader(TIME_LIMIT).await.unwrap();
             let subsets = async || bench.object(scope, "endpoints/subsets").await.unwrap()["subsets"].clone();
             let held = subsets().await;
             let reference = &held[0]["addresses"][0]["targetRef"];
             assert_eq!(held, json!([{"addresses": [{"ip": ip, "targetRef": reference}], "ports": ports}]));
             let pod = bench.object(scope, &format!("pods/{name}")).await.unwrap();
             assert_eq!((&reference["name"], &reference["uid"]), (&json!(name), &pod["metadata"]["uid"]));
-            dcs.release_leader(BUDGET).await.unwrap();
+            dcs.release_leader(TIME_LIMIT).await.unwrap();
             assert_eq!(subsets().await, Value::Null);
         }
     });
@@ -44,7 +44,7 @@ fn a_headless_service_keeps_the_endpoints_of_the_configuration() {
             bench.make_namespace("kept").await;
             // The second member finds that it already exists.
             for name in ["a", "b"] {
-                bench.session("kept", name, BUDGET).touch_member(&data("x"), BUDGET).await.unwrap();
+                bench.session("kept", name, TIME_LIMIT).touch_member(&data("x"), TIME_LIMIT).await.unwrap();
                 let service = bench.object("kept", "services/kept-config").await;
                 let spec = service.map(|service| json!([service["spec"]["clusterIP"], service["spec"]["selector"]]));
                 assert_eq!(spec, use_endpoints.then(|| json!(["None", null])));

@@ -1,7 +1,7 @@
 //! The objects that hold no cluster state: the leader's EndpointSlice, Events, and the node's zone.
 
 use super::{KubernetesBench, ask, on_api_server, order};
-use crate::dcs_conformance::bench::{BUDGET, Bench};
+use crate::dcs_conformance::bench::{Bench, TIME_LIMIT};
 use patroni::clock::Clock;
 use patroni::config::{Settings, Store};
 use patroni::dcs::{Dcs, DcsError, StoreEvent};
@@ -77,9 +77,9 @@ impl KubernetesBench {
 }
 
 pub(super) async fn lead(dcs: &dyn Dcs) {
-    dcs.load(BUDGET).await.unwrap();
-    dcs.load_now(BUDGET).await.unwrap();
-    dcs.acquire_leader(BUDGET).await.unwrap();
+    dcs.load(TIME_LIMIT).await.unwrap();
+    dcs.load_now(TIME_LIMIT).await.unwrap();
+    dcs.acquire_leader(TIME_LIMIT).await.unwrap();
 }
 
 async fn until_held() {
@@ -98,8 +98,8 @@ fn the_slice_follows_the_lock() {
             assert_eq!(slice["metadata"]["labels"]["kubernetes.io/service-name"], SCOPE);
             assert_eq!(slice["ports"], json!([{"name": "", "port": 5432, "protocol": "TCP"}]));
             assert_eq!(slice["endpoints"][0]["targetRef"]["name"], name);
-            until(false, async || dcs.renew_leader(BUDGET).await.is_err() || bench.is_mirrored().await).await;
-            dcs.release_leader(BUDGET).await.unwrap();
+            until(false, async || dcs.renew_leader(TIME_LIMIT).await.is_err() || bench.is_mirrored().await).await;
+            dcs.release_leader(TIME_LIMIT).await.unwrap();
             assert_eq!(bench.routed().await, "");
         }
     });
@@ -134,15 +134,15 @@ fn a_switchover_does_not_empty_the_slice() {
         // A first load parses the system's CA bundle, which can take longer than a release waits, and may return before
         // the watches are open.
         for dcs in [&b, &b, &a] {
-            dcs.load(BUDGET).await.unwrap();
+            dcs.load(TIME_LIMIT).await.unwrap();
         }
         let take_over = async {
-            until(true, async || b.load(BUDGET).await.unwrap().is_unlocked()).await;
+            until(true, async || b.load(TIME_LIMIT).await.unwrap().is_unlocked()).await;
             tokio::time::sleep(SETTLE / 4).await;
             assert_eq!(bench.routed().await, "10.0.0.1");
             lead(&*b).await;
         };
-        tokio::join!(a.release_leader(BUDGET), take_over).0.unwrap();
+        tokio::join!(a.release_leader(TIME_LIMIT), take_over).0.unwrap();
         until("10.0.0.2".to_owned(), async || bench.routed().await).await;
     });
 }
@@ -154,7 +154,7 @@ fn a_cycle_needs_no_watch() {
         order("forbid/watches").await;
         let a = bench.member("a", false).await;
         lead(&*a).await;
-        assert!(!a.load(BUDGET).await.unwrap().is_unlocked());
+        assert!(!a.load(TIME_LIMIT).await.unwrap().is_unlocked());
     });
 }
 
@@ -187,7 +187,7 @@ fn a_leader_without_the_option_returns_to_the_endpoints() {
     on_mock(async |bench| {
         let (a, b) = (bench.member("a", true).await, bench.member("b", false).await);
         lead(&*a).await;
-        until(false, async || a.renew_leader(BUDGET).await.is_err() || bench.is_mirrored().await).await;
+        until(false, async || a.renew_leader(TIME_LIMIT).await.is_err() || bench.is_mirrored().await).await;
         bench.depose().await;
         lead(&*b).await;
         assert!(bench.is_mirrored().await);
@@ -203,7 +203,7 @@ fn endpoints_stay_mirrored_while_the_slice_is_forbidden() {
         let a = bench.member("a", true).await;
         lead(&*a).await;
         tokio::time::sleep(SETTLE).await;
-        a.renew_leader(BUDGET).await.unwrap();
+        a.renew_leader(TIME_LIMIT).await.unwrap();
         assert!(bench.is_mirrored().await);
     });
 }
@@ -235,10 +235,12 @@ fn events_tell_why_the_leader_has_changed() {
         bench.change("PATCH", "pods/b", json!({"metadata": {"ownerReferences": [owner]}})).await;
         a.set_ttl(Duration::from_secs(1));
         lead(&*a).await;
-        until(true, async || b.load(BUDGET).await.unwrap().is_unlocked() && b.acquire_leader(BUDGET).await.is_ok())
-            .await;
-        a.load_now(BUDGET).await.unwrap();
-        b.release_leader(BUDGET).await.unwrap();
+        until(true, async || {
+            b.load(TIME_LIMIT).await.unwrap().is_unlocked() && b.acquire_leader(TIME_LIMIT).await.is_ok()
+        })
+        .await;
+        a.load_now(TIME_LIMIT).await.unwrap();
+        b.release_leader(TIME_LIMIT).await.unwrap();
         lead(&*a).await;
         let expired = "Warning LeaderElected b has acquired the leader lock, which expired because a did not renew it";
         let expected = vec![
@@ -259,7 +261,7 @@ fn a_missing_permission_for_events_is_logged_once() {
         let _logging =
             tracing::subscriber::set_default(tracing_subscriber::registry().with(Warnings(log.reopen().unwrap())));
         let a = bench.member("a", false).await;
-        a.load(BUDGET).await.unwrap();
+        a.load(TIME_LIMIT).await.unwrap();
         let event = |message: &str| StoreEvent { reason: "Fenced", is_warning: true, message: message.to_owned() };
         order("forbid/events").await;
         ["1", "2", "3"].iter().for_each(|message| a.report(&event(message)));

@@ -6,7 +6,7 @@ use crate::simulation::faults::Fault;
 use patroni::cluster::membership::Rotated;
 use patroni::cluster::operation::{OperationState, Upgrade, UpgradeStep};
 use patroni::cluster::{DataDir, Operation};
-use patroni::ha::operation::{Action, Wish};
+use patroni::ha::operation::{Action, OperationRequest};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -75,7 +75,7 @@ impl Run {
 
     /// A snapshot from during the checks is restored while the upgrade waits for `--finish`.
     pub(super) async fn restore_to_checks(&self) {
-        self.begin(0, &Wish::Upgrade { to: 18, check_only: false, keep: None }).await.unwrap();
+        self.begin(0, &OperationRequest::Upgrade { to: 18, check_only: false, keep: None }).await.unwrap();
         let snapshot = self.store.entries();
         sleep(Duration::from_secs(90)).await;
         (0..self.nodes()).for_each(|node| Fault::NodeLost(node).begin(self));
@@ -92,17 +92,19 @@ impl Run {
     /// Begins an operation, and decides an upgrade when it waits for that. `None`: it was refused.
     async fn operate(&self, cluster: usize, trouble: Trouble) -> Option<()> {
         self.wait(0, 300).await;
-        let wish = match (self.layout, self.draw_below(8)) {
-            (_, 0) => Wish::Restart { pending_only: false, timeout: None },
+        let requested = match (self.layout, self.draw_below(8)) {
+            (_, 0) => OperationRequest::Restart { pending_only: false, timeout: None },
             (Layout::Pair, _) => return self.begin_switch(cluster).await,
             (Layout::Backups, 2..) => return self.restore().await,
-            (Layout::Enrolled, 1 | 2) => Wish::Remove { member: super::NAMES[self.draw_below(3)].to_owned() },
-            (Layout::Enrolled, 3..=6) => {
-                Wish::Rotate([Rotated::Passwords, Rotated::Certificates, Rotated::Authority][self.draw_below(3)])
+            (Layout::Enrolled, 1 | 2) => {
+                OperationRequest::Remove { member: super::NAMES[self.draw_below(3)].to_owned() }
             }
-            _ => Wish::Upgrade { to: self.major()? + 1, check_only: self.draw_below(20) == 0, keep: None },
+            (Layout::Enrolled, 3..=6) => OperationRequest::Rotate(
+                [Rotated::Passwords, Rotated::Certificates, Rotated::Authority][self.draw_below(3)],
+            ),
+            _ => OperationRequest::Upgrade { to: self.major()? + 1, check_only: self.draw_below(20) == 0, keep: None },
         };
-        self.begin(cluster, &wish).await?;
+        self.begin(cluster, &requested).await?;
         for _ in 0..60 {
             let Some(upgrade) = self.upgrade().await else { break };
             if upgrade.step != UpgradeStep::Wait {
@@ -253,11 +255,11 @@ impl Run {
             Fault::NodeLost(node).end(self);
         } else if let Some(node) = (0..self.nodes()).find(|node| self.is_removed(*node)) {
             let member = self.world.lock().name(node);
-            if self.begin(0, &Wish::Remove { member }).await.is_none() {
+            if self.begin(0, &OperationRequest::Remove { member }).await.is_none() {
                 self.join_host(node).await;
             }
         } else if let Some(rotation) = state.enrolled().and_then(|membership| membership.rotation.as_ref()) {
-            self.begin(0, &Wish::Rotate(rotation.what)).await;
+            self.begin(0, &OperationRequest::Rotate(rotation.what)).await;
         } else {
             return false;
         }

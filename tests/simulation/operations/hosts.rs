@@ -1,7 +1,7 @@
 //! The membership directories of the model's members. The keys and certificates are real, and are kept in memory.
 
 use super::Run;
-use crate::simulation::life::BUDGET;
+use crate::simulation::life::TIME_LIMIT;
 use crate::simulation::model_postgres::ModelPostgres;
 use crate::simulation::world::Inner;
 use actix::Recipient;
@@ -139,7 +139,7 @@ impl Run {
         };
         let reception = Reception { cluster: &cluster, membership, state: &state, authorities: "", major: 15, now };
         let Welcome { membership, secrets } = reception.admit(&applicant).ok()?;
-        self.operator.write_membership(&membership, BUDGET).await.ok()?;
+        self.operator.write_membership(&membership, TIME_LIMIT).await.ok()?;
         self.world.lock().operations.hosts.insert(node, State { name, key: Some(key), secrets, membership, ..state });
         self.reinitialize(node);
         Some(())

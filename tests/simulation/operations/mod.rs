@@ -9,7 +9,7 @@ mod restores;
 mod runs;
 
 use super::life::{Cluster, Options, Outcome, STEP, on_paused_clock};
-use super::model_config::SyncWish;
+use super::model_config::SyncSettings;
 use super::published::Published;
 use super::standby::REMOTE;
 use super::wal::Position;
@@ -150,9 +150,9 @@ impl Run {
 
     async fn live(&self) {
         let end = self.world.now() + self.options.length;
-        let wish = SyncWish::draw(&mut self.world.lock().rng);
+        let requested = SyncSettings::draw(&mut self.world.lock().rng);
         if self.options.synchronous {
-            self.sync.set(SyncWish { count: 1, ..wish });
+            self.sync.set(SyncSettings { count: 1, ..requested });
         }
         self.world.log(format!("{:?} with {:?}", self.layout, self.sync.get()));
         self.set_up().await;

@@ -3,15 +3,15 @@
 use super::{Layout, Run, SCOPES, keys};
 use crate::simulation::faults::Fault;
 use crate::simulation::faulty_dcs::FaultyDcs;
-use crate::simulation::life::BUDGET;
+use crate::simulation::life::TIME_LIMIT;
 use crate::simulation::model_config::REMOVE_DIVERGED;
 use crate::simulation::model_peers::api_address;
 use patroni::cluster::operation::{Direction, OtherCluster, RemoteServer, Side, SwitchStep, UpgradeStep};
 use patroni::cluster::{Cluster, Operation};
-use patroni::config::Global;
+use patroni::config::DynamicConfig;
 use patroni::dcs::{Dcs, FailoverRequest};
-use patroni::ha::operation::switch::SwitchWish;
-use patroni::ha::operation::{self, Action, Situation, Wish};
+use patroni::ha::operation::switch::SwitchRequest;
+use patroni::ha::operation::{self, Action, OperationRequest, Situation};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) type Snapshot = BTreeMap<String, String>;
 
 impl Run {
     pub(super) async fn load(&self, cluster: usize) -> Arc<Cluster> {
-        self.clients[cluster].load_now(BUDGET).await.unwrap()
+        self.clients[cluster].load_now(TIME_LIMIT).await.unwrap()
     }
 
     pub(super) fn nodes_of(&self, cluster: usize) -> Vec<usize> {
@@ -56,7 +56,7 @@ impl Run {
             } else if self.layout == Layout::Pair {
                 config.insert("slots".into(), json!({SCOPES[1 - cluster]: {"type": "physical"}}));
             }
-            client.write_config(&config, None, BUDGET).await.unwrap();
+            client.write_config(&config, None, TIME_LIMIT).await.unwrap();
         }
     }
 
@@ -66,14 +66,14 @@ impl Run {
     }
 
     /// `None`: it was refused.
-    pub(super) async fn begin(&self, cluster: usize, wish: &Wish) -> Option<()> {
+    pub(super) async fn begin(&self, cluster: usize, requested: &OperationRequest) -> Option<()> {
         let (mut state, now) = (self.load(cluster).await, self.world.clock.wall());
         if self.layout == Layout::Backups {
             // The agents do not get the section, because the model has no pgBackRest.
             let config = Arc::make_mut(&mut state).config.as_mut()?;
             Arc::make_mut(&mut config.data).insert("backup".into(), json!({"repo": "/backups"}));
         }
-        let global = Global::of_dynamic(&state.config.as_ref()?.data).0;
+        let global = DynamicConfig::of_dynamic(&state.config.as_ref()?.data).0;
         let situation = Situation {
             cluster: &state,
             global: &global,
@@ -82,10 +82,10 @@ impl Run {
             standby_names: "",
             now,
         };
-        let given = if let Wish::Switch(wish) = wish { wish.id.clone() } else { None };
-        let record = operation::begin(&situation, wish, given.unwrap_or(now.to_string()), "operator".to_owned());
+        let given = if let OperationRequest::Switch(requested) = requested { requested.id.clone() } else { None };
+        let record = operation::begin(&situation, requested, given.unwrap_or(now.to_string()), "operator".to_owned());
         self.world.log(format!("operator begins {:?}", record.as_ref().map(Operation::summary)));
-        self.clients[cluster].write_operation(&record.ok()?, BUDGET).await.ok().map(drop)
+        self.clients[cluster].write_operation(&record.ok()?, TIME_LIMIT).await.ok().map(drop)
     }
 
     pub(super) async fn begin_switch(&self, source: usize) -> Option<()> {
@@ -99,8 +99,11 @@ impl Run {
             let servers = self.nodes_of(1 - cluster).into_iter().map(server).collect();
             let (other, slot) =
                 (OtherCluster { name: SCOPES[1 - cluster].into(), servers }, Some(SCOPES[source].into()));
-            self.begin(cluster, &Wish::Switch(SwitchWish { side, other, slot, id: id.clone(), check_only: false }))
-                .await?;
+            self.begin(
+                cluster,
+                &OperationRequest::Switch(SwitchRequest { side, other, slot, id: id.clone(), check_only: false }),
+            )
+            .await?;
         }
         Some(())
     }
@@ -110,7 +113,7 @@ impl Run {
         let next = operation::act(&*self.load(cluster).await, action);
         self.world.log(format!("operator asks for {action:?}: {:?}", next.as_ref().map(Operation::summary)));
         let next = next.ok()?;
-        self.clients[cluster].write_operation(&next, BUDGET).await.ok()?;
+        self.clients[cluster].write_operation(&next, TIME_LIMIT).await.ok()?;
         let accepted = &mut self.world.lock().operations.accepted;
         if let Some(upgrade) = next.upgrade() {
             accepted.rollback = upgrade.step == UpgradeStep::Rollback || upgrade.direction == Direction::RolledBack;
@@ -157,7 +160,7 @@ impl Run {
             self.world.log(format!("operator fails over to {name}"));
             self.world.lock().operations.accepted.failover = true;
             let request = FailoverRequest { candidate: Some(name), ..FailoverRequest::default() };
-            self.clients[cluster].write_failover(&request, None, BUDGET).await.unwrap();
+            self.clients[cluster].write_failover(&request, None, TIME_LIMIT).await.unwrap();
             if has_helped().await {
                 return;
             }
@@ -191,7 +194,7 @@ impl Run {
         let holder = snapshot.get(&keys.key("leader")).and_then(|name| self.world.lock().find(name));
         if let Some(node) = holder.filter(|_| self.draw_below(2) == 0) {
             let (inner, world) = (self.client_of(node), Arc::clone(&self.world));
-            FaultyDcs { inner, world, node, grants_twice: false }.acquire_leader(BUDGET).await.ok();
+            FaultyDcs { inner, world, node, grants_twice: false }.acquire_leader(TIME_LIMIT).await.ok();
         }
     }
 

@@ -8,7 +8,7 @@ use crate::simulation::world::Inner;
 use patroni::cluster::backup::{ArchiveMark, Plan, Point, Target, WalPoint};
 use patroni::cluster::operation::{RestoreReport, RestoreStep, RestoreTask, RestoreWork, Restored};
 use patroni::cluster::{ControlState, RestoreDirectory};
-use patroni::ha::operation::{Action, RestoreWish, Wish};
+use patroni::ha::operation::{Action, OperationRequest, RestoreRequest};
 use patroni::postgres::{Cancel, PgError};
 use patroni::types::{Lsn, Timeline};
 use std::time::Duration;
@@ -166,16 +166,16 @@ impl Run {
     pub(super) async fn restore(&self) -> Option<()> {
         let (primary, is_confirmed, is_on_primary) =
             (self.primary()?, self.draw_below(2) == 0, self.draw_below(5) == 0);
-        let wish = {
+        let requested = {
             let mut world = self.world.lock();
             let target = Target::Lsn(world.operations.repository.states.last()?.end.lsn);
             (world.operations.accepted.restore, world.operations.repository.discarded) = (is_confirmed, None);
             let mark =
                 Some(ArchiveMark { marker: world.archive_state(primary)?, is_archived: true, readers: Vec::new() });
             let member = is_on_primary.then(|| world.name(primary));
-            RestoreWish { target, timeline: None, backup: None, member, is_confirmed, needs_way_back: true, mark }
+            RestoreRequest { target, timeline: None, backup: None, member, is_confirmed, needs_way_back: true, mark }
         };
-        self.begin(0, &Wish::Restore(Box::new(wish))).await?;
+        self.begin(0, &OperationRequest::Restore(Box::new(requested))).await?;
         for _ in 0..90 {
             tokio::time::sleep(Duration::from_secs(2)).await;
             match self.load(0).await.running_operation().and_then(|it| Some(it.restore()?.step)) {

@@ -70,7 +70,7 @@ async fn update(
         if next == *before {
             return Ok(next);
         }
-        match context.store(name)?.write_backup(&next, context.budget()).await {
+        match context.store(name)?.write_backup(&next, context.time_limit()).await {
             Err(DcsError::Conflict(_)) => {}
             result => return result.map(|_| next).map_err(store_error),
         }
@@ -93,7 +93,7 @@ async fn write_section(
             json!({"backup": null, "postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
         crate::config::patch(&mut data, change.as_object().unwrap_or(&Map::new()));
         data.extend(section.map(|section| ("backup".to_owned(), Value::Object(section.clone()))));
-        match context.store(name)?.write_config(&data, Some(config.revision), context.budget()).await {
+        match context.store(name)?.write_config(&data, Some(config.revision), context.time_limit()).await {
             Err(DcsError::Conflict(_)) => {}
             result => return result.map(drop).map_err(store_error),
         }
@@ -166,7 +166,7 @@ async fn watch(context: &mut Context<'_>, name: &str, request: &Request) -> Resu
     let (mut shown, mut busy_at) = (String::new(), context.clock.mono());
     while context.clock.mono().since(busy_at) < IDLE_TIMEOUT {
         tokio::time::sleep(POLL).await;
-        let Ok(cluster) = context.store(name)?.load_now(context.budget()).await else { continue };
+        let Ok(cluster) = context.store(name)?.load_now(context.time_limit()).await else { continue };
         let state = cluster.backup.clone().unwrap_or_default();
         if let Some(end) = state.last(request.job).filter(|end| end.id == request.id) {
             let text = match (&end.error, state.catalog.as_ref().and_then(|catalog| catalog.backups.last())) {

@@ -4,7 +4,7 @@
 use super::{announce_stop, begin_wait, during_stop, follow, wait_or_follow};
 use crate::cluster::Status;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::memory::{Archiving, Demotion};
 use crate::ha::{Command, Job, JobResult};
 
@@ -13,7 +13,7 @@ pub(super) const ACTION: &str = "demoting to a standby cluster";
 
 /// Whether the segment with the shutdown checkpoint must be archived. If the query fails, archiving is assumed to be
 /// on, and the job checks it.
-pub(super) fn archiving(cycle: &mut Cycle<'_>) -> Result<Archiving, Stop> {
+pub(super) fn archiving(cycle: &mut Cycle<'_>) -> Result<Archiving, EarlyExit> {
     let off = cycle.ask(call::query_archiving())? == Ok(false);
     Ok(if off { Archiving::Off } else { Archiving::Due })
 }
@@ -37,13 +37,13 @@ pub(super) fn after_stop(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Step {
     if let Some(JobResult::Stopped { checkpoint, .. }) = demotion.stopped
         && cycle.facts.has_lock
     {
-        cycle.tail(Command::WriteStatus(Status { optime: Some(checkpoint), ..cycle.cluster.status.clone() }));
+        cycle.defer(Command::WriteStatus(Status { optime: Some(checkpoint), ..cycle.cluster.status.clone() }));
     }
     follow(cycle)
 }
 
 /// A server that was not shut down cleanly has no checkpoint to archive.
-fn begin_archiving(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Result<bool, Stop> {
+fn begin_archiving(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Result<bool, EarlyExit> {
     if demotion.archiving == Archiving::Off {
         cycle.info("Not archiving latest checkpoint WAL file. Archiving is not configured.");
         return Ok(false);

@@ -12,9 +12,9 @@ use super::senders::{self, UnsentWal};
 use super::{candidates, diverged, postmaster, sync};
 use crate::cluster::{CallbackEvent, Readiness, Role, StopMode};
 use crate::config::settings::SynchronousMode;
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::{Archiving, DemoteMode, Demotion, StartEvent};
-use crate::ha::{Cause, Command, Event, Job, JobKind, JobPhase, JobResult, Level, Rule, upstream};
+use crate::ha::{Cause, Command, Decision, Event, Job, JobKind, JobPhase, JobResult, Level, upstream};
 use crate::types::{Lsn, lease};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const RETRY: Duration = Duration::from_millis(500);
 const SILENT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts a demotion. If no server is running, the lock is released at once.
-pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Result<(), Stop> {
+pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Result<(), EarlyExit> {
     cycle.emit(Event::Demoting(cause));
     cycle.info(format!("Demoting self ({})", mode.as_str()));
     cycle.memory.rewind.arm(cycle.facts.wants_repair);
@@ -59,7 +59,7 @@ pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Re
 }
 
 /// Continues a demotion in progress.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.demotion.is_none() {
         return Ok(None);
     }
@@ -78,7 +78,7 @@ pub(super) fn may_write(cycle: &Cycle<'_>) -> bool {
 }
 
 /// Renews the lease until this demotion releases the lock. Losing the lock escalates to an immediate stop.
-fn keep_lock(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn keep_lock(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
     let stopping = cycle.facts.running || cycle.job.is_some();
     if !demotion.mode.keeps_lock() || demotion.released || !stopping {
@@ -98,7 +98,7 @@ fn keep_lock(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
 
 /// The next step of a demotion.
 pub(super) fn proceed(cycle: &mut Cycle<'_>) -> Step {
-    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(Rule::AwaitingNewLeader) };
+    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(Decision::AwaitingNewLeader) };
     if demotion.wait_until.is_some() {
         return wait_or_follow(cycle);
     }
@@ -120,7 +120,7 @@ pub(super) fn proceed(cycle: &mut Cycle<'_>) -> Step {
             && let Some(moment) = cycle.memory.start.not_before.filter(|m| *m > cycle.view.now)
         {
             cycle.wake_at(moment);
-            return Ok(Rule::AwaitingNewLeader);
+            return Ok(Decision::AwaitingNewLeader);
         }
         escalate(cycle, demotion.mode);
     }
@@ -138,9 +138,9 @@ pub(super) fn at_safe_point(cycle: &mut Cycle<'_>) {
     }
 }
 
-fn during_stop(cycle: &Cycle<'_>) -> Rule {
+fn during_stop(cycle: &Cycle<'_>) -> Decision {
     let renewed = cycle.facts.has_lock && cycle.facts.is_leader;
-    if renewed { Rule::LeaderDuringJob(cycle.action()) } else { Rule::JobInProgress(cycle.action()) }
+    if renewed { Decision::LeaderDuringJob(cycle.action()) } else { Decision::JobInProgress(cycle.action()) }
 }
 
 /// Switches to an immediate stop.
@@ -159,7 +159,7 @@ pub(super) fn escalate(cycle: &mut Cycle<'_>, mode: DemoteMode) {
 
 /// Starts the stop job. An immediate stop replaces any running job. If the stop is refused, the job is cancelled and
 /// the stop is retried.
-fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
     if demotion.stop.is_some() && cycle.job == demotion.stop {
         return Ok(());
@@ -193,7 +193,7 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
             }
         }
         Err(_) => {
-            cycle.tail(Command::CancelJob);
+            cycle.defer(Command::CancelJob);
             cycle.wake_within(RETRY);
         }
     }
@@ -216,7 +216,7 @@ pub(super) fn stop_timeout(cycle: &Cycle<'_>) -> Option<Duration> {
 
 /// The control file says "shut down" while archiving continues. Releases the lock as soon as a candidate has received
 /// the shutdown checkpoint.
-fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn release_early(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
     let Some((checkpoint, release)) = shut_down_point(cycle) else { return Ok(()) };
     let optime = match demotion.mode {
@@ -238,7 +238,7 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     give_up_key(cycle, Some(optime))
 }
 
-fn end_stalled_senders(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn end_stalled_senders(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let unsent = match &cycle.memory.demotion {
         Some(Demotion { mode: DemoteMode::Graceful, released: true, .. }) => UnsentWal::SentLater,
         Some(Demotion { mode: DemoteMode::Graceful, .. }) if cycle.facts.has_lock => UnsentWal::Lost,
@@ -256,7 +256,7 @@ pub(super) fn shut_down_point(cycle: &Cycle<'_>) -> Option<(Lsn, Lsn)> {
     }
 }
 
-fn give_up_key(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), Stop> {
+fn give_up_key(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), EarlyExit> {
     cycle.release(optime)?;
     if let Some(demotion) = cycle.memory.demotion.as_mut() {
         demotion.released = true;
@@ -265,7 +265,7 @@ fn give_up_key(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), Stop> {
 }
 
 fn after_stop(cycle: &mut Cycle<'_>) -> Step {
-    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(Rule::AwaitingNewLeader) };
+    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(Decision::AwaitingNewLeader) };
     cycle.disable_watchdog();
     cycle.set_role(Role::Demoted);
     if demotion.mode == DemoteMode::Cluster {
@@ -316,7 +316,7 @@ fn wait_or_follow(cycle: &mut Cycle<'_>) -> Step {
     let led = cycle.view.cluster.is_ok() && !cycle.facts.unlocked && !cycle.facts.has_lock;
     if !led && cycle.view.now < until {
         cycle.wake_at(until);
-        return Ok(Rule::AwaitingNewLeader);
+        return Ok(Decision::AwaitingNewLeader);
     }
     follow(cycle)
 }
@@ -331,7 +331,7 @@ fn follow(cycle: &mut Cycle<'_>) -> Step {
         if diverged::is_superseded(cycle) {
             // The next cycle runs crash recovery, without which the end of its WAL is unknown.
             cycle.wake_within(Duration::ZERO);
-            return Ok(Rule::AwaitingNewLeader);
+            return Ok(Decision::AwaitingNewLeader);
         }
         if let Some(rule) = diverged::repair(cycle)? {
             return Ok(rule);
@@ -345,5 +345,5 @@ fn follow(cycle: &mut Cycle<'_>) -> Step {
         cycle.memory.callbacks.start_event =
             Some(StartEvent::of_standby(role_before, role, cycle.memory.callbacks.joined));
     }
-    Ok(refused.unwrap_or(Rule::StartingAfterDemotion))
+    Ok(refused.unwrap_or(Decision::StartingAfterDemotion))
 }

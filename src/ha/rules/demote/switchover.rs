@@ -2,10 +2,10 @@
 
 use super::{RETRY, announce_stop, follow};
 use crate::cluster::{PeerStatus, SwitchoverState};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::{DemoteMode, Demotion};
 use crate::ha::rules::{archive, candidates, poll};
-use crate::ha::{Command, Rule};
+use crate::ha::{Command, Decision};
 use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;
 
@@ -43,7 +43,11 @@ fn interrupt(cycle: &mut Cycle<'_>) {
 
 /// A server that still archives cannot lead again, so a member that has the shutdown checkpoint replaces a lost
 /// candidate. The request must name it, or the candidate could return and win without that WAL.
-pub(super) fn replace_lost_candidate(cycle: &mut Cycle<'_>, asked: &[PeerStatus], checkpoint: Lsn) -> Result<(), Stop> {
+pub(super) fn replace_lost_candidate(
+    cycle: &mut Cycle<'_>,
+    asked: &[PeerStatus],
+    checkpoint: Lsn,
+) -> Result<(), EarlyExit> {
     let Some(key) = cycle.cluster.failover.clone().filter(|key| key.candidate.is_some()) else { return Ok(()) };
     let is_late = cycle.view.server.last_stop.is_some_and(|(_, at)| cycle.view.now.since(at) >= LOST_CANDIDATE_TIMEOUT);
     if !is_pending(cycle) || !is_late || cycle.facts.paused || asked.iter().any(|peer| peer.reachable) {
@@ -58,12 +62,12 @@ pub(super) fn replace_lost_candidate(cycle: &mut Cycle<'_>, asked: &[PeerStatus]
     };
     cycle.warn(format!("The candidate does not respond: switching over to {}, which has all WAL", best.name));
     let (leader, candidate, expect) = (key.leader, Some(best.name.clone()), Some(key.revision));
-    cycle.tail(Command::WriteFailover { leader, candidate, site: None, scheduled_at: None, expect });
+    cycle.defer(Command::WriteFailover { leader, candidate, site: None, scheduled_at: None, expect });
     Ok(())
 }
 
 /// After the stop. `end` is the end of the last commit, if the stop was clean. `None`: the lock may be released.
-pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: Option<Lsn>) -> Maybe {
+pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: Option<Lsn>) -> StageResult {
     if !is_pending(cycle) {
         return Ok(None);
     }
@@ -90,7 +94,7 @@ pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: O
     }
     cycle.memory.demotion = Some(Demotion { received: Some(received), ..demotion.clone() });
     cycle.wake_within(RETRY);
-    Ok(Some(Rule::AwaitingNewLeader))
+    Ok(Some(Decision::AwaitingNewLeader))
 }
 
 /// Keeps the lock and starts the server, which is then promoted like any holder.
@@ -100,7 +104,7 @@ fn cancel(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Step {
     // In maintenance mode only a requested member is promoted.
     let candidate = cycle.facts.paused.then(|| cycle.me().to_owned());
     let expect = cycle.cluster.failover.as_ref().map(|key| key.revision);
-    cycle.tail(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at: None, expect });
+    cycle.defer(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at: None, expect });
     announce_stop(cycle, demotion);
     follow(cycle)
 }

@@ -7,12 +7,12 @@ use super::{RETRY, hold, time_in, write};
 use crate::cluster::operation::{EarlierUpgrade, TaskState, UpgradeStep, UpgradeTask, UpgradeWork};
 use crate::cluster::{DataDir, Operation, SavedUpgrade, StopMode};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::rules::diverged;
-use crate::ha::{Cause, Job, JobKind, Rule};
+use crate::ha::{Cause, Decision, Job, JobKind};
 
 /// `Some`: nothing else may be done in this cycle.
-pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> StageResult {
     let files = cycle.view.server.facts.upgrade_files.as_deref();
     let (saved, work) = (files.and_then(|it| it.saved.as_ref()), files.and_then(|it| it.work.as_deref()));
     match saved.map_or(Stored::Current, |saved| compare(cycle, saved, work)) {
@@ -121,7 +121,7 @@ fn forgotten(cycle: &Cycle<'_>, saved: &Operation) -> Option<EarlierUpgrade> {
 }
 
 /// A failure does not block the upgrade: the control file still keeps the old files from being put back.
-fn save(cycle: &mut Cycle<'_>, operation: &Operation, saved: Option<&SavedUpgrade>) -> Result<(), Stop> {
+fn save(cycle: &mut Cycle<'_>, operation: &Operation, saved: Option<&SavedUpgrade>) -> Result<(), EarlyExit> {
     let Some(next) = operation.as_saved_upgrade() else { return Ok(()) };
     let is_new = saved.is_none_or(|saved| match saved.id == next.id {
         true => (next.milestone, next.failed_rollbacks) > (saved.milestone, saved.failed_rollbacks),
@@ -165,12 +165,12 @@ fn set_aside(cycle: &mut Cycle<'_>) -> Step {
     } else if has_source && !has_tried && diverged::too_early(cycle).is_none() {
         cycle.start(ACTION, Job::MoveDataAside)?.ok();
     }
-    Ok(Rule::JobInProgress(ACTION.to_owned()))
+    Ok(Decision::JobInProgress(ACTION.to_owned()))
 }
 
 /// The work directory is of an upgrade whose record has been replaced. Old files that are put back either are current
 /// or are then set aside.
-fn finish_missed(cycle: &mut Cycle<'_>, operation: &Operation, missed: &EarlierUpgrade) -> Maybe {
+fn finish_missed(cycle: &mut Cycle<'_>, operation: &Operation, missed: &EarlierUpgrade) -> StageResult {
     let is_parked = cycle.view.server.facts.data_dir.major().is_none();
     // The checks of another upgrade clean up themselves, and only one task runs at a time.
     if !is_parked && operation.is_running() && operation.upgrade().is_some() {

@@ -7,7 +7,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::operation::TaskState;
 use crate::ha::MAX_ROUNDS;
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::membership::{self, Me, Task};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A task and a write.
 const ROUNDS: usize = 2;
 
-pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let view = cycle.view;
     let Some(host) = view.host.as_deref() else { return Ok(()) };
     let is_ending = view.stopping || cycle.memory.process_end.is_some() || cycle.exit.is_some();
@@ -33,7 +33,7 @@ pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
     membership::next_task(&cluster, &me).map_or(Ok(()), |task| perform(cycle, task))
 }
 
-fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), Stop> {
+fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), EarlyExit> {
     match task {
         Task::Run(work) => run(cycle, work, None),
         Task::After(work, next) => run(cycle, work, Some(*next)),
@@ -44,7 +44,7 @@ fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), Stop> {
     }
 }
 
-fn run(cycle: &mut Cycle<'_>, work: HostWork, then: Option<Task>) -> Result<(), Stop> {
+fn run(cycle: &mut Cycle<'_>, work: HostWork, then: Option<Task>) -> Result<(), EarlyExit> {
     let membership = cycle.cluster.membership.as_deref().cloned().unwrap_or_default();
     match cycle.ask(call::run_host_task(HostTask { membership, work }))? {
         Ok(TaskState::Done(result)) => {
@@ -58,7 +58,7 @@ fn run(cycle: &mut Cycle<'_>, work: HostWork, then: Option<Task>) -> Result<(), 
     Ok(())
 }
 
-fn write_membership(cycle: &mut Cycle<'_>, next: Box<Membership>) -> Result<(), Stop> {
+fn write_membership(cycle: &mut Cycle<'_>, next: Box<Membership>) -> Result<(), EarlyExit> {
     match cycle.ask(call::write_membership(next))? {
         Ok(_) | Err(Failure::Conflict) => cycle.wake_within(Duration::ZERO),
         Err(failure) => {

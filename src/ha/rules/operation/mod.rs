@@ -14,10 +14,10 @@ use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, abridged};
 use crate::config::{patch, permanent_slots_key};
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::{DemoteMode, OperationMemory, ServerClaim};
 use crate::ha::rules::{candidates, demote};
-use crate::ha::{Cause, Command, Rule};
+use crate::ha::{Cause, Command, Decision};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(250);
 /// How soon a write with an unknown outcome, or a failed step, is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     slow_stop::supervise(cycle)?;
     // The later stages supervise these, and renew the lock meanwhile.
     if cycle.job.is_some() || cycle.memory.demotion.is_some() || cycle.memory.bootstrap.is_running {
@@ -63,17 +63,17 @@ fn time_in(cycle: &mut Cycle<'_>, id: &str, step: &str) -> Duration {
 }
 
 /// Requests a switchover as soon as any other member can take over.
-fn hand_over(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+fn hand_over(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let key = cycle.cluster.failover.clone();
     if key.as_ref().is_none_or(|key| key.is_empty()) && candidates::exists(cycle, None)? {
         let (leader, expect) = (Some(cycle.me().to_owned()), key.map(|key| key.revision));
-        cycle.tail(Command::WriteFailover { leader, candidate: None, site: None, scheduled_at: None, expect });
+        cycle.defer(Command::WriteFailover { leader, candidate: None, site: None, scheduled_at: None, expect });
     }
     Ok(())
 }
 
 /// Compare-and-swaps the record, and returns whether that succeeded. Another cycle follows in any case.
-fn write(cycle: &mut Cycle<'_>, next: Operation) -> Result<bool, Stop> {
+fn write(cycle: &mut Cycle<'_>, next: Operation) -> Result<bool, EarlyExit> {
     let next = Operation { error: next.error.as_deref().map(abridged), ..next };
     match cycle.ask(call::write_operation(next.clone()))? {
         Ok(revision) => {
@@ -96,7 +96,7 @@ fn write(cycle: &mut Cycle<'_>, next: Operation) -> Result<bool, Stop> {
 
 /// Compare-and-swaps the dynamic configuration, and returns whether that succeeded. The settings of this cycle are out
 /// of date afterwards.
-fn write_config(cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Map<String, Value>)) -> Result<bool, Stop> {
+fn write_config(cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Map<String, Value>)) -> Result<bool, EarlyExit> {
     let Some(config) = cycle.cluster.config.clone() else { return Ok(false) };
     let mut data = (*config.data).clone();
     change(&mut data);
@@ -123,7 +123,7 @@ fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
 }
 
 /// Renews the lock in a cycle that skips the usual rules. `Some`: the primary has lost it, and is demoted.
-fn keep_lock(cycle: &mut Cycle<'_>) -> Maybe {
+fn keep_lock(cycle: &mut Cycle<'_>) -> StageResult {
     // The key was lost with the DCS's data. A renewal creates it again while the lease lasts.
     let has_lease = cycle.view.memory.lease_until > Some(cycle.view.now);
     let has_lost_key = cycle.facts.unlocked && cycle.facts.is_primary && has_lease;
@@ -131,12 +131,12 @@ fn keep_lock(cycle: &mut Cycle<'_>) -> Maybe {
     if leads { Ok(None) } else { demote_primary(cycle) }
 }
 
-fn demote_primary(cycle: &mut Cycle<'_>) -> Maybe {
+fn demote_primary(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.facts.is_primary || cycle.facts.paused {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
-    Ok(Some(Rule::LostLockDemoted))
+    Ok(Some(Decision::LostLockDemoted))
 }
 
 /// Ends the cycle without the usual rules, outside the steps of an operation.
@@ -146,5 +146,5 @@ fn hold(cycle: &mut Cycle<'_>, action: &str) -> Step {
         return Ok(rule);
     }
     cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
-    Ok(Rule::Operation(action.to_owned()))
+    Ok(Decision::Operation(action.to_owned()))
 }

@@ -3,7 +3,7 @@
 use super::{set_slot, write_config};
 use crate::cluster::{Confirmed, Status, Upstream};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::permanent_slots;
 use crate::ha::rewind::RewindState;
 use crate::types::{Lsn, Timeline};
@@ -31,7 +31,7 @@ pub(super) fn cleared_status(optime: Option<Lsn>) -> Status {
 
 /// The position of a subscriber is ahead of the WAL, so it would skip commits without an error. Without its slot it fails
 /// instead. Returns whether the configuration still had such slots.
-pub(super) fn remove_logical_slots(cycle: &mut Cycle<'_>, event: &str) -> Result<bool, Stop> {
+pub(super) fn remove_logical_slots(cycle: &mut Cycle<'_>, event: &str) -> Result<bool, EarlyExit> {
     let slots = cycle.cluster.config.as_ref().map(|config| permanent_slots::logical(&config.data)).unwrap_or_default();
     for (name, definition) in &slots {
         cycle.warn(format!("Removing the permanent slot {name} ({definition}): its client is ahead of the {event}"));
@@ -45,7 +45,7 @@ pub(super) fn remove_logical_slots(cycle: &mut Cycle<'_>, event: &str) -> Result
 }
 
 /// The keys of a lost leader stay for `ttl`, so only a login shows that the data can be replaced. Returns its timeline.
-pub(super) fn ask_source(cycle: &mut Cycle<'_>, source: Option<&Upstream>) -> Result<Option<Timeline>, Stop> {
+pub(super) fn ask_source(cycle: &mut Cycle<'_>, source: Option<&Upstream>) -> Result<Option<Timeline>, EarlyExit> {
     let Some(source) = source else { return Ok(None) };
     match cycle.ask(call::query_sender(source.clone()))? {
         Ok(sender) => return Ok(Some(sender.timeline)),
@@ -57,7 +57,7 @@ pub(super) fn ask_source(cycle: &mut Cycle<'_>, source: Option<&Upstream>) -> Re
 }
 
 /// Renews the lock, or takes it if it is free. Returns whether this member holds it.
-pub(super) fn take_lock(cycle: &mut Cycle<'_>) -> Result<bool, Stop> {
+pub(super) fn take_lock(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     // A restarted agent may have promised a primary in failsafe mode not to take over.
     let may_have_promised =
         cycle.view.global.failsafe_mode && cycle.memory.failsafe.promised_until > Some(cycle.view.now);

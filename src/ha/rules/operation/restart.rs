@@ -5,9 +5,9 @@
 use super::{POLL, hand_over, time_in, write};
 use crate::cluster::operation::{OperationKind, OperationState, RollingRestart, Turn};
 use crate::cluster::{Operation, PendingRestart, PgState};
-use crate::ha::Rule;
+use crate::ha::Decision;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::{is_in_service, turns};
 use crate::ha::request::RestartFilter;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The checkpoint and the shutdown do not count against the operation's timeout, but against this one.
 const STOP_TIMEOUT: Duration = Duration::from_mins(15);
 
-pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Maybe {
+pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> StageResult {
     if cycle.facts.paused {
         return Ok(None);
     }
@@ -56,12 +56,12 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
 }
 
 /// The settings that need a restart, with the configuration of this cycle. A member key can be older than a change.
-fn pending(cycle: &mut Cycle<'_>) -> Result<Option<PendingRestart>, Stop> {
+fn pending(cycle: &mut Cycle<'_>) -> Result<Option<PendingRestart>, EarlyExit> {
     Ok(cycle.ask(call::query_pending_restart())?.ok())
 }
 
 /// The leader orders the turns by its own pending settings, and begins with the first.
-fn plan(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Result<(), Stop> {
+fn plan(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart) -> Result<(), EarlyExit> {
     let cluster = Arc::clone(&cycle.cluster);
     if !cycle.facts.has_lock || !is_back(cycle) {
         return Ok(());
@@ -149,7 +149,7 @@ fn next_turn(cycle: &Cycle<'_>, state: &RollingRestart, turn: &Turn) -> RollingR
     RollingRestart { done: state.done + 1, postmaster: None, position, ..state.clone() }
 }
 
-fn restart(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart, turn: &Turn) -> Maybe {
+fn restart(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart, turn: &Turn) -> StageResult {
     let must_demote = cycle.facts.is_primary && !cycle.facts.has_lock;
     if cycle.facts.unlocked || must_demote {
         return Ok(None);
@@ -168,5 +168,5 @@ fn restart(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart,
         return Ok(None);
     }
     let started = restart::start(cycle, &filter, Some(Duration::from_secs(state.timeout)))?;
-    Ok(started.ok().map(|_| Rule::RestartInitiated))
+    Ok(started.ok().map(|_| Decision::RestartInitiated))
 }

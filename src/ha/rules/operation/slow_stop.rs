@@ -6,14 +6,14 @@
 use super::{RETRY, time_in, write};
 use crate::cluster::operation::{Direction, OperationKind, RestoreStep, SwitchStep, UpgradeStep};
 use crate::cluster::{Operation, StopMode};
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::rules::demote;
 use crate::ha::{Job, JobPhase, JobReport};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+pub(super) fn supervise(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let is_archiving = |job: &JobReport| matches!(job.phase, JobPhase::ShutDown { .. }) && Some(job.id) == cycle.job;
     let is_own_stop = cycle.view.server.job.as_ref().is_some_and(is_archiving) && cycle.memory.operation.owns_server();
     if !is_own_stop || cycle.facts.paused {

@@ -1,7 +1,7 @@
 //! A standby that holds the lock without an election: its server or agent returned within `ttl`, or the DCS was
 //! restored. No comparison has shown that it is the best member.
 
-use super::{Count, Decision, refuse};
+use super::{Count, NextStep, refuse};
 use crate::cluster::{PeerStatus, Role};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::Cycle;
@@ -9,7 +9,7 @@ use crate::ha::election::Obstacle;
 use crate::ha::takeover::Takeover;
 
 /// The holder gives the lock up to a member with more WAL. On a tie it keeps the lock.
-pub(super) fn defer_to_others(cycle: &mut Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> Option<Decision> {
+pub(super) fn defer_to_others(cycle: &mut Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> Option<NextStep> {
     let responses = count.election.answers;
     let position = count.status.wal_end().received;
     let has_more = |peer: &&PeerStatus| {
@@ -20,7 +20,7 @@ pub(super) fn defer_to_others(cycle: &mut Cycle<'_>, takeover: &Takeover, count:
     let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.usual_ttl();
     if let Some(awaited) = responses.iter().find(|peer| has_time && may_have_led(cycle, peer)) {
         cycle.info(format!("Waiting for the position of {}, which may have been the primary", awaited.name));
-        return Some(Decision::Wait);
+        return Some(NextStep::Wait);
     }
     let other = responses.iter().find(has_more)?;
     Some(refuse(cycle, count.status, format!("{} has WAL that this member lacks", other.name)))

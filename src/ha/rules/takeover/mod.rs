@@ -9,11 +9,11 @@ mod found_lock;
 
 use super::{archive, demote, election_log, poll, replica, timelines};
 use crate::cluster::{Failover, Member, NodeStatus, PeerStatus, Role, Upstream};
-use crate::ha::cycle::{Cycle, Maybe, Step, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::election::{Candidate, Election, ElectionResult, Occasion, Request, elect};
 use crate::ha::memory::DemoteMode;
 use crate::ha::takeover::{Origin, Stage, Takeover};
-use crate::ha::{Cause, Rule};
+use crate::ha::{Cause, Decision};
 use catch_up::Progress;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The pause between two elections under the lock grows with the wait, up to this.
 const CHECK: Duration = Duration::from_millis(100);
 
-enum Decision {
+enum NextStep {
     Promote,
     AwaitVotes,
     CatchUp(Upstream),
@@ -79,7 +79,7 @@ fn found(cycle: &mut Cycle<'_>) -> Takeover {
 }
 
 /// `None`: the promotion may go ahead, with the `sync` key as it was read in this cycle.
-pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
+pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
     let mut takeover = cycle.memory.takeover.take().unwrap_or_else(|| Box::new(found(cycle)));
     let is_decided = match takeover.stage {
         // The operator has chosen this member.
@@ -88,40 +88,41 @@ pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Maybe {
         Stage::Passed(revision) => revision == cycle.cluster.sync.revision,
         Stage::Final => true,
     };
-    let decision = if is_decided { Decision::Promote } else { hold_election(cycle, &mut takeover, status)? };
+    let decision = if is_decided { NextStep::Promote } else { hold_election(cycle, &mut takeover, status)? };
     let (origin, waited) = (takeover.origin, cycle.view.now.since(takeover.since));
     cycle.memory.takeover = Some(takeover);
     let rule = match decision {
-        Decision::Promote => return Ok(None),
-        Decision::Release(reason) => return release(cycle, origin, &reason).map(Some),
-        Decision::AwaitVotes => Rule::AwaitingVotes,
-        Decision::Wait => Rule::JobInProgress("promote".to_owned()),
-        Decision::CatchUp(source) => {
+        NextStep::Promote => return Ok(None),
+        NextStep::Release(reason) => return release(cycle, origin, &reason).map(Some),
+        NextStep::AwaitVotes => Decision::AwaitingVotes,
+        NextStep::Wait => Decision::JobInProgress("promote".to_owned()),
+        NextStep::CatchUp(source) => {
             let name = source.name.clone();
             replica::stream_from(cycle, source)?;
-            Rule::CatchingUp(name)
+            Decision::CatchingUp(name)
         }
     };
     cycle.wake_within((waited / 4).clamp(CHECK / 5, CHECK));
     Ok(Some(rule))
 }
 
-fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeStatus) -> Result<Decision, Stop> {
+fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeStatus) -> Result<NextStep, EarlyExit> {
     let responses = match cycle.election_answers.take() {
         Some(responses) => responses,
         None => poll::all_answers(cycle, &takeover.members, status)?,
     };
     if let Some(primary) = responses.iter().find(|peer| peer.is_primary()) {
-        return Ok(Decision::Release(format!("{} runs as a primary", primary.name)));
+        return Ok(NextStep::Release(format!("{} runs as a primary", primary.name)));
     }
     let (cluster, key) = (Arc::clone(&cycle.cluster), takeover.request.clone());
     let (request, ballot) = (key.as_ref().map(Request::of), ballot(cycle, takeover));
     let occasion = Occasion::Takeover { holder: cycle.me(), ballot };
     let election = Election { cluster: &cluster, global: &cycle.view.global, answers: &responses, request, occasion };
     let result = elect(&election);
-    let own = result.candidate(cycle.me()).ok_or_else(|| Stop::Bug("the election omits this member".to_owned()))?;
+    let own =
+        result.candidate(cycle.me()).ok_or_else(|| EarlyExit::Bug("the election omits this member".to_owned()))?;
     let decision = decide(cycle, takeover, &Count { election, result: &result, own, status }, ballot);
-    if matches!(decision, Decision::Promote) {
+    if matches!(decision, NextStep::Promote) {
         if takeover.ballot.is_some() && ballot.is_none() {
             cycle.warn("A voter has not detached from the former primary within ttl. Its present position counts");
         }
@@ -139,7 +140,7 @@ fn ballot(cycle: &Cycle<'_>, takeover: &Takeover) -> Option<u64> {
     has_time.then(|| takeover.ballot.unwrap_or(cycle.view.wall.as_millisecond().unsigned_abs().max(1)))
 }
 
-fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, ballot: Option<u64>) -> Decision {
+fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, ballot: Option<u64>) -> NextStep {
     let mut obstacle = count.own.obstacle();
     if takeover.origin == Origin::Found {
         if let Some(decision) = found_lock::defer_to_others(cycle, takeover, count) {
@@ -154,34 +155,34 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
         takeover.ballot = ballot;
     }
     let has_given_up = match catch_up::progress(cycle, takeover, count) {
-        Progress::Streams(source) => return Decision::CatchUp(*source),
+        Progress::Streams(source) => return NextStep::CatchUp(*source),
         Progress::CaughtUp => false,
         Progress::GaveUp => true,
     };
     if awaits_votes {
-        return Decision::AwaitVotes;
+        return NextStep::AwaitVotes;
     }
     if let Some(obstacle) = obstacle {
         let awaits_position = waited < election.global.loop_wait && election.answers.iter().any(|peer| peer.is_busy);
         let reason = format!("this member is {}", election_log::limitation(obstacle));
-        return if awaits_position { Decision::Wait } else { refuse(cycle, count.status, reason) };
+        return if awaits_position { NextStep::Wait } else { refuse(cycle, count.status, reason) };
     }
     if catch_up::awaits_former_leader(cycle, takeover, count) {
-        return Decision::Wait;
+        return NextStep::Wait;
     }
     // A `nostream` member gets the rest from the archive during its promotion.
     let loses_commits = catch_up::lacks_wal_of_switchover(cycle, count) && !cycle.view.me.tags.nostream();
     if has_given_up && (loses_commits || takeover.origin == Origin::ElectedToCatchUp) {
-        return Decision::Release("this member could not catch up".to_owned());
+        return NextStep::Release("this member could not catch up".to_owned());
     }
-    Decision::Promote
+    NextStep::Promote
 }
 
 /// The position of a standby that is replaying its own WAL is too low, so it is not judged by it yet.
-fn refuse(cycle: &Cycle<'_>, status: &NodeStatus, reason: String) -> Decision {
+fn refuse(cycle: &Cycle<'_>, status: &NodeStatus, reason: String) -> NextStep {
     let view = cycle.view;
     let has_time = view.now.since(view.server.state_since) < view.global.primary_start_timeout;
-    if status.replays_own_wal && has_time { Decision::Wait } else { Decision::Release(reason) }
+    if status.replays_own_wal && has_time { NextStep::Wait } else { NextStep::Release(reason) }
 }
 
 fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
@@ -194,8 +195,8 @@ fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
     if cycle.memory.promotion.was_down {
         // An earlier agent can have begun a promotion, which only a stop prevents from completing.
         demote::begin(cycle, DemoteMode::Immediate, Cause::LockLost)?;
-        return Ok(Rule::NotHealthiestDemoted);
+        return Ok(Decision::NotHealthiestDemoted);
     }
     cycle.release(None)?;
-    Ok(Rule::NotHealthiestFollowing)
+    Ok(Decision::NotHealthiestFollowing)
 }

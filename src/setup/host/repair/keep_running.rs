@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use super::leave::{remove_traces, renaming, set_aside, suffix};
-use crate::config::{Global, cache, parameters};
+use crate::config::{DynamicConfig, cache, parameters};
 use crate::membership::{self, STATE_FILE, Stage, State, tls_files};
 use crate::postgres::configuration::conf_file;
 use crate::postgres::connection::conninfo::Conninfo;
@@ -12,7 +12,7 @@ use crate::postgres::debian;
 use crate::setup::host::adopt::{SYNC_NAMES, edit, value};
 use crate::setup::host::service::quoted;
 use crate::setup::host::stream::{RELOAD, retry};
-use crate::setup::host::wait::{BUDGET, Observer};
+use crate::setup::host::wait::{Observer, TIME_LIMIT};
 use crate::setup::host::{block_on, files, say, text, vip};
 use crate::types::address::split_port;
 use serde_json::{Map, Value, json};
@@ -38,7 +38,7 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     }
     check_clients(host)?;
     let cached = machine.as_user(|| cache::load(data_dir).map_err(text))?.unwrap_or_default();
-    let global = Global::of_dynamic(&cached).0;
+    let global = DynamicConfig::of_dynamic(&cached).0;
     let has_agent = check_agent(host, &global)?;
     let file = debian::outside_server(Path::new(&ask("SHOW config_file")?));
     let duties = duties(host, data_dir, &file, ask)?;
@@ -110,12 +110,13 @@ fn check_cluster(host: &Host<'_>, cluster: &crate::cluster::Cluster) -> Result<(
 }
 
 /// Returns whether the agent is running. Unless it has ended in maintenance mode, its guard would stop the server.
-fn check_agent(host: &Host<'_>, cached: &Global) -> Result<bool, String> {
+fn check_agent(host: &Host<'_>, cached: &DynamicConfig) -> Result<bool, String> {
     if std::fs::File::open(&host.machine.dir).map_err(text)?.try_lock().is_ok() {
         let is_safe = cached.pause || host.state.stage == Stage::Removed;
         return if is_safe { Ok(false) } else { Err("the agent is not running; start it first".to_owned()) };
     }
-    let cluster = block_on(async { Observer::new(&host.options.config)?.dcs.load_now(BUDGET).await.map_err(text) })?;
+    let cluster =
+        block_on(async { Observer::new(&host.options.config)?.dcs.load_now(TIME_LIMIT).await.map_err(text) })?;
     check_cluster(host, &cluster).map(|()| true)
 }
 
@@ -123,11 +124,11 @@ fn check_agent(host: &Host<'_>, cached: &Global) -> Result<bool, String> {
 async fn pause(host: &Host<'_>) -> Result<(), String> {
     let dcs = Observer::new(&host.options.config)?.dcs;
     let paused = retry(async || {
-        let cluster = dcs.load_now(BUDGET).await.map_err(text)?;
+        let cluster = dcs.load_now(TIME_LIMIT).await.map_err(text)?;
         let config = cluster.config.as_ref().ok_or("the config key is missing")?;
         let mut data = Map::clone(&config.data);
         if data.insert("pause".to_owned(), json!(true)) != Some(json!(true)) {
-            dcs.write_config(&data, Some(config.revision), BUDGET).await.map_err(text)?;
+            dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await.map_err(text)?;
         } else if cluster.member(&host.state.name).is_some_and(|member| member.data.pause == Some(true)) {
             return Ok(cluster);
         }
@@ -167,7 +168,7 @@ fn established(line: &str) -> Option<(IpAddr, u16)> {
 }
 
 /// The agent's postgresql.conf without what depends on other members.
-fn unmanaged(content: &str, global: &Global) -> String {
+fn unmanaged(content: &str, global: &DynamicConfig) -> String {
     let is_dropped = |name: &str| {
         let is_managed = name == "synchronized_standby_slots" && global.manage_synchronized_standby_slots;
         name == SYNC_NAMES || is_managed || parameters::is_recovery(name)
@@ -234,7 +235,8 @@ mod tests {
 
     #[test]
     fn the_configuration_no_longer_depends_on_other_members() {
-        let global = Global { manage_synchronized_standby_slots: true, ..Global::of_dynamic(&Map::new()).0 };
+        let global =
+            DynamicConfig { manage_synchronized_standby_slots: true, ..DynamicConfig::of_dynamic(&Map::new()).0 };
         let lines =
             "port = '5'\nsynchronous_standby_names = '*'\nsynchronized_standby_slots = 'b'\nprimary_slot_name = 'a'\n";
         let plain = unmanaged(&format!("{}{lines}", conf_file::HEADER), &global);

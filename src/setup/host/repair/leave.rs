@@ -7,7 +7,7 @@ use crate::dcs::raft::{Found, Nodes, REMOVED};
 use crate::membership::{Stage, State};
 use crate::postgres::process::postmaster::PidFile;
 use crate::setup::host::service::Service;
-use crate::setup::host::wait::{BUDGET, Observer};
+use crate::setup::host::wait::{Observer, TIME_LIMIT};
 use crate::setup::host::{block_on, default_server, files, say, text, vip};
 use crate::sys::{self, durable};
 use std::path::Path;
@@ -106,7 +106,7 @@ fn check(host: &Host<'_>) -> Result<(), String> {
             others.flat_map(|status| &status.members).any(|member| member.address == own)
         }
         None => {
-            let cluster = block_on(async { Ok(Observer::new(config)?.dcs.load_now(BUDGET).await.ok()) })?;
+            let cluster = block_on(async { Ok(Observer::new(config)?.dcs.load_now(TIME_LIMIT).await.ok()) })?;
             let current = cluster.as_ref().and_then(|cluster| cluster.enrolled()).filter(|it| it.members.len() > 1);
             current.and_then(|it| it.members.get(name)).is_some_and(|it| it.certificate.key == entry.certificate.key)
         }
@@ -128,7 +128,7 @@ fn check(host: &Host<'_>) -> Result<(), String> {
 /// Empty with an external DCS.
 fn nodes(config: &Path) -> Result<Vec<Found>, String> {
     let Some(raft) = raft_settings(&load_config(config)?) else { return Ok(Vec::new()) };
-    block_on(async { Ok(Nodes::new(&raft, &Clock::system()).map_err(text)?.list(BUDGET).await) })
+    block_on(async { Ok(Nodes::new(&raft, &Clock::system()).map_err(text)?.list(TIME_LIMIT).await) })
 }
 
 fn rejects(node: &Found) -> bool {

@@ -6,10 +6,10 @@ use crate::cluster::archive::WalFile;
 use crate::cluster::membership::Enrolled;
 use crate::cluster::operation::{OperationKind, OperationState};
 use crate::cluster::{Cluster, Failover, Keys, MemberTags, Operation, RawKey, Revision, Status};
-use crate::config::{Global, yaml};
+use crate::config::{DynamicConfig, yaml};
 use crate::dcs::raft::recovery::{self, Contents};
 use crate::membership::{self, State};
-use crate::setup::host::wait::{BUDGET, Observer};
+use crate::setup::host::wait::{Observer, TIME_LIMIT};
 use crate::setup::host::{block_on, files, say, text};
 use crate::types::Lsn;
 use crate::types::address::join;
@@ -178,7 +178,11 @@ impl Remains {
             places.extend(other.ports.internal().map(|(_, port)| join(&other.address, port)));
         }
         let probes = places.iter().map(async |place| {
-            tokio::time::timeout(BUDGET, crate::net::connect(place.as_str())).await.ok()?.ok().map(|_| place.as_str())
+            tokio::time::timeout(TIME_LIMIT, crate::net::connect(place.as_str()))
+                .await
+                .ok()?
+                .ok()
+                .map(|_| place.as_str())
         });
         let open: Vec<&str> = block_on(async { Ok(join_all(probes).await) })?.into_iter().flatten().collect();
         if open.is_empty() {
@@ -221,7 +225,7 @@ fn can_be_dropped(operation: &Operation) -> bool {
 
 fn finish(host: &Host<'_>, before: &Cluster) -> Result<(), String> {
     host.service.start()?;
-    let global = before.config.as_ref().map(|config| Global::of_dynamic(&config.data).0).unwrap_or_default();
+    let global = before.config.as_ref().map(|config| DynamicConfig::of_dynamic(&config.data).0).unwrap_or_default();
     if let Some(operation) = before.running_operation().filter(|it| !can_be_dropped(it)) {
         say(format!("An operation is unfinished ({}); end it with `patronictl operation`.", operation.summary()));
     } else if global.pause {

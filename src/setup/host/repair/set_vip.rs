@@ -8,7 +8,7 @@ use crate::config::yaml;
 use crate::membership::{self, token};
 use crate::setup::host::service::Service;
 use crate::setup::host::template::VIP_COMMENT;
-use crate::setup::host::wait::{BUDGET, Observer};
+use crate::setup::host::wait::{Observer, TIME_LIMIT};
 use crate::setup::host::{block_on, say, text, vip};
 use serde_json::json;
 use std::net::IpAddr;
@@ -53,7 +53,7 @@ fn check(host: &Host<'_>, address: IpAddr) -> Result<(), String> {
     let user = vip::check(address, host.state.own_files.as_ref())?;
     block_on(async {
         let observer = Observer::new(&host.options.config)?;
-        let cluster = observer.dcs.load_now(BUDGET).await.map_err(text)?;
+        let cluster = observer.dcs.load_now(TIME_LIMIT).await.map_err(text)?;
         cluster.member(&host.state.name).ok_or("the agent is not running; start it first")?;
         match user {
             Some(mac) if !is_held(&observer, &cluster, address).await => Err(vip::in_use(address, &mac)),
@@ -79,7 +79,7 @@ fn publish(host: &Host<'_>, address: Option<IpAddr>) -> Result<(), String> {
         }
         Ok(())
     };
-    block_on(async { token::change(Observer::new(&host.options.config)?.dcs.as_ref(), BUDGET, enter).await })?;
+    block_on(async { token::change(Observer::new(&host.options.config)?.dcs.as_ref(), TIME_LIMIT, enter).await })?;
     address.map_or(Ok(()), |_| host.until_ready().map(drop))
 }
 

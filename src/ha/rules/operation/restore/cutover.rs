@@ -4,7 +4,7 @@ use super::{Record, generation, held, highest_timeline, stop_server};
 use crate::cluster::operation::{Restore, RestoreStep, RestoreWork};
 use crate::cluster::{ControlState, Operation, StopMode};
 use crate::ha::Job;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::rules::operation::{keep_lock, replacement, write};
 use crate::ha::rules::recover;
 use crate::types::Lsn;
@@ -21,7 +21,7 @@ fn is_overtaken(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
 }
 
 /// A rollback is not cancelled by a failover, and a restore only by repeated ones.
-fn recover_again(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn recover_again(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     const MAX_ATTEMPTS: u32 = 3;
     if record.restore.attempt >= MAX_ATTEMPTS && !record.restore.is_rollback {
         return record.cancel(cycle, "the timeline of the cluster keeps changing; try again".to_owned());
@@ -30,7 +30,7 @@ fn recover_again(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> 
 }
 
 /// Until the primary has stopped, the standbys work as usual and may take over.
-pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let (restore, is_strict) = (record.restore, record.restore.needs_clean_stop());
     if (cycle.facts.has_lock || record.is_member(cycle)) && is_overtaken(cycle, record) {
         return recover_again(cycle, record).map(|()| None);
@@ -67,7 +67,7 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 }
 
 /// No election is held. The member with the recovered data commits the cluster to it while it holds the lock.
-pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let becomes_primary = cycle.is_promoting() && cycle.facts.running;
     if cycle.facts.is_primary || becomes_primary {
         // It was elected just before this step began, or the DCS was restored.
@@ -108,7 +108,7 @@ fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
     (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
 }
 
-pub(super) fn install(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn install(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if generation::has_restored_data(cycle) {
         return record.write(cycle, |next| next.go_to(RestoreStep::Follow)).map(|()| None);
     }

@@ -7,11 +7,11 @@ use crate::cluster::{
     ControlState, DataDir, History, PgState, PublishedTimeline, RestoreDirectory, StopMode, TimelineState,
 };
 use crate::ha::call::{self, Failure};
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rules::operation::{hold, replacement};
 use crate::ha::rules::{demote, diverged, recover};
-use crate::ha::{Cause, Job, Rule, upstream};
+use crate::ha::{Cause, Decision, Job, upstream};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,7 +70,7 @@ pub(super) fn is_half_exchanged(cycle: &Cycle<'_>) -> bool {
     directory == Some(RestoreDirectory::Exchange) && facts.data_dir == DataDir::Present(None)
 }
 
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.facts.paused {
         return Ok(None);
     }
@@ -83,7 +83,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
 }
 
 /// The keys describe the discarded WAL until this has run. `timeline` comes last, because it marks that as done.
-fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
+fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> StageResult {
     // The usual rules decide who leads in an empty DCS.
     let has_keys = cycle.cluster.system_id().is_some() && !cycle.cluster.is_without_past();
     let is_outdated = has_keys && cycle.cluster.timeline() < restored.timeline;
@@ -122,12 +122,12 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
 }
 
 /// Stops the server, and replaces its data once a primary of the restored history responds.
-fn replace(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
+fn replace(cycle: &mut Cycle<'_>, restored: &Restored) -> StageResult {
     const ACTION: &str = "a restore has discarded this data; it is replaced when the restored primary responds";
     if cycle.facts.is_primary {
         let mode = if cycle.facts.has_lock { DemoteMode::Immediate } else { DemoteMode::ImmediateNolock };
         demote::begin(cycle, mode, Cause::Operation)?;
-        return Ok(Some(Rule::Operation(ACTION.to_owned())));
+        return Ok(Some(Decision::Operation(ACTION.to_owned())));
     }
     if cycle.facts.running {
         // After a clean stop, the control file shows how far the server has replayed.
@@ -146,7 +146,7 @@ fn replace(cycle: &mut Cycle<'_>, restored: &Restored) -> Maybe {
     rule
 }
 
-fn copy(cycle: &mut Cycle<'_>, restored: &Restored) -> Result<(), Stop> {
+fn copy(cycle: &mut Cycle<'_>, restored: &Restored) -> Result<(), EarlyExit> {
     let leader = cycle.cluster.leader_member().filter(|leader| leader.is_primary() && leader.is_running());
     let source = leader.and_then(|leader| upstream::to_member(leader, cycle.view)).map(Box::new);
     if replacement::ask_source(cycle, source.as_deref())? < Some(restored.timeline) {

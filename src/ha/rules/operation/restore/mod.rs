@@ -16,10 +16,10 @@ use crate::cluster::operation::{
 };
 use crate::cluster::{Member, Operation, PgState, RestoreDirectory};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::is_in_service;
-use crate::ha::{Cause, Job, Rule, upstream};
+use crate::ha::{Cause, Decision, Job, upstream};
 use crate::types::Timeline;
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ struct Record<'r> {
 }
 
 /// `Some`: nothing else may be done in this cycle.
-pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if let Some(rule) = saved::reconcile(cycle)? {
         return Ok(Some(rule));
     }
@@ -58,7 +58,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Maybe {
     generation::rule(cycle)
 }
 
-fn advance(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn advance(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let step = record.restore.step;
     if cycle.facts.paused {
         let installs = step == RestoreStep::Install && record.is_member(cycle);
@@ -114,16 +114,16 @@ impl Record<'_> {
         Operation { error: None, kind: OperationKind::Restore(Box::new(next)), ..self.operation.clone() }
     }
 
-    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Restore)) -> Result<(), Stop> {
+    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Restore)) -> Result<(), EarlyExit> {
         write(cycle, self.changed(change)).map(drop)
     }
 
-    fn cancel(&self, cycle: &mut Cycle<'_>, error: String) -> Result<(), Stop> {
+    fn cancel(&self, cycle: &mut Cycle<'_>, error: String) -> Result<(), EarlyExit> {
         write(cycle, self.operation.cancel_restore(Some(error))).map(drop)
     }
 
     /// After the point of no return a step continues, and the operator decides.
-    fn complain(&self, cycle: &mut Cycle<'_>, reason: &str) -> Result<(), Stop> {
+    fn complain(&self, cycle: &mut Cycle<'_>, reason: &str) -> Result<(), EarlyExit> {
         if self.operation.error.is_some() {
             return Ok(());
         }
@@ -132,19 +132,23 @@ impl Record<'_> {
         write(cycle, Operation { error: Some(error), ..self.operation.clone() }).map(drop)
     }
 
-    fn await_primary(&self, cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    fn await_primary(&self, cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         if primary(cycle).is_some() || self.elapsed < cycle.view.global.usual_ttl() * 3 {
             return Ok(());
         }
         self.complain(cycle, "the restored cluster has no primary")
     }
 
-    fn hold(&self, cycle: &mut Cycle<'_>) -> Maybe {
+    fn hold(&self, cycle: &mut Cycle<'_>) -> StageResult {
         hold(cycle, &self.operation.summary()).map(Some)
     }
 
     /// Runs local work, and publishes its progress. `None` until it has ended.
-    fn run(&self, cycle: &mut Cycle<'_>, work: RestoreWork) -> Result<Option<Result<RestoreReport, String>>, Stop> {
+    fn run(
+        &self,
+        cycle: &mut Cycle<'_>,
+        work: RestoreWork,
+    ) -> Result<Option<Result<RestoreReport, String>>, EarlyExit> {
         let task = RestoreTask { id: format!("{}-{}", self.operation.id, self.restore.attempt), work };
         cycle.wake_within(RETRY);
         let Ok((state, activity)) = cycle.ask(call::run_restore_task(task))? else {
@@ -165,16 +169,16 @@ fn primary<'c>(cycle: &'c Cycle<'_>) -> Option<&'c Member> {
 }
 
 /// The result of a cycle in which the restore controls the server, and has dealt with the lock.
-fn held(cycle: &mut Cycle<'_>, action: String) -> Maybe {
+fn held(cycle: &mut Cycle<'_>, action: String) -> StageResult {
     cycle.wake_within(RETRY);
     cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
     if !cycle.facts.running {
         replacement::forget_files(cycle);
     }
-    Ok(Some(Rule::Operation(action)))
+    Ok(Some(Decision::Operation(action)))
 }
 
-fn stop_server(cycle: &mut Cycle<'_>, job: Job) -> Result<(), Stop> {
+fn stop_server(cycle: &mut Cycle<'_>, job: Job) -> Result<(), EarlyExit> {
     if let Ok(id) = cycle.stop_for(Cause::Operation, "stop for the restore", job)? {
         cycle.tell_of_stop(id);
     }
@@ -189,7 +193,7 @@ fn add_warnings(restore: &mut Restore, warnings: &[String]) {
     }
 }
 
-fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let restore = record.restore;
     let (target, timeline) = match restore.way_back {
         Some(end) if restore.is_rollback => (Target::SegmentsBefore(end.lsn), Some(end.timeline)),
@@ -230,7 +234,7 @@ fn highest_timeline(cycle: &Cycle<'_>) -> Timeline {
     of_members.chain(of_keys).chain([own]).flatten().fold(cluster.lineage().highest(), Timeline::max)
 }
 
-fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let Some(plan) = record.restore.plan.clone() else { return record.write(cycle, Restore::recover_again) };
     let primary = primary(cycle).and_then(|member| upstream::to_member(member, cycle.view)).map(Box::new);
     let timeline = Timeline(highest_timeline(cycle).0.saturating_add(1));
@@ -249,7 +253,7 @@ fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
 }
 
 /// The usual rules start and promote the server. The primary ends the step.
-fn follow(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn follow(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let status = cycle.view.status.as_ref();
     if !cycle.facts.has_lock || status.is_none_or(|it| it.in_recovery) || precedes_restore(cycle) {
         let is_settling = record.elapsed < FOLLOW_TIMEOUT && !status.is_some_and(|it| it.is_streaming());
@@ -270,7 +274,7 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
 }
 
 /// Removes files that no running restore needs, which also cancels the work on them.
-fn clean_up(cycle: &mut Cycle<'_>, running: Option<&Restore>) -> Result<(), Stop> {
+fn clean_up(cycle: &mut Cycle<'_>, running: Option<&Restore>) -> Result<(), EarlyExit> {
     let files = cycle.view.server.facts.upgrade_files.as_deref();
     let Some(directory) = files.and_then(|files| files.restore_directory) else { return Ok(()) };
     let work = match running {

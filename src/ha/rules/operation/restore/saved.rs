@@ -2,12 +2,12 @@
 
 use crate::cluster::{DataDir, Operation, SavedRestore};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Step};
+use crate::ha::cycle::{Cycle, StageResult, Step};
 use crate::ha::rules::operation::{hold, write};
 use crate::types::SystemId;
 
 /// `Some`: nothing else may be done in this cycle.
-pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
+pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> StageResult {
     let facts = &cycle.view.server.facts;
     // A standby cluster has copied the file from its source.
     let saved =

@@ -13,9 +13,9 @@ pub(super) use saved::reconcile;
 use super::{POLL, RETRY, demote_primary, keep_lock, set_slot, time_in, write_config};
 use crate::cluster::Operation;
 use crate::cluster::operation::{OperationKind, OperationState, Side, Switch, SwitchStep};
-use crate::ha::Rule;
+use crate::ha::Decision;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::ServerClaim;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ struct Other {
     error: Option<String>,
 }
 
-pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, switch: &Switch) -> Maybe {
+pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, switch: &Switch) -> StageResult {
     let record = Record { operation, switch };
     if record.operation.holds_clients() {
         // The routes of every member depend on the step.
@@ -60,7 +60,7 @@ impl Record<'_> {
         time_in(cycle, &self.operation.id, &format!("{:?} {situation}", self.switch.step))
     }
 
-    fn read_other(&self, cycle: &mut Cycle<'_>) -> Result<Result<Other, String>, Stop> {
+    fn read_other(&self, cycle: &mut Cycle<'_>) -> Result<Result<Other, String>, EarlyExit> {
         let api_urls = self.switch.other.servers.iter().map(|server| server.api_url.clone()).collect();
         Ok(match cycle.ask(call::read_operation(self.operation.id.clone(), api_urls))? {
             Ok(found) => match found.switch().filter(|other| other.side != self.switch.side) {
@@ -74,28 +74,33 @@ impl Record<'_> {
     }
 
     /// Writes the record with this change. Returns whether that succeeded.
-    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Switch)) -> Result<bool, Stop> {
+    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Switch)) -> Result<bool, EarlyExit> {
         self.write_as(cycle, Operation { error: None, ..self.operation.clone() }, change)
     }
 
     /// Records once that a step which can be neither skipped nor reverted has timed out. The step continues.
-    fn report_delay(&self, cycle: &mut Cycle<'_>, error: String) -> Result<bool, Stop> {
+    fn report_delay(&self, cycle: &mut Cycle<'_>, error: String) -> Result<bool, EarlyExit> {
         let head = Operation { error: Some(error), ..self.operation.clone() };
         Ok(self.operation.error.is_none() && self.write_as(cycle, head, |_| ())?)
     }
 
-    fn write_as(&self, cycle: &mut Cycle<'_>, head: Operation, change: impl FnOnce(&mut Switch)) -> Result<bool, Stop> {
+    fn write_as(
+        &self,
+        cycle: &mut Cycle<'_>,
+        head: Operation,
+        change: impl FnOnce(&mut Switch),
+    ) -> Result<bool, EarlyExit> {
         let mut next = self.switch.clone();
         change(&mut next);
         super::write(cycle, Operation { kind: OperationKind::Switch(Box::new(next)), ..head })
     }
 
-    fn revert(&self, cycle: &mut Cycle<'_>, error: String) -> Result<bool, Stop> {
+    fn revert(&self, cycle: &mut Cycle<'_>, error: String) -> Result<bool, EarlyExit> {
         let head = Operation { error: Some(error), ..self.operation.clone() };
         self.write_as(cycle, head, |next| next.step = SwitchStep::Revert)
     }
 
-    fn end(&self, cycle: &mut Cycle<'_>, error: Option<String>) -> Result<bool, Stop> {
+    fn end(&self, cycle: &mut Cycle<'_>, error: Option<String>) -> Result<bool, EarlyExit> {
         let state = match (&error, self.switch.step) {
             (Some(_), _) => OperationState::Failed,
             (None, SwitchStep::Revert) => OperationState::Aborted,
@@ -105,7 +110,7 @@ impl Record<'_> {
     }
 
     /// Ends the cycle without the usual rules, so no server is started or promoted and no election is held.
-    fn hold(&self, cycle: &mut Cycle<'_>) -> Maybe {
+    fn hold(&self, cycle: &mut Cycle<'_>) -> StageResult {
         let mut demoted = keep_lock(cycle)?;
         if demoted.is_none() && matches!(self.switch.step, SwitchStep::Stopped | SwitchStep::Follow) {
             demoted = demote_primary(cycle)?;
@@ -113,9 +118,9 @@ impl Record<'_> {
         Ok(demoted.or_else(|| Some(self.held(cycle))))
     }
 
-    fn held(&self, cycle: &mut Cycle<'_>) -> Rule {
+    fn held(&self, cycle: &mut Cycle<'_>) -> Decision {
         cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
-        Rule::Operation(cycle.cluster.operation.as_deref().unwrap_or(self.operation).summary())
+        Decision::Operation(cycle.cluster.operation.as_deref().unwrap_or(self.operation).summary())
     }
 }
 

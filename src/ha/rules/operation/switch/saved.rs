@@ -6,10 +6,10 @@ use super::super::{hold, write};
 use crate::cluster::operation::{OperationKind, OperationState, Side, SwitchStep};
 use crate::cluster::{DataDir, Operation, SavedSwitch};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 
 /// `Some`: nothing else may be done in this cycle.
-pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Maybe {
+pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> StageResult {
     let saved = cycle.view.server.facts.upgrade_files.as_deref().and_then(|files| files.switch.as_ref());
     // A base backup or pg_rewind also copies the file of the other cluster.
     let saved = saved.filter(|saved| saved.switch.other.servers.iter().all(|it| it.api_url != cycle.view.me.api_url));
@@ -59,7 +59,7 @@ fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
     }
 }
 
-fn save(cycle: &mut Cycle<'_>, saved: Option<&SavedSwitch>) -> Result<(), Stop> {
+fn save(cycle: &mut Cycle<'_>, saved: Option<&SavedSwitch>) -> Result<(), EarlyExit> {
     let Some(operation) = cycle.cluster.operation.clone() else { return Ok(()) };
     let Some(switch) = operation.switch().filter(|switch| switch.stop.is_some()) else { return Ok(()) };
     let is_saved = saved.is_some_and(|saved| saved.id == operation.id && saved.switch == *switch);

@@ -3,7 +3,7 @@
 use super::{LONG_TIMEOUT, POLL, QUICK_POLL, RETRY, Record, result_timeout, set_slot, write_config};
 use crate::cluster::operation::{StopPoint, SwitchStep};
 use crate::cluster::{ControlState, Status, StopMode};
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::permanent_slots::fits_cluster;
 use crate::ha::{Cause, Command, Job};
 use serde_json::Value;
@@ -15,7 +15,7 @@ const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// A wait for the target that has lasted this long is no longer polled quickly.
 const QUICK_PERIOD: Duration = Duration::from_secs(10);
 
-pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let elapsed = record.elapsed(cycle, "");
     match record.switch.step {
         SwitchStep::Revert => revert(cycle, record),
@@ -51,7 +51,7 @@ fn failure(cycle: &Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Option<S
     }
 }
 
-fn await_target(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn await_target(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let is_ready = record.switch.step == SwitchStep::Ready;
     cycle.wake_within(if is_ready { QUICK_POLL } else { POLL });
     let Ok(target) = record.read_other(cycle)? else { return Ok(()) };
@@ -71,18 +71,18 @@ fn await_target(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
 }
 
 /// The checkpoint shortens the stop, for which the clients of both clusters wait.
-fn checkpoint(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn checkpoint(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let redo = cycle.view.server.facts.control.as_ref().map(|control| control.redo_lsn);
     if redo >= record.switch.position {
         let position = cycle.facts.position;
         record.write(cycle, |switch| (switch.step, switch.position) = (SwitchStep::Ready, position))?;
     } else {
-        cycle.tail(Command::CheckpointAfterPromote);
+        cycle.defer(Command::CheckpointAfterPromote);
     }
     Ok(())
 }
 
-fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if cycle.renew()?.is_none() {
         return Ok(None);
     }
@@ -94,7 +94,7 @@ fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
         }
     } else if let Some(stop) = stop_point(cycle) {
         // If this member is lost, the election must know how much WAL it had.
-        cycle.tail(Command::WriteStatus(Status { optime: Some(stop.checkpoint), ..Status::default() }));
+        cycle.defer(Command::WriteStatus(Status { optime: Some(stop.checkpoint), ..Status::default() }));
         // The section comes first. It also keeps members that ignore the record from being promoted.
         if write_section(cycle, record)? {
             record.write(cycle, |next| (next.step, next.stop) = (SwitchStep::Stopped, Some(stop)))?;
@@ -116,12 +116,12 @@ fn stop_point(cycle: &Cycle<'_>) -> Option<StopPoint> {
     (control.state == ControlState::ShutDown).then_some(point)
 }
 
-fn write_section(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+fn write_section(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     write_config(cycle, |config| drop(config.insert(SECTION.to_owned(), record.switch.section())))
 }
 
 /// No election is held, because that of a standby cluster ignores the `sync` key, and the switch can still be reverted.
-fn await_result(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Maybe {
+fn await_result(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> StageResult {
     if !cycle.facts.has_lock && !cycle.facts.unlocked {
         return Ok(None);
     }
@@ -151,7 +151,7 @@ fn await_result(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) ->
     record.hold(cycle)
 }
 
-fn follow(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Maybe {
+fn follow(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> StageResult {
     let global = &cycle.view.global;
     // No server streams from this slot any more, so it would retain WAL for ever.
     let is_kept = |slot: &&String| global.slots.get(*slot).is_some_and(|value| fits_cluster(value, true));
@@ -176,7 +176,7 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Maybe
 }
 
 /// The configuration is written even if it is unchanged, so that a delayed write of the section fails.
-fn revert(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn revert(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if !cycle.facts.has_lock && !cycle.facts.unlocked {
         return Ok(None);
     }

@@ -3,7 +3,7 @@
 use super::{LONG_TIMEOUT, Other, POLL, QUICK_POLL, Record, result_timeout, set_slot, write_config};
 use crate::cluster::operation::{StopPoint, SwitchStep};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::permanent_slots::fits_cluster;
 use crate::types::Lsn;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than a checkpoint record and a page header take.
 const RECORD_SIZE: u64 = 1024;
 
-pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let acts = cycle.facts.has_lock || cycle.facts.unlocked;
     match record.switch.step {
         SwitchStep::Promote => return promote(cycle, record),
@@ -43,7 +43,7 @@ fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
 }
 
 /// The slot exists before the promotion, so that it retains the WAL from the shutdown checkpoint on.
-fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     cycle.wake_within(POLL);
     if let Some(slot) = &record.switch.slot {
         match cycle.view.global.slots.get(slot) {
@@ -63,7 +63,7 @@ fn replayed(cycle: &Cycle<'_>) -> Option<Lsn> {
     cycle.view.status.as_ref().filter(|status| status.in_recovery)?.replay_lsn
 }
 
-fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let (name, holds) = (record.other_name(), record.switch.step == SwitchStep::Hold);
     cycle.wake_within(if holds { QUICK_POLL } else { POLL });
     let source = match record.read_other(cycle)? {
@@ -96,7 +96,7 @@ fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 }
 
 /// Promotes only a server whose last replayed record is the shutdown checkpoint.
-fn decide(cycle: &mut Cycle<'_>, record: Record<'_>, stop: StopPoint) -> Maybe {
+fn decide(cycle: &mut Cycle<'_>, record: Record<'_>, stop: StopPoint) -> StageResult {
     let (me, name) = (cycle.me(), record.other_name());
     let position = replayed(cycle).unwrap_or_default();
     let timeline = if position > stop.checkpoint { Some(cycle.ask(call::query_own_timeline())?) } else { None };
@@ -122,7 +122,7 @@ fn decide(cycle: &mut Cycle<'_>, record: Record<'_>, stop: StopPoint) -> Maybe {
 }
 
 /// A restored DCS may lack the slot too.
-fn remove_section(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+fn remove_section(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     let missing = record.switch.slot.as_ref().filter(|slot| !cycle.view.global.slots.contains_key(*slot));
     write_config(cycle, |config| {
         config.shift_remove("standby_cluster");
@@ -131,7 +131,7 @@ fn remove_section(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Sto
 }
 
 /// The usual rules promote. A member that lacks the shutdown checkpoint must not lead, however long that takes.
-fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let checkpoint = record.switch.stop.map(|stop| stop.checkpoint);
     if cycle.facts.is_primary && cycle.in_standby_cluster() {
         // A restored DCS has the section again.
@@ -164,7 +164,7 @@ fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     Ok(None)
 }
 
-fn revert(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn revert(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     if let Some(slot) = record.switch.slot.as_ref()
         && record.switch.adds_slot
         && cycle.cluster.config.is_some()

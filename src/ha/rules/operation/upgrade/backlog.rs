@@ -4,7 +4,7 @@ use super::downtime::{estimate, relink_timeout};
 use super::{Record, is_synchronous};
 use crate::cluster::PeerStatus;
 use crate::cluster::operation::Upgrade;
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::memory::ReplayTrial;
 use crate::ha::rules::operation::POLL;
 use crate::ha::rules::poll;
@@ -13,7 +13,7 @@ const WAITING: &str = "the primary keeps running while this standby replays";
 
 /// Whether the standbys have reached a position of the primary within the time that they get after its stop. They get
 /// another trial for as long as their backlog shrinks. Otherwise the upgrade ends here.
-pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     let Some(primary) = cycle.view.status.as_ref().filter(|status| !status.in_recovery) else { return Ok(true) };
     let Some(standby) = slowest_needed(cycle, record)? else { return Ok(true) };
     let (now, backlog) = (cycle.view.now, primary.write_lsn.ahead_of(standby.replayed));
@@ -47,7 +47,7 @@ pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<b
 
 /// The upgrade needs the kept standby and, for synchronous commits, any other one. The later steps deal with a member
 /// that does not respond.
-fn slowest_needed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<Option<PeerStatus>, Stop> {
+fn slowest_needed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<Option<PeerStatus>, EarlyExit> {
     let may_be_needed = |name: &&String| *name != cycle.me() && (record.is_kept(name) || is_synchronous(cycle));
     let names = record.upgrade.members.keys().filter(may_be_needed);
     let members: Vec<_> = names.filter_map(|name| cycle.cluster.member(name).cloned()).collect();

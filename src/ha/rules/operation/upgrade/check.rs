@@ -2,14 +2,14 @@
 
 use super::{MAX_MESSAGES, Record, backlog, note};
 use crate::cluster::operation::{Direction, MemberProgress, TaskReport, UpgradeStep, UpgradeWork, abridged};
-use crate::ha::cycle::{Cycle, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::sync::appearance::Changed;
 use std::time::Duration;
 
 /// The trial takes about three times as long as `pg_upgrade`, which needs 2 ms for each table.
 const TIMEOUT: Duration = Duration::from_hours(6);
 
-pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let upgrade = record.upgrade;
     if cycle.facts.leader.as_ref() != Some(&upgrade.leader) {
         return record.revert(cycle, format!("{} lost the leader lock during the checks; try again", upgrade.leader));
@@ -38,7 +38,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop
     record.write(cycle, |next| (next.step, next.direction) = (step, direction)).map(drop)
 }
 
-fn check(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn check(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let work = UpgradeWork::Check { is_leader: record.is_leader(cycle), prepares: !record.upgrade.check_only };
     let Some(result) = record.run(cycle, work)? else { return Ok(()) };
     let mut report = result.unwrap_or_else(|error| TaskReport { obstacles: vec![error], ..TaskReport::default() });

@@ -4,7 +4,7 @@
 use super::{Record, held, hold, is_synchronous, note, start_primary, stop_server};
 use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
 use crate::cluster::{ControlState, PgState, Status, StopMode};
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::rules::operation::RETRY;
 use crate::ha::{Command, Job};
 use crate::types::{Lsn, UnchangedLsn};
@@ -20,7 +20,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Until the primary has stopped, the standbys work as usual and may take over.
-pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let leader = &record.upgrade.leader;
     if cycle.facts.leader.as_ref() != Some(leader) || record.elapsed >= STOP_TIMEOUT {
         return record.revert(cycle, format!("{leader} lost the leader lock or did not stop in time")).map(|()| None);
@@ -42,7 +42,7 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
                 (next.step, next.checkpoint, next.stopped_at) = (UpgradeStep::PgUpgrade, Some(checkpoint), Some(now));
             })?;
             // If this member is lost, the election must know how much WAL it had.
-            cycle.tail(Command::WriteStatus(Status { optime: Some(checkpoint), ..Status::default() }));
+            cycle.defer(Command::WriteStatus(Status { optime: Some(checkpoint), ..Status::default() }));
         }
         None => record.revert(cycle, format!("the primary on {leader} did not shut down cleanly"))?,
     }
@@ -58,7 +58,7 @@ fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
     (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
 }
 
-pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let now = cycle.view.now;
     let unlocked_since = &mut cycle.memory.operation.unlocked_since;
     *unlocked_since = cycle.facts.unlocked.then(|| unlocked_since.unwrap_or(now));
@@ -134,7 +134,7 @@ fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
 }
 
 /// Renews the lock, or takes it again if no other member can have led since: none does while the record is unchanged.
-fn has_lock(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+fn has_lock(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     if cycle.facts.has_lock {
         return Ok(cycle.renew()?.is_some());
     }
@@ -152,7 +152,7 @@ fn has_lock(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
     Ok(false)
 }
 
-fn pg_upgrade(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn pg_upgrade(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let me = cycle.me();
     match record.run(cycle, UpgradeWork::PgUpgrade)? {
         None => Ok(()),
@@ -167,7 +167,7 @@ fn pg_upgrade(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
     }
 }
 
-fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let (upgrade, me) = (record.upgrade, cycle.me());
     let leader = cycle.cluster.member(&upgrade.leader).and_then(|leader| leader.data.api_url.clone());
     let (work, success) = match (record.own, upgrade.checkpoint, upgrade.new.clone().zip(leader)) {
@@ -194,7 +194,7 @@ fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 }
 
 /// Publishes how much of the parcel has arrived. Returns whether it has written the record.
-fn report_transfer(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+fn report_transfer(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     cycle.wake_within(RETRY);
     let (me, size) = (cycle.me(), cycle.view.server.facts.upgrade_files.as_ref().and_then(|files| files.parcel_size));
     let reported = record.upgrade.members.get(me).and_then(|own| own.received);
@@ -216,7 +216,7 @@ fn has_replayed(cycle: &mut Cycle<'_>, checkpoint: Lsn) -> bool {
 }
 
 /// Decides between the two ways when all standbys have reported, or at the deadline.
-fn await_relinks(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn await_relinks(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     use MemberProgress::{NeedsCopy, Parked, Upgraded};
     let upgrade = record.upgrade;
     let standbys = || upgrade.members.iter().filter(|(name, _)| **name != upgrade.leader);
@@ -253,7 +253,7 @@ fn await_relinks(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> 
     written.map(drop)
 }
 
-fn start(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn start(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let new = record.upgrade.new.as_ref().map(|new| new.checkpoint);
     // The first start changes the control file before the server accepts connections.
     let is_unused = new.is_some() && shutdown_checkpoint(cycle) == new;

@@ -5,7 +5,7 @@ use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_serv
 use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
 use crate::cluster::{DataDir, History, Milestone, PgState, StopMode, SyncState};
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, replacement};
 use crate::ha::rules::{diverged, slots};
@@ -13,7 +13,7 @@ use crate::ha::{Job, upstream};
 use crate::types::SystemId;
 use std::sync::Arc;
 
-pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let upgrade = record.upgrade;
     if record.is_kept(cycle.me()) && upgrade.direction == Direction::Forward && upgrade.step != UpgradeStep::Finish {
         // A rollback that has failed may have left this member with the lock, and with its files in place.
@@ -63,7 +63,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
 }
 
 /// Adds a member that has joined since the upgrade began, so that it takes part in a rollback and may lead the rest.
-pub(super) fn enrol(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+pub(super) fn enrol(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     let is_due = record.upgrade.has_started() && !record.is_kept(cycle.me());
     if !is_due || !has_identity(cycle, record) || !has_target_data(cycle, record) {
         return Ok(false);
@@ -73,7 +73,7 @@ pub(super) fn enrol(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, S
 }
 
 /// Returns whether the promotion after a rollback has to wait for this.
-fn remove_logical_slots(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+fn remove_logical_slots(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     let upgrade = record.upgrade;
     let is_due = upgrade.direction == Direction::RolledBack && upgrade.step == UpgradeStep::Follow;
     if !is_due || !cycle.facts.has_lock || cycle.facts.is_primary {
@@ -118,7 +118,7 @@ pub(super) fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     is_due && cycle.cluster.initialize.is_some() && !has_identity(cycle, record)
 }
 
-pub(super) fn await_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn await_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if cycle.facts.unlocked || cycle.facts.has_lock && cycle.renew()?.is_some() {
         replace_identity(cycle, record)?;
     }
@@ -126,7 +126,7 @@ pub(super) fn await_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe
 }
 
 /// Resets the keys that describe the other version's WAL. `initialize` comes last, because it releases the members.
-pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     cycle.wake_within(RETRY);
     // Timelines start again at 1, but positions continue.
     let status = replacement::cleared_status(record.upgrade.checkpoint);
@@ -157,7 +157,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
 }
 
 /// Replaces a data directory that could not be upgraded, once a primary of the cluster's version is running.
-fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if cycle.facts.running {
         let timeout = Some(cycle.view.global.retry_timeout);
         return stop_server(
@@ -212,7 +212,7 @@ fn awaits_first_copy(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
 }
 
 /// The part of a member that is in service. The primary moves the operation on.
-fn proceed(cycle: &mut Cycle<'_>, record: Record<'_>, is_primary: bool) -> Result<(), Stop> {
+fn proceed(cycle: &mut Cycle<'_>, record: Record<'_>, is_primary: bool) -> Result<(), EarlyExit> {
     let (me, is_rollback) = (cycle.me(), record.upgrade.direction == Direction::RolledBack);
     match record.upgrade.step {
         UpgradeStep::Follow if is_primary => record.write(cycle, |next| next.step = UpgradeStep::Finalize).map(drop),

@@ -17,11 +17,11 @@ use crate::cluster::operation::{
 };
 use crate::config::settings::SynchronousMode;
 use crate::ha::call;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{ServerClaim, StartEvent};
 use crate::ha::rewind::RewindState;
 use crate::ha::rules::sync;
-use crate::ha::{Cause, Job, Rule};
+use crate::ha::{Cause, Decision, Job};
 use std::time::Duration;
 
 /// How long a primary that has just started waits for its standbys.
@@ -40,7 +40,7 @@ struct Record<'r> {
     elapsed: Duration,
 }
 
-pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Upgrade) -> Maybe {
+pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, upgrade: &Upgrade) -> StageResult {
     let own = upgrade.progress_of(cycle.me());
     let elapsed = time_in(cycle, &operation.id, &format!("{:?}", upgrade.step));
     let record = Record { operation, upgrade, own: own.unwrap_or_default(), elapsed };
@@ -81,7 +81,7 @@ impl Record<'_> {
     }
 
     /// Writes the record with this change. Returns whether that succeeded.
-    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Upgrade)) -> Result<bool, Stop> {
+    fn write(&self, cycle: &mut Cycle<'_>, change: impl FnOnce(&mut Upgrade)) -> Result<bool, EarlyExit> {
         self.write_with(cycle, self.operation.error.clone(), change)
     }
 
@@ -90,25 +90,25 @@ impl Record<'_> {
         cycle: &mut Cycle<'_>,
         error: Option<String>,
         change: impl FnOnce(&mut Upgrade),
-    ) -> Result<bool, Stop> {
+    ) -> Result<bool, EarlyExit> {
         let mut next = self.upgrade.clone();
         change(&mut next);
         super::write(cycle, Operation { error, kind: OperationKind::Upgrade(Box::new(next)), ..self.operation.clone() })
     }
 
     /// Writes this member's progress.
-    fn report(&self, cycle: &mut Cycle<'_>, progress: MemberProgress) -> Result<bool, Stop> {
+    fn report(&self, cycle: &mut Cycle<'_>, progress: MemberProgress) -> Result<bool, EarlyExit> {
         let me = cycle.me();
         self.write(cycle, |next| note(next, me, progress, &[]))
     }
 
-    fn revert(&self, cycle: &mut Cycle<'_>, error: String) -> Result<(), Stop> {
+    fn revert(&self, cycle: &mut Cycle<'_>, error: String) -> Result<(), EarlyExit> {
         let back = |next: &mut Upgrade| (next.step, next.direction) = (UpgradeStep::Revert, Direction::Reverted);
         self.write_with(cycle, Some(error), back).map(drop)
     }
 
     /// Ends the operation once all members have finished. One whose agent is down does its part when it returns.
-    fn end_if_finished(&self, cycle: &mut Cycle<'_>) -> Result<(), Stop> {
+    fn end_if_finished(&self, cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         let has_waited = self.elapsed >= cycle.view.global.usual_ttl();
         let is_gone = |name: &str| has_waited && cycle.cluster.member(name).is_none();
         let mut members = self.upgrade.members.iter();
@@ -126,7 +126,7 @@ impl Record<'_> {
     }
 
     /// Runs local work. `None` until it has ended.
-    fn run(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<Option<Result<TaskReport, String>>, Stop> {
+    fn run(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<Option<Result<TaskReport, String>>, EarlyExit> {
         let task = UpgradeTask { id: self.operation.id.clone(), from: self.upgrade.from, to: self.upgrade.to, work };
         Ok(match cycle.ask(call::run_task(task))? {
             Ok(TaskState::Done(report)) => Some(Ok(*report)),
@@ -140,7 +140,7 @@ impl Record<'_> {
     }
 
     /// Runs local work that must succeed, and returns whether it has. A failure is noted in the record and retried.
-    fn complete(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<bool, Stop> {
+    fn complete(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<bool, EarlyExit> {
         let (result, me) = (self.run(cycle, work)?, cycle.me());
         if let Some(Err(error)) = &result {
             let is_known = self.upgrade.members.get(me).is_some_and(|it| it.warnings.contains(&abridged(error)));
@@ -161,12 +161,12 @@ fn note(upgrade: &mut Upgrade, name: &str, progress: MemberProgress, warnings: &
 }
 
 /// Ends the cycle without the usual rules. The lock is renewed, and a primary without it is demoted as usual.
-fn hold(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn hold(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     Ok(keep_lock(cycle)?.or_else(|| Some(held(cycle, record))))
 }
 
 /// The result of a cycle in which the operation controls the server.
-fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Rule {
+fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Decision {
     let is_parked = record.is_kept(cycle.me()) && record.upgrade.direction == Direction::Forward;
     cycle.memory.operation.claim = Some(if is_parked { ServerClaim::Parked } else { ServerClaim::Exclusive });
     if !cycle.facts.running {
@@ -174,7 +174,7 @@ fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Rule {
     } else if cycle.facts.is_primary && !awaits_checkpoint(cycle) {
         cycle.memory.rewind = RewindState::Checkpoint;
     }
-    Rule::Operation(cycle.cluster.operation.as_deref().unwrap_or(record.operation).summary())
+    Decision::Operation(cycle.cluster.operation.as_deref().unwrap_or(record.operation).summary())
 }
 
 /// Whether the primary was promoted, and has no checkpoint on its timeline yet. `pg_rewind` needs one.
@@ -184,7 +184,7 @@ fn awaits_checkpoint(cycle: &Cycle<'_>) -> bool {
 }
 
 /// Starts a job that stops the server.
-fn stop_server(cycle: &mut Cycle<'_>, record: Record<'_>, job: Job) -> Maybe {
+fn stop_server(cycle: &mut Cycle<'_>, record: Record<'_>, job: Job) -> StageResult {
     match cycle.stop_for(Cause::Operation, "stop for the upgrade", job)? {
         Ok(id) => cycle.tell_of_stop(id),
         Err(_) => cycle.wake_within(RETRY),
@@ -193,7 +193,7 @@ fn stop_server(cycle: &mut Cycle<'_>, record: Record<'_>, job: Job) -> Maybe {
 }
 
 /// Starts the stopped primary. The caller has renewed the lock in this cycle.
-fn start_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn start_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let timeout = cycle.view.global.primary_start_timeout.max(FOLLOW_TIMEOUT);
     if cycle.activate_watchdog()? && cycle.start("starting primary", Job::StartPrimary { timeout })?.is_ok() {
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);

@@ -5,7 +5,7 @@ use super::{FOLLOW_TIMEOUT, Record, awaits_standbys, held, hold, is_synchronous,
 use crate::cluster::operation::{Direction, MemberProgress, Upgrade, UpgradeStep, UpgradeWork};
 use crate::cluster::{PgState, Role, StopMode};
 use crate::ha::Job;
-use crate::ha::cycle::{Cycle, Maybe, Stop};
+use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, replacement};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const ROLLBACK_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Each member restores its files. The primary starts first, so that its standbys connect at once.
-pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     use MemberProgress::{Finished, Restored, Serving};
     let (upgrade, running) = (record.upgrade, cycle.facts.running);
     let leads = record.is_leader(cycle) && cycle.facts.has_lock;
@@ -62,7 +62,7 @@ fn awaits_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> bool {
 
 /// The kept standby restores its files and starts, the primary stops and releases the lock, and the kept standby takes it. Until
 /// then nothing is lost, and a failure returns to the new version.
-pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let kept = record.upgrade.kept.as_deref().unwrap_or_default();
     let is_absent = cycle.cluster.member(kept).is_none() && kept != cycle.me();
     if record.elapsed >= ROLLBACK_TIMEOUT || is_absent {
@@ -83,13 +83,13 @@ pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
     hold(cycle, record)
 }
 
-fn give_up(cycle: &mut Cycle<'_>, record: Record<'_>, reason: String) -> Result<(), Stop> {
+fn give_up(cycle: &mut Cycle<'_>, record: Record<'_>, reason: String) -> Result<(), EarlyExit> {
     record.write_with(cycle, Some(format!("the rollback has failed: {reason}")), Upgrade::cancel_rollback).map(drop)
 }
 
 /// After `--abort`, a member that still has the new version's data brings the cluster back to it. The kept standby is
 /// left out of the record, so it sets its data aside when it returns. Returns whether this member has tried a write.
-pub(super) fn give_up_late(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Stop> {
+pub(super) fn give_up_late(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     if cycle.facts.has_lock {
         record.write(cycle, |next| next.gives_up_rollback = false)?;
         return Ok(true);
@@ -111,7 +111,7 @@ pub(super) fn give_up_late(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<
 }
 
 /// Reports that the primary may be stopped, once the old version runs here with all of its WAL.
-fn start_old_version(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Stop> {
+fn start_old_version(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let (upgrade, me) = (record.upgrade, cycle.me());
     cycle.wake_within(POLL);
     if cycle.facts.system_id.is_none_or(|own| own.to_string() != upgrade.old_system_id) {
@@ -137,7 +137,7 @@ fn start_old_version(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), St
     Ok(())
 }
 
-fn take_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> Maybe {
+fn take_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if record.own != MemberProgress::Restored {
         match record.run(cycle, UpgradeWork::Unpark)? {
             None => {}

@@ -1,7 +1,7 @@
 //! Timeouts for DCS requests while a writable server's lease runs down. They leave enough time to stop the server
 //! before the fence does.
 
-use crate::config::Global;
+use crate::config::DynamicConfig;
 use crate::types::Mono;
 use crate::types::lease::{margin, stop_reserve};
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(super) const QUICK: Duration = Duration::from_millis(100);
 
 /// The lease time available for requests: up to the fence's deadline, minus the time that a fast stop needs to take
 /// effect, minus `calls` for a failsafe round. `None` if the lease has already expired.
-pub(super) fn left(now: Mono, until: Mono, calls: Duration, global: &Global) -> Option<Duration> {
+pub(super) fn left(now: Mono, until: Mono, calls: Duration, global: &DynamicConfig) -> Option<Duration> {
     let reserve = margin(global.ttl) + stop_reserve(global.ttl) + calls;
     (until > now).then(|| until.since(now).saturating_sub(reserve))
 }
@@ -37,7 +37,7 @@ pub(super) fn for_others(usual: Duration, left: Option<Duration>) -> Duration {
     for_renewal(usual, left.map(|left| left / 2))
 }
 
-/// The budget of a server step or a peer request under a short lease. Several may run in sequence.
+/// The timeout of a server step or a peer request under a short lease. Several may run in sequence.
 pub(super) fn for_step(usual: Duration, left: Option<Duration>) -> Duration {
     left.map_or(usual, |left| usual.min((left / 3).max(QUICK)))
 }
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn a_read_and_a_renewal_end_before_the_fence() {
         let ms = Duration::from_millis;
-        let global = Global::default();
+        let global = DynamicConfig::default();
         let now = Mono(ms(100_000));
         let retry = global.retry_timeout;
         assert_eq!((global.ttl, retry), (ms(30_000), ms(10_000)));
@@ -77,7 +77,8 @@ mod tests {
     fn a_round_of_calls_fits_between_a_silent_store_and_the_stop() {
         let secs = Duration::from_secs;
         for (ttl, loop_wait, retry) in [(30, 10, 10), (20, 2, 3), (20, 10, 5), (20, 1, 9), (60, 10, 25)] {
-            let (global, calls) = (Global { ttl: secs(ttl), ..Global::default() }, Duration::from_millis(4_200));
+            let (global, calls) =
+                (DynamicConfig { ttl: secs(ttl), ..DynamicConfig::default() }, Duration::from_millis(4_200));
             let (now, until) = (Mono(secs(loop_wait)), Mono(secs(ttl)));
             // The worst case before a failsafe round: both the read and the renewal time out.
             let then = now + for_others(secs(retry), left(now, until, calls, &global));
@@ -91,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_short_lease_keeps_its_share() {
-        let global = Global { ttl: Duration::from_secs(20), ..Global::default() };
+        let global = DynamicConfig { ttl: Duration::from_secs(20), ..DynamicConfig::default() };
         let left = left(Mono::default(), Mono(Duration::from_secs(20)), Duration::ZERO, &global);
         assert_eq!(left, Some(Duration::from_secs(16)));
         assert_eq!(for_renewal(Duration::from_secs(10), None), Duration::from_secs(10));
@@ -100,7 +101,7 @@ mod tests {
     #[test]
     fn the_next_round_ends_before_the_fence_after_a_hung_renewal() {
         for ttl in (3..20).map(Duration::from_secs) {
-            let global = Global { ttl, ..Global::default() };
+            let global = DynamicConfig { ttl, ..DynamicConfig::default() };
             let left_at = |now| left(Mono(now), Mono(ttl), Duration::ZERO, &global);
             let read = beside_round(ttl) + for_others(ttl, left_at(beside_round(ttl)));
             let round = read + for_renewal(ttl, left_at(read));
