@@ -1,7 +1,5 @@
 //! Keeps the diagram in `docs/internals/rules.md` in sync with the stages.
 
-#![expect(clippy::expect_used, reason = "a test may fail")]
-
 const HEAD: &str = "# The rules in their order\n\nEach HA cycle runs these stages from the top. The first stage that \
 applies ends the cycle. The diagram is\ngenerated from `STAGES` in `src/ha/rules/mod.rs` \
 (`UPDATE_DOCS=1 cargo test rules_page`).\n\n";
