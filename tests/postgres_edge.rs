@@ -178,7 +178,8 @@ fn a_server_lives_and_is_adopted() {
         assert!(matches!(again.remove_data().await, Err(PgError::Program(_))));
 
         member.sql("SELECT pg_catalog.pg_switch_wal()").await;
-        assert!(!member.server.no_clients(postmaster).await || member.server.status().await.is_err());
+        let _client = member.session().await;
+        assert!(!member.server.no_clients(postmaster).await);
         member.stop(postmaster, StopMode::Fast).await;
         let facts = member.server.look().await;
         assert_eq!(facts.postmaster, None);
