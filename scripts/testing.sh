@@ -43,7 +43,7 @@ sweep() {
     # In a container, root cannot read these links for the processes of user postgres.
     { "${find[@]}" || true; [ "$(id -u)" -ne 0 ] || setpriv --reuid postgres --regid postgres --clear-groups "${find[@]}" || true; } \
         2>/dev/null | cut -d/ -f3 | sort -u | xargs -r kill -KILL 2>/dev/null || true
-    # The small disks of tests/faults, which may still be busy.
+    # The small disks of tests/system/faults, which may still be busy.
     awk -v tmp="$1/patroni-test-" 'index($2, tmp) == 1 { print $2 }' /proc/mounts 2>/dev/null | xargs -r umount --lazy || true
     [ -n "${PATRONI_TEST_KEEP:-}" ] || rm -rf "$1"/patroni-test-*
 }

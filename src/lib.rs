@@ -1,6 +1,6 @@
 //! Patroni in Rust: a high-availability agent for PostgreSQL.
 //!
-//! The crate is layered: a module may use only the layers below it, which `tests/floors.rs` checks. From the bottom up:
+//! The crate is layered: a module may use only the layers below it, which `src/tests/floors/` checks. From the bottom up:
 //! [`types`], [`clock`], [`net`], [`sys`]; [`config`], [`logging`]; [`cluster`]; [`ha`]; [`dcs`], [`postgres`],
 //! [`fencing`]; [`membership`], [`diagnosis`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
 
@@ -30,13 +30,13 @@ pub mod sys;
 pub mod types;
 
 #[cfg(test)]
-#[path = "../tests/floors.rs"]
+#[path = "tests/floors/mod.rs"]
 mod floors;
 #[cfg(test)]
-#[path = "../tests/common/markdown.rs"]
+#[path = "../tests/system/common/markdown.rs"]
 mod markdown;
 #[cfg(test)]
-#[path = "../tests/common/settings.rs"]
+#[path = "../tests/system/common/settings.rs"]
 mod test_settings;
 
 /// The Patroni version that this program is compatible with. Other members, tools and monitoring branch on it.

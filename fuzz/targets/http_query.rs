@@ -6,9 +6,9 @@ use patroni::api::call::Target;
 use patroni::api::{Facts, health};
 
 #[allow(dead_code)]
-#[path = "../../tests/api/fixture.rs"]
+#[path = "../../tests/system/api/fixture.rs"]
 mod fixture;
-#[path = "../../tests/common/settings.rs"]
+#[path = "../../tests/system/common/settings.rs"]
 mod test_settings;
 
 thread_local! {

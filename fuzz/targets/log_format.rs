@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use tracing_subscriber::layer::SubscriberExt;
 
-#[path = "../../tests/common/settings.rs"]
+#[path = "../../tests/system/common/settings.rs"]
 mod test_settings;
 
 static LOG: LazyLock<Log> = LazyLock::new(|| Log { file_size: 0, ..test_settings::settings(|_| {}).log });

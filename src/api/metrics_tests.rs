@@ -26,15 +26,15 @@ fn compare(facts: &Facts, golden: &str) {
 
 #[test]
 fn patronis_series_come_first_and_differ_only_in_their_help() {
-    compare(&leader(), include_str!("../../tests/api/golden/metrics_leader.txt"));
-    compare(&standby(), include_str!("../../tests/api/golden/metrics_standby.txt"));
+    compare(&leader(), include_str!("../../tests/system/api/golden/metrics_leader.txt"));
+    compare(&standby(), include_str!("../../tests/system/api/golden/metrics_standby.txt"));
     let mut silent = snapshot();
     silent.cluster = None;
     Arc::make_mut(&mut silent.settings).global.pause = true;
     let value = PendingRestartValue { old_value: "1".into(), new_value: "2".into() };
     silent.server.pending_restart.insert("x".into(), value);
     let silent = Facts::new(Arc::new(silent), None, NOW);
-    compare(&silent, include_str!("../../tests/api/golden/metrics_silent.txt"));
+    compare(&silent, include_str!("../../tests/system/api/golden/metrics_silent.txt"));
 }
 
 /// The value of a series.
@@ -87,7 +87,7 @@ fn each_kind_of_standby_has_its_own_series() {
 /// The manual's table lists the name and type of each metric that Patroni does not have.
 #[test]
 fn the_manual_names_all_series_of_our_own() {
-    let golden = without_help(include_str!("../../tests/api/golden/metrics_leader.txt"));
+    let golden = without_help(include_str!("../../tests/system/api/golden/metrics_leader.txt"));
     let mut facts = leader();
     let settings = &mut Arc::make_mut(&mut facts.snapshot).settings;
     Arc::make_mut(settings).citus = Some(Citus { group: 0, database: "postgres".to_owned() });

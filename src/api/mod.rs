@@ -217,5 +217,5 @@ pub enum ApiError {
 }
 
 #[cfg(test)]
-#[path = "../../tests/api/fixture.rs"]
+#[path = "../../tests/system/api/fixture.rs"]
 pub(crate) mod fixture;

@@ -16,7 +16,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-#[path = "../../tests/api/gateway.rs"]
+#[path = "../../tests/system/api/gateway.rs"]
 pub(super) mod gateway;
 
 /// A cluster in memory whose two members share one REST server.

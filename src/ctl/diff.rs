@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn diffs_match_patronis() {
-        let all: Value = serde_json::from_str(include_str!("../../tests/ctl/golden.json")).unwrap();
+        let all: Value = serde_json::from_str(include_str!("../../tests/system/ctl/golden.json")).unwrap();
         for case in 0..4 {
             let golden = all[format!("diff_{case}")].as_str().unwrap();
             let [before, after, wanted]: [String; 3] = serde_json::from_str(golden).unwrap();

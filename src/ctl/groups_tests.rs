@@ -1,4 +1,4 @@
-//! Tests with two Citus groups: our own commands, and cases where Patroni shows the wrong group. `tests/ctl.rs`
+//! Tests with two Citus groups: our own commands, and cases where Patroni shows the wrong group. `tests/system/ctl/mod.rs`
 //! compares everything else with Patroni.
 
 use super::tests::World;

@@ -7,7 +7,7 @@ use crate::types::{Lsn, Timeline};
 
 /// Patroni's recorded output.
 fn golden(name: &str) -> String {
-    let all: Value = serde_json::from_str(include_str!("../../tests/ctl/golden.json")).unwrap();
+    let all: Value = serde_json::from_str(include_str!("../../tests/system/ctl/golden.json")).unwrap();
     all[name].as_str().unwrap().to_owned()
 }
 

@@ -1,4 +1,4 @@
-//! Tests of virtual time and fault injection. The DCS contract is tested in `tests/dcs_conformance.rs`.
+//! Tests of virtual time and fault injection. The DCS contract is tested in `tests/system/dcs_conformance/mod.rs`.
 
 use super::*;
 use crate::cluster::MemberData;

@@ -1,9 +1,9 @@
 //! What operations must never do, across versions and across two clusters: lose an acknowledged commit without the
 //! operator's consent, delete its last copy, or let two servers accept writes.
 
-use crate::simulation::checker::{check_cycles, check_leases, check_unleased};
-use crate::simulation::wal::{BranchId, Position};
-use crate::simulation::world::Inner;
+use crate::checker::{check_cycles, check_leases, check_unleased};
+use crate::wal::{BranchId, Position};
+use crate::world::Inner;
 use patroni::types::{Mono, Timeline};
 
 /// The losses that the operator has accepted in this episode.

@@ -1,9 +1,9 @@
 //! The model of an upgrade's files: both versions of a data directory, the work directory, and the saved records.
 
-use crate::simulation::model_postgres::{CHECKPOINT_RECORD, ModelPostgres};
-use crate::simulation::server::{Data, Server};
-use crate::simulation::wal::Position;
-use crate::simulation::world::Inner;
+use crate::model_postgres::{CHECKPOINT_RECORD, ModelPostgres};
+use crate::server::{Data, Server};
+use crate::wal::Position;
+use crate::world::Inner;
 use patroni::cluster::operation::{NewCluster, TaskReport, UpgradeTask, UpgradeWork};
 use patroni::cluster::{ControlState, DataDir, Operation, UpgradeFiles};
 use patroni::postgres::{Cancel, PgError};

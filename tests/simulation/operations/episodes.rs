@@ -2,7 +2,7 @@
 
 use super::checker::Accepted;
 use super::{Layout, Run};
-use crate::simulation::faults::Fault;
+use crate::faults::Fault;
 use patroni::cluster::membership::Rotated;
 use patroni::cluster::operation::{OperationState, Upgrade, UpgradeStep};
 use patroni::cluster::{DataDir, Operation};

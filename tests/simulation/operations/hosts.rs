@@ -1,9 +1,9 @@
 //! The membership directories of the model's members. The keys and certificates are real, and are kept in memory.
 
 use super::Run;
-use crate::simulation::life::TIME_LIMIT;
-use crate::simulation::model_postgres::ModelPostgres;
-use crate::simulation::world::Inner;
+use crate::life::TIME_LIMIT;
+use crate::model_postgres::ModelPostgres;
+use crate::world::Inner;
 use actix::Recipient;
 use async_trait::async_trait;
 use patroni::actors::coordinator::StopAgent;

@@ -1,11 +1,11 @@
 //! The operator's commands, as the manual describes them.
 
 use super::{Layout, Run, SCOPES, keys};
-use crate::simulation::faults::Fault;
-use crate::simulation::faulty_dcs::FaultyDcs;
-use crate::simulation::life::TIME_LIMIT;
-use crate::simulation::model_config::REMOVE_DIVERGED;
-use crate::simulation::model_peers::api_address;
+use crate::faults::Fault;
+use crate::faulty_dcs::FaultyDcs;
+use crate::life::TIME_LIMIT;
+use crate::model_config::REMOVE_DIVERGED;
+use crate::model_peers::api_address;
 use patroni::cluster::operation::{Direction, OtherCluster, RemoteServer, Side, SwitchStep, UpgradeStep};
 use patroni::cluster::{Cluster, Operation};
 use patroni::config::DynamicConfig;

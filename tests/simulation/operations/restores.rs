@@ -1,10 +1,10 @@
 //! The model of a restore: the repository, the work directory, the operator's commands, and what may be lost.
 
 use super::Run;
-use crate::simulation::model_postgres::{CHECKPOINT_RECORD, ModelPostgres};
-use crate::simulation::server::Data;
-use crate::simulation::wal::{BranchId, Position};
-use crate::simulation::world::Inner;
+use crate::model_postgres::{CHECKPOINT_RECORD, ModelPostgres};
+use crate::server::Data;
+use crate::wal::{BranchId, Position};
+use crate::world::Inner;
 use patroni::cluster::backup::{ArchiveMark, Plan, Point, Target, WalPoint};
 use patroni::cluster::operation::{RestoreReport, RestoreStep, RestoreTask, RestoreWork, Restored};
 use patroni::cluster::{ControlState, RestoreDirectory};

@@ -1,9 +1,9 @@
 //! The tests of operations, and rules with deliberate defects that they must detect.
 
 use super::Layout;
-use crate::simulation::checked_rules::check;
-use crate::simulation::life::{GuardLife, Options};
-use crate::simulation::stories::Story;
+use crate::checked_rules::check;
+use crate::life::{GuardLife, Options};
+use crate::stories::Story;
 use crate::{LIFE, caught_from, life, options, survive};
 use patroni::cluster::operation::{MemberProgress, OperationKind, UpgradeStep};
 use patroni::ha::{Command, Round, View, decide};

@@ -1,0 +1,572 @@
+//! Clusters of real agents on a virtual clock: see `life.rs`.
+//!
+//! `PATRONI_SIM_SEED=n` replays one seed, and `PATRONI_SIM_LOG=1` prints its event log. `PATRONI_SIM_HOURS=n` sets the
+//! total number of cluster-hours, and `PATRONI_SIM_FROM=n` the first seed.
+
+#![expect(clippy::unwrap_used)]
+
+mod archive;
+mod availability;
+mod broken_rules;
+mod checked_rules;
+mod checker;
+mod episodes;
+mod events;
+mod faults;
+mod faulty_dcs;
+mod incidents;
+mod life;
+mod mishaps;
+mod model_config;
+mod model_data;
+mod model_fence;
+mod model_guard;
+mod model_peers;
+mod model_postgres;
+mod model_process;
+mod model_status;
+mod node;
+mod operations;
+mod operator;
+mod outage;
+mod pods;
+mod prediction;
+mod promise;
+mod protocol;
+mod published;
+mod raft;
+mod replication;
+mod requests;
+mod server;
+mod service;
+mod sites;
+mod standby;
+mod stories;
+mod successor;
+#[path = "../system/common/settings.rs"]
+mod test_settings;
+mod trace;
+mod wal;
+mod world;
+
+use broken_rules::{
+    credulous, deaf, disorderly, forgetful, frugal, hasty, impatient, newborn, obstinate, possessive, timid, trusting,
+    unheeding, unprepared, usurping,
+};
+use checked_rules::{check, checked, record_decisions};
+use life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
+use model_config::Preset;
+use patroni::clock::Clock;
+use patroni::cluster::Keys;
+use patroni::config::settings::SynchronousMode;
+use patroni::dcs::Dcs;
+use patroni::dcs::memory::MemoryStore;
+use patroni::ha::{Round, View, decide};
+use requests::Lost;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use stories::Story;
+
+/// The duration of one run.
+const LIFE: Duration = Duration::from_secs(2 * 3600);
+/// The same seeds in every run find little, so `make test` has only a sample.
+const DEFAULT_HOURS: u64 = 8;
+
+/// A DCS for one cluster.
+fn memory_store(clock: &Clock) -> StoreClients {
+    let store = MemoryStore::new(clock.clone());
+    let keys = Keys::new("service", "sim");
+    Rc::new(move |member| -> Arc<dyn Dcs> {
+        match member {
+            Some(name) => Arc::new(store.session(&keys, name, Duration::from_secs(30))),
+            None => Arc::new(store.without_session(&keys)),
+        }
+    })
+}
+
+fn options(seed: u64, length: Duration) -> Options {
+    Options {
+        seed,
+        length,
+        preset: Preset::Patroni,
+        decide: checked,
+        grants_twice: false,
+        fence: true,
+        guard: GuardLife::Absent,
+        failsafe: false,
+        forgets: false,
+        standby: StandbyLife::Never,
+        synchronous: seed % 2 == 1,
+        returns_only: false,
+        short_leases: false,
+        sites: false,
+        wipes: seed % 5 == 4,
+        archive: seed % 3 == 2,
+        story: None,
+        operations: None,
+    }
+}
+
+/// Sums over all runs.
+#[derive(Debug, Default)]
+struct Totals {
+    commits: u64,
+    promotions: u64,
+    switchovers: u64,
+    turns: u64,
+    fenced: u64,
+    guarded: u64,
+    promises: u64,
+    slowest_heal: Duration,
+}
+
+impl Totals {
+    fn add(&mut self, outcome: &Outcome) {
+        self.commits += outcome.commits;
+        self.promotions += outcome.promotions;
+        self.switchovers += outcome.switchovers;
+        self.turns += outcome.turns;
+        self.fenced += outcome.fenced;
+        self.guarded += outcome.guarded;
+        self.promises += outcome.promises;
+        self.slowest_heal = self.slowest_heal.max(outcome.slowest_heal);
+    }
+}
+
+/// Runs a cluster on its own thread, because a runtime and an actix system are bound to one.
+fn life(options: Options) -> Outcome {
+    let test = std::thread::current().name().unwrap_or("random").to_owned();
+    let run = move || {
+        let seed = options.seed;
+        let outcome = match options.operations {
+            Some(layout) => operations::run(options, layout),
+            None => run(options, memory_store),
+        };
+        record_decisions(&test, seed);
+        outcome
+    };
+    std::thread::spawn(run).join().unwrap()
+}
+
+fn number(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{variable} is no number: {text}")))
+}
+
+fn report(seed: u64, outcome: &Outcome) -> String {
+    format!(
+        "{}\nbroken: {:#?}\nreplay with PATRONI_SIM_SEED={seed} cargo nextest run --test simulation\n",
+        outcome.last_lines, outcome.violations
+    )
+}
+
+/// Every feature is switched on or off by the seed, so that all of them meet.
+fn drawn(seed: u64, length: Duration) -> Options {
+    let mut rng = fastrand::Rng::with_seed(!seed);
+    let mut one_in = |n| rng.u32(0..n) == 0;
+    // A short lease needs the guard, and runs ten times as many cycles.
+    let short_leases = one_in(8);
+    Options {
+        guard: if one_in(2) || short_leases { GuardLife::There } else { GuardLife::Absent },
+        failsafe: one_in(3),
+        synchronous: !one_in(3),
+        short_leases,
+        sites: one_in(5),
+        wipes: one_in(5),
+        archive: one_in(3),
+        ..options(seed, length)
+    }
+}
+
+#[test]
+fn clusters_survive_random_faults() {
+    survive(3, drawn);
+}
+
+/// This seed has a DCS outage in failsafe mode with `ttl` 3.
+#[test]
+fn a_hung_renewal_does_not_use_up_the_failsafe_lease() {
+    let seed = 270_101_002;
+    let outcome = life(drawn(seed, LIFE));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
+/// The settings that `patroni init` writes, with or without backups.
+fn initialized(seed: u64, length: Duration) -> Options {
+    Options {
+        preset: Preset::Init,
+        guard: GuardLife::There,
+        failsafe: true,
+        synchronous: true,
+        wipes: false,
+        archive: seed.is_multiple_of(2),
+        ..options(seed, length)
+    }
+}
+
+#[test]
+fn clusters_with_the_settings_of_init_survive_random_faults() {
+    let totals = survive(2, initialized);
+    assert!(totals.promises > 0, "no commit was acknowledged");
+    assert!(totals.guarded > 0, "no guard had anything to do");
+}
+
+/// Seed 26 has an incident with a promotion by hand, and seed 88 an unguarded primary beside a voter without a DCS.
+/// In the third, a former primary diverges while pg_rewind is disabled. The fourth has a failover to a member that was
+/// promoted by hand earlier.
+#[test]
+fn seeds_that_have_failed_pass() {
+    for seed in [26, 88, 1_798_838_025, 1_798_838_061] {
+        let outcome = life(drawn(seed, LIFE));
+        assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+    }
+}
+
+#[test]
+fn a_restarted_primary_keeps_its_sync_standby_beside_a_foreign_one() {
+    let seed = 270_102_010;
+    let outcome = life(initialized(seed, LIFE));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
+#[test]
+fn the_checker_sees_a_primary_without_an_agent_beside_another_one() {
+    let with = |guard| move |seed| Options { guard, ..in_story(Story::IsolatedWithoutAgent, seed) };
+    caught("two servers accept writes", with(GuardLife::Asleep));
+    play_with(with(GuardLife::There));
+}
+
+fn failsafe(seed: u64, length: Duration) -> Options {
+    Options { failsafe: true, synchronous: false, ..options(seed, length) }
+}
+
+#[test]
+fn standby_clusters_have_no_primary_and_turn_into_primary_clusters_and_back() {
+    let totals = survive(12, turning);
+    assert!(totals.turns > 0, "the clusters hardly turned");
+}
+
+/// A cluster that is a standby cluster at times; every other seed begins as one.
+fn turning(seed: u64, length: Duration) -> Options {
+    let standby = if seed.is_multiple_of(2) { StandbyLife::FromBirth } else { StandbyLife::Later };
+    Options { standby, ..options(seed, length) }
+}
+
+/// Simulates the configured hours divided by `divisor`, and at least one run.
+fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
+    if let Some(seed) = number("PATRONI_SIM_SEED") {
+        let (mut totals, outcome) = (Totals::default(), life(options(seed, LIFE)));
+        totals.add(&outcome);
+        assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+        return totals;
+    }
+    let hours = number("PATRONI_SIM_HOURS").unwrap_or(DEFAULT_HOURS) / divisor;
+    let lives = (hours * 3600).div_ceil(LIFE.as_secs()).max(1);
+    let threads = std::thread::available_parallelism().map_or(2, usize::from);
+    let first = number("PATRONI_SIM_FROM").unwrap_or(0);
+    let end = first + lives;
+    let (next, failed) = (AtomicU64::new(first), std::sync::Mutex::new(Vec::new()));
+    let totals = std::sync::Mutex::new(Totals::default());
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                loop {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= end || !failed.lock().unwrap().is_empty() {
+                        return;
+                    }
+                    let outcome = life(options(seed, LIFE));
+                    totals.lock().unwrap().add(&outcome);
+                    if !outcome.violations.is_empty() {
+                        failed.lock().unwrap().push((seed, outcome));
+                    }
+                }
+            });
+        }
+    });
+    let failed = failed.into_inner().unwrap();
+    let totals = totals.into_inner().unwrap();
+    let tried = next.into_inner().min(end) - first;
+    println!("{} cluster-hours: {totals:?}", tried * LIFE.as_secs() / 3600);
+    if let Some((seed, outcome)) = failed.first() {
+        panic!("{}", report(*seed, outcome));
+    }
+    totals
+}
+
+#[test]
+fn a_seed_is_reproducible() {
+    let hour = Duration::from_secs(3600);
+    let (first, again, other) = (life(options(7, hour)), life(options(7, hour)), life(options(8, hour)));
+    assert!(first.fingerprint.1 > 100, "hardly anything happened: {}", first.last_lines);
+    assert_eq!(first, again);
+    assert_ne!(first.fingerprint, other.fingerprint);
+    assert_eq!(life(failsafe(7, hour)), life(failsafe(7, hour)));
+}
+
+fn in_story(story: Story, seed: u64) -> Options {
+    let guard = if matches!(story, Story::UnguardedPrimary) { GuardLife::There } else { GuardLife::Absent };
+    let archive = matches!(story, Story::Drill | Story::DrillWithoutLimits | Story::ArchiveDown);
+    Options { story: Some(story), synchronous: true, wipes: false, archive, guard, ..options(seed, Duration::ZERO) }
+}
+
+/// Plays a story with a few seeds, or with `PATRONI_SIM_SEED`.
+fn play(story: Story) {
+    play_with(|seed| in_story(story, seed));
+}
+
+fn play_after_init(story: Story) {
+    let archive = |seed: u64| seed.is_multiple_of(2) || matches!(story, Story::SlowArchive);
+    play_with(|seed| Options { story: Some(story), archive: archive(seed), ..initialized(seed, Duration::ZERO) });
+}
+
+fn play_with(options: impl Fn(u64) -> Options) {
+    for seed in number("PATRONI_SIM_SEED").map_or(0..3, |seed| seed..seed + 1) {
+        let outcome = life(options(seed));
+        assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+    }
+}
+
+#[test]
+fn story_an_unpublished_promotion_leaves_no_twin_that_confirms_commits() {
+    play(Story::UnpublishedPromotion);
+}
+
+#[test]
+fn story_a_switchover_that_is_not_due_does_not_choose_the_leader() {
+    play(Story::ScheduledSwitchover);
+}
+
+#[test]
+fn story_an_isolated_new_primary_acknowledges_nothing_that_is_lost() {
+    play(Story::IsolatedSuccessor);
+}
+
+#[test]
+fn story_a_restarted_primary_keeps_its_sync_standby() {
+    play(Story::PrimaryRestart);
+}
+
+#[test]
+fn story_a_restored_sync_standby_does_not_lead_without_commits_that_another_member_has() {
+    play(Story::RestoredStandby);
+}
+
+#[test]
+fn story_no_standby_follows_a_test_restore_in_the_archive() {
+    play(Story::Drill);
+}
+
+#[test]
+fn story_a_standby_that_has_followed_a_test_restore_does_not_lead() {
+    play(Story::DrillWithoutLimits);
+}
+
+#[test]
+fn story_a_standby_that_was_promoted_by_hand_does_not_win_a_switchover() {
+    play(Story::StrayPromotion);
+}
+
+#[test]
+fn story_a_primary_without_agent_and_guard_keeps_its_standbys() {
+    play(Story::UnguardedPrimary);
+}
+
+#[test]
+fn story_a_restored_dcs_does_not_promote_a_lagging_standby() {
+    play(Story::RestoredDcs);
+}
+
+#[test]
+fn story_a_failover_does_not_need_the_archive() {
+    play(Story::ArchiveDown);
+}
+
+#[test]
+fn story_a_switchover_beside_a_lost_standby_is_prompt() {
+    play_after_init(Story::SwitchoverWithLoss(Lost::Bystander));
+}
+
+#[test]
+fn story_a_switchover_whose_candidate_is_lost_ends_with_another_primary() {
+    play_after_init(Story::SwitchoverWithLoss(Lost::Candidate));
+}
+
+#[test]
+fn story_a_switchover_loses_no_commit_while_replication_stalls() {
+    for mode in [SynchronousMode::Off, SynchronousMode::On, SynchronousMode::Quorum] {
+        play(Story::StalledSwitchovers(mode));
+    }
+}
+
+#[test]
+fn the_checker_sees_a_switchover_that_loses_commits() {
+    let story = Story::StalledSwitchovers(SynchronousMode::Off);
+    caught("switchover went backwards", |seed| Options { decide: impatient, ..in_story(story, seed) });
+}
+
+#[test]
+fn story_a_manual_failover_accepts_only_the_loss_of_its_candidate() {
+    play_after_init(Story::FailoverToCutOffMember);
+}
+
+#[test]
+fn story_a_lagging_standby_is_promoted_with_all_wal_of_a_slow_archive() {
+    play_after_init(Story::SlowArchive);
+}
+
+#[test]
+fn story_a_member_that_was_promoted_by_hand_keeps_its_commits() {
+    for is_third_ahead in [false, true] {
+        play_after_init(Story::PromotionWithoutDcs { is_third_ahead });
+    }
+}
+
+#[test]
+fn story_a_twin_without_an_identity_keeps_its_data_and_is_not_elected() {
+    let story = Some(Story::TwinWithoutIdentity);
+    let broken = |seed| Options { story, decide: trusting, ..initialized(seed, Duration::ZERO) };
+    caught_from(4, "a twin without an identity is elected", broken);
+    play_after_init(Story::TwinWithoutIdentity);
+}
+
+#[test]
+fn story_a_crashed_primary_hands_over_instead_of_a_long_recovery() {
+    play_after_init(Story::LongRecovery);
+}
+
+#[test]
+fn story_a_restart_ends_with_the_consent_of_all_members_instead_of_the_lease() {
+    play_after_init(Story::RestartInOutage);
+}
+
+/// Runs deliberately broken clusters until the checker reports `text`.
+fn caught(text: &str, broken: impl Fn(u64) -> Options) {
+    caught_from(0, text, broken);
+}
+
+/// Begins with a seed that has shown the fault before, to save the runs up to it.
+fn caught_from(first: u64, text: &str, broken: impl Fn(u64) -> Options) {
+    let mut seen = Vec::new();
+    for seed in first..first + 100 {
+        let violations = life(broken(seed)).violations;
+        if violations.iter().any(|v| v.contains(text)) {
+            println!("caught with seed {seed}");
+            return;
+        }
+        seen.extend(violations);
+    }
+    panic!("the checker missed '{text}', it saw {seen:#?}");
+}
+
+#[test]
+fn the_checker_sees_a_leader_that_keeps_its_key_without_serving() {
+    caught("without serving clients", |seed| Options { decide: possessive, ..in_story(Story::ControlFileLost, seed) });
+    play(Story::ControlFileLost);
+}
+
+#[test]
+fn the_checker_sees_a_store_that_gives_the_leader_key_twice() {
+    let broken = |seed| Options { grants_twice: true, ..options(seed, Duration::from_secs(1800)) };
+    caught("the leader key is held by", broken);
+}
+
+#[test]
+fn the_checker_sees_a_primary_that_outlives_its_lease() {
+    caught("without a lease for too long", |seed| Options {
+        decide: deaf,
+        fence: false,
+        ..options(seed, Duration::from_secs(3600))
+    });
+}
+
+#[test]
+fn the_checker_sees_a_promotion_without_the_key() {
+    caught("promotes without the leader key", |seed| Options {
+        decide: hasty,
+        ..options(seed, Duration::from_secs(1800))
+    });
+}
+
+#[test]
+fn the_checker_sees_a_round_that_breaks_an_invariant() {
+    caught("INV-2", |seed| Options { decide: |view| check(hasty, view), ..options(seed, Duration::from_secs(1800)) });
+}
+
+#[test]
+fn the_checker_sees_a_primary_that_continues_without_the_consent_of_all() {
+    caught("without a lease for too long", |seed| Options {
+        decide: obstinate,
+        fence: false,
+        ..failsafe(seed, Duration::from_secs(3600))
+    });
+}
+
+#[test]
+fn the_checker_sees_a_standby_that_breaks_its_promise() {
+    caught_from(7, "was left in the lead", |seed| Options {
+        forgets: true,
+        ..failsafe(seed, Duration::from_secs(3600))
+    });
+}
+
+#[test]
+fn the_checker_sees_a_new_process_that_breaks_the_promise_of_an_earlier_one() {
+    caught("was left in the lead", |seed| Options { decide: newborn, ..failsafe(seed, Duration::from_secs(7200)) });
+}
+
+#[test]
+fn the_checker_sees_a_primary_that_steps_down_without_need() {
+    let text = "stepped down although all members were reached";
+    caught(text, |seed| Options { decide: timid, ..failsafe(seed, Duration::from_secs(3600)) });
+}
+#[test]
+fn the_checker_sees_a_primary_in_a_standby_cluster() {
+    caught("is a primary in a standby cluster", |seed| Options {
+        decide: usurping,
+        standby: StandbyLife::FromBirth,
+        ..options(seed, Duration::from_secs(3600))
+    });
+}
+
+/// A cluster under `decide` in which synchronous modes come and go.
+fn synchronous(decide: fn(&View) -> Round) -> impl Fn(u64) -> Options {
+    move |seed| Options { decide, synchronous: true, ..options(seed, LIFE) }
+}
+
+const LOST: &str = "acknowledged commits are lost";
+
+#[test]
+fn the_checker_sees_a_leader_that_lacks_acknowledged_commits() {
+    caught_from(2, LOST, synchronous(forgetful));
+}
+
+#[test]
+fn the_checker_sees_a_leader_that_was_not_voted_for() {
+    caught_from(19, LOST, synchronous(frugal));
+}
+
+#[test]
+fn the_checker_sees_a_standby_in_the_key_that_has_not_confirmed() {
+    caught_from(70, LOST, synchronous(credulous));
+}
+
+#[test]
+fn the_checker_sees_a_standby_in_the_key_that_is_not_waited_for() {
+    caught_from(18, LOST, synchronous(disorderly));
+}
+
+#[test]
+fn the_checker_sees_a_new_primary_that_does_not_wait() {
+    caught(LOST, |seed| Options { decide: unprepared, ..in_story(Story::IsolatedSuccessor, seed) });
+}
+
+#[test]
+fn the_checker_sees_a_primary_that_takes_the_key_back_from_a_newer_timeline() {
+    let returns =
+        |decide| move |seed| Options { decide, returns_only: true, synchronous: false, ..options(seed, LIFE) };
+    caught_from(2, "leads on without the timeline", returns(unheeding));
+    let outcome = life(returns(decide)(0));
+    assert!(outcome.violations.is_empty(), "{}", report(0, &outcome));
+}

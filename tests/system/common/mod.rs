@@ -1,0 +1,11 @@
+//! What several topics of the system tests use.
+
+pub mod installed;
+pub mod kube_api;
+pub mod markdown;
+pub mod ports;
+pub mod process;
+pub mod scratch;
+pub mod settings;
+pub mod signal;
+pub mod zookeeper;
