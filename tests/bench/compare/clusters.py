@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import signal
 import subprocess
 from abc import ABC, abstractmethod
@@ -65,10 +66,16 @@ class Cluster(ABC):
         """The connection strings that the contender prints for applications."""
         return {}
 
-    def create_database(self, host: Host, replication_user: str) -> None:
-        """With the options and parameters from `patroni init`. The standbys copy them."""
+    def initdb(self, host: Host) -> None:
         options = [it if isinstance(it, str) else '='.join(*it.items()) for it in self.bootstrap['initdb']]
         host.run('initdb', *[f'--{option}' for option in options])
+
+    def create_database(self, host: Host, replication_user: str) -> None:
+        """With the options and parameters from `patroni init`. The standbys copy them."""
+        if host.seed.exists():
+            host.seed.rename(host.data)
+        else:
+            self.initdb(host)
         with open(host.data / 'postgresql.auto.conf', 'a') as file:
             for name, value in self.bootstrap['dcs']['postgresql']['parameters'].items():
                 print(f"{name} = '{value}'", file=file)
@@ -108,7 +115,24 @@ class Patroni(Cluster):
         return host.run(self.program().with_name('patronictl'), '-c', host.config, *arguments)
 
     def start(self, host: Host) -> None:
+        if host.seed.exists():
+            self.use_seed(host)
         self.services[host] = host.spawn(self.program(), host.config)
+
+    def use_seed(self, host: Host) -> None:
+        config = yaml.safe_load(host.config.read_text())
+        # main.py links the binaries of each major version beside the agent.
+        config['postgresql']['bin_dir_template'] = f'{self.agent.parent}/{{version}}'
+        if host is self.members[0]:
+            # After a custom bootstrap, the agent creates its roles.
+            method = {'command': f"mv -T '{host.seed}' '{host.data}'", 'no_params': True}
+            config['bootstrap'].update(method='seed', seed=method)
+            config['bootstrap']['dcs']['postgresql']['parameters'] = self.bootstrap['dcs']['postgresql']['parameters']
+        else:
+            host.seed.rename(host.data)
+            (host.data / 'standby.signal').touch()
+            shutil.chown(host.data / 'standby.signal', 'postgres')
+        host.config.write_text(yaml.safe_dump(config))
 
     def stop(self, host: Host) -> None:
         self.services[host].send_signal(self.STOP_SIGNAL)
@@ -160,6 +184,9 @@ class Rust(Patroni):
         (first.home / 'keys').write_text('\n'.join(repository.secrets))
         options = [word for option in repository.options for word in ('-o', option)]
         self.control(first, 'backup', 'enable', f'--repo=s3://{BUCKET}{PATH}', '--secrets-file=keys', *options)
+
+    def operate(self, host: Host, *arguments: str) -> None:
+        host.run_logged(self.agent.with_name('patronictl'), '-c', host.config, *arguments)
 
     def uris(self) -> dict[str, str]:
         host = self.members[0]
@@ -295,12 +322,17 @@ class ByHand(Cluster):
         self.create_database(first, 'postgres')
         self.configure(first, listen_addresses='*', synchronous_standby_names='ANY 1 (*)', wal_log_hints='on')
         self.configure(first, ssl='on', ssl_cert_file='../tls.crt', ssl_key_file='../tls.key')
+        self.configure(first, unix_socket_directories='/run/postgresql')
         # With the default, a promotion or a new connection can sleep for 5 s.
         self.configure(first, wal_retrieve_retry_interval='10ms')
         for count, host in enumerate(self.members):
             create_certificate(host)
             if host is not first:
-                host.run('pg_basebackup', '-h', first.address, '-D', host.data, '--checkpoint=fast')
+                if host.seed.exists():
+                    host.seed.rename(host.data)
+                    host.run('cp', first.data / 'postgresql.auto.conf', first.data / 'pg_hba.conf', host.data)
+                else:
+                    host.run('pg_basebackup', '-h', first.address, '-D', host.data, '--checkpoint=fast')
                 self.follow(host, first)
             self.start(host)
             self.wait_streaming(count)

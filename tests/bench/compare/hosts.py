@@ -5,8 +5,10 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable
+from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
@@ -31,6 +33,12 @@ def run(*command: str | Path) -> str:
     return done.stdout
 
 
+def note(text: str, moment: float | None = None) -> None:
+    """Writes to trial.log, with the time of day as in the other logs. `moment` is a monotonic time."""
+    ago = 0 if moment is None else time.monotonic() - moment
+    print(datetime.fromtimestamp(time.time() - ago).isoformat(' ', 'milliseconds'), text, file=sys.stderr, flush=True)
+
+
 def ip(arguments: str) -> None:
     run('ip', *arguments.split())
 
@@ -50,6 +58,8 @@ class Host:
         self.name, self.address = f'db{number}', f'{SUBNET}.{number}'
         self.home = Path(self.name).absolute()
         self.data, self.config = self.home / 'data', self.home / 'patroni.yml'
+        # If this data directory exists, the member starts from it instead of running initdb or a base backup.
+        self.seed = self.home / 'seed'
         self.children: list[subprocess.Popen[bytes]] = []
         self.home.mkdir()
         shutil.chown(self.home, 'postgres', 'postgres')
@@ -78,6 +88,16 @@ class Host:
 
     def run(self, *command: str | Path) -> str:
         return run(*self.enter, *command)
+
+    def run_logged(self, *command: str | Path) -> None:
+        """For a command whose duration depends on the size of the data. Only main.py limits its time."""
+        note(f'{self.name}$ {" ".join(map(str, command))}')
+        line = ''
+        with subprocess.Popen([*self.enter, *command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as child:
+            for output in child.stdout or []:
+                note(line := output.decode(errors='replace').rstrip())
+        if child.returncode:
+            raise RuntimeError(f'exit code {child.returncode}: {line}')
 
     def ask(self, *command: str | Path) -> str:
         """The output, or nothing if the command fails."""

@@ -3,6 +3,7 @@
 import statistics
 from collections.abc import Iterator
 
+import plan
 from plan import CONTENDERS, EVENTS, JITTER, LOADS, PATHS, PROBE_INTERVAL, RECONNECT_INTERVAL, REST, Record
 
 SETUPS = {
@@ -59,7 +60,7 @@ def share(part: float, whole: float) -> str:
 
 def table(corner: str, contenders: list[str], rows: list[list[str]]) -> str:
     head, *body = (
-        f'| {" | ".join(row)} |' for row in [[corner, *[(CONTENDERS | PATHS)[it] for it in contenders]], *rows]
+        f'| {" | ".join(row)} |' for row in [[corner, *[(CONTENDERS | PATHS).get(it, it) for it in contenders]], *rows]
     )
     return '\n'.join([head, '|---' * (len(contenders) + 1) + '|', *body])
 
@@ -76,8 +77,13 @@ def figures(results: Record, wanted: list[tuple[str, str, str]]) -> list[list[st
     ]
 
 
+def is_large(results: Record) -> bool:
+    return bool(results['options'].get('profile') == 'large')
+
+
 def conditions(results: Record) -> Iterator[str]:
     others = (f'`{version}`' for version in results['versions'])
+    clusters = 'on one cluster per contender, of' if is_large(results) else 'in turns, each on a new cluster of'
     build = 'a release build' if results['is_release'] else '**not known to be a release build**'
     yield (
         f'- Machine: {results["cores"]} cores of {results["processor"]}, {results["memory"] / 2**30:.0f} GiB, '
@@ -85,7 +91,7 @@ def conditions(results: Record) -> Iterator[str]:
         f'- Load average before the start: {results["load"]:.2f}.\n'
         f'- This agent: `{results["agent"]}`, {build}.\n'
         f'- Other programs: {", ".join(others)}.\n'
-        f'- Repetitions: {results["options"]["reps"]}, in turns, each on a new cluster of three members. '
+        f'- Repetitions: {results["options"]["reps"]}, {clusters} three members. '
         'Figures are the median and the range.'
     )
     if results['options'].get('profile') == 'production':
@@ -123,6 +129,34 @@ def downtime(results: Record) -> Iterator[str]:
         'Crash recovery takes longer if the last checkpoint is older.\n'
         'A stopped service gets the signal of its systemd unit. '
         'A lost host is cut off from the network, and then all its processes are killed.'
+    )
+
+
+def large(results: Record) -> Iterator[str]:
+    options, rows = results['options'], []
+    for step in results['steps']:
+        event = step.partition('/')[0]
+        row = [(EVENTS | plan.OPERATIONS)[event]]
+        for name, column in zip(results['contenders'], columns(results), strict=True):
+            reps = len(plan.large_steps(name, [step], options['reps']))
+            row.append(cell(column, step, 'seconds', reps) if reps else '')
+        found = [it for it in results['records'] if it['step'] == step]
+        row.append(spread(values(found, 'command')) if event in plan.OPERATIONS else '')
+        rows.append([*row, share(sum(values(found, 'lost')), sum(values(found, 'commits')))])
+    yield f'## Write downtime at scale {options["scale"]}'
+    yield table('seconds', [*results['contenders'], 'whole command', 'acknowledged commits lost'], rows)
+    rate = f'{options["rate"]} transactions per second' if options['rate'] else 'full speed'
+    reached = zip(results['contenders'], [spread(values(it, 'tps')) for it in columns(results)], strict=True)
+    moved = values([it for it in results['records'] if it['step'].startswith('crash')], 'moved')
+    yield (
+        'The downtime is the longest time between two commits of a probe. The data is read into the page cache first. '
+        f'pgbench runs with {options["clients"]} clients at {rate}, and starts after a checkpoint, '
+        f'{options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. It reached: '
+        f'{", ".join(f"{CONTENDERS[name]} {tps}" for name, tps in reached)}.\n'
+        f'Killed postmasters that led to a failover: {share(sum(moved), len(moved))}.\n'
+        f'The restore and the upgrade from PostgreSQL {plan.OLD_MAJOR} to {plan.NEW_MAJOR} run once, and only they '
+        'have a WAL archive, in a directory on the same disk. '
+        "The old primary's commits after the target of the restore are discarded on purpose, and are not counted."
     )
 
 
@@ -183,4 +217,5 @@ def failures(results: Record) -> Iterator[str]:
 
 
 def render(results: Record) -> str:
-    return '\n\n'.join(text for part in (conditions, downtime, costs, settings, failures) for text in part(results))
+    parts = (conditions, large if is_large(results) else downtime, costs, settings, failures)
+    return '\n\n'.join(text for part in parts for text in part(results))
