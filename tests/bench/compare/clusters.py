@@ -132,7 +132,11 @@ class Patroni(Cluster):
             host.seed.rename(host.data)
             (host.data / 'standby.signal').touch()
             shutil.chown(host.data / 'standby.signal', 'postgres')
-        host.config.write_text(yaml.safe_dump(config))
+        # `init` or `join` may be reading the file.
+        draft = host.config.with_suffix('.new')
+        draft.write_text(yaml.safe_dump(config))
+        shutil.chown(draft, 'postgres')
+        draft.replace(host.config)
 
     def stop(self, host: Host) -> None:
         self.services[host].send_signal(self.STOP_SIGNAL)
