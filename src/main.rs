@@ -295,7 +295,7 @@ fn instead_of_agent(path: &Path, log: &Logging) -> Option<ExitCode> {
 
 /// Prints with a timeout, because the log may be stuck on standard error.
 fn say_without_waiting(text: String) {
-    let (done, said) = std::sync::mpsc::channel();
+    let (done, finished) = std::sync::mpsc::channel();
     let speaker = std::thread::Builder::new().spawn(move || {
         eprintln!("{text}");
         // The caller may have timed out.
@@ -303,7 +303,7 @@ fn say_without_waiting(text: String) {
     });
     if speaker.is_ok() {
         // The process exits whether or not the message was written.
-        let _ = said.recv_timeout(Duration::from_secs(1));
+        let _ = finished.recv_timeout(Duration::from_secs(1));
     }
 }
 

@@ -128,11 +128,11 @@ async fn pause_member(
 ) -> Result<(), String> {
     let url = endpoint(member.data.api_url.as_deref().ok_or("it has no api_url")?, "pgbouncer");
     let body = serde_json::json!({"leader": leader});
-    let answer = transport.post(&url, &body, limit).await.map_err(|error| format!("POST {url}: {error}"))?;
-    match answer.status {
+    let response = transport.post(&url, &body, limit).await.map_err(|error| format!("POST {url}: {error}"))?;
+    match response.status {
         // 501: Python Patroni, which manages no pools.
         200 | 501 => Ok(()),
-        status => Err(format!("POST {url}: {status} {}", answer.body)),
+        status => Err(format!("POST {url}: {status} {}", response.body)),
     }
 }
 

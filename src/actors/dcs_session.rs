@@ -44,7 +44,7 @@ pub struct CheckStore(pub Duration);
 #[rtype(result = "()")]
 pub struct ReadStore {
     pub time_limit: Duration,
-    pub answer: oneshot::Sender<Result<Arc<Cluster>, DcsError>>,
+    pub response: oneshot::Sender<Result<Arc<Cluster>, DcsError>>,
 }
 
 /// A write that the REST API may perform without the rules.
@@ -86,7 +86,7 @@ impl StoreWrite {
 pub struct WriteStore {
     pub write: StoreWrite,
     pub time_limit: Duration,
-    pub answer: oneshot::Sender<Result<(), DcsError>>,
+    pub response: oneshot::Sender<Result<(), DcsError>>,
 }
 
 /// Waits without a time limit until the DCS can be read.
@@ -95,7 +95,7 @@ pub struct WriteStore {
 pub struct AwaitStore {
     /// Timeout of each attempt.
     pub time_limit: Duration,
-    pub answer: oneshot::Sender<Arc<Cluster>>,
+    pub response: oneshot::Sender<Arc<Cluster>>,
 }
 
 /// Asks why the last attempt of [`AwaitStore`] has failed.
@@ -114,7 +114,7 @@ pub struct DcsSession {
     watch: Option<actix::SpawnHandle>,
     listener: Option<Recipient<Wake>>,
     /// The cluster last returned to a cycle.
-    told: Rc<RefCell<Option<Arc<Cluster>>>>,
+    last_returned: Rc<RefCell<Option<Arc<Cluster>>>>,
     clock: Clock,
     /// Expiry of the last lease that the DCS has granted.
     lease_until: Rc<Cell<Option<Mono>>>,
@@ -132,7 +132,7 @@ impl DcsSession {
             settings: None,
             watch: None,
             listener: None,
-            told: Rc::default(),
+            last_returned: Rc::default(),
             checked: Rc::default(),
             start_error: Rc::default(),
             clock,
@@ -149,10 +149,10 @@ impl Handler<LoadCluster> for DcsSession {
     type Result = ();
 
     fn handle(&mut self, msg: LoadCluster, _ctx: &mut Self::Context) {
-        let (dcs, told) = (self.dcs.clone(), Rc::clone(&self.told));
+        let (dcs, last_returned) = (self.dcs.clone(), Rc::clone(&self.last_returned));
         actix::spawn(async move {
             let result = load(dcs.as_ref(), msg.time_limit).await;
-            told.replace(result.as_ref().ok().cloned());
+            last_returned.replace(result.as_ref().ok().cloned());
             msg.reply.do_send(ClusterLoaded { ticket: msg.ticket, result });
         });
     }
@@ -182,16 +182,16 @@ impl Handler<ReadStore> for DcsSession {
     type Result = ();
 
     fn handle(&mut self, msg: ReadStore, _ctx: &mut Self::Context) {
-        let (dcs, told, listener) = (self.dcs.clone(), Rc::clone(&self.told), self.listener.clone());
+        let (dcs, last_returned, listener) = (self.dcs.clone(), Rc::clone(&self.last_returned), self.listener.clone());
         actix::spawn(async move {
             let result = load_now(dcs.as_ref(), msg.time_limit).await;
             // The watch does not report a change that has already been read, even if no cycle has seen it.
-            if let (Ok(read), Some(told), Some(listener)) = (&result, &*told.borrow(), listener)
-                && crate::dcs::is_news(told, read)
+            if let (Ok(read), Some(last_returned), Some(listener)) = (&result, &*last_returned.borrow(), listener)
+                && crate::dcs::should_wake(last_returned, read)
             {
                 listener.do_send(Wake::Store);
             }
-            answer(msg.answer, result);
+            respond(msg.response, result);
         });
     }
 }
@@ -222,7 +222,7 @@ impl Handler<WriteStore> for DcsSession {
         let (dcs, time_limit) = (self.dcs.clone(), msg.time_limit);
         actix::spawn(async move {
             let result = msg.write.send(dcs.as_ref(), time_limit).await;
-            answer(msg.answer, result);
+            respond(msg.response, result);
         });
     }
 }
@@ -236,7 +236,7 @@ impl Handler<AwaitStore> for DcsSession {
             let mut pause = START_PAUSE / 32;
             loop {
                 match load(dcs.as_ref(), msg.time_limit).await {
-                    Ok(cluster) => return answer(msg.answer, cluster),
+                    Ok(cluster) => return respond(msg.response, cluster),
                     Err(error) => {
                         tracing::error!("{error}");
                         tracing::warn!(target: "patroni.__main__", "Can not get cluster from dcs");
@@ -246,7 +246,7 @@ impl Handler<AwaitStore> for DcsSession {
                 }
                 tokio::time::sleep(pause).await;
                 pause = START_PAUSE.min(pause * 2);
-                if msg.answer.is_closed() {
+                if msg.response.is_closed() {
                     return;
                 }
             }
@@ -442,7 +442,7 @@ fn failure(error: DcsError) -> Outcome {
     }
 }
 
-fn answer<T>(channel: oneshot::Sender<T>, value: T) {
+fn respond<T>(channel: oneshot::Sender<T>, value: T) {
     if channel.send(value).is_err() {
         tracing::debug!("the DCS request was abandoned before its response");
     }

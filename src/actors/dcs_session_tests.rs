@@ -35,7 +35,7 @@ impl Handler<ClusterLoaded> for Probe {
     fn handle(&mut self, _msg: ClusterLoaded, _ctx: &mut Self::Context) {}
 }
 
-struct Rig {
+struct Fixture {
     store: MemoryStore,
     keys: Keys,
     clock: Clock,
@@ -45,16 +45,16 @@ struct Rig {
     wakes: mpsc::UnboundedReceiver<Wake>,
 }
 
-fn rig() -> Rig {
+fn fixture() -> Fixture {
     let clock = Clock::tokio(Wall::UNIX_EPOCH);
     let store = MemoryStore::new(clock.clone());
     let keys = Keys::new("service", "demo");
     let session = DcsSession::new(Arc::new(store.session(&keys, "a", Duration::from_secs(30))), clock.clone()).start();
     let ((send, outcomes), (wake, wakes)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-    Rig { store, keys, clock, session, probe: Probe(send, wake).start(), outcomes, wakes }
+    Fixture { store, keys, clock, session, probe: Probe(send, wake).start(), outcomes, wakes }
 }
 
-impl Rig {
+impl Fixture {
     async fn execute(&mut self, command: Command) -> Outcome {
         let ticket = Ticket { cycle: 1, index: 0 };
         let reply = self.probe.clone().recipient();
@@ -71,44 +71,44 @@ fn on_paused_clock<F: Future<Output = ()>>(test: F) {
 #[test]
 fn a_lease_counts_from_before_the_request_and_is_released_with_its_position() {
     on_paused_clock(async {
-        let mut rig = rig();
-        let before = rig.clock.mono();
-        let Outcome::Leased { until, .. } = rig.execute(Command::AcquireLeader).await else { panic!("not leased") };
+        let mut fixture = fixture();
+        let before = fixture.clock.mono();
+        let Outcome::Leased { until, .. } = fixture.execute(Command::AcquireLeader).await else { panic!("not leased") };
         assert!(until <= before + Duration::from_secs(30));
-        assert_eq!(rig.execute(Command::AcquireLeader).await, Outcome::Conflict);
-        assert_eq!(rig.execute(Command::ReleaseLeader { optime: Some(Lsn(77)) }).await, Outcome::Ok);
-        let entries = rig.store.entries();
-        assert!(!entries.contains_key(&rig.keys.key("leader")));
-        assert!(entries[&rig.keys.key("status")].contains("\"optime\":77"));
+        assert_eq!(fixture.execute(Command::AcquireLeader).await, Outcome::Conflict);
+        assert_eq!(fixture.execute(Command::ReleaseLeader { optime: Some(Lsn(77)) }).await, Outcome::Ok);
+        let entries = fixture.store.entries();
+        assert!(!entries.contains_key(&fixture.keys.key("leader")));
+        assert!(entries[&fixture.keys.key("status")].contains("\"optime\":77"));
     });
 }
 
 #[test]
 fn a_renewal_creates_the_leader_key_only_while_the_lease_runs() {
     on_paused_clock(async {
-        let mut rig = rig();
+        let mut fixture = fixture();
         let is_missing = |outcome| matches!(outcome, Outcome::Cluster(cluster) if cluster.is_unlocked());
-        assert!(is_missing(rig.execute(Command::RenewLeader).await), "there was no lease");
-        rig.execute(Command::AcquireLeader).await;
-        rig.execute(Command::ReleaseLeader { optime: None }).await;
-        assert!(matches!(rig.execute(Command::RenewLeader).await, Outcome::Leased { .. }), "the key was deleted");
+        assert!(is_missing(fixture.execute(Command::RenewLeader).await), "there was no lease");
+        fixture.execute(Command::AcquireLeader).await;
+        fixture.execute(Command::ReleaseLeader { optime: None }).await;
+        assert!(matches!(fixture.execute(Command::RenewLeader).await, Outcome::Leased { .. }), "the key was deleted");
         tokio::time::sleep(Duration::from_secs(31)).await;
-        assert!(is_missing(rig.execute(Command::RenewLeader).await));
-        assert!(!rig.store.entries().contains_key(&rig.keys.key("leader")));
+        assert!(is_missing(fixture.execute(Command::RenewLeader).await));
+        assert!(!fixture.store.entries().contains_key(&fixture.keys.key("leader")));
     });
 }
 
 #[test]
 fn an_unreachable_dcs_is_never_reported_as_a_conflict() {
     on_paused_clock(async {
-        let mut rig = rig();
-        rig.execute(Command::AcquireLeader).await;
-        rig.store.cut("a", true);
+        let mut fixture = fixture();
+        fixture.execute(Command::AcquireLeader).await;
+        fixture.store.cut("a", true);
         for command in [Command::RenewLeader, Command::ReloadCluster, Command::CancelInitialize] {
-            let outcome = rig.execute(command.clone()).await;
+            let outcome = fixture.execute(command.clone()).await;
             assert!(matches!(outcome, Outcome::Unreachable(_) | Outcome::Unknown(_)), "{command:?}: {outcome:?}");
         }
-        let other = rig.execute(Command::CancelJob).await;
+        let other = fixture.execute(Command::CancelJob).await;
         assert!(matches!(other, Outcome::Failed(_)), "a command for another actor: {other:?}");
     });
 }
@@ -116,19 +116,19 @@ fn an_unreachable_dcs_is_never_reported_as_a_conflict() {
 #[test]
 fn changes_by_others_wake_and_the_start_waits_for_the_store() {
     on_paused_clock(async {
-        let mut rig = rig();
-        rig.store.cut("a", true);
-        let (answer, mut cluster) = oneshot::channel();
-        rig.session.do_send(AwaitStore { time_limit: TIME_LIMIT, answer });
+        let mut fixture = fixture();
+        fixture.store.cut("a", true);
+        let (response, mut cluster) = oneshot::channel();
+        fixture.session.do_send(AwaitStore { time_limit: TIME_LIMIT, response });
         assert!(tokio::time::timeout(Duration::from_secs(120), &mut cluster).await.is_err());
-        assert!(rig.session.send(AskStartError).await.unwrap().is_some());
-        rig.store.cut("a", false);
+        assert!(fixture.session.send(AskStartError).await.unwrap().is_some());
+        fixture.store.cut("a", false);
         assert!(tokio::time::timeout(Duration::from_secs(16), cluster).await.unwrap().unwrap().is_unlocked());
-        rig.session.do_send(WatchStore(rig.probe.clone().recipient()));
+        fixture.session.do_send(WatchStore(fixture.probe.clone().recipient()));
         tokio::time::sleep(Duration::from_secs(1)).await;
-        while rig.wakes.try_recv().is_ok() {}
-        rig.store.put(&rig.keys.key("leader"), "b");
-        let woken = tokio::time::timeout(Duration::from_secs(5), rig.wakes.recv()).await;
+        while fixture.wakes.try_recv().is_ok() {}
+        fixture.store.put(&fixture.keys.key("leader"), "b");
+        let woken = tokio::time::timeout(Duration::from_secs(5), fixture.wakes.recv()).await;
         assert_eq!(woken, Ok(Some(Wake::Store)));
     });
 }
@@ -137,20 +137,20 @@ fn changes_by_others_wake_and_the_start_waits_for_the_store() {
 #[test]
 fn what_the_api_reads_first_wakes_all_the_same() {
     on_paused_clock(async {
-        let mut rig = rig();
-        rig.session.do_send(WatchStore(rig.probe.clone().recipient()));
-        let reply = rig.probe.clone().recipient();
-        rig.session.do_send(LoadCluster { ticket: Ticket { cycle: 1, index: 0 }, time_limit: TIME_LIMIT, reply });
+        let mut fixture = fixture();
+        fixture.session.do_send(WatchStore(fixture.probe.clone().recipient()));
+        let reply = fixture.probe.clone().recipient();
+        fixture.session.do_send(LoadCluster { ticket: Ticket { cycle: 1, index: 0 }, time_limit: TIME_LIMIT, reply });
         tokio::time::sleep(Duration::from_secs(1)).await;
-        while rig.wakes.try_recv().is_ok() {}
+        while fixture.wakes.try_recv().is_ok() {}
         // The watch pauses briefly after a change.
-        rig.store.put(&rig.keys.key("status"), "{}");
-        assert_eq!(rig.wakes.recv().await, Some(Wake::Store));
-        rig.store.put(&rig.keys.key("leader"), "b");
-        let (answer, read) = oneshot::channel();
-        rig.session.do_send(ReadStore { time_limit: TIME_LIMIT, answer });
+        fixture.store.put(&fixture.keys.key("status"), "{}");
+        assert_eq!(fixture.wakes.recv().await, Some(Wake::Store));
+        fixture.store.put(&fixture.keys.key("leader"), "b");
+        let (response, read) = oneshot::channel();
+        fixture.session.do_send(ReadStore { time_limit: TIME_LIMIT, response });
         assert!(!read.await.unwrap().unwrap().is_unlocked());
-        let woken = tokio::time::timeout(Duration::from_secs(5), rig.wakes.recv()).await;
+        let woken = tokio::time::timeout(Duration::from_secs(5), fixture.wakes.recv()).await;
         assert_eq!(woken, Ok(Some(Wake::Store)));
     });
 }

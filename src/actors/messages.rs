@@ -7,7 +7,7 @@ use crate::cluster::{Cluster, FailsafeCall, NodeStatus};
 use crate::config::Settings;
 use crate::dcs::DcsError;
 use crate::dcs::StoreEvent;
-use crate::ha::{Answer, Command, Outcome, Request, ServerReport};
+use crate::ha::{Command, Outcome, Request, Response, ServerReport};
 use crate::types::Mono;
 use actix::{Message, Recipient};
 use std::sync::Arc;
@@ -78,13 +78,13 @@ pub struct Observed {
 #[rtype(result = "()")]
 pub struct QueryStatus {
     pub ticket: Ticket,
-    pub reply: Recipient<StatusAnswered>,
+    pub reply: Recipient<StatusResponse>,
 }
 
 /// The reply to [`QueryStatus`].
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
-pub struct StatusAnswered {
+pub struct StatusResponse {
     pub ticket: Ticket,
     /// `None`: the server does not respond.
     pub status: Option<NodeStatus>,
@@ -119,7 +119,7 @@ pub enum Wake {
 #[rtype(result = "()")]
 pub struct Ask {
     pub request: Request,
-    pub answer: tokio::sync::oneshot::Sender<Answer>,
+    pub response: tokio::sync::oneshot::Sender<Response>,
 }
 
 /// A failsafe call from a primary without DCS access, forwarded by the REST API to the coordinator.
@@ -127,7 +127,7 @@ pub struct Ask {
 #[rtype(result = "()")]
 pub struct HearPrimary {
     pub call: FailsafeCall,
-    pub answer: tokio::sync::oneshot::Sender<Verdict>,
+    pub response: tokio::sync::oneshot::Sender<Verdict>,
 }
 
 /// Asks the monitor for the server's status, for the REST API.
@@ -138,19 +138,19 @@ pub struct AskStatus {
     /// After this time the last known status is returned, if `freshness` accepts it.
     pub time_limit: Duration,
     /// `None`: the server does not respond.
-    pub answer: tokio::sync::oneshot::Sender<Option<Told>>,
+    pub response: tokio::sync::oneshot::Sender<Option<TimedStatus>>,
 }
 
 /// The result of a status query and its time.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct TimedStatus {
     pub status: Arc<NodeStatus>,
     pub at: Mono,
     /// A server that stops or crashes ends its sessions before its postmaster exits.
     pub session_end: crate::postgres::SessionEnd,
 }
 
-impl Told {
+impl TimedStatus {
     /// Whether the status can be reused without a new query.
     #[must_use]
     pub fn is_fresh(&self, now: Mono, freshness: Freshness) -> bool {
@@ -161,11 +161,11 @@ impl Told {
 /// Sent by the monitor to the supervisor after each status query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Message)]
 #[rtype(result = "()")]
-pub enum StatusSeen {
+pub enum StatusOutcome {
     Answered,
     /// The server has sent an error for the statement.
     Rejected,
-    Silent,
+    NoResponse,
 }
 
 /// The local configuration was reread, whether or not it has changed. Files that it refers to, such as certificates,

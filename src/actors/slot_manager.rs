@@ -61,17 +61,17 @@ impl Handler<Execute> for SlotManager {
             let outcome = Outcome::Failed(format!("not a command for the slot manager: {command:?}"));
             return reply.do_send(Executed { ticket, outcome });
         };
-        let (answer, outcome) = oneshot::channel();
+        let (response, outcome) = oneshot::channel();
         let pass = Rc::clone(&self.pass);
         actix::spawn(async move {
             let _turn = pass.turn.lock().await;
             // The request has timed out, and a newer plan will follow.
-            if answer.is_closed() {
+            if response.is_closed() {
                 return;
             }
             let outcome = pass.run(&plan).await;
             let went_well = matches!(outcome, Outcome::Slots(_));
-            if answer.send(outcome).is_err() {
+            if response.send(outcome).is_err() {
                 debug!("a pass over the slots took longer than its cycle");
             }
             if went_well {
@@ -79,8 +79,8 @@ impl Handler<Execute> for SlotManager {
             }
         });
         actix::spawn(async move {
-            let silence = || Outcome::Unknown(format!("slots: no response within {} s", time_limit.as_secs_f32()));
-            let outcome = timeout(time_limit, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
+            let timed_out = || Outcome::Unknown(format!("slots: no response within {} s", time_limit.as_secs_f32()));
+            let outcome = timeout(time_limit, outcome).await.ok().and_then(Result::ok).unwrap_or_else(timed_out);
             reply.do_send(Executed { ticket, outcome });
         });
     }

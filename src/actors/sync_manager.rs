@@ -47,23 +47,23 @@ impl Handler<Execute> for SyncManager {
     /// A change that exceeds its timeout continues with an unknown outcome, and the next command waits for it.
     fn handle(&mut self, message: Execute, _: &mut Self::Context) {
         let Execute { ticket, command, time_limit, reply } = message;
-        let (answer, outcome) = oneshot::channel();
+        let (response, outcome) = oneshot::channel();
         let change = Rc::clone(&self.change);
         actix::spawn(async move {
             let _turn = change.turn.lock().await;
             // The request timed out before it began, and a newer decision has superseded it.
-            if answer.is_closed() {
+            if response.is_closed() {
                 return;
             }
             let carried_out = timeout(CHANGE_TIMEOUT, change.carry_out(command)).await;
             let late = |_| Outcome::Unknown(format!("PostgreSQL timed out after {} s", CHANGE_TIMEOUT.as_secs()));
-            if answer.send(carried_out.unwrap_or_else(late)).is_err() {
+            if response.send(carried_out.unwrap_or_else(late)).is_err() {
                 debug!("a change of synchronous_standby_names took longer than its cycle");
             }
         });
         actix::spawn(async move {
-            let silence = || Outcome::Unknown(format!("PostgreSQL timed out after {} s", time_limit.as_secs_f32()));
-            let outcome = timeout(time_limit, outcome).await.ok().and_then(Result::ok).unwrap_or_else(silence);
+            let timed_out = || Outcome::Unknown(format!("PostgreSQL timed out after {} s", time_limit.as_secs_f32()));
+            let outcome = timeout(time_limit, outcome).await.ok().and_then(Result::ok).unwrap_or_else(timed_out);
             reply.do_send(Executed { ticket, outcome });
         });
     }

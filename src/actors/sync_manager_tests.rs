@@ -20,14 +20,14 @@ impl Handler<Executed> for Probe {
     }
 }
 
-struct Rig {
+struct Fixture {
     postgres: Rc<ScriptedPostgres>,
     manager: actix::Addr<SyncManager>,
     probe: actix::Addr<Probe>,
     got: mpsc::UnboundedReceiver<Executed>,
 }
 
-impl Rig {
+impl Fixture {
     fn new() -> Self {
         let postgres = ScriptedPostgres::new();
         let (sender, got) = mpsc::unbounded_channel();
@@ -45,10 +45,10 @@ impl Rig {
     }
 }
 
-fn run(test: impl AsyncFnOnce(Rig)) {
+fn run(test: impl AsyncFnOnce(Fixture)) {
     System::new().block_on(async {
         tokio::time::pause();
-        test(Rig::new()).await;
+        test(Fixture::new()).await;
     });
 }
 
@@ -62,56 +62,56 @@ fn names(outcome: &Outcome) -> &str {
 
 #[test]
 fn a_new_list_is_read_by_the_server_before_it_is_reported() {
-    run(async |mut rig| {
-        assert_eq!(names(&rig.ask("b").await), "b");
-        assert!(rig.postgres.was_called("reload") && rig.postgres.was_called("produce_wal"));
-        rig.postgres.calls.borrow_mut().clear();
-        assert_eq!(names(&rig.ask("b").await), "b");
-        assert!(!rig.postgres.was_called("reload"), "nothing is new");
+    run(async |mut fixture| {
+        assert_eq!(names(&fixture.ask("b").await), "b");
+        assert!(fixture.postgres.was_called("reload") && fixture.postgres.was_called("produce_wal"));
+        fixture.postgres.calls.borrow_mut().clear();
+        assert_eq!(names(&fixture.ask("b").await), "b");
+        assert!(!fixture.postgres.was_called("reload"), "nothing is new");
     });
 }
 
 #[test]
 fn a_list_that_was_written_and_never_read_is_read_now() {
-    run(async |mut rig| {
-        rig.postgres.sync_names_written.replace(Some("b".to_owned()));
-        assert_eq!(names(&rig.ask("b").await), "b");
-        assert!(rig.postgres.was_called("reload"));
+    run(async |mut fixture| {
+        fixture.postgres.sync_names_written.replace(Some("b".to_owned()));
+        assert_eq!(names(&fixture.ask("b").await), "b");
+        assert!(fixture.postgres.was_called("reload"));
     });
 }
 
 #[test]
 fn a_server_that_has_another_list_is_reported_as_it_is() {
-    run(async |mut rig| {
-        rig.postgres.sync_names_overridden.replace(Some("x".to_owned()));
-        assert_eq!(names(&rig.ask("b").await), "x");
+    run(async |mut fixture| {
+        fixture.postgres.sync_names_overridden.replace(Some("x".to_owned()));
+        assert_eq!(names(&fixture.ask("b").await), "x");
     });
 }
 
 #[test]
 fn an_unresponsive_server_gives_an_unknown_outcome() {
-    run(async |mut rig| {
-        *rig.postgres.status.borrow_mut() = Err(PgError::NoConnection("gone".to_owned()));
-        assert_eq!(rig.ask("b").await, Outcome::Unknown("gone".to_owned()));
+    run(async |mut fixture| {
+        *fixture.postgres.status.borrow_mut() = Err(PgError::NoConnection("gone".to_owned()));
+        assert_eq!(fixture.ask("b").await, Outcome::Unknown("gone".to_owned()));
     });
 }
 
 #[test]
 fn what_outlives_its_budget_is_unknown_and_ends_before_the_next_begins() {
-    run(async |mut rig| {
-        rig.postgres.slots_take.set(Duration::from_secs(20));
-        rig.send(Command::SetSyncNames(SyncNames::Own("b".to_owned())), Duration::from_secs(6));
+    run(async |mut fixture| {
+        fixture.postgres.slots_take.set(Duration::from_secs(20));
+        fixture.send(Command::SetSyncNames(SyncNames::Own("b".to_owned())), Duration::from_secs(6));
         tokio::time::sleep(Duration::from_secs(1)).await;
         // A command that times out before it begins is never executed.
-        rig.send(Command::SetSyncNames(SyncNames::Own("never".to_owned())), Duration::from_secs(2));
+        fixture.send(Command::SetSyncNames(SyncNames::Own("never".to_owned())), Duration::from_secs(2));
         for _ in 0..2 {
-            assert!(matches!(rig.got.recv().await.unwrap().outcome, Outcome::Unknown(_)));
+            assert!(matches!(fixture.got.recv().await.unwrap().outcome, Outcome::Unknown(_)));
         }
-        rig.postgres.slots_take.set(Duration::from_millis(5));
-        rig.send(Command::SetSyncNames(SyncNames::Own("c".to_owned())), Duration::from_secs(60));
-        assert_eq!(names(&rig.got.recv().await.unwrap().outcome), "c");
+        fixture.postgres.slots_take.set(Duration::from_millis(5));
+        fixture.send(Command::SetSyncNames(SyncNames::Own("c".to_owned())), Duration::from_secs(60));
+        assert_eq!(names(&fixture.got.recv().await.unwrap().outcome), "c");
         let set = |call: &String| call.starts_with("set_sync_names");
-        let calls: Vec<String> = rig.postgres.called().into_iter().filter(set).collect();
+        let calls: Vec<String> = fixture.postgres.called().into_iter().filter(set).collect();
         assert_eq!(calls, ["set_sync_names Own(\"b\")", "set_sync_names Own(\"c\")"]);
     });
 }

@@ -133,9 +133,9 @@ impl Allowlist {
     fn complain(&self, entry: &str) {
         let now = self.clock.mono();
         let mut names = self.names();
-        let said = names.entry(entry.to_owned()).or_default();
-        if said.since.is_none_or(|at| now.since(at) >= REMEMBER) {
-            said.since = Some(now);
+        let resolved = names.entry(entry.to_owned()).or_default();
+        if resolved.since.is_none_or(|at| now.since(at) >= REMEMBER) {
+            resolved.since = Some(now);
             tracing::error!("Invalid value \"{entry}\" in the allowlist");
         }
     }
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_late_answer_of_the_name_service_counts_for_the_next_request() {
+    async fn a_late_response_of_the_name_service_counts_for_the_next_request() {
         let clock = crate::clock::Clock::tokio(crate::types::Wall::UNIX_EPOCH);
         let asked = Arc::new(AtomicUsize::new(0));
         let counts = Arc::clone(&asked);

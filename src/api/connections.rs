@@ -5,7 +5,7 @@ use super::routes::{self, App};
 use super::stream::{Socket, Stream};
 use super::tls::{Secured, Tls};
 use crate::config::settings::RestApi;
-use crate::net::Silent;
+use crate::net::IdleConnections;
 use crate::types::Mono;
 use actix_http::error::DispatchError;
 use actix_http::{ConnectionType, HttpService};
@@ -68,8 +68,8 @@ pub(super) struct Connections {
     app: web::Data<App>,
     tls: watch::Receiver<Tls>,
     busy: Rc<Busy>,
-    room: Arc<Semaphore>,
-    silent: Silent,
+    capacity: Arc<Semaphore>,
+    idle: IdleConnections,
     /// An HTTP service runs a timer twice a second, so it is dropped when no connection is open.
     service: RefCell<Weak<Serve>>,
     /// The `restapi.request_timeout` that it was built with.
@@ -83,8 +83,8 @@ impl Connections {
             app: web::Data::new(app),
             tls,
             busy: Rc::default(),
-            room: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-            silent: Silent::default(),
+            capacity: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            idle: IdleConnections::default(),
             service_timeout: Cell::default(),
             service: RefCell::new(Weak::<fn(Stream, SocketAddr) -> Served>::new()),
             warned_at: Cell::default(),
@@ -98,8 +98,10 @@ impl Connections {
             match listener.accept().await {
                 Ok((tcp, address)) => {
                     failing = false;
-                    let Ok(room) = self.silent.make_room(Arc::clone(&self.room).acquire_owned()).await else { return };
-                    tokio::task::spawn_local(Rc::clone(&self).converse(tcp, address, room));
+                    let Ok(capacity) = self.idle.evict_until(Arc::clone(&self.capacity).acquire_owned()).await else {
+                        return;
+                    };
+                    tokio::task::spawn_local(Rc::clone(&self).converse(tcp, address, capacity));
                 }
                 Err(error) => {
                     if !failing {
@@ -120,13 +122,13 @@ impl Connections {
         }
     }
 
-    async fn converse(self: Rc<Self>, tcp: TcpStream, address: SocketAddr, _room: OwnedSemaphorePermit) {
+    async fn converse(self: Rc<Self>, tcp: TcpStream, address: SocketAddr, _permit: OwnedSemaphorePermit) {
         let RestApi { handshake_timeout, request_timeout, .. } = self.app.gateway.snapshot().settings.restapi;
         let first_timeout = if self.tls.borrow().acceptor.is_some() { handshake_timeout } else { request_timeout };
         // `readable` would not work: tokio assumes that a new connection is readable.
         let mut byte = [0];
         let first_bytes = tokio::time::timeout(first_timeout, tcp.peek(&mut byte));
-        let Some(Ok(Ok(1..))) = self.silent.unless_evicted(first_bytes).await else { return };
+        let Some(Ok(Ok(1..))) = self.idle.unless_evicted(first_bytes).await else { return };
         let Tls { acceptor, generation } = self.tls.borrow().clone();
         let socket = match acceptor {
             None => Socket::Plain(tcp),
@@ -160,7 +162,7 @@ impl Connections {
     }
 
     fn keeping(&self) -> Keeping {
-        Keeping { busy: Rc::clone(&self.busy), tls: self.tls.clone(), room: Arc::clone(&self.room) }
+        Keeping { busy: Rc::clone(&self.busy), tls: self.tls.clone(), capacity: Arc::clone(&self.capacity) }
     }
 
     async fn service(&self, timeout: Duration) -> Option<Rc<Serve>> {
@@ -186,7 +188,7 @@ async fn secure(tls: &SslAcceptor, tcp: TcpStream) -> Result<Socket, Box<dyn std
 struct Keeping {
     busy: Rc<Busy>,
     tls: watch::Receiver<Tls>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 impl Keeping {
@@ -194,12 +196,12 @@ impl Keeping {
     fn may_stay(&self, request: &HttpRequest) -> bool {
         let secured = request.conn_data::<Secured>();
         let current = secured.is_none_or(|s| s.generation == self.tls.borrow().generation);
-        current && self.room.available_permits() >= SPARE_CONNECTIONS
+        current && self.capacity.available_permits() >= SPARE_CONNECTIONS
     }
 }
 
 async fn service(app: web::Data<App>, keeping: Keeping, timeout: Duration) -> Option<Rc<Serve>> {
-    let answer = move |request: HttpRequest, payload: web::Payload, app: web::Data<App>| {
+    let handler = move |request: HttpRequest, payload: web::Payload, app: web::Data<App>| {
         let keeping = keeping.clone();
         let request_under_way = keeping.busy.begin();
         async move {
@@ -211,7 +213,7 @@ async fn service(app: web::Data<App>, keeping: Keeping, timeout: Duration) -> Op
             response
         }
     };
-    let app = actix_web::App::new().app_data(app).default_service(web::to(answer)).into_factory();
+    let app = actix_web::App::new().app_data(app).default_service(web::to(handler)).into_factory();
     let http = HttpService::build()
         .keep_alive(KEEP_ALIVE)
         .client_request_timeout(timeout)

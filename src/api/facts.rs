@@ -43,7 +43,7 @@ impl Facts {
     #[must_use]
     pub fn new(snapshot: Arc<Snapshot>, status: Option<Arc<NodeStatus>>, now: Mono) -> Self {
         let leader = snapshot.lease_until.is_some_and(|until| until > now);
-        let ttl = snapshot.settings.global.usual_ttl();
+        let ttl = snapshot.settings.global.regular_ttl();
         let cluster = snapshot.cluster.as_ref().filter(|(_, at)| now.since(*at) < ttl).map(|(c, _)| Arc::clone(c));
         let status = status.filter(|_| may_answer(snapshot.server.state));
         Self { snapshot, status, now, leader, progress: None, guard: None, for_election: None, cluster }

@@ -115,7 +115,7 @@ fn tags_match(target: &Target, facts: &Facts) -> bool {
 pub fn liveness(snapshot: &Snapshot, now: Mono) -> u16 {
     let global = &snapshot.settings.global;
     let primary = snapshot.server.role == Role::Primary && snapshot.server.facts.postmaster.is_some();
-    let limit = if primary { global.usual_ttl() } else { global.usual_ttl() * 2 };
+    let limit = if primary { global.regular_ttl() } else { global.regular_ttl() * 2 };
     let due = snapshot.cycle_started + if snapshot.cycle_open { Duration::ZERO } else { global.loop_wait };
     if global.pause || now.since(due) < limit { 200 } else { 503 }
 }

@@ -90,7 +90,7 @@ fn a_standby_is_a_replica() {
 }
 
 #[test]
-fn synchronous_standbys_are_told_apart() {
+fn synchronous_standbys_are_distinguished() {
     for (mode, sync, wanted) in [
         (SynchronousMode::On, "b", vec!["/replica", "/sync", "/synchronous", "/read-only-sync"]),
         (SynchronousMode::Quorum, "b", vec!["/replica", "/quorum", "/read-only-quorum"]),

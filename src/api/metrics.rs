@@ -230,7 +230,7 @@ pub fn render_backups(facts: &Facts, now: Wall) -> String {
     page.text
 }
 
-/// The findings of `doctor`, counted by check, member and grade.
+/// The findings of `doctor`, counted by check, member and severity.
 #[must_use]
 pub fn render_findings(facts: &Facts, findings: &[Value]) -> String {
     if findings.is_empty() {

@@ -28,13 +28,13 @@ fn compare(facts: &Facts, golden: &str) {
 fn patronis_series_come_first_and_differ_only_in_their_help() {
     compare(&leader(), include_str!("../../tests/system/api/golden/metrics_leader.txt"));
     compare(&standby(), include_str!("../../tests/system/api/golden/metrics_standby.txt"));
-    let mut silent = snapshot();
-    silent.cluster = None;
-    Arc::make_mut(&mut silent.settings).global.pause = true;
+    let mut unreachable = snapshot();
+    unreachable.cluster = None;
+    Arc::make_mut(&mut unreachable.settings).global.pause = true;
     let value = PendingRestartValue { old_value: "1".into(), new_value: "2".into() };
-    silent.server.pending_restart.insert("x".into(), value);
-    let silent = Facts::new(Arc::new(silent), None, NOW);
-    compare(&silent, include_str!("../../tests/system/api/golden/metrics_silent.txt"));
+    unreachable.server.pending_restart.insert("x".into(), value);
+    let unreachable = Facts::new(Arc::new(unreachable), None, NOW);
+    compare(&unreachable, include_str!("../../tests/system/api/golden/metrics_silent.txt"));
 }
 
 /// The value of a series.

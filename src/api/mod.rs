@@ -41,7 +41,7 @@ use crate::dcs::{DcsError, FailoverRequest};
 use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
-use crate::ha::{Answer, Request};
+use crate::ha::{Request, Response};
 use crate::net::HttpResponse;
 use crate::types::Lsn;
 use async_trait::async_trait;
@@ -65,7 +65,7 @@ pub trait Gateway: Send + Sync {
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError>;
 
     /// Sends a request to the coordinator and waits for the response.
-    async fn request(&self, request: Request) -> Answer;
+    async fn request(&self, request: Request) -> Response;
 
     /// Polls members for their status, within 2 s in total.
     async fn poll_peers(&self, members: Vec<(String, String)>) -> Vec<PeerStatus>;
@@ -136,8 +136,8 @@ pub trait Gateway: Send + Sync {
         Err("this member has no server".to_owned())
     }
 
-    /// The piece of an upgrade's parcel that starts at `offset`.
-    async fn read_parcel(&self, _offset: u64) -> Result<Vec<u8>, String> {
+    /// The piece of an upgrade's catalog archive that starts at `offset`.
+    async fn read_catalog_archive(&self, _offset: u64) -> Result<Vec<u8>, String> {
         Err("this member has no parcel".to_owned())
     }
 
@@ -189,7 +189,7 @@ pub struct MemberRequest {
     /// Additional headers.
     pub headers: Vec<(&'static str, String)>,
     pub body: String,
-    /// Timeout of the whole exchange.
+    /// Timeout of the entire exchange.
     pub timeout: Duration,
 }
 

@@ -13,7 +13,7 @@ pub const CYCLES_GIVEN_UP: &str = "patroni_cycles_given_up_total";
 /// Violations of the rules' invariants ([`crate::ha::invariant`]).
 pub const VIOLATIONS: &str = "patroni_invariant_violations_total";
 /// Replies that arrived after their deadline.
-pub const LATE_ANSWERS: &str = "patroni_late_answers_total";
+pub const LATE_RESPONSES: &str = "patroni_late_answers_total";
 /// Cycles that are missing from the journal file.
 pub const JOURNAL_LINES_LOST: &str = "patroni_journal_lines_lost_total";
 /// Duration of an HA cycle in seconds, from its start to its last command.
@@ -44,7 +44,7 @@ const COUNTERS: [(&str, &str); 6] = [
     (CYCLES, "Completed HA cycles."),
     (CYCLES_GIVEN_UP, "HA cycles aborted because of a bug or because inspecting the server timed out."),
     (VIOLATIONS, "Violations of the HA rules' invariants. Any increase indicates a bug."),
-    (LATE_ANSWERS, "Internal replies that arrived after their deadline in an HA cycle."),
+    (LATE_RESPONSES, "Internal replies that arrived after their deadline in an HA cycle."),
     (JOURNAL_LINES_LOST, "HA cycles missing from the journal file because its queue was full."),
     (crate::logging::RECORDS_LOST, "Log records lost because the queue was full."),
 ];

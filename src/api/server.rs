@@ -94,7 +94,7 @@ fn check_tokens(restapi: &RestApi) {
     }
 }
 
-/// Serves until it is told to stop. The connections end with the enclosing `LocalSet`.
+/// Serves until it is asked to stop. The connections end with the enclosing `LocalSet`.
 async fn serve(
     listeners: Vec<TcpListener>,
     connections: Rc<Connections>,

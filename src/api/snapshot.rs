@@ -1,4 +1,4 @@
-//! The agent's state as the REST server sees it. A snapshot is immutable and replaced as a whole.
+//! The agent's state as the REST server sees it. A snapshot is immutable and replaced entirely.
 
 use crate::cluster::{Cluster, NodeStatus, ReplicationFault, SwitchoverState, WalEnd};
 use crate::config::Settings;

@@ -101,9 +101,9 @@ fn a_standby_shows_its_positions() {
 }
 
 #[test]
-fn a_server_that_does_not_answer_is_unknown() {
-    let silent = Facts::new(Arc::new(standby_snapshot()), None, NOW);
-    let json = status(&silent);
+fn a_server_that_does_not_respond_is_unknown() {
+    let unreachable = Facts::new(Arc::new(standby_snapshot()), None, NOW);
+    let json = status(&unreachable);
     assert_eq!((json.get("state"), json.get("role")), (Some(&json!("unknown")), Some(&json!("replica"))));
     assert_eq!(json.get("xlog"), None);
     let mut unlocked = standby_snapshot();
@@ -146,7 +146,7 @@ fn the_newest_timeline_of_the_data_directory_is_shown_whether_or_not_the_server_
 }
 
 #[test]
-fn a_synchronous_standby_says_so() {
+fn a_synchronous_standby_reports_it() {
     for (mode, listed, shown) in [
         (SynchronousMode::On, "b", Some("sync_standby")),
         (SynchronousMode::Quorum, "b", Some("quorum_standby")),

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// The agent is not told of ALTER SYSTEM.
+/// The agent is not notified of ALTER SYSTEM.
 const REREAD: Duration = Duration::from_mins(1);
 
 const TLS: &str = "SELECT name, setting FROM pg_catalog.pg_settings WHERE source <> 'default'

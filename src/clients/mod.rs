@@ -30,7 +30,7 @@ use crate::net::HttpOptions;
 use crate::types::Mono;
 use access::{Access, ServerRules};
 use pgbouncer::Pools;
-use process::Question;
+use process::SessionRequest;
 use router::Router;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ use view::{ClientSettings, Handover, Input, View};
 
 /// An agent that exits during a handover waits this long for the next primary, and again for the pools to be resumed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for a proxy's answer, and for the leader to stop, beyond `proxy.hold_timeout`.
+/// The time for a proxy's response, and for the leader to stop, beyond `proxy.hold_timeout`.
 const MARGIN: Duration = Duration::from_secs(4);
 /// How long a planned stop waits for a member that has only to make new connections wait.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,11 +70,11 @@ fn hold_timeout(settings: &Settings) -> Option<Duration> {
 
 /// The sessions of this member's session port. `None` if a proxy does not respond.
 pub async fn list_sessions(settings: &Settings, listing: Listing) -> Option<Vec<SessionInfo>> {
-    let (question, limit) = match listing {
-        Listing::Plain => (Question::List, MARGIN),
-        Listing::Checked => (Question::Check, settings.proxy.hold_timeout + MARGIN),
+    let (request, limit) = match listing {
+        Listing::Plain => (SessionRequest::List, MARGIN),
+        Listing::Checked => (SessionRequest::Check, settings.proxy.hold_timeout + MARGIN),
     };
-    process::ask(&process::socket_name(settings), question, limit).await
+    process::ask(&process::socket_name(settings), request, limit).await
 }
 
 /// Whether this member's proxy has closed its listeners for a stop, and still has sessions.
@@ -84,8 +84,8 @@ pub async fn is_draining(settings: &Settings) -> bool {
 
 async fn sessions_held(settings: &Settings, since: Mono) -> Result<(), String> {
     let Some(limit) = hold_timeout(settings) else { return Ok(()) };
-    let answer = process::ask(&process::socket_name(settings), Question::Held(since), limit).await;
-    answer.map(drop).ok_or_else(|| "some sessions were not held within proxy.hold_timeout".to_owned())
+    let response = process::ask(&process::socket_name(settings), SessionRequest::Held(since), limit).await;
+    response.map(drop).ok_or_else(|| "some sessions were not held within proxy.hold_timeout".to_owned())
 }
 
 /// A handle of the thread.
@@ -245,13 +245,13 @@ impl Clients {
         let Some(config) = pgbouncer::local(&settings.pgbouncer) else { return Ok(()) };
         let mut pools = self.pools.subscribe();
         let answered = pools.wait_for(|pools| pools.last_pause.as_ref().is_some_and(|(at, _)| *at >= since));
-        let answer =
+        let response =
             timeout(config.pause_timeout, answered).await.ok().and_then(|pools| pools.ok()?.last_pause.clone());
-        answer.map_or_else(|| Err(pgbouncer::PAUSE_TIMED_OUT.to_owned()), |(_, result)| result)
+        response.map_or_else(|| Err(pgbouncer::PAUSE_TIMED_OUT.to_owned()), |(_, result)| result)
     }
 
     /// Called when the agent exits. Paused pools get a moment to follow the next primary, and are resumed in any case.
-    /// Then the proxy is told, and ends its sessions if no agent follows.
+    /// Then the proxy is notified, and ends its sessions if no agent follows.
     pub async fn finish(&self, exit: Exit) {
         let mut pools = self.pools.subscribe();
         drop(timeout(EXIT_TIMEOUT, pools.wait_for(|pools| !pools.paused)).await);

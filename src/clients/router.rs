@@ -27,10 +27,10 @@ const MEMBER_PAUSE: Duration = Duration::from_millis(200);
 const HELD_PAUSE: Duration = Duration::from_millis(50);
 /// Pauses grow to this while nothing changes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The name of a member or of a remote server, when it was polled, and the status code and body of its response.
-type Answer = (String, Mono, Option<(u16, serde_json::Value)>);
+type Response = (String, Mono, Option<(u16, serde_json::Value)>);
 
 pub struct Router {
     clock: Clock,
@@ -48,7 +48,7 @@ pub struct Router {
     recheck_at: Option<Mono>,
     asked_at: HashMap<String, Mono>,
     awaited: HashSet<String>,
-    answers: FuturesUnordered<LocalBoxFuture<'static, Answer>>,
+    responses: FuturesUnordered<LocalBoxFuture<'static, Response>>,
 }
 
 impl Router {
@@ -68,7 +68,7 @@ impl Router {
             recheck_at: None,
             asked_at: HashMap::new(),
             awaited: HashSet::new(),
-            answers: FuturesUnordered::new(),
+            responses: FuturesUnordered::new(),
         };
         (router, published)
     }
@@ -78,22 +78,22 @@ impl Router {
         loop {
             let routes = self.update();
             let is_wanted = self.settings.proxy.is_on() || super::pgbouncer::local(&self.settings.pgbouncer).is_some();
-            let next_question = if is_wanted { self.ask_who_is_due(&routes) } else { None };
+            let next_poll = if is_wanted { self.ask_who_is_due(&routes) } else { None };
             let known = &self.knowledge;
-            let ends = [known.view.own.lease_until, routes.handover.map(|h| h.until), Some(known.silent_from())];
-            let next = ends.into_iter().chain([next_question]).flatten().filter(|at| *at > known.now).min();
+            let ends = [known.view.own.lease_until, routes.handover.map(|h| h.until), Some(known.stale_from())];
+            let next = ends.into_iter().chain([next_poll]).flatten().filter(|at| *at > known.now).min();
             tokio::select! {
                 Ok(()) = self.inputs.changed() => {}
                 () = recheck.notified() => self.recheck_at = Some(self.clock.mono()),
-                Some(answer) = self.answers.next() => self.hear(answer),
+                Some(response) = self.responses.next() => self.hear(response),
                 () = tokio::time::sleep(next.map_or(LONGEST_PAUSE, |at| at.since(known.now))) => {}
             }
         }
     }
 
-    fn hear(&mut self, (name, at, answer): Answer) {
+    fn hear(&mut self, (name, at, response): Response) {
         self.awaited.remove(&name);
-        let (Some((code, body)), known) = (answer, &mut self.knowledge) else { return };
+        let (Some((code, body)), known) = (response, &mut self.knowledge) else { return };
         if known.remote.servers.iter().any(|server| remote::name(server) == name) {
             let system_id = known.view.initialize.as_deref();
             known.remote.hear(&name, (code, &body), system_id, at);
@@ -169,10 +169,10 @@ impl Router {
         let http = Rc::clone(self.http.get_or_insert_with(build));
         self.asked_at.insert(name.clone(), now);
         self.awaited.insert(name.clone());
-        self.answers.push(Box::pin(async move {
-            let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: ANSWER_TIMEOUT };
-            let answer = http.send(request).await.inspect_err(|error| tracing::debug!("GET {url}: {error}")).ok();
-            (name, now, answer.and_then(|answer| Some((answer.status, answer.json()?))))
+        self.responses.push(Box::pin(async move {
+            let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: RESPONSE_TIMEOUT };
+            let response = http.send(request).await.inspect_err(|error| tracing::debug!("GET {url}: {error}")).ok();
+            (name, now, response.and_then(|response| Some((response.status, response.json()?))))
         }));
     }
 }

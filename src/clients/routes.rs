@@ -77,7 +77,7 @@ pub struct Routes {
     pub stale: Vec<String>,
     /// The handover in progress.
     pub handover: Option<Handover>,
-    /// An operation has stopped the primary, and clients wait for the next one beyond their usual timeouts.
+    /// An operation has stopped the primary, and clients wait for the next one beyond their normal timeouts.
     pub is_held: bool,
     /// The next primary has an earlier state of the data.
     pub is_restoring: bool,
@@ -201,7 +201,7 @@ impl Knowledge {
         reported.max(published.filter(|_| is_current)).filter(|position| position.0 > 0)
     }
 
-    /// During an outage of the DCS, the members' answers can show that nobody writes.
+    /// During an outage of the DCS, the members' responses can show that nobody writes.
     fn knows_of_no_primary(&self) -> bool {
         let has_majority = self.reports.len() * 2 > self.members.len();
         has_majority && self.view.leader.as_ref().is_none_or(|name| self.reports.contains_key(name))
@@ -231,11 +231,11 @@ impl Knowledge {
 
     /// Whether the DCS confirms the leader. Otherwise the members must be polled.
     pub fn store_agrees(&self) -> bool {
-        self.now < self.silent_from() && self.lock_holder() == self.last_leader.as_deref()
+        self.now < self.stale_from() && self.lock_holder() == self.last_leader.as_deref()
     }
 
     /// When the DCS counts as unreachable, unless it is read before. This leaves time to poll before the view expires.
-    pub fn silent_from(&self) -> Mono {
+    pub fn stale_from(&self) -> Mono {
         let View { ttl, loop_wait, .. } = *self.view;
         self.orphaned_at.unwrap_or(self.read_at() + loop_wait + OVERDUE.min(ttl.saturating_sub(loop_wait) / 2))
     }
@@ -298,7 +298,7 @@ impl Knowledge {
         let claim = self.reports.iter().filter(|(_, report)| report.leads).max_by_key(|(_, report)| report.at);
         let keeps_role = |name: &&str| self.reports.get(*name).is_none_or(|report| self.has_leading_role(&report.data));
         // A holder that is being demoted keeps its sessions until it stops: their transactions can still commit.
-        let holder = self.lock_holder().filter(|name| self.now < self.silent_from() || keeps_role(name));
+        let holder = self.lock_holder().filter(|name| self.now < self.stale_from() || keeps_role(name));
         let last = self.last_leader.as_deref().filter(|name| self.outlives_keys() && keeps_role(name));
         claim.map(|(name, _)| name.as_str()).or(holder).or(last)
     }

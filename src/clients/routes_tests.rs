@@ -125,7 +125,7 @@ fn a_standby_cluster_is_led_by_its_standby_leader() {
 }
 
 #[test]
-fn a_handover_ends_with_news_of_a_primary_or_with_its_time() {
+fn a_handover_ends_with_a_report_of_a_primary_or_with_its_time() {
     let rows: [(&str, Change, bool); 6] = [
         ("an earlier report", |_| (), false),
         ("the old key", |c| _ = c.after(2).read(), false),

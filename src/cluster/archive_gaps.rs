@@ -233,7 +233,7 @@ fn needs_retention(record: &ArchiveRecord, status: &NodeStatus, file: WalFile) -
     !file.is_history() && (record.is_in_gap(file) || status.in_recovery && file >= record.next)
 }
 
-/// The bytes of WAL to keep so that unarchived segments stay. The value has room for growth and changes in few steps.
+/// The bytes of WAL to keep so that unarchived segments stay. The value allows for growth and changes in few steps.
 #[must_use]
 pub fn wanted_retention(record: &ArchiveRecord, wal: &LocalWal, status: &NodeStatus) -> u64 {
     let oldest = wal.files.iter().filter(|file| needs_retention(record, status, **file)).map(|file| file.number).min();

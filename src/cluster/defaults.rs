@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 /// The `ttl` with a DCS that supports short leases. `docs/reference/performance.md` has the measurement.
 pub const SHORT_TTL: u32 = 8;
 /// The lowest `ttl` without short leases.
-pub const USUAL_TTL: u32 = 20;
+pub const REGULAR_TTL: u32 = 20;
 /// The dynamic key that lets a crashed primary hand over, and its value.
 pub const RECOVERY_LIMIT: (&str, &str) = ("maximum_wal_on_crash_recovery", "256MB");
 /// With these, a server ends the sessions of a lost host, and so releases their locks, within 15 s.
@@ -25,7 +25,7 @@ pub fn dynamic() -> Value {
 pub fn timing(ttl: u32) -> [(&'static str, Value); 4] {
     let loop_wait = (ttl / 4).clamp(1, 10);
     [
-        ("short_leases", json!(ttl < USUAL_TTL)),
+        ("short_leases", json!(ttl < REGULAR_TTL)),
         ("ttl", json!(ttl)),
         ("loop_wait", json!(loop_wait)),
         ("retry_timeout", json!(ttl.saturating_sub(loop_wait) / 2)),

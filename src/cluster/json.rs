@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_are_read_whole() {
+    fn positions_are_read_completely() {
         for (value, lsn) in [
             (json!(u64::MAX), Some(Lsn(u64::MAX))),
             (json!(i64::MAX), Some(Lsn(9_223_372_036_854_775_807))),

@@ -240,7 +240,7 @@ pub struct MemberData {
     /// `Some(true)` if the agent writes the `timeline` key before a promotion. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserves_timelines: Option<bool>,
-    /// The holder of the lock asks the voters to detach and to answer with this number. It differs in each takeover.
+    /// The holder of the lock asks the voters to detach and to respond with this number. It differs in each takeover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ballot: Option<u64>,
     /// Present only while the WAL archive has a gap. Python Patroni ignores this field.

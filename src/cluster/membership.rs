@@ -223,7 +223,7 @@ impl Membership {
         names
     }
 
-    /// Revokes this certificate's key. Expired ones are forgotten only to make room, because the clock can be wrong, and
+    /// Revokes this certificate's key. Expired ones are forgotten only for space, because the clock can be wrong, and
     /// a removed server renews its own certificate.
     pub fn revoke(&mut self, certificate: &Certificate, now: Wall) {
         let oldest = self.revoked.values().min().copied();

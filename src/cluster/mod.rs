@@ -32,7 +32,7 @@ pub mod operation;
 mod peer;
 mod probe;
 mod progress;
-mod questions;
+mod queries;
 mod schedule;
 pub mod sessions;
 mod sites;

@@ -109,7 +109,7 @@ impl PeerStatus {
     /// The newest timeline that had a primary, according to this member's server or data directory. 0 if it has no
     /// data; `None` if it is unknown.
     #[must_use]
-    pub fn evidence(&self) -> Option<Timeline> {
+    pub fn highest_timeline(&self) -> Option<Timeline> {
         self.timeline.filter(|t| t.0 > 0).max(self.newest_timeline)
     }
 
@@ -129,18 +129,18 @@ impl PeerStatus {
     /// body is not a JSON object.
     #[must_use]
     pub fn parse(name: &str, body: &[u8], now: Wall) -> Option<Self> {
-        let Value::Object(answer) = serde_json::from_slice(body).ok()? else { return None };
-        let filled = |key: &str| answer.get(key).and_then(Value::as_object).filter(|o| !o.is_empty());
+        let Value::Object(response) = serde_json::from_slice(body).ok()? else { return None };
+        let filled = |key: &str| response.get(key).and_then(Value::as_object).filter(|o| !o.is_empty());
         let timeline = |key: &str| {
-            let number = answer.get(key).and_then(Value::as_u64);
+            let number = response.get(key).and_then(Value::as_u64);
             number.and_then(|t| u32::try_from(t).ok()).map(Timeline)
         };
         let newest_timeline = timeline("newest_timeline");
-        let tags = MemberTags(answer.get("tags").and_then(Value::as_object).cloned().unwrap_or_default());
-        let role: Option<Role> = typed(&answer, "role");
-        let system_id = answer.get("database_system_identifier").and_then(Value::as_str).and_then(SystemId::parse);
+        let tags = MemberTags(response.get("tags").and_then(Value::as_object).cloned().unwrap_or_default());
+        let role: Option<Role> = typed(&response, "role");
+        let system_id = response.get("database_system_identifier").and_then(Value::as_str).and_then(SystemId::parse);
         // Agents before 4.1 call it `xlog`, which may be empty.
-        let Some(wal) = filled("wal").or_else(|| answer.get("xlog").and_then(Value::as_object)) else {
+        let Some(wal) = filled("wal").or_else(|| response.get("xlog").and_then(Value::as_object)) else {
             return Some(Self {
                 answered: true,
                 newest_timeline,
@@ -148,15 +148,15 @@ impl PeerStatus {
                 system_id,
                 tags,
                 at: Some(now),
-                is_busy: answer.get("state").and_then(Value::as_str) == Some("unknown"),
-                shutdown_checkpoint: typed(&answer, "shutdown_checkpoint"),
+                is_busy: response.get("state").and_then(Value::as_str) == Some("unknown"),
+                shutdown_checkpoint: typed(&response, "shutdown_checkpoint"),
                 ..Self::unreachable(name)
             });
         };
         let in_recovery = !(position(wal, "location") > Lsn(0) || role == Some(Role::Primary));
         let standby = position(wal, "received_location").max(position(wal, "replayed_location"));
-        let complete: Option<Lsn> = typed(&answer, "complete_location");
-        let says = |key: &str| answer.get(key).and_then(Value::as_bool).unwrap_or(false);
+        let complete: Option<Lsn> = typed(&response, "complete_location");
+        let flag = |key: &str| response.get(key).and_then(Value::as_bool).unwrap_or(false);
         Some(Self {
             name: name.to_owned(),
             reachable: true,
@@ -166,23 +166,23 @@ impl PeerStatus {
             replayed: position(wal, if in_recovery { "replayed_location" } else { "location" }),
             timeline: timeline("timeline"),
             tags,
-            watchdog_failed: says("watchdog_failed"),
-            disk_full: says("disk_full"),
-            disk_stalled: says("disk_stalled"),
-            replays_own_wal: says("replays_own_wal"),
+            watchdog_failed: flag("watchdog_failed"),
+            disk_full: flag("disk_full"),
+            disk_stalled: flag("disk_stalled"),
+            replays_own_wal: flag("replays_own_wal"),
             role,
             at: Some(now),
             answered: true,
             newest_timeline,
-            timeline_start: typed(&answer, "timeline_start"),
-            switch_points: typed(&answer, "switch_points").unwrap_or_default(),
-            ballot: typed(&answer, "ballot"),
-            unfenced_primary: answer.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
-            site: answer.get("site").and_then(Value::as_str).map(str::to_owned),
+            timeline_start: typed(&response, "timeline_start"),
+            switch_points: typed(&response, "switch_points").unwrap_or_default(),
+            ballot: typed(&response, "ballot"),
+            unfenced_primary: response.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
+            site: response.get("site").and_then(Value::as_str).map(str::to_owned),
             system_id,
             is_busy: false,
             shutdown_checkpoint: None,
-            disk_write_age: answer.get("disk_write_age").map(|age| seconds(age).unwrap_or(Duration::MAX)),
+            disk_write_age: response.get("disk_write_age").map(|age| seconds(age).unwrap_or(Duration::MAX)),
         })
     }
 }
@@ -195,6 +195,6 @@ fn position(wal: &Map<String, Value>, key: &str) -> Lsn {
     Lsn(wal.get(key).and_then(Value::as_u64).unwrap_or(0))
 }
 
-fn typed<T: serde::de::DeserializeOwned>(answer: &Map<String, Value>, key: &str) -> Option<T> {
-    T::deserialize(answer.get(key)?).ok()
+fn typed<T: serde::de::DeserializeOwned>(response: &Map<String, Value>, key: &str) -> Option<T> {
+    T::deserialize(response.get(key)?).ok()
 }

@@ -26,7 +26,7 @@ pub struct UpgradeFiles {
     /// The ID of the operation whose work directory exists.
     pub work: Option<String>,
     pub saved: Option<SavedUpgrade>,
-    /// The size of the parcel in the work directory, which grows during its transfer.
+    /// The size of the catalog archive in the work directory, which grows during its transfer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parcel_size: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -35,15 +35,15 @@ impl Layers {
     {
         let mut warnings = Vec::new();
         let variables: Vec<(String, String)> = environment.into_iter().collect();
-        let whole = variables.iter().find(|(name, text)| name == environment::CONFIGURATION && !text.is_empty());
-        let whole = whole.map(|(_, text)| text.clone());
+        let inline = variables.iter().find(|(name, text)| name == environment::CONFIGURATION && !text.is_empty());
+        let inline = inline.map(|(_, text)| text.clone());
         let (environment, bad_variables) = environment::read(variables);
         warnings.extend(bad_variables);
         let existing = path.filter(|path| path.exists());
         if let (Some(path), None) = (path, existing) {
             warnings.push(format!("configuration file {} does not exist", path.display()));
         }
-        let local = match (existing, whole) {
+        let local = match (existing, inline) {
             (Some(path), _) => start.with_path(path, &environment)?,
             (None, Some(text)) => {
                 if !environment.is_empty() {

@@ -265,7 +265,7 @@ fn changed(key: &str, value: Value) -> Result<(Settings, Settings), ConfigError>
 }
 
 #[test]
-fn the_column_change_of_the_manual_says_what_a_change_takes() {
+fn the_column_change_of_the_manual_reports_what_a_change_takes() {
     let mut wrong = Vec::new();
     for (key, row) in keys() {
         let (before, after) = match changed(&key, sample(&key, &row)) {

@@ -68,9 +68,9 @@ impl CtlConfig {
             return Err(ConfigError::NoCtlFile(path.to_owned()));
         }
         let path = path.map(Path::to_owned).or_else(|| Self::default_path(variable).filter(|path| path.exists()));
-        let whole = variable(environment::CONFIGURATION).filter(|text| !text.is_empty());
+        let inline = variable(environment::CONFIGURATION).filter(|text| !text.is_empty());
         let (settings, warnings): (Vec<Setting>, _) = environment::read(variables.clone());
-        let mut local = match (path, whole) {
+        let mut local = match (path, inline) {
             (Some(path), _) => Local::from_path(&path, &settings)?,
             (None, Some(text)) => Local::from_text(&text, environment::CONFIGURATION)?,
             (None, None) => Local::from_environment(&settings),

@@ -222,17 +222,17 @@ fn an_invalid_boolean_allows_no_removal_of_data() {
 fn short_leases_lower_the_bounds_and_keep_patronis_beside_them() {
     let times =
         |global: &DynamicConfig| [global.ttl, global.loop_wait, global.retry_timeout].map(|time| time.as_secs());
-    for (dynamic, usual, short, warnings) in [
+    for (dynamic, regular, short, warnings) in [
         (json!({"ttl": 3, "loop_wait": 1, "retry_timeout": 1}), [20, 1, 3], None, 2),
         (json!({"short_leases": true, "ttl": 3, "loop_wait": 1, "retry_timeout": 1}), [20, 1, 3], Some([3, 1, 1]), 0),
         (json!({"short_leases": "on", "ttl": 1, "loop_wait": 1, "retry_timeout": 0}), [20, 1, 3], Some([3, 1, 1]), 2),
         (json!({"short_leases": true, "ttl": 5}), [20, 1, 9], Some([5, 1, 2]), 1),
         (json!({"short_leases": true}), [30, 10, 10], Some([30, 10, 10]), 0),
     ] {
-        let (global, said) = DynamicConfig::of_dynamic(dynamic.as_object().unwrap());
+        let (global, logged) = DynamicConfig::of_dynamic(dynamic.as_object().unwrap());
         assert_eq!(
-            (times(&global), global.shortened().as_ref().map(times), said.len()),
-            (usual, short, warnings),
+            (times(&global), global.shortened().as_ref().map(times), logged.len()),
+            (regular, short, warnings),
             "{dynamic}"
         );
     }

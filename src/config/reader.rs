@@ -296,7 +296,7 @@ impl<'a> Section<'a> {
         [self.path.join("."), self.path_of(key)].iter().any(|path| keys::find(path).is_some_and(|row| row.lenient))
     }
 
-    /// Reports an error for the whole section.
+    /// Reports an error for the entire section.
     pub fn fail(&self, reason: &str) {
         self.problems.errors.borrow_mut().push(format!("{}: {reason}", self.path.join(".")));
     }

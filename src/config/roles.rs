@@ -22,7 +22,7 @@ pub(super) fn read(
         }
         let [parameters, hba, ident] = keys;
         let (parameters, recovery_conf) = complete(&with_own(merged, &section.section(&parameters)));
-        // As in Patroni, the list is replaced as a whole. An empty list leaves the file unchanged.
+        // As in Patroni, the list is replaced entirely. An empty list leaves the file unchanged.
         let lines = |key: &str, common: &Option<Vec<String>>| match section.get::<Lines>(key) {
             Some(lines) => Some(lines.0).filter(|lines| !lines.is_empty()),
             None => common.clone(),

@@ -42,7 +42,7 @@ fn role_parameters_override_the_common_ones() {
 }
 
 #[test]
-fn local_keys_of_a_role_take_the_place_of_dynamic_ones_as_a_whole() {
+fn local_keys_of_a_role_take_the_place_of_dynamic_ones_entirely() {
     let roles = in_roles(
         json!({"parameters_standby_leader": {"work_mem": "1MB"}, "pg_hba_primary": ["local"]}),
         json!({

@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use crate::cluster::Member;
-use crate::diagnosis::answer::Answer;
+use crate::diagnosis::response::Response;
 use crate::net::http::HttpError;
 use futures_util::future::join_all;
 use hyper::Method;
@@ -14,12 +14,12 @@ pub const TIMEOUT: Duration = Duration::from_secs(5);
 pub const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends GET `path` to all members and returns the responses in member order, within `time_limit`.
-pub async fn all(context: &Context<'_>, members: &[&Member], path: &str, time_limit: Duration) -> Vec<Answer> {
+pub async fn all(context: &Context<'_>, members: &[&Member], path: &str, time_limit: Duration) -> Vec<Response> {
     let ask = |member| one(context, member, path, time_limit);
     join_all(members.iter().copied().map(ask)).await
 }
 
-async fn one(context: &Context<'_>, member: &Member, path: &str, time_limit: Duration) -> Answer {
+async fn one(context: &Context<'_>, member: &Member, path: &str, time_limit: Duration) -> Response {
     let asked = context.clock.wall();
     let result = match member.data.api_url {
         Some(_) => {
@@ -27,5 +27,5 @@ async fn one(context: &Context<'_>, member: &Member, path: &str, time_limit: Dur
         }
         None => Err("its member key in the DCS has no api_url".to_owned()),
     };
-    Answer { result, asked, answered: context.clock.wall() }
+    Response { result, asked, answered: context.clock.wall() }
 }

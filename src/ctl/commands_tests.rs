@@ -9,8 +9,8 @@ use crate::ctl::console::Console;
 use crate::ctl::context::Setup;
 use crate::ctl::setup::extent;
 use crate::dcs::memory::MemoryStore;
-use crate::ha::{AnswerKind, Request};
-use gateway::{Fake, answer};
+use crate::ha::{Request, ResponseKind};
+use gateway::{Fake, response};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -304,12 +304,12 @@ fn members_are_restarted_reloaded_and_copied() {
         world.last_line("reload batman a --force", ""),
         "Reload request received for member a and will be processed within 10 seconds"
     );
-    world.fake.with(|s| s.answer = answer(AnswerKind::NotDone, "restart failed"));
+    world.fake.with(|s| s.response = response(ResponseKind::NotDone, "restart failed"));
     assert_eq!(
         world.last_line("restart batman a --force", ""),
         "Failed: restart for member a, status code=503, (restart failed)"
     );
-    world.fake.with(|s| s.answer = answer(AnswerKind::Done, "reinitialize started"));
+    world.fake.with(|s| s.response = response(ResponseKind::Done, "reinitialize started"));
     let (text, _) = world.run("reinit batman b --force --from-leader --wait", "");
     assert!(
         text.ends_with(
@@ -318,7 +318,7 @@ fn members_are_restarted_reloaded_and_copied() {
         ),
         "{text}"
     );
-    world.fake.with(|s| s.answer = answer(AnswerKind::NotDone, "restart already in progress"));
+    world.fake.with(|s| s.response = response(ResponseKind::NotDone, "restart already in progress"));
     let (text, _) = world.run("reinit batman", "b\ny\ny\n");
     assert!(text.contains("Do you want to cancel it and reinitialize anyway? [y/N]: "), "{text}");
     let forced = world.fake.with(|s| s.requests.pop());

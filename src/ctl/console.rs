@@ -88,8 +88,8 @@ impl Console {
     ///
     /// # Errors
     /// End of input.
-    pub fn prompt(&mut self, question: &str, default: Option<&str>) -> Result<String, CtlError> {
-        let shown = default.map_or_else(|| format!("{question}: "), |d| format!("{question} [{d}]: "));
+    pub fn prompt(&mut self, prompt_text: &str, default: Option<&str>) -> Result<String, CtlError> {
+        let shown = default.map_or_else(|| format!("{prompt_text}: "), |d| format!("{prompt_text} [{d}]: "));
         loop {
             self.write(&shown);
             let answer = self.answer()?;
@@ -105,9 +105,9 @@ impl Console {
     ///
     /// # Errors
     /// End of input.
-    pub fn prompt_number(&mut self, question: &str) -> Result<u32, CtlError> {
+    pub fn prompt_number(&mut self, prompt_text: &str) -> Result<u32, CtlError> {
         loop {
-            let answer = self.prompt(question, None)?;
+            let answer = self.prompt(prompt_text, None)?;
             match answer.trim().parse() {
                 Ok(number) => return Ok(number),
                 Err(_) => self.line(&format!("Error: '{answer}' is not a valid integer.")),
@@ -119,9 +119,9 @@ impl Console {
     ///
     /// # Errors
     /// End of input.
-    pub fn confirm(&mut self, question: &str) -> Result<bool, CtlError> {
+    pub fn confirm(&mut self, prompt_text: &str) -> Result<bool, CtlError> {
         loop {
-            self.write(&format!("{question} [y/N]: "));
+            self.write(&format!("{prompt_text} [y/N]: "));
             match self.answer()?.to_lowercase().trim() {
                 "y" | "yes" => return Ok(true),
                 "" | "n" | "no" => return Ok(false),
@@ -134,8 +134,8 @@ impl Console {
     ///
     /// # Errors
     /// End of input.
-    pub fn prompt_hidden(&mut self, question: &str) -> Result<String, CtlError> {
-        let shown = format!("{question}: ");
+    pub fn prompt_hidden(&mut self, prompt_text: &str) -> Result<String, CtlError> {
+        let shown = format!("{prompt_text}: ");
         loop {
             let answer = match std::fs::OpenOptions::new().read(true).write(true).open("/dev/tty") {
                 Ok(terminal) => hidden_answer(terminal, &shown).map_err(|error| match error.kind() {

@@ -209,8 +209,8 @@ impl<'a> Context<'a> {
         body: Option<&Value>,
         timeout: Duration,
     ) -> Result<HttpResponse, CtlError> {
-        let answer = self.request(member, method, endpoint, body, timeout).await;
-        answer.map_err(|e| CtlError::message(format!("member {}: {e}", member.name)))
+        let response = self.request(member, method, endpoint, body, timeout).await;
+        response.map_err(|e| CtlError::message(format!("member {}: {e}", member.name)))
     }
 
     /// The wall clock in the local time zone.

@@ -57,15 +57,15 @@ pub fn in_editor(before: &str, cluster: &str) -> Result<(String, Map<String, Val
     Ok((after, data))
 }
 
-/// Splits `$EDITOR` into program and options, unless the whole value names a program.
+/// Splits `$EDITOR` into program and options, unless the entire value names a program.
 fn with_options(named: &str) -> (PathBuf, Vec<String>) {
-    let whole = PathBuf::from(named);
-    if whole.is_file() || find_program(named).is_some() {
-        return (whole, Vec::new());
+    let path = PathBuf::from(named);
+    if path.is_file() || find_program(named).is_some() {
+        return (path, Vec::new());
     }
     match words::split(named).unwrap_or_default().split_first() {
         Some((program, options)) => (PathBuf::from(program), options.to_vec()),
-        None => (whole, Vec::new()),
+        None => (path, Vec::new()),
     }
 }
 

@@ -62,11 +62,11 @@ impl Clusters {
 
     /// JSON output: an object keyed by group number if all groups are selected, otherwise the single value.
     #[must_use]
-    pub fn by_group(&self, told: Vec<(u32, Value)>) -> Value {
+    pub fn by_group(&self, reported: Vec<(u32, Value)>) -> Value {
         if self.extent == Extent::All {
-            return told.into_iter().map(|(group, value)| (group.to_string(), value)).collect();
+            return reported.into_iter().map(|(group, value)| (group.to_string(), value)).collect();
         }
-        told.into_iter().map(|(_, value)| value).next().unwrap_or_default()
+        reported.into_iter().map(|(_, value)| value).next().unwrap_or_default()
     }
 
     /// The heading of one group's output, if all groups are selected.

@@ -23,8 +23,8 @@ pub async fn review(
     if let Some(membership) = cluster.enrolled().filter(|membership| membership.adopted) {
         all.gaps.extend(Change::agent_lockout(before, after, &membership.superuser));
     }
-    let answers = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
-    let servers: Vec<_> = answers.iter().filter_map(|answer| Some(answer.read::<Checkup>()?.server)).collect();
+    let responses = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
+    let servers: Vec<_> = responses.iter().filter_map(|response| Some(response.read::<Checkup>()?.server)).collect();
     // Version 0.2.0 does not report the setting.
     let setting = |it: &ServerCheckup| it.proxy_unlisted_clients.or(it.proxy_hba_gaps.as_ref().map(|_| Unlisted::Auto));
     let mut settings: BTreeSet<_> = servers.iter().filter_map(setting).collect();

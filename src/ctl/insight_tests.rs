@@ -27,15 +27,15 @@ fn members_that_do_not_explain_themselves_are_explained_from_outside() {
 #[test]
 fn an_explanation_is_shown_as_the_member_gives_it() {
     let world = World::new();
-    let told = json!({"cycle": 7, "at": "2026-05-01T12:00:00Z", "rule": "Leader", "since": "2026-05-01T11:00:00Z",
+    let reported = json!({"cycle": 7, "at": "2026-05-01T12:00:00Z", "rule": "Leader", "since": "2026-05-01T11:00:00Z",
         "since_is_known": false, "sentence": "no action. I am (a)", "doing": "is the leader", "why": "so it is",
         "facts": {}, "lines": [], "before": []});
-    world.fake.with(|s| s.explanation = serde_json::from_value(told.clone()).ok());
+    world.fake.with(|s| s.explanation = serde_json::from_value(reported.clone()).ok());
     let (text, _) = world.run("explain batman a", "");
     assert!(text.contains("  a is the leader: so it is.\n  Unchanged for at least "), "{text}");
     assert!(text.contains("ago: no action. I am (a)\n"), "{text}");
     let (json, _) = json_of(&world, "explain batman a --format json");
-    assert_eq!(json["members"][0]["explanation"], told);
+    assert_eq!(json["members"][0]["explanation"], reported);
 }
 
 #[test]

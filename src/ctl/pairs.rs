@@ -43,7 +43,7 @@ fn keys(path: &str) -> Vec<&str> {
 }
 
 /// The value of a server parameter, taken literally instead of as YAML. An empty value or `null` removes it. Quotes
-/// around the whole value are removed, as in postgresql.conf. A number, `on` or `off` is stored with its type if that
+/// around the entire value are removed, as in postgresql.conf. A number, `on` or `off` is stored with its type if that
 /// preserves its spelling.
 fn parameter(name: &str, text: &str) -> Value {
     let text = text.trim_start();

@@ -23,9 +23,9 @@ pub async fn of_members(context: &Context<'_>, clusters: &Clusters) -> AtWork {
     if members.is_empty() {
         return AtWork::new();
     }
-    let answers = ask::all(context, &members, "patroni", TIMEOUT).await;
-    let texts = groups.iter().zip(&members).zip(&answers).filter_map(|((group, member), answer)| {
-        let progress = of_status(&answer.read()?)?;
+    let responses = ask::all(context, &members, "patroni", TIMEOUT).await;
+    let texts = groups.iter().zip(&members).zip(&responses).filter_map(|((group, member), response)| {
+        let progress = of_status(&response.read()?)?;
         Some(((*group, member.name.to_string()), text(&progress)))
     });
     texts.collect()

@@ -126,8 +126,8 @@ pub fn members<'c>(
         return Ok(Vec::new());
     }
     let list: Vec<&str> = candidates.iter().map(|m| m.name.as_str()).collect();
-    let question = format!("Which member do you want to {action} [{}]?", list.join(", "));
-    let name = console.prompt(&question, Some(""))?;
+    let prompt = format!("Which member do you want to {action} [{}]?", list.join(", "));
+    let name = console.prompt(&prompt, Some(""))?;
     if !is_candidate(&name) {
         return Err(CtlError::message(format!("{name} is not a member of cluster")));
     }

@@ -259,9 +259,9 @@ fn interval(text: &str) -> SqlValue {
 /// `[-]H:MM:SS[.f]` in microseconds.
 fn clock(text: &str) -> i64 {
     let (sign, text) = text.strip_prefix('-').map_or((1, text.trim_start_matches('+')), |rest| (-1, rest));
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let (integer, fraction) = text.split_once('.').unwrap_or((text, ""));
     let seconds =
-        whole.split(':').fold(0i64, |sum, part| sum.saturating_mul(60).saturating_add(part.parse().unwrap_or(0)));
+        integer.split(':').fold(0i64, |sum, part| sum.saturating_mul(60).saturating_add(part.parse().unwrap_or(0)));
     let fraction: i64 = format!("{fraction:0<6}").parse().unwrap_or(0);
     sign * seconds.saturating_mul(1_000_000).saturating_add(fraction)
 }

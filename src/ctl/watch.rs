@@ -7,7 +7,7 @@ use crate::types::Mono;
 use std::time::Duration;
 
 /// The period of `-W`, in seconds.
-const USUAL_PERIOD: f64 = 2.0;
+const DEFAULT_PERIOD: f64 = 2.0;
 
 /// The iterations of a command. Without a period there is one.
 pub struct Repeat {
@@ -21,7 +21,7 @@ impl Repeat {
     /// # Errors
     /// The period is not a valid duration.
     pub fn new(watch: Watch) -> Result<Self, CtlError> {
-        let seconds = watch.watch.filter(|s| *s != 0.0).or(watch.every_two_seconds.then_some(USUAL_PERIOD));
+        let seconds = watch.watch.filter(|s| *s != 0.0).or(watch.every_two_seconds.then_some(DEFAULT_PERIOD));
         let wrong = |s| CtlError::Usage(format!("Invalid value for '-w' / '--watch': {s} is not a valid interval."));
         let period = seconds.map(|s| Duration::try_from_secs_f64(s).map_err(|_| wrong(s))).transpose()?;
         Ok(Self { period, started: None })

@@ -230,27 +230,27 @@ mod tests {
     }
 
     /// The steps of an operation whose attempts all time out (`mute`) or all fail immediately.
-    fn course(time_limit: f64, endpoints: usize, retries: Retries, mute: bool) -> Vec<Next> {
+    fn trace(time_limit: f64, endpoints: usize, retries: Retries, mute: bool) -> Vec<Next> {
         let mut now = Mono(seconds(100.0));
         let mut attempts = Attempts::new(now, seconds(time_limit), endpoints, retries);
-        let mut course = Vec::new();
+        let mut trace = Vec::new();
         loop {
             let next = attempts.next(now);
-            course.push(next);
+            trace.push(next);
             match next {
                 Next::Try(time) if mute => now = now + time,
                 Next::Try(_) => {}
                 Next::Pause(time) => now = now + time,
-                Next::GiveUp => return course,
+                Next::GiveUp => return trace,
             }
-            assert!(course.len() < 1000);
+            assert!(trace.len() < 1000);
         }
     }
 
     #[test]
-    fn silent_endpoints_share_the_timeout() {
+    fn unreachable_endpoints_share_the_timeout() {
         let tries = |time_limit, endpoints| {
-            let all = course(time_limit, endpoints, Retries::OneRound, true);
+            let all = trace(time_limit, endpoints, Retries::OneRound, true);
             all.iter()
                 .filter_map(|n| if let Next::Try(t) = n { Some(t.as_secs_f64()) } else { None })
                 .collect::<Vec<_>>()
@@ -270,7 +270,7 @@ mod tests {
         for endpoints in 1..7 {
             for time_limit in [0.2, 1.0, 3.0, 7.7, 10.0] {
                 for retries in [Retries::OneRound, Retries::UntilTimeout] {
-                    let total: Duration = course(time_limit, endpoints, retries, true)
+                    let total: Duration = trace(time_limit, endpoints, retries, true)
                         .iter()
                         .map(|n| match n {
                             Next::Try(t) | Next::Pause(t) => *t,
@@ -285,12 +285,12 @@ mod tests {
 
     #[test]
     fn dead_endpoints_are_asked_again_with_growing_pauses() {
-        let all = course(3.0, 2, Retries::UntilTimeout, false);
+        let all = trace(3.0, 2, Retries::UntilTimeout, false);
         let pauses: Vec<f64> =
             all.iter().filter_map(|n| if let Next::Pause(t) = n { Some(t.as_secs_f64()) } else { None }).collect();
         assert_eq!(pauses[..4], [0.1, 0.2, 0.4, 0.8]);
         assert!(matches!(
-            course(3.0, 2, Retries::OneRound, false)[..],
+            trace(3.0, 2, Retries::OneRound, false)[..],
             [Next::Try(_), Next::Try(_), Next::Try(_), Next::GiveUp]
         ));
     }

@@ -59,15 +59,15 @@ impl Measured {
         verb: impl Future<Output = Result<T, DcsError>> + Send,
     ) -> Result<T, DcsError> {
         let mut watch = Stopwatch { clock: &self.clock, started: self.clock.mono(), operation, result: "abandoned" };
-        let answer = verb.await;
-        watch.result = match &answer {
+        let response = verb.await;
+        watch.result = match &response {
             Ok(_) => "ok",
             Err(DcsError::Conflict(_)) => "conflict",
             Err(DcsError::Unreachable(_)) => "unreachable",
             Err(DcsError::Unknown(_)) => "unknown",
             Err(DcsError::Refused(_)) => "refused",
         };
-        answer
+        response
     }
 }
 

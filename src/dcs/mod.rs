@@ -19,7 +19,7 @@ pub mod zookeeper;
 
 pub use groups::AllGroups;
 pub use split::{ServerCluster, ServerClusters};
-pub(crate) use wake::is_news;
+pub(crate) use wake::should_wake;
 
 use crate::clock::Clock;
 use crate::cluster::backup::BackupState;

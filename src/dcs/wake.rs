@@ -63,7 +63,7 @@ impl Wakes {
 /// The same changes count as in [`Wakes::wakes`], except that `status`, `history` and `timeline` wait for the next
 /// cycle.
 #[must_use]
-pub fn is_news(before: &Cluster, after: &Cluster) -> bool {
+pub fn should_wake(before: &Cluster, after: &Cluster) -> bool {
     let keys = |cluster: &Cluster| {
         let config = cluster.config.as_ref().map(|config| config.revision);
         let failover = cluster.failover.as_ref().map(|key| key.revision);
@@ -151,8 +151,8 @@ mod tests {
         ] {
             let others = first.iter().filter(|entry| entry.0 != name).copied();
             let after: Vec<_> = others.chain(value.map(|value| (name, value, 2))).collect();
-            assert_eq!(is_news(&before, &read(&after)), expected, "{name} {value:?}");
+            assert_eq!(should_wake(&before, &read(&after)), expected, "{name} {value:?}");
         }
-        assert!(!is_news(&before, &before));
+        assert!(!should_wake(&before, &before));
     }
 }

@@ -64,16 +64,16 @@ impl<'a> Members<'a> {
     /// # Errors
     /// A process has exited unexpectedly.
     pub fn check(&mut self) -> Result<Vec<String>, DemoError> {
-        let mut news = Vec::new();
+        let mut events = Vec::new();
         for process in self.agents.iter_mut().chain(&mut self.store) {
             if process.check(&self.clock)? {
-                news.push(format!("{} was stopped", process.name));
+                events.push(format!("{} was stopped", process.name));
             }
             if process.revive(&self.clock, self.workspace)? {
-                news.push(format!("Restarted {}", process.name));
+                events.push(format!("Restarted {}", process.name));
             }
         }
-        Ok(news)
+        Ok(events)
     }
 
     /// The state of each agent, in member order.

@@ -117,10 +117,10 @@ async fn show(
     members.start(etcd)?;
     let store = open_store(&workspace.dir.join(format!("{}.yml", first(plan))))?;
     let ctl = patronictl(program, workspace, plan)?;
-    let mut was_whole = false;
+    let mut was_healthy = false;
     loop {
-        for news in members.check()? {
-            screen.say(&news)?;
+        for event in members.check()? {
+            screen.say(&event)?;
         }
         let cluster: Option<Cluster> = store.load(STORE_TIMEOUT).await.ok().map(std::sync::Arc::unwrap_or_clone);
         let view = cluster.as_ref().map(ClusterView::of);
@@ -135,20 +135,20 @@ async fn show(
             store: store_process,
             postmasters: &postmasters,
         };
-        if !was_whole && scene.is_whole() {
-            was_whole = true;
+        if !was_healthy && scene.is_healthy() {
+            was_healthy = true;
             if json {
                 print_members(plan, &agents, &postmasters)?;
             }
             screen.say(&connections(plan, workspace, &ctl))?;
         }
-        let stage = if was_whole { None } else { scene.stage() };
+        let stage = if was_healthy { None } else { scene.stage() };
         let table = match &cluster {
-            Some(cluster) if was_whole || !cluster.members.is_empty() => ctl::member_table(cluster, SCOPE),
-            None if was_whole => "The DCS does not respond.\n".to_owned(),
+            Some(cluster) if was_healthy || !cluster.members.is_empty() => ctl::member_table(cluster, SCOPE),
+            None if was_healthy => "The DCS does not respond.\n".to_owned(),
             _ => String::new(),
         };
-        let hints = if was_whole { scene.hints() } else { Vec::new() };
+        let hints = if was_healthy { scene.hints() } else { Vec::new() };
         screen.show(stage, &table, &hints)?;
         tokio::time::sleep(PERIOD).await;
     }

@@ -50,17 +50,17 @@ pub fn postgres() -> Result<PathBuf, DemoError> {
 }
 
 fn find_postgres(path: &OsStr, packages: &Path) -> Option<PathBuf> {
-    let whole = |dir: &PathBuf| NEEDED.iter().all(|name| dir.join(name).is_file());
+    let complete = |dir: &PathBuf| NEEDED.iter().all(|name| dir.join(name).is_file());
     // PATH may contain symbolic links to only some of the binaries.
     let in_path =
         sys::find_program_in(path, "initdb").and_then(|initdb| Some(initdb.canonicalize().ok()?.parent()?.to_owned()));
-    in_path.filter(whole).or_else(|| {
+    in_path.filter(complete).or_else(|| {
         let versions = std::fs::read_dir(packages).into_iter().flatten().flatten();
         let versions = versions.filter_map(|entry| {
             let major: u32 = entry.file_name().to_str()?.parse().ok()?;
             Some((major, entry.path().join("bin")))
         });
-        versions.filter(|(_, dir)| whole(dir)).max().map(|(_, dir)| dir)
+        versions.filter(|(_, dir)| complete(dir)).max().map(|(_, dir)| dir)
     })
 }
 

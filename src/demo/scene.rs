@@ -48,7 +48,7 @@ impl Scene<'_> {
     /// Whether the cluster is healthy: one leader, all other members streaming, and the required synchronous standbys
     /// chosen.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         let Some(view) = self.view else { return false };
         let standbys: Vec<&MemberView> = view.members.iter().filter(|member| !member.is_leader()).collect();
         let synchronous = standbys.iter().filter(|member| member.role != "replica").count();
@@ -65,7 +65,7 @@ impl Scene<'_> {
         let Some(view) = self.view.filter(|view| !view.members.is_empty()) else {
             return Some("Starting the agents and the DCS".to_owned());
         };
-        if self.is_whole() {
+        if self.is_healthy() {
             return None;
         }
         let in_state = |wanted: &str| -> Vec<&str> {
@@ -205,14 +205,14 @@ mod tests {
     fn the_startup_stages_are_reported() {
         let (asynchronous, synchronous, quorum) = (plan(&[]), plan(&["--mode", "sync"]), plan(&["--mode", "quorum"]));
         let stage = |plan, members: &[_]| scene(plan, Some(&view(members)), &RUN).stage();
-        let told = |members: &[_]| stage(&asynchronous, members).unwrap();
+        let reported = |members: &[_]| stage(&asynchronous, members).unwrap();
         assert_eq!(scene(&asynchronous, None, &RUN).stage().unwrap(), "Starting the agents and the DCS");
-        assert_eq!(told(&[]), "Starting the agents and the DCS");
-        assert_eq!(told(&[("replica", "initializing new cluster")]), "postgresql0 is initializing the database");
+        assert_eq!(reported(&[]), "Starting the agents and the DCS");
+        assert_eq!(reported(&[("replica", "initializing new cluster")]), "postgresql0 is initializing the database");
         let copy = ("replica", "creating replica");
-        assert_eq!(told(&[("leader", "running"), copy]), "Copying the leader's data to postgresql1");
+        assert_eq!(reported(&[("leader", "running"), copy]), "Copying the leader's data to postgresql1");
         let streams = ("replica", "streaming");
-        assert_eq!(told(&[("leader", "running"), streams]), "Waiting for the standbys to stream");
+        assert_eq!(reported(&[("leader", "running"), streams]), "Waiting for the standbys to stream");
         let all = [("leader", "running"), streams, streams];
         assert_eq!(stage(&asynchronous, &all), None);
         assert!(stage(&synchronous, &all).is_some());
@@ -230,9 +230,9 @@ mod tests {
             scene(&plan, Some(&view), agents).hints().into_iter().map(|hint| hint.command).collect()
         };
         let streams = ("replica", "streaming");
-        let usual =
+        let standard =
             ["ctl switchover --candidate postgresql0 --force", "kill -KILL 12", "kill -KILL 2 12", "kill -STOP 2"];
-        assert_eq!(commands(&[streams, ("leader", "running"), streams], &RUN), usual);
+        assert_eq!(commands(&[streams, ("leader", "running"), streams], &RUN), standard);
         // Frozen and replaced.
         let agents = [Standing::Runs(1), Standing::Suspended(2), Standing::Runs(3)];
         let now = commands(&[("leader", "running"), ("replica", "stopped"), streams], &agents);

@@ -26,7 +26,7 @@ enum Kind {
 }
 
 /// The height of a terminal that does not report its size.
-const USUAL_HEIGHT: u16 = 24;
+const DEFAULT_HEIGHT: u16 = 24;
 const WIDTH: usize = 80;
 
 impl Screen {
@@ -77,11 +77,11 @@ impl Screen {
             return self.out.flush();
         }
         let stage = stage.map(|text| format!("{text} ...\n")).unwrap_or_default();
-        let whole = format!("{table}{stage}{}", listed(hints));
+        let content = format!("{table}{stage}{}", listed(hints));
         // Leave one line for the cursor: lines that scroll off the top cannot be redrawn.
-        let height = tcgetwinsize(io::stdout()).map_or(USUAL_HEIGHT, |size| size.ws_row);
-        let height = usize::from(if height == 0 { USUAL_HEIGHT } else { height }).saturating_sub(1);
-        let live = whole.split_inclusive('\n').take(height).collect();
+        let height = tcgetwinsize(io::stdout()).map_or(DEFAULT_HEIGHT, |size| size.ws_row);
+        let height = usize::from(if height == 0 { DEFAULT_HEIGHT } else { height }).saturating_sub(1);
+        let live = content.split_inclusive('\n').take(height).collect();
         if live == self.live {
             return Ok(());
         }

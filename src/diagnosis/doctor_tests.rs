@@ -97,14 +97,18 @@ pub(super) fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
     change(&mut report);
     let findings = examine(&report);
     for finding in &findings {
-        assert_eq!(finding.grade == Grade::Ok, finding.advice.is_empty(), "every problem has advice: {finding:?}");
+        assert_eq!(
+            finding.severity == Severity::Ok,
+            finding.advice.is_empty(),
+            "every problem has advice: {finding:?}"
+        );
     }
-    let wrong = findings.iter().filter(|f| f.grade != Grade::Ok);
+    let wrong = findings.iter().filter(|f| f.severity != Severity::Ok);
     wrong
         .map(|f| {
             format!(
                 "{} {}{}: {}",
-                f.grade.name(),
+                f.severity.name(),
                 f.check,
                 f.member.as_ref().map_or(String::new(), |m| format!(" {m}")),
                 f.text
@@ -172,10 +176,10 @@ fn members_are_examined() {
     one("WARNING PostgreSQL versions: PostgreSQL versions differ: 15.18 on a; 16.1 on b", |w| {
         w.members[1].status.as_mut().unwrap()["server_version"] = json!(160_001);
     });
-    for (state, grade, member) in
+    for (state, severity, member) in
         [("stopped", "CRITICAL", 0), ("stopped", "WARNING", 1), ("creating replica", "WARNING", 1)]
     {
-        let wanted = format!("{grade} member {}: its ", ["a", "b"][member]);
+        let wanted = format!("{severity} member {}: its ", ["a", "b"][member]);
         one(&wanted, |w| w.members[member].status.as_mut().unwrap()["state"] = json!(state));
     }
 }
@@ -202,7 +206,7 @@ fn absent(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
         let mut findings = Findings::default();
         absent::examine(&report, &mut findings);
         for f in findings.0 {
-            assert!(f.grade == Grade::Warning && f.advice.contains("member_slots_ttl (30 min)"), "{f:?}");
+            assert!(f.severity == Severity::Warning && f.advice.contains("member_slots_ttl (30 min)"), "{f:?}");
             found.push(format!("{} {}", f.member.unwrap(), f.text.split(": ").next().unwrap()));
         }
     });
@@ -285,7 +289,7 @@ fn the_succession_is_examined() {
             };
             members::examine(&report, &mut findings);
             assert!(
-                findings.0.iter().any(|f| f.grade == Grade::Critical && f.text.starts_with(wanted)),
+                findings.0.iter().any(|f| f.severity == Severity::Critical && f.text.starts_with(wanted)),
                 "{findings:?}"
             );
         });
@@ -299,7 +303,7 @@ fn the_version_of_the_store_is_named() {
         w.dcs.server = Some(StoreServer { name: "etcd 3.4.23".into(), fault: Some("it forgets") });
         let findings = examine(w);
         let version = findings.iter().find(|f| f.check == Check::StoreVersion).unwrap();
-        assert_eq!((version.grade, version.text.as_str()), (Grade::Ok, "etcd 3.4.23: it forgets"));
+        assert_eq!((version.severity, version.text.as_str()), (Severity::Ok, "etcd 3.4.23: it forgets"));
     });
     assert!(found.is_empty());
 }
@@ -356,16 +360,16 @@ fn settings_must_not_contradict_each_other() {
 
 #[test]
 fn the_worst_finding_gives_the_exit_code_and_the_first_line() {
-    let finding = |grade, advice: &str| Finding {
+    let finding = |severity, advice: &str| Finding {
         subject: None,
         check: Check::Disk,
         member: Some("a".into()),
-        grade,
+        severity,
         text: "full".into(),
         advice: advice.into(),
     };
-    let (fine, unknown) = (finding(Grade::Ok, ""), finding(Grade::Unknown, "Ask."));
-    let (warning, critical) = (finding(Grade::Warning, "Look."), finding(Grade::Critical, "Run."));
+    let (fine, unknown) = (finding(Severity::Ok, ""), finding(Severity::Unknown, "Ask."));
+    let (warning, critical) = (finding(Severity::Warning, "Look."), finding(Severity::Critical, "Run."));
     for (findings, code) in [
         (vec![fine.clone()], 0),
         (vec![fine.clone(), unknown.clone()], 3),
@@ -406,7 +410,7 @@ fn short_leases_are_checked_against_members_and_store() {
 #[test]
 fn a_name_cannot_forge_a_line() {
     let (mut findings, name) = (Findings::default(), "a\r\nCRITICAL  \x1b[2J");
-    findings.add(Grade::Warning, Check::Passwords, None, name, name);
+    findings.add(Severity::Warning, Check::Passwords, None, name, name);
     let report = text("c", &[(String::new(), findings.0)]);
     assert_eq!(report.matches(char::is_control).collect::<String>(), "\n\n\n");
 }
@@ -417,7 +421,7 @@ fn a_long_series_of_like_findings_is_grouped() {
         subject: None,
         check: Check::Slot,
         member: Some(format!("m{}", number % 30)),
-        grade: if number == 0 { Grade::Critical } else { Grade::Ok },
+        severity: if number == 0 { Severity::Critical } else { Severity::Ok },
         text: format!("slot {number}"),
         advice: String::new(),
     };

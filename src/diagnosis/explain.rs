@@ -21,7 +21,7 @@ pub struct MemberExplanation<'a> {
     /// The response to GET /patroni.
     pub status: Option<Map<String, Value>>,
     /// Why its REST API did not respond.
-    pub silence: Option<String>,
+    pub error: Option<String>,
 }
 
 pub struct ClusterExplanation<'a> {
@@ -68,8 +68,8 @@ impl ClusterExplanation<'_> {
                 "name": explained.member.name,
                 "role": self.role(explained),
                 "state": explained.member.data.state,
-                "reachable": explained.silence.is_none(),
-                "reason": explained.silence,
+                "reachable": explained.error.is_none(),
+                "reason": explained.error,
                 "explanation": explained.explanation,
                 "text": self.member(explained),
             })
@@ -102,25 +102,31 @@ impl ClusterExplanation<'_> {
     }
 
     fn heading(&self, explained: &MemberExplanation<'_>) -> String {
-        let told = explained.status.as_ref().and_then(|s| s.get("state")?.as_str());
+        let reported = explained.status.as_ref().and_then(|s| s.get("state")?.as_str());
         let stored = explained.member.data.state.map_or("state unknown", |s| s.as_str());
-        format!("{} ({}, {})", explained.member.name, self.role(explained).replace('_', " "), told.unwrap_or(stored))
+        format!(
+            "{} ({}, {})",
+            explained.member.name,
+            self.role(explained).replace('_', " "),
+            reported.unwrap_or(stored)
+        )
     }
 
     fn member(&self, explained: &MemberExplanation<'_>) -> Vec<String> {
         let name = &explained.member.name;
         let mut lines = Vec::new();
-        match (&explained.explanation, &explained.silence) {
-            (Some(told), _) => {
-                lines.push(format!("{name} {}: {}.", told.doing, told.why));
-                let known = if told.since_is_known { "" } else { "at least " };
-                let ago = span(self.ago(told.since));
-                lines.push(format!("Unchanged for {known}{ago}, since {}.", self.moment(told.since)));
-                let cycle = if told.sentence.is_empty() { "nothing was logged" } else { told.sentence.as_str() };
-                lines.push(format!("Last cycle {} ago: {cycle}", span(self.ago(told.at))));
-                lines.extend(told.lines.iter().map(|line| format!("  {line}")));
-                lines.extend(facts(&told.facts));
-                let earlier = told.before.iter().rev().filter(|past| !past.sentence.is_empty()).take(BEFORE);
+        match (&explained.explanation, &explained.error) {
+            (Some(reported), _) => {
+                lines.push(format!("{name} {}: {}.", reported.doing, reported.why));
+                let known = if reported.since_is_known { "" } else { "at least " };
+                let ago = span(self.ago(reported.since));
+                lines.push(format!("Unchanged for {known}{ago}, since {}.", self.moment(reported.since)));
+                let cycle =
+                    if reported.sentence.is_empty() { "nothing was logged" } else { reported.sentence.as_str() };
+                lines.push(format!("Last cycle {} ago: {cycle}", span(self.ago(reported.at))));
+                lines.extend(reported.lines.iter().map(|line| format!("  {line}")));
+                lines.extend(facts(&reported.facts));
+                let earlier = reported.before.iter().rev().filter(|past| !past.sentence.is_empty()).take(BEFORE);
                 let earlier: Vec<_> = earlier.map(|p| format!("  {} {}", self.moment(p.at), p.sentence)).collect();
                 if !earlier.is_empty() {
                     lines.push("Earlier decisions:".to_owned());

@@ -22,7 +22,7 @@ fn cluster() -> Cluster {
     }
 }
 
-fn told() -> Explanation {
+fn sample() -> Explanation {
     Explanation {
         cycle: 7,
         at: wall(59),
@@ -57,19 +57,19 @@ fn succession() -> Succession {
 }
 
 fn explained(cluster: &Cluster, succession: Succession) -> ClusterExplanation<'_> {
-    let silent = |reason: Option<&str>| MemberExplanation {
+    let unexplained = |reason: Option<&str>| MemberExplanation {
         member: &cluster.members[1],
         explanation: None,
         status: reason.is_none().then(|| serde_json::from_value(json!({"state": "starting"})).unwrap()),
-        silence: reason.map(str::to_owned),
+        error: reason.map(str::to_owned),
     };
-    let leader = MemberExplanation { explanation: Some(told()), member: &cluster.members[0], ..silent(None) };
-    let mut unreachable = silent(Some("connection refused"));
+    let leader = MemberExplanation { explanation: Some(sample()), member: &cluster.members[0], ..unexplained(None) };
+    let mut unreachable = unexplained(Some("connection refused"));
     unreachable.member = &cluster.members[2];
     ClusterExplanation {
         name: "batman",
         cluster,
-        members: vec![leader, silent(None), unreachable],
+        members: vec![leader, unexplained(None), unreachable],
         succession,
         now: "2026-05-01T13:00:00+00:00[UTC]".parse().unwrap(),
         sites: Vec::new(),
@@ -185,8 +185,8 @@ fn obstacles_have_words() {
 
 #[test]
 fn the_reason_of_a_failed_start_is_shown() {
-    let told = json!({"running": false, "start_failure": "FATAL:  could not load pg_hba.conf"});
-    let lines = facts(told.as_object().unwrap());
+    let given = json!({"running": false, "start_failure": "FATAL:  could not load pg_hba.conf"});
+    let lines = facts(given.as_object().unwrap());
     assert_eq!(lines[1], "The last start of PostgreSQL failed: FATAL:  could not load pg_hba.conf");
 }
 

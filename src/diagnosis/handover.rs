@@ -1,4 +1,4 @@
-//! Whether a switchover or a manual failover would be carried out. The REST API and `--dry-run` share this answer.
+//! Whether a switchover or a manual failover would be carried out. The REST API and `--dry-run` share this result.
 //!
 //! An error is the text of the refusal.
 
@@ -45,25 +45,25 @@ pub fn members_to_ask(cluster: &Cluster, request: Request<'_>) -> Result<Vec<(St
     Ok(members.into_iter().collect())
 }
 
-/// The members of which one would take over. Answers of members that need not be asked are ignored.
+/// The members of which one would take over. Responses of members that need not be asked are ignored.
 ///
 /// # Errors
 /// No member that the request selects would.
-pub fn successors(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> Result<Vec<String>, String> {
+pub fn successors(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_>) -> Result<Vec<String>, String> {
     let asked = members_to_ask(cluster, request)?;
     let is_asked = |peer: &&PeerStatus| asked.iter().any(|(name, _)| *name == peer.name);
-    winners(cluster, &answers.iter().filter(is_asked).cloned().collect::<Vec<_>>(), request)
+    winners(cluster, &responses.iter().filter(is_asked).cloned().collect::<Vec<_>>(), request)
 }
 
 /// The election that would follow the request.
 #[must_use]
-pub fn election(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> ElectionResult {
+pub fn election(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_>) -> ElectionResult {
     let (global, _) = &DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
     let occasion = match cluster.is_unlocked() {
         true => Occasion::Vacancy { former_leader: None, elapsed: Duration::ZERO },
         false => Occasion::Handover { reached: None },
     };
-    elect(&Election { cluster, global, answers, request: Some(request), occasion })
+    elect(&Election { cluster, global, responses, request: Some(request), occasion })
 }
 
 fn is_requested(cluster: &Cluster, request: Request<'_>, name: &str) -> bool {
@@ -71,14 +71,14 @@ fn is_requested(cluster: &Cluster, request: Request<'_>, name: &str) -> bool {
         && request.site.is_none_or(|site| cluster.site_of(name) == Some(site))
 }
 
-fn winners(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> Result<Vec<String>, String> {
+fn winners(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_>) -> Result<Vec<String>, String> {
     if let Some(leader) = request.candidate.filter(|name| cluster.leader_name().is_some_and(|it| *it == *name)) {
         return Ok(vec![leader.to_owned()]);
     }
-    let result = election(cluster, answers, request);
+    let result = election(cluster, responses, request);
     let mut names = result.winners().to_vec();
     // An elected primary reacquires the lock and then hands over.
-    let is_primary = |name: &String| answers.iter().any(|peer| peer.name == *name && peer.is_primary());
+    let is_primary = |name: &String| responses.iter().any(|peer| peer.name == *name && peer.is_primary());
     if names.iter().any(|name| is_primary(name) && !is_requested(cluster, request, name)) {
         names = result.candidates.iter().filter(|it| it.obstacle().is_none()).map(|it| it.name.clone()).collect();
     }

@@ -4,12 +4,12 @@ use crate::cluster::{Leader, MemberTags, Revision, SyncState};
 use crate::types::Wall;
 use serde_json::{Value, json};
 
-fn refused(cluster: &Cluster, answers: &[PeerStatus], request: Request<'_>) -> Option<String> {
-    winners(cluster, answers, request).err()
+fn refused(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_>) -> Option<String> {
+    winners(cluster, responses, request).err()
 }
 
 #[test]
-fn members_are_picked_by_what_the_store_says() {
+fn members_are_picked_by_what_the_store_reports() {
     let pick = |cluster: &Cluster, leader, candidate| {
         good_members(cluster, Request { leader, candidate, site: None })
             .map(|m| m.into_iter().map(|(n, _)| n).collect::<Vec<_>>())
@@ -61,16 +61,17 @@ fn a_refusal_gives_the_reason_and_the_command_that_overrides_it() {
         history: crate::cluster::History::parse(br#"[[1,100,"x"]]"#).map(Into::into),
         ..Cluster::default()
     };
-    let answer =
+    let response =
         |name: &str, body: Value| PeerStatus::parse(name, body.to_string().as_bytes(), Wall::UNIX_EPOCH).unwrap();
-    let diverged = [answer("b", json!({"timeline": 1, "xlog": {"received_location": 200, "replayed_location": 200}}))];
+    let diverged =
+        [response("b", json!({"timeline": 1, "xlog": {"received_location": 200, "replayed_location": 200}}))];
     let text = refused(&led, &diverged, Request { leader: Some("a"), candidate: Some("b"), site: None }).unwrap();
     assert!(text.contains("b: it has diverged") && text.contains("`patronictl failover --candidate b`"), "{text}");
     let forced = Request { leader: None, candidate: Some("b"), site: None };
     assert_eq!(refused(&led, &diverged, forced), None);
 
     let unlocked = Cluster { leader: None, ..led };
-    let answers = [diverged[0].clone(), answer("c", json!({"timeline": 1, "xlog": {"location": 300}}))];
-    let text = refused(&unlocked, &answers, forced).unwrap();
+    let responses = [diverged[0].clone(), response("c", json!({"timeline": 1, "xlog": {"location": 300}}))];
+    let text = refused(&unlocked, &responses, forced).unwrap();
     assert!(text.contains("PostgreSQL of c still accepts writes. Stop it"), "{text}");
 }

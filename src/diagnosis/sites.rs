@@ -1,15 +1,15 @@
 //! The loss of a site in words, for `patronictl explain` and `/ui`.
 
-use super::doctor::Grade;
+use super::doctor::Severity;
 use super::succession::{loss, successor};
 use crate::ha::site_loss::{SiteLoss, Votes};
 
 /// How the cluster would fare.
 #[must_use]
-pub fn grade(site: &SiteLoss) -> Grade {
+pub fn severity(site: &SiteLoss) -> Severity {
     let has_leader = site.failover.as_ref().is_none_or(|failover| failover.standstill.is_none());
     let goes_on = has_leader && site.votes.is_none_or(Votes::keep_majority) && !site.blocks_commits;
-    if goes_on { Grade::Ok } else { Grade::Warning }
+    if goes_on { Severity::Ok } else { Severity::Warning }
 }
 
 /// The effect on the DCS, on the leader and on the data.

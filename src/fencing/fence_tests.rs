@@ -137,8 +137,8 @@ fn a_renewal_takes_effect_without_waking_the_thread() {
         let test = "fencing::fence::tests::a_renewal_takes_effect_without_waking_the_thread";
         let own =
             Command::new(std::env::current_exe().unwrap()).args(["--exact", test]).env(OWN, "1").output().unwrap();
-        let said = String::from_utf8_lossy(&own.stdout);
-        assert!(own.status.success() && said.contains("1 passed"), "{said}");
+        let printed = String::from_utf8_lossy(&own.stdout);
+        assert!(own.status.success() && printed.contains("1 passed"), "{printed}");
         return;
     }
     let mut child = sleeper("exec sleep 1000");

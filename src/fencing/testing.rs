@@ -38,12 +38,12 @@ pub(super) fn speaks_afterwards(test: &str, stdin: Stdio, mut server: Child) {
     command.args(["--exact", test]).env(SERVER, server.id().to_string());
     let mut own = command.stdin(stdin).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(own.stderr.take().unwrap()).lines().map_while(Result::ok);
-    let said = lines.any(|line| line.contains("the leader lease is about to end"));
+    let printed = lines.any(|line| line.contains("the leader lease is about to end"));
     let stopped = server.try_wait().unwrap().is_some();
     for mut process in [own, server] {
         process.kill().ok();
         process.wait().unwrap();
     }
-    assert!(said, "nothing was logged");
+    assert!(printed, "nothing was logged");
     assert!(stopped, "it logged before the server was stopped");
 }

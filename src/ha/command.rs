@@ -319,7 +319,7 @@ impl Outcome {
     pub fn right_to_lead(&self) -> Option<Mono> {
         match self {
             Self::Leased { until, .. } => Some(*until),
-            Self::Failsafe { until, answers } if answers.iter().all(|a| a.accepted) => Some(*until),
+            Self::Failsafe { until, answers: responses } if responses.iter().all(|a| a.accepted) => Some(*until),
             _ => None,
         }
     }

@@ -9,8 +9,8 @@ use super::failsafe::with_caller;
 use super::invariant::{self, Violation};
 use super::memory::StopEvent;
 use super::{
-    Answer, AnswerKind, Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, JobPhase, Level, LogLine,
-    MAX_ROUNDS, Memory, Outcome, RequestId, Round, View, sentence::sentence,
+    Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, JobPhase, Level, LogLine, MAX_ROUNDS, Memory,
+    Outcome, RequestId, Response, ResponseKind, Round, View, sentence::sentence,
 };
 use crate::cluster::{CallbackEvent, Cluster, NodeStatus, PeerStatus, Role, WantedSlot};
 use crate::types::{Lsn, Mono};
@@ -23,7 +23,7 @@ pub(super) enum EarlyExit {
     /// The outcomes of these commands are needed.
     Need(Vec<Command>),
     /// The DCS neither confirmed nor refused a command on the leader lock.
-    Silent,
+    DcsUnreachable,
     /// This rule ends the cycle.
     End(Box<Decision>),
     /// The recorded outcomes do not match the commands.
@@ -70,8 +70,8 @@ pub(super) struct Cycle<'a> {
     pub slots_done: bool,
     /// Logical slots that must be copied from the leader.
     pub slots_to_copy: Vec<WantedSlot>,
-    /// The answers in that election, for the check under the lock in the same cycle.
-    pub election_answers: Option<Vec<PeerStatus>>,
+    /// The responses in that election, for the check under the lock in the same cycle.
+    pub election_responses: Option<Vec<PeerStatus>>,
     /// A probe of the former leader's server has just ended with a timeout.
     pub has_probe_timed_out: bool,
     /// A rule has renewed, acquired or released the lock in this cycle, or has tried to.
@@ -80,7 +80,7 @@ pub(super) struct Cycle<'a> {
     log: Vec<LogLine>,
     events: Vec<Event>,
     deferred: Vec<Command>,
-    answers: Vec<(RequestId, Answer)>,
+    responses: Vec<(RequestId, Response)>,
     asked: usize,
     rounds: usize,
     lease: Option<Lease>,
@@ -104,14 +104,14 @@ impl<'a> Cycle<'a> {
             latest_status: None,
             slots_done: false,
             slots_to_copy: Vec::new(),
-            election_answers: None,
+            election_responses: None,
             has_probe_timed_out: false,
             is_lock_attended: false,
             refused: None,
             log: Vec::new(),
             events: Vec::new(),
             deferred: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             asked: 0,
             rounds: 0,
             lease: None,
@@ -183,7 +183,7 @@ impl<'a> Cycle<'a> {
         self.rounds
     }
 
-    /// Renews the leader lock. `None`: it is lost. If the DCS does not respond, the pass ends (see `rules::silent`).
+    /// Renews the leader lock. `None`: it is lost. If the DCS does not respond, `rules::dcs_unreachable` ends the pass.
     pub fn renew(&mut self) -> Result<Option<Lease>, EarlyExit> {
         // Without a lease in memory, the lock was acquired by an earlier agent process of this member.
         let continued = self.memory.lease_until.is_some();
@@ -233,7 +233,7 @@ impl<'a> Cycle<'a> {
                 Ok(None)
             }
             // No other failure proves that another member holds the lock.
-            _ => Err(EarlyExit::Silent),
+            _ => Err(EarlyExit::DcsUnreachable),
         }
     }
 
@@ -379,12 +379,12 @@ impl<'a> Cycle<'a> {
     }
 
     /// Responds to a REST request.
-    pub fn answer(&mut self, id: RequestId, kind: AnswerKind, text: impl Into<String>) {
-        self.answers.push((id, Answer { kind, text: text.into() }));
+    pub fn respond(&mut self, id: RequestId, kind: ResponseKind, text: impl Into<String>) {
+        self.responses.push((id, Response { kind, text: text.into() }));
     }
 
     pub fn is_answered(&self, id: RequestId) -> bool {
-        self.answers.iter().any(|(answered, _)| *answered == id)
+        self.responses.iter().any(|(answered, _)| *answered == id)
     }
 
     /// Starts the next cycle after this delay at the latest.
@@ -415,7 +415,7 @@ impl<'a> Cycle<'a> {
             events: self.events,
             memory: self.memory,
             commands: self.deferred,
-            answers: self.answers,
+            responses: self.responses,
             wake_in: self.wake_in,
             exit: self.exit,
             refused: self.refused,

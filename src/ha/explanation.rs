@@ -49,7 +49,7 @@ impl Past {
 }
 
 impl Explanation {
-    /// Explains a finished cycle. `history` has the earlier decisions, oldest first. `complete` says that it goes back
+    /// Explains a finished cycle. `history` has the earlier decisions, oldest first. `complete` means that it goes back
     /// to the first cycle of the process.
     #[must_use]
     pub fn new(view: &View, finish: &CycleResult, history: Vec<Past>, complete: bool) -> Self {
@@ -170,8 +170,8 @@ fn facts(view: &View, finish: &CycleResult) -> Map<String, Value> {
     let members: Map<String, Value> = asked
         .flatten()
         .map(|peer| {
-            let told = json!({"reachable": peer.reachable, "position": peer.position, "timeline": peer.timeline});
-            (peer.name.clone(), told)
+            let reported = json!({"reachable": peer.reachable, "position": peer.position, "timeline": peer.timeline});
+            (peer.name.clone(), reported)
         })
         .collect();
     if !members.is_empty() {

@@ -12,7 +12,7 @@ fn finish(rule: Decision, sentence: &str) -> CycleResult {
         memory: Memory::default(),
         commands: Vec::new(),
         events: Vec::new(),
-        answers: Vec::new(),
+        responses: Vec::new(),
         wake_in: None,
         exit: None,
         refused: None,
@@ -33,13 +33,20 @@ fn since_is_the_first_cycle_of_the_present_rule() {
     let leader = || Decision::Replica("b".to_owned());
     let history =
         vec![past(1, Decision::StartingSecondary), past(2, leader()), past(5, Decision::Replica("c".to_owned()))];
-    let told = Explanation::new(&view, &finish(leader(), "no action"), history.clone(), false);
-    assert_eq!((told.since, told.since_is_known, told.rule.as_str()), (at(2), true, "Replica"));
-    assert_eq!(told.before, history[..1]);
-    assert_eq!((told.doing.as_str(), told.why.as_str()), ("is following the leader", "b holds the leader lock"));
+    let explanation = Explanation::new(&view, &finish(leader(), "no action"), history.clone(), false);
+    assert_eq!((explanation.since, explanation.since_is_known, explanation.rule.as_str()), (at(2), true, "Replica"));
+    assert_eq!(explanation.before, history[..1]);
+    assert_eq!(
+        (explanation.doing.as_str(), explanation.why.as_str()),
+        ("is following the leader", "b holds the leader lock")
+    );
 
-    let told = Explanation::new(&view, &finish(Decision::Leader, ""), history, false);
-    assert_eq!((told.since, told.since_is_known, told.before.len()), (at(9), true, 2), "it has just begun");
+    let explanation = Explanation::new(&view, &finish(Decision::Leader, ""), history, false);
+    assert_eq!(
+        (explanation.since, explanation.since_is_known, explanation.before.len()),
+        (at(9), true, 2),
+        "it has just begun"
+    );
     let forgotten = Explanation::new(&view, &finish(leader(), ""), vec![past(3, leader())], false);
     assert_eq!((forgotten.since, forgotten.since_is_known), (at(3), false));
     let first = Explanation::new(&view, &finish(leader(), ""), vec![past(3, leader())], true);
@@ -54,15 +61,15 @@ fn facts_say_what_the_decision_rested_on() {
     view.done.push((Command::PollPeers(Vec::new()), Outcome::Peers(vec![peer])));
     let mut end = finish(Decision::Leader, "");
     end.memory.lease_until = Some(view.now + std::time::Duration::from_secs(20));
-    let told = facts(&view, &end);
-    assert_eq!(told.get("lease_seconds"), Some(&json!(20.0)));
-    assert_eq!((told.get("paused"), told.get("position")), (Some(&json!(true)), Some(&json!(1000))));
-    assert_eq!(told["asked_members"]["c"]["reachable"], false);
-    assert!(!told.contains_key("watchdog") && !told.contains_key("nofailover"));
+    let explanation = facts(&view, &end);
+    assert_eq!(explanation.get("lease_seconds"), Some(&json!(20.0)));
+    assert_eq!((explanation.get("paused"), explanation.get("position")), (Some(&json!(true)), Some(&json!(1000))));
+    assert_eq!(explanation["asked_members"]["c"]["reachable"], false);
+    assert!(!explanation.contains_key("watchdog") && !explanation.contains_key("nofailover"));
     view.cluster = Err(StoreFailure { reason: "refused".to_owned(), is_revoked: false });
     view.status = None;
-    let told = facts(&view, &end);
-    assert_eq!((told.get("store"), told.get("answers")), (Some(&json!("refused")), Some(&json!(false))));
+    let explanation = facts(&view, &end);
+    assert_eq!((explanation.get("store"), explanation.get("answers")), (Some(&json!("refused")), Some(&json!(false))));
 }
 
 #[test]
@@ -76,10 +83,10 @@ fn a_real_decision_can_be_explained_and_read_back() {
             }
         }
     };
-    let told = Explanation::new(&view, &end, Vec::new(), true);
-    assert!(!told.doing.is_empty() && !told.why.is_empty(), "{told:?}");
-    let text = serde_json::to_string(&told).unwrap();
-    assert_eq!(serde_json::from_str::<Explanation>(&text).unwrap(), told);
+    let explanation = Explanation::new(&view, &end, Vec::new(), true);
+    assert!(!explanation.doing.is_empty() && !explanation.why.is_empty(), "{explanation:?}");
+    let text = serde_json::to_string(&explanation).unwrap();
+    assert_eq!(serde_json::from_str::<Explanation>(&text).unwrap(), explanation);
 }
 
 #[test]

@@ -24,13 +24,13 @@ pub fn with_caller(view: &View, cluster: Arc<Cluster>) -> Arc<Cluster> {
 /// The last state that had a leader, updated from failsafe requests and responses. Slots are maintained from it while
 /// the DCS is unreachable.
 #[must_use]
-pub fn without_store(view: &View, heard: &FailsafeMemory, last: &Cluster) -> Cluster {
+pub fn without_store(view: &View, failsafe: &FailsafeMemory, last: &Cluster) -> Cluster {
     if let Some(caller) = caller(view) {
         return led_by(caller, last);
     }
     let mut cluster = last.clone();
     for member in cluster.members.iter_mut().filter(|m| m.data.tags.replicatefrom().is_some()) {
-        if let Some(position) = heard.positions.get(member.name.as_str()) {
+        if let Some(position) = failsafe.positions.get(member.name.as_str()) {
             member.data.xlog_location = Some(*position);
         }
     }

@@ -94,12 +94,12 @@ pub fn succession(
 ) -> Succession {
     let former_leader = cluster.leader_name().map(|name| name.as_str());
     let names = cluster.members.iter().map(|member| member.name.as_str()).filter(|name| Some(*name) != former_leader);
-    let answer = |name| peers.iter().find(|peer| peer.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
+    let response = |name| peers.iter().find(|peer| peer.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
     // A busy member delays the result by one `loop_wait` at most.
-    let answers: Vec<PeerStatus> = names.map(|name| PeerStatus { is_busy: false, ..answer(name) }).collect();
+    let responses: Vec<PeerStatus> = names.map(|name| PeerStatus { is_busy: false, ..response(name) }).collect();
     let unpaused = DynamicConfig { pause: false, ..global.clone() };
     let occasion = Occasion::Vacancy { former_leader, elapsed: Duration::ZERO };
-    let election = Election { cluster, global: &unpaused, answers: &answers, request: None, occasion };
+    let election = Election { cluster, global: &unpaused, responses: &responses, request: None, occasion };
     let result = elect(&election);
     let most_votes = result.candidates.iter().filter_map(|candidate| match candidate.obstacle()? {
         Obstacle::NoQuorum { votes, quorum } => Some((votes, quorum)),
@@ -111,13 +111,13 @@ pub fn succession(
             Some(Standstill::MemberStarting { member })
         }
         (Choice::Wait { member, .. }, _) => Some(Standstill::PrimaryAlive { member }),
-        (Choice::Nobody, _) if answers.is_empty() => Some(Standstill::Alone),
+        (Choice::Nobody, _) if responses.is_empty() => Some(Standstill::Alone),
         (Choice::Nobody, Some((votes, quorum))) => Some(Standstill::NoQuorum { votes, quorum }),
         (Choice::Nobody, None) => Some(Standstill::NobodyFit),
     };
     let winners = result.winners();
     let least = winners.iter().map(|name| result.candidate(name)?.shared).min().flatten();
-    let candidates = answers.iter().zip(&result.candidates).map(|(peer, candidate)| Candidate {
+    let candidates = responses.iter().zip(&result.candidates).map(|(peer, candidate)| Candidate {
         name: peer.name.clone(),
         obstacle: candidate.obstacle(),
         position: peer.reachable.then_some(peer.position),

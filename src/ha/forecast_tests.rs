@@ -52,11 +52,11 @@ fn each_obstacle_is_named_and_the_furthest_wins() {
     let lag = Obstacle::Lagging { behind: 1001, allowed: 1000 };
     assert_eq!(obstacles(&found), [Some(Obstacle::NoWatchdog), Some(lag), Some(Obstacle::Diverged)]);
     assert_eq!((found.next, found.missing, found.standstill), (None, None, Some(Standstill::NobodyFit)));
-    let silent = succession(&cluster(), &global(), None, &[peer("c", 5000)]);
-    assert_eq!(obstacles(&silent), [Some(Obstacle::NotReachable), None, Some(Obstacle::NotReachable)]);
+    let unreachable = succession(&cluster(), &global(), None, &[peer("c", 5000)]);
+    assert_eq!(obstacles(&unreachable), [Some(Obstacle::NotReachable), None, Some(Obstacle::NotReachable)]);
     let stopped = PeerStatus { answered: true, ..PeerStatus::unreachable("d") };
-    let told_apart = succession(&cluster(), &global(), None, &[peer("c", 5000), stopped]);
-    assert_eq!(obstacles(&told_apart), [Some(Obstacle::NotReachable), None, Some(Obstacle::NoServer)]);
+    let reported_apart = succession(&cluster(), &global(), None, &[peer("c", 5000), stopped]);
+    assert_eq!(obstacles(&reported_apart), [Some(Obstacle::NotReachable), None, Some(Obstacle::NoServer)]);
 }
 
 #[test]

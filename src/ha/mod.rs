@@ -47,7 +47,7 @@ pub use command::{Command, Outcome};
 pub use event::{Cause, Event, Victory};
 pub use job::{Job, JobEnd, JobId, JobKind, JobPhase, JobReport, JobResult};
 pub use memory::Memory;
-pub use request::{Answer, AnswerKind, PendingRequest, Request, RequestId};
+pub use request::{PendingRequest, Request, RequestId, Response, ResponseKind};
 pub use rule::Decision;
 pub use view::{
     FlushState, Me, ReplicationClient, ServerReport, StatusError, StoreFailure, View, WatchdogReport, WritesEnded,
@@ -107,7 +107,8 @@ pub struct CycleResult {
     /// Commands to execute now, in order; the member key is last. Their outcomes are only reported.
     pub commands: Vec<Command>,
     /// Responses to REST requests.
-    pub answers: Vec<(RequestId, Answer)>,
+    #[serde(rename = "answers")]
+    pub responses: Vec<(RequestId, Response)>,
     /// The next cycle starts after this at the latest (`None`: on schedule, `loop_wait` after the start of this one).
     pub wake_in: Option<Duration>,
     /// Set when the agent must exit.

@@ -30,7 +30,7 @@ pub enum Request {
         filter: RestartFilter,
         /// The timeout of the start.
         timeout: Option<Duration>,
-        /// The whole body as the client wrote it (for the member key).
+        /// The entire body as the client wrote it (for the member key).
         body: serde_json::Map<String, serde_json::Value>,
     },
     /// Cancel the scheduled restart (DELETE /restart).
@@ -58,15 +58,15 @@ pub struct RestartFilter {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
-    pub kind: AnswerKind,
+pub struct Response {
+    pub kind: ResponseKind,
     /// Patroni's text.
     pub text: String,
 }
 
 /// How a request ended; the REST API gives each its status code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AnswerKind {
+pub enum ResponseKind {
     /// 200
     Done,
     /// 202

@@ -1,4 +1,4 @@
-//! Predicts what the loss of a whole site would do, for `explain`, `doctor`, `/ui` and the metrics.
+//! Predicts what the loss of an entire site would do, for `explain`, `doctor`, `/ui` and the metrics.
 
 pub use super::forecast::Voters;
 use super::forecast::{Succession, succession};

@@ -104,7 +104,7 @@ pub struct Me {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreFailure {
     pub reason: String,
-    /// A node of the embedded store says that this host was removed from the cluster.
+    /// A node of the embedded store reports that this host was removed from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_revoked: bool,
 }
@@ -136,7 +136,7 @@ pub struct ServerReport {
     pub pg_rewind_works: Option<bool>,
     /// Only the agent is still connected. This is the safe point of a shutdown, and is meaningful only while stopping.
     pub no_clients: bool,
-    /// The postmaster that was last told to stop or has exited, and when.
+    /// The postmaster that was last asked to stop or has exited, and when.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_stop: Option<(crate::cluster::Postmaster, Mono)>,
     /// Set once replication clients have delayed the shutdown checkpoint of a primary that can never commit again.
@@ -189,7 +189,7 @@ pub struct FlushState {
 }
 
 impl ServerReport {
-    /// Whether the running postmaster has been told to stop.
+    /// Whether the running postmaster has been asked to stop.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.last_stop.is_some_and(|(stopped, _)| self.facts.postmaster == Some(stopped))

@@ -26,7 +26,7 @@ pub enum Probe {
     /// The proxy's member stops, and its last sessions still need the address.
     Draining,
     #[default]
-    Silent,
+    Unreachable,
 }
 
 impl Health {
@@ -35,8 +35,8 @@ impl Health {
         let served_at = match (self.probe, probe) {
             (_, Probe::Serving | Probe::Draining) => Some(now),
             // It will not return, so the address moves at once.
-            (Probe::Draining, Probe::Silent) => None,
-            (Probe::Serving | Probe::Silent, Probe::Silent) => self.served_at,
+            (Probe::Draining, Probe::Unreachable) => None,
+            (Probe::Serving | Probe::Unreachable, Probe::Unreachable) => self.served_at,
         };
         Self { served_at, probe, ..self }
     }
@@ -114,8 +114,8 @@ mod tests {
     fn the_address_moves_when_the_drain_has_ended() {
         let now = view().now;
         let stays = |first, next| Health::default().after(first, now).after(next, now).fault(now, MIN_TTL).is_none();
-        assert!(stays(Probe::Serving, Probe::Silent) && stays(Probe::Silent, Probe::Draining));
-        assert!(!stays(Probe::Draining, Probe::Silent));
+        assert!(stays(Probe::Serving, Probe::Unreachable) && stays(Probe::Unreachable, Probe::Draining));
+        assert!(!stays(Probe::Draining, Probe::Unreachable));
     }
 
     #[test]

@@ -248,7 +248,7 @@ fn a_held_line_does_not_wake_the_writer() {
 }
 
 #[test]
-fn a_full_queue_loses_lines_and_says_so() {
+fn a_full_queue_loses_lines_and_reports_it() {
     let (layer, logging) = new(Clock::system());
     let memory = Memory::default();
     logging.shared.output().set_memory(Box::new(memory.clone()));
@@ -257,7 +257,7 @@ fn a_full_queue_loses_lines_and_says_so() {
         memory.block(true);
         logging.start().unwrap();
         info!("0");
-        // Once the writer has taken the first line, the queue has room for three more.
+        // Once the writer has taken the first line, the queue has capacity for three more.
         while logging.queue_size() > 0 {
             std::thread::yield_now();
         }

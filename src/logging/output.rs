@@ -37,7 +37,7 @@ enum Look {
     Json(JsonFormat),
 }
 
-/// At level INFO, the line "Lock owner: ..." is written only if the next line is not the usual heartbeat.
+/// At level INFO, the line "Lock owner: ..." is written only if the next line is not the normal heartbeat.
 #[derive(Default)]
 struct Heartbeat {
     /// The level is INFO.

@@ -14,7 +14,7 @@ pub struct Message {
 
 impl Message {
     /// Answers all members that wait for the secrets with this ID.
-    pub fn answer(&self, state: &mut BackupState, id: &str) {
+    pub fn respond(&self, state: &mut BackupState, id: &str) {
         let text = serde_json::to_vec(self).unwrap_or_default();
         for recipient in state.recipients.values_mut().filter(|it| it.secrets_id == id && it.sealed.is_none()) {
             recipient.sealed = pki::seal(&recipient.certificate, &text).ok();

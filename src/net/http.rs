@@ -189,7 +189,7 @@ impl HttpClient {
         }
     }
 
-    /// Sends a request and reads the whole response. Dropping the future closes the connection.
+    /// Sends a request and reads the entire response. Dropping the future closes the connection.
     ///
     /// # Errors
     /// See [`HttpError`]. An HTTP error status is not an error.

@@ -14,7 +14,7 @@ fn get(url: &str) -> HttpRequest<'_> {
 }
 
 /// Reads a request's headers, responds and closes the connection. Returns what it read.
-async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, text: &str) -> String {
+async fn respond<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, text: &str) -> String {
     let mut seen = Vec::new();
     let mut chunk = [0; 1024];
     while !String::from_utf8_lossy(&seen).contains("\r\n\r\n") {
@@ -29,12 +29,12 @@ async fn answer<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, text: &str) -
 }
 
 #[tokio::test]
-async fn a_request_is_sent_whole_and_its_answer_read() {
+async fn a_request_is_sent_completely_and_its_response_read() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/switchover?x=1", listener.local_addr().unwrap());
     let server = async {
         let (mut stream, _) = listener.accept().await.unwrap();
-        answer(&mut stream, "HTTP/1.0 412 Odd\r\nX-Lsn: 7\r\n\r\n{\"a\":1}").await
+        respond(&mut stream, "HTTP/1.0 412 Odd\r\nX-Lsn: 7\r\n\r\n{\"a\":1}").await
     };
     let body = json!({"leader": "a"});
     let client = client(ClientTls::default());
@@ -55,7 +55,7 @@ async fn a_request_is_sent_whole_and_its_answer_read() {
 }
 
 #[tokio::test]
-async fn a_silent_server_costs_no_more_than_the_timeout() {
+async fn an_unreachable_server_costs_no_more_than_the_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let request = HttpRequest { timeout: Duration::from_millis(50), ..get(&url) };
@@ -63,7 +63,7 @@ async fn a_silent_server_costs_no_more_than_the_timeout() {
 }
 
 #[tokio::test]
-async fn a_dead_server_and_a_bad_address_are_told_apart() {
+async fn a_dead_server_and_a_bad_address_are_distinguished() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     drop(listener);
@@ -75,15 +75,15 @@ async fn a_dead_server_and_a_bad_address_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_and_an_endless_answer_are_errors() {
+async fn a_connection_that_breaks_and_an_endless_response_are_errors() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let client = client(ClientTls::default());
     let server = async {
         let (mut stream, _) = listener.accept().await.unwrap();
-        answer(&mut stream, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc").await;
+        respond(&mut stream, "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc").await;
         let (mut stream, _) = listener.accept().await.unwrap();
-        answer(&mut stream, "what?").await;
+        respond(&mut stream, "what?").await;
         let (mut stream, _) = listener.accept().await.unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
         stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
@@ -109,7 +109,7 @@ async fn over_tls(t: &TestCert, clients: ClientCertificates, tls: ClientTls) -> 
         let ssl = openssl::ssl::Ssl::new(acceptor.context()).unwrap();
         let mut stream = SslStream::new(ssl, stream).unwrap();
         if Pin::new(&mut stream).accept().await.is_ok() {
-            answer(&mut stream, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await;
+            respond(&mut stream, "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await;
         }
     };
     let client = client(tls);
@@ -166,7 +166,7 @@ async fn a_proxy_gets_plain_requests_and_only_the_address_of_encrypted_ones() {
     ] {
         let proxy = HttpProxy(matcher.intercept(&url.parse().unwrap()).unwrap());
         let client = client(ClientTls::default()).with_proxy(proxy);
-        let server = async { answer(&mut listener.accept().await.unwrap().0, "HTTP/1.1 403 No\r\n\r\n").await };
+        let server = async { respond(&mut listener.accept().await.unwrap().0, "HTTP/1.1 403 No\r\n\r\n").await };
         let (seen, response) = tokio::join!(server, client.send(get(url)));
         let seen = seen.to_lowercase();
         assert!(seen.starts_with(start) && seen.contains("proxy-authorization: basic "), "{seen}");

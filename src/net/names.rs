@@ -100,7 +100,7 @@ impl Names {
         }
         // Use a separate task, so that a late response is not lost.
         let mut asking = tokio::spawn(self.clone().ask(host.clone()));
-        let answer = match old {
+        let response = match old {
             None => asking.await,
             Some(known) => match tokio::time::timeout(self.timeout, &mut asking).await {
                 Ok(Ok(Ok(addresses))) => return Ok(addresses),
@@ -111,13 +111,13 @@ impl Names {
                 Ok(Err(_)) | Err(_) => return Ok(known.addresses),
             },
         };
-        answer.map_err(io::Error::other)?
+        response.map_err(io::Error::other)?
     }
 
     async fn ask(self, host: String) -> io::Result<Vec<SocketAddr>> {
-        let answer = (self.lookup)(host.clone()).await;
+        let response = (self.lookup)(host.clone()).await;
         self.lock().entry(host.clone()).and_modify(|known| known.asked = None);
-        let addresses = answer?;
+        let addresses = response?;
         if addresses.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no address"));
         }

@@ -24,7 +24,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NoAnswer {
+pub enum NoResponse {
     /// There was no connection, so the request was not applied.
     NotSent(String),
     /// The request may have been applied.
@@ -73,17 +73,17 @@ impl HttpPool {
     ///
     /// # Errors
     /// There is no response. An HTTP error status is not an error.
-    pub async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, NoAnswer> {
+    pub async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, NoResponse> {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
-        let answer = match &self.client {
+        let response = match &self.client {
             Connections::Plain(client) => client.request(request).await,
             Connections::Tls(client) => client.request(request).await,
         };
-        answer.map_err(|error| {
+        response.map_err(|error| {
             let text = super::full_text(&error);
-            if error.is_connect() { NoAnswer::NotSent(text) } else { NoAnswer::Lost(text) }
+            if error.is_connect() { NoResponse::NotSent(text) } else { NoResponse::Lost(text) }
         })
     }
 }

@@ -90,36 +90,36 @@ fn in_order(mut records: Vec<Record>, random: &mut fastrand::Rng) -> Vec<(String
 
 async fn ask(name: &str, server: SocketAddr) -> io::Result<Vec<Record>> {
     let id = fastrand::u16(..);
-    let question = question(name, id)?;
+    let query = query(name, id)?;
     let here: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0; 16], 0).into() };
     let socket = UdpSocket::bind(here).await?;
     socket.connect(server).await?;
-    socket.send(&question).await?;
+    socket.send(&query).await?;
     let mut buffer = vec![0; DATAGRAM];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        match answer(buffer.get(..length).unwrap_or_default(), id)? {
-            Answer::Records(found) => return Ok(found),
-            Answer::Truncated => return ask_by_stream(&question, id, server).await,
-            Answer::Foreign => {}
+        match parse_response(buffer.get(..length).unwrap_or_default(), id)? {
+            Response::Records(found) => return Ok(found),
+            Response::Truncated => return ask_by_stream(&query, id, server).await,
+            Response::Foreign => {}
         }
     }
 }
 
-async fn ask_by_stream(question: &[u8], id: u16, server: SocketAddr) -> io::Result<Vec<Record>> {
+async fn ask_by_stream(query: &[u8], id: u16, server: SocketAddr) -> io::Result<Vec<Record>> {
     let mut stream = TcpStream::connect(server).await?;
-    let length = u16::try_from(question.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), question].concat()).await?;
+    let length = u16::try_from(query.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
     let length = stream.read_u16().await?;
     let mut buffer = vec![0; usize::from(length)];
     stream.read_exact(&mut buffer).await?;
-    match answer(&buffer, id)? {
-        Answer::Records(found) => Ok(found),
-        Answer::Truncated | Answer::Foreign => Err(io::Error::other("no valid response to the query")),
+    match parse_response(&buffer, id)? {
+        Response::Records(found) => Ok(found),
+        Response::Truncated | Response::Foreign => Err(io::Error::other("no valid response to the query")),
     }
 }
 
-fn question(name: &str, id: u16) -> io::Result<Vec<u8>> {
+fn query(name: &str, id: u16) -> io::Result<Vec<u8>> {
     let mut packet = Packet::new_query(id);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
     let name =
@@ -137,7 +137,7 @@ struct Record {
 }
 
 #[derive(Debug, PartialEq)]
-enum Answer {
+enum Response {
     Records(Vec<Record>),
     /// The full response needs TCP.
     Truncated,
@@ -145,18 +145,18 @@ enum Answer {
     Foreign,
 }
 
-fn answer(bytes: &[u8], id: u16) -> io::Result<Answer> {
+fn parse_response(bytes: &[u8], id: u16) -> io::Result<Response> {
     let packet = Packet::parse(bytes).map_err(|error| io::Error::other(error.to_string()))?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
-        return Ok(Answer::Foreign);
+        return Ok(Response::Foreign);
     }
     match packet.rcode() {
         RCODE::NoError => {}
-        RCODE::NameError => return Ok(Answer::Records(Vec::new())),
+        RCODE::NameError => return Ok(Response::Records(Vec::new())),
         other => return Err(io::Error::other(format!("the name server returned {other:?}"))),
     }
     if packet.has_flags(PacketFlag::TRUNCATION) {
-        return Ok(Answer::Truncated);
+        return Ok(Response::Truncated);
     }
     let found = packet.answers.iter().filter_map(|record| match &record.rdata {
         // The target "." means that the service is not available.
@@ -165,7 +165,7 @@ fn answer(bytes: &[u8], id: u16) -> io::Result<Answer> {
         }
         _ => None,
     });
-    Ok(Answer::Records(found.collect()))
+    Ok(Response::Records(found.collect()))
 }
 
 #[cfg(test)]

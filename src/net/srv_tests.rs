@@ -3,8 +3,8 @@ use simple_dns::ResourceRecord;
 use simple_dns::rdata::SRV;
 
 /// Builds the response to a query. Records are (priority, weight, target, port).
-fn reply(question: &[u8], records: &[(u16, u16, &str, u16)], flags: PacketFlag, code: RCODE) -> Vec<u8> {
-    let asked = Packet::parse(question).unwrap();
+fn reply(query: &[u8], records: &[(u16, u16, &str, u16)], flags: PacketFlag, code: RCODE) -> Vec<u8> {
+    let asked = Packet::parse(query).unwrap();
     let mut reply = Packet::new_reply(asked.id());
     reply.set_flags(flags | PacketFlag::RESPONSE);
     *reply.rcode_mut() = code;
@@ -56,36 +56,36 @@ fn priority_comes_before_weight_and_weight_is_a_share() {
 }
 
 #[test]
-fn answers_are_told_apart() {
-    let question = question("_etcd-client._tcp.example.org", 77).unwrap();
+fn responses_are_distinguished() {
+    let query = query("_etcd-client._tcp.example.org", 77).unwrap();
     let records = [(10, 1, "c.example.org", 3), (5, 1, "b.example.org", 2), (5, 9, "a.example.org", 1)];
-    let whole = reply(&question, &records, PacketFlag::empty(), RCODE::NoError);
+    let complete = reply(&query, &records, PacketFlag::empty(), RCODE::NoError);
     let wanted = records.map(|(priority, weight, host, port)| Record { port, ..record(priority, weight, host) });
-    assert_eq!(answer(&whole, 77).unwrap(), Answer::Records(wanted.to_vec()));
+    assert_eq!(parse_response(&complete, 77).unwrap(), Response::Records(wanted.to_vec()));
     // The target "." means that the service is not available.
-    let none = reply(&question, &[(0, 0, ".", 0)], PacketFlag::empty(), RCODE::NoError);
-    assert_eq!(answer(&none, 77).unwrap(), Answer::Records(vec![]));
-    assert_eq!(answer(&whole, 78).unwrap(), Answer::Foreign);
-    assert_eq!(answer(&question, 77).unwrap(), Answer::Foreign);
-    let cut = reply(&question, &[], PacketFlag::TRUNCATION, RCODE::NoError);
-    assert_eq!(answer(&cut, 77).unwrap(), Answer::Truncated);
-    let none = reply(&question, &[], PacketFlag::empty(), RCODE::NameError);
-    assert_eq!(answer(&none, 77).unwrap(), Answer::Records(vec![]));
-    assert!(answer(&reply(&question, &[], PacketFlag::empty(), RCODE::ServerFailure), 77).is_err());
-    assert!(answer(b"no dns", 77).is_err());
-    assert!(self::question(&format!("{}.org", "x".repeat(70)), 1).is_err());
+    let none = reply(&query, &[(0, 0, ".", 0)], PacketFlag::empty(), RCODE::NoError);
+    assert_eq!(parse_response(&none, 77).unwrap(), Response::Records(vec![]));
+    assert_eq!(parse_response(&complete, 78).unwrap(), Response::Foreign);
+    assert_eq!(parse_response(&query, 77).unwrap(), Response::Foreign);
+    let cut = reply(&query, &[], PacketFlag::TRUNCATION, RCODE::NoError);
+    assert_eq!(parse_response(&cut, 77).unwrap(), Response::Truncated);
+    let none = reply(&query, &[], PacketFlag::empty(), RCODE::NameError);
+    assert_eq!(parse_response(&none, 77).unwrap(), Response::Records(vec![]));
+    assert!(parse_response(&reply(&query, &[], PacketFlag::empty(), RCODE::ServerFailure), 77).is_err());
+    assert!(parse_response(b"no dns", 77).is_err());
+    assert!(self::query(&format!("{}.org", "x".repeat(70)), 1).is_err());
 }
 
 proptest::proptest! {
     #[test]
     fn no_bytes_break_the_reader(bytes: Vec<u8>) {
-        drop(answer(&bytes, 1));
+        drop(parse_response(&bytes, 1));
     }
 }
 
 #[tokio::test]
-async fn a_silent_server_is_passed_over_and_a_long_answer_comes_by_stream() {
-    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+async fn an_unreachable_server_is_passed_over_and_a_long_response_comes_by_stream() {
+    let unreachable = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     // Find a port that is free for both UDP and TCP.
     let (server, address, streams) = loop {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -105,16 +105,16 @@ async fn a_silent_server_is_passed_over_and_a_long_answer_comes_by_stream() {
         let (mut stream, _) = streams.accept().await.unwrap();
         let length = stream.read_u16().await.unwrap();
         stream.read_exact(&mut buffer[..usize::from(length)]).await.unwrap();
-        let whole = reply(
+        let complete = reply(
             &buffer[..usize::from(length)],
             &[(1, 1, "etcd.example.org", 2379)],
             PacketFlag::empty(),
             RCODE::NoError,
         );
-        let length = u16::try_from(whole.len()).unwrap();
-        stream.write_all(&[&length.to_be_bytes()[..], &whole].concat()).await.unwrap();
+        let length = u16::try_from(complete.len()).unwrap();
+        stream.write_all(&[&length.to_be_bytes()[..], &complete].concat()).await.unwrap();
     });
-    let found = lookup("_etcd._tcp.example.org", &[silent.local_addr().unwrap(), address]).await.unwrap();
+    let found = lookup("_etcd._tcp.example.org", &[unreachable.local_addr().unwrap(), address]).await.unwrap();
     assert_eq!(found, [("etcd.example.org".to_owned(), 2379)]);
     assert!(lookup("x.example.org", &[]).await.is_err());
 }

@@ -3,7 +3,7 @@
 use super::configuration::state::Configuration;
 use super::configuration::{recovery_target, restore_gate};
 use super::data_dir::controldata::ControlFile;
-use super::data_dir::disk_room::DiskRoom;
+use super::data_dir::free_space::FreeSpace;
 use super::data_dir::newest_timeline::NewestTimeline;
 use super::data_dir::{directory, unfinished};
 use super::process::postmaster;
@@ -13,7 +13,7 @@ use crate::cluster::{NodeStatus, ServerFacts};
 
 #[derive(Default)]
 pub(super) struct Inspector {
-    disk_room: DiskRoom,
+    free_space: FreeSpace,
     newest_timeline: NewestTimeline,
 }
 
@@ -47,7 +47,7 @@ impl Inspector {
             control,
             recovery_files,
             backup_label: instance.has_file("backup_label"),
-            disk_full: self.disk_room.is_full(&directory, recovery_files),
+            disk_full: self.free_space.is_full(&directory, recovery_files),
             disk_stalled: crate::sys::disk_probe::WAL_DISK.is_stalled(instance.clock().mono()),
             recovery_target: recovery_files.then(|| recovery_target::pending(configuration)).flatten(),
             upgrade_files: backup::saved::look(instance),

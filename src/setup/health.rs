@@ -26,10 +26,10 @@ where
         Ok(runtime) => runtime,
         Err(error) => return fail(&error.to_string()),
     };
-    let answer = runtime.block_on(ask(&settings));
+    let response = runtime.block_on(ask(&settings));
     // Do not wait for a hanging name lookup.
     runtime.shutdown_background();
-    match answer {
+    match response {
         Ok(()) => 0,
         Err(reason) => fail(&reason),
     }
@@ -41,9 +41,9 @@ async fn ask(settings: &Settings) -> Result<(), String> {
     for url in urls(settings) {
         let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: TIMEOUT };
         match client.send(request).await {
-            Ok(answer) if answer.status == 200 => return Ok(()),
+            Ok(response) if response.status == 200 => return Ok(()),
             // The agent responded, so the other address need not be tried.
-            Ok(answer) => return Err(format!("{url} returned status {}", answer.status)),
+            Ok(response) => return Err(format!("{url} returned status {}", response.status)),
             Err(error) => reason = error.to_string(),
         }
     }

@@ -56,9 +56,9 @@ where
     finish(template(environment).and_then(|mut template| {
         let tree = &mut template.tree;
         let (directory, program) = generate::server_program(tree);
-        let said = System.postgres_version(program, directory)?;
-        let version = validate::major_version(&said).and_then(|major| PgVersion::from_major(&major));
-        let version = version.ok_or_else(|| format!("Invalid PostgreSQL version: {}", said.trim()))?;
+        let version_line = System.postgres_version(program, directory)?;
+        let version = validate::major_version(&version_line).and_then(|major| PgVersion::from_major(&major));
+        let version = version.ok_or_else(|| format!("Invalid PostgreSQL version: {}", version_line.trim()))?;
         generate::sample(tree, version);
         write(file, tree)
     }))

@@ -13,7 +13,7 @@ pub fn lock_memory() -> std::io::Result<()> {
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT)?)
 }
 
-/// Ignores the usual termination signals. Executed programs inherit this.
+/// Ignores the default termination signals. Executed programs inherit this.
 #[expect(unsafe_code)]
 pub fn ignore_polite_signals() {
     for signal in

@@ -23,7 +23,7 @@ pub fn release() -> io::Result<()> {
 #[expect(unsafe_code)]
 fn set_mask(how: i32) -> io::Result<()> {
     let mut set = MaybeUninit::uninit();
-    // SAFETY: sigemptyset initializes the whole set before it is used. The old mask is not requested.
+    // SAFETY: sigemptyset initializes the entire set before it is used. The old mask is not requested.
     let result = unsafe {
         libc::sigemptyset(set.as_mut_ptr());
         libc::sigaddset(set.as_mut_ptr(), libc::SIGHUP);

@@ -100,7 +100,7 @@ fn exit_code(status: i32) -> u8 {
 #[expect(unsafe_code)]
 fn signal_set() -> libc::sigset_t {
     let mut set = MaybeUninit::uninit();
-    // SAFETY: sigemptyset initializes the whole set. sigaddset gets that set and valid signal numbers.
+    // SAFETY: sigemptyset initializes the entire set. sigaddset gets that set and valid signal numbers.
     unsafe {
         libc::sigemptyset(set.as_mut_ptr());
         for signal in FORWARDED.into_iter().chain([libc::SIGCHLD]) {

@@ -68,8 +68,8 @@ pub fn status(sentence: &str) {
     tell(|manager| manager.status(sentence));
 }
 
-fn tell(news: impl FnOnce(&Manager) -> io::Result<()>) {
-    if let Some(Err(error)) = MANAGER.get().map(news) {
+fn tell(notify: impl FnOnce(&Manager) -> io::Result<()>) {
+    if let Some(Err(error)) = MANAGER.get().map(notify) {
         tracing::warn!("failed to notify the service manager: {error}");
     }
 }

@@ -16,21 +16,21 @@ const REGISTRATION: Duration = Duration::from_secs(1);
 /// The number of running programs (editor, pager) that own the terminal and handle Ctrl-C themselves.
 static FOREIGN: AtomicUsize = AtomicUsize::new(0);
 /// The terminal whose echo is off, and its previous settings.
-static SILENT: Mutex<Option<(File, Termios)>> = Mutex::new(None);
+static ECHO_OFF: Mutex<Option<(File, Termios)>> = Mutex::new(None);
 
 /// Prompts for one line with echo off. Call [`obey_interrupts`] first, or Ctrl-C leaves echo off.
 ///
 /// # Errors
 /// The input has ended (`UnexpectedEof`), or the file is not a terminal.
-pub fn hidden_answer(mut terminal: File, question: &str) -> io::Result<String> {
+pub fn hidden_answer(mut terminal: File, prompt_text: &str) -> io::Result<String> {
     let before = tcgetattr(&terminal)?;
-    let mut silent = before.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
+    let mut no_echo = before.clone();
+    no_echo.local_modes.remove(LocalModes::ECHO);
     echo_is_off(terminal.try_clone()?, before);
     let mut line = String::new();
-    let read = tcsetattr(&terminal, OptionalActions::Flush, &silent)
+    let read = tcsetattr(&terminal, OptionalActions::Flush, &no_echo)
         .map_err(io::Error::from)
-        .and_then(|()| write!(terminal, "{question}"))
+        .and_then(|()| write!(terminal, "{prompt_text}"))
         .and_then(|()| BufReader::new(&terminal).read_line(&mut line));
     restore_echo();
     // The newline was not echoed either.
@@ -89,12 +89,12 @@ impl Drop for Foreign {
 
 /// Saves the terminal settings for [`restore_echo`].
 fn echo_is_off(terminal: File, before: Termios) {
-    *SILENT.lock().unwrap_or_else(PoisonError::into_inner) = Some((terminal, before));
+    *ECHO_OFF.lock().unwrap_or_else(PoisonError::into_inner) = Some((terminal, before));
 }
 
 /// Restores the settings that [`echo_is_off`] saved, if any.
 fn restore_echo() {
-    if let Some((terminal, before)) = SILENT.lock().unwrap_or_else(PoisonError::into_inner).take()
+    if let Some((terminal, before)) = ECHO_OFF.lock().unwrap_or_else(PoisonError::into_inner).take()
         && let Err(error) = tcsetattr(&terminal, OptionalActions::Flush, &before)
     {
         tracing::debug!("failed to restore the terminal's echo: {error}");

@@ -134,21 +134,21 @@ impl Standing {
     pub fn of(path: &Path) -> Self {
         let Ok(device) = std::fs::metadata(path) else { return Self::default() };
         let number = device.rdev();
-        Self::told(Path::new("/sys"), (rustix::fs::major(number), rustix::fs::minor(number)))
+        Self::from_sysfs(Path::new("/sys"), (rustix::fs::major(number), rustix::fs::minor(number)))
     }
 
-    fn told(sys: &Path, number: (u32, u32)) -> Self {
-        let told = |file: &Path| std::fs::read_to_string(sys.join(file)).unwrap_or_default();
+    fn from_sysfs(sys: &Path, number: (u32, u32)) -> Self {
+        let read = |file: &Path| std::fs::read_to_string(sys.join(file)).unwrap_or_default();
         let (major, minor) = number;
         let folder = match number {
             FIRST => PathBuf::from("class/watchdog/watchdog0"),
             _ => PathBuf::from(format!("dev/char/{major}:{minor}")),
         };
         // The IPMI driver does not use the watchdog class.
-        let ipmi = || number == FIRST && told(Path::new("module/ipmi_watchdog/parameters/nowayout")).starts_with('Y');
+        let ipmi = || number == FIRST && read(Path::new("module/ipmi_watchdog/parameters/nowayout")).starts_with('Y');
         Self {
-            unstoppable: told(&folder.join("nowayout")).starts_with('1') || ipmi(),
-            counts: told(&folder.join("state")).starts_with("active"),
+            unstoppable: read(&folder.join("nowayout")).starts_with('1') || ipmi(),
+            counts: read(&folder.join("state")).starts_with("active"),
         }
     }
 }
@@ -178,7 +178,7 @@ mod tests {
             std::fs::write(file, text).unwrap();
         };
         let standing = |number| {
-            let Standing { unstoppable, counts } = Standing::told(sys.path(), number);
+            let Standing { unstoppable, counts } = Standing::from_sysfs(sys.path(), number);
             (unstoppable, counts)
         };
         assert_eq!(standing(FIRST), (false, false));

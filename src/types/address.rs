@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_port_are_told_apart() {
+    fn hosts_and_port_are_distinguished() {
         for (text, hosts, port) in [
             ("127.0.0.1", "127.0.0.1", 5432),
             ("127.0.0.1:5400", "127.0.0.1", 5400),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn one_host_is_told_from_several_and_from_nonsense() {
+    fn one_host_is_distinguished_from_several_and_from_nonsense() {
         for host in ["a", "a_b.c-d", "10.0.0.1", "::1", "fe80::1%eth0", "*"] {
             assert!(is_one_host(host), "{host}");
         }

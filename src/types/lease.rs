@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 /// Patroni's minimum `ttl`. Anything below it is a short lease.
-pub const USUAL_MIN_TTL: Duration = Duration::from_secs(20);
+pub const REGULAR_MIN_TTL: Duration = Duration::from_secs(20);
 
 /// Shortens a wait proportionally for a short lease.
 #[must_use]
 pub fn scaled(wait: Duration, ttl: Duration) -> Duration {
-    if ttl < USUAL_MIN_TTL { wait.mul_f64(ttl.div_duration_f64(USUAL_MIN_TTL)) } else { wait }
+    if ttl < REGULAR_MIN_TTL { wait.mul_f64(ttl.div_duration_f64(REGULAR_MIN_TTL)) } else { wait }
 }
 
 /// The fence fires this long before the lease expires: 2 s, or a fifth of the lease if that is less.
@@ -33,5 +33,5 @@ pub fn stop_reserve(ttl: Duration) -> Duration {
 /// missed changes to its keys. A short lease leaves no time for a failed renewal followed by a failed read.
 #[must_use]
 pub fn allows_unconfirmed_reads(ttl: Duration, since_renewal: Duration) -> bool {
-    ttl >= USUAL_MIN_TTL && since_renewal < ttl * 2 / 3
+    ttl >= REGULAR_MIN_TTL && since_renewal < ttl * 2 / 3
 }

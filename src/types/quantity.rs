@@ -109,11 +109,11 @@ fn leading_real(text: &str) -> Option<(f64, &str)> {
     let bytes = text.as_bytes();
     let digits = |from: usize| bytes.iter().skip(from).take_while(|b| b.is_ascii_digit()).count();
     let sign = usize::from(matches!(bytes.first(), Some(b'-' | b'+')));
-    let whole = digits(sign);
-    let mut end = sign + whole;
+    let integer = digits(sign);
+    let mut end = sign + integer;
     if bytes.get(end) == Some(&b'.') && digits(end + 1) > 0 {
         end += 1 + digits(end + 1);
-    } else if whole == 0 {
+    } else if integer == 0 {
         return None;
     }
     if matches!(bytes.get(end), Some(b'e' | b'E')) {
@@ -187,7 +187,7 @@ mod tests {
         }
 
         #[test]
-        fn whole_numbers_are_read_as_written(number in -(1i64 << 53)..(1i64 << 53)) {
+        fn integers_are_read_as_written(number in -(1i64 << 53)..(1i64 << 53)) {
             proptest::prop_assert_eq!(parse_int(&number.to_string(), None), Some(number));
         }
     }

@@ -28,7 +28,7 @@ pub fn mask(text: &str) -> Cow<'_, str> {
     login.replace_all(&text, format!("${{1}}{MASK}@")).into_owned().into()
 }
 
-/// Whether the whole value of a setting is hidden. A command can hold a secret in any form.
+/// Whether the entire value of a setting is hidden. A command can hold a secret in any form.
 #[must_use]
 pub fn is_sensitive(name: &str) -> bool {
     const ENDINGS: [&str; 10] =
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_hidden_as_a_whole() {
+    fn commands_are_hidden_entirely() {
         assert_eq!(shown("archive_command", "sshpass -p a scp %p h:"), MASK);
         assert_eq!(shown("archive_command", ""), "");
         assert_eq!(shown("password_encryption", "md5"), "md5");

@@ -3,7 +3,7 @@
 use super::world::{Inner, World};
 use async_trait::async_trait;
 use patroni::actors::messages::HearPrimary;
-use patroni::actors::peers::{PeerAnswer, PeerTransport};
+use patroni::actors::peers::{PeerResponse, PeerTransport};
 use patroni::api::status::status;
 use patroni::api::{Facts, ForElection, Verdict};
 use patroni::cluster::FailsafeCall;
@@ -63,7 +63,7 @@ impl PeerTransport for ModelPeers {
         answer(&self.world, other)
     }
 
-    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerAnswer, String> {
+    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerResponse, String> {
         let other = node_of(url).ok_or_else(|| format!("no such host: {url}"))?;
         let whole = async {
             self.way(other).await;
@@ -92,7 +92,7 @@ impl ModelPeers {
 }
 
 /// Delivers `POST /failsafe` to a member.
-async fn deliver(world: &World, caller: usize, node: usize, body: &Value) -> Result<PeerAnswer, String> {
+async fn deliver(world: &World, caller: usize, node: usize, body: &Value) -> Result<PeerResponse, String> {
     let refused = || "connection refused".to_owned();
     let hear = {
         let inner = world.lock();
@@ -101,7 +101,7 @@ async fn deliver(world: &World, caller: usize, node: usize, body: &Value) -> Res
         let on = it.snapshot.as_ref().is_some_and(|s| s.borrow().settings.global.failsafe_mode);
         on.then_some(hear)
     };
-    let reply = |status, lsn, body| Ok(PeerAnswer { status, lsn, body });
+    let reply = |status, lsn, body| Ok(PeerResponse { status, lsn, body });
     let Some(hear) = hear else { return reply(502, None, String::new()) };
     let call = FailsafeCall::parse(body.as_object().unwrap()).unwrap();
     let ttl = call.ttl.unwrap();

@@ -9,7 +9,7 @@ use super::model_postgres::ModelPostgres;
 use super::operations::hosts::ModelHost;
 use super::world::World;
 use actix::{Actor, Addr, AsyncContext, Context, Handler};
-use patroni::actors::config_store::{ConfigStore, DataDirSeen, Subscribers};
+use patroni::actors::config_store::{ConfigStore, DataDirExists, Subscribers};
 use patroni::actors::coordinator::{AgentDone, CheckActors, Coordinator, Partners, Parts, StopAgent};
 use patroni::actors::dcs_session::{DcsSession, WatchStore};
 use patroni::actors::journal::Journal;
@@ -147,11 +147,11 @@ impl Handler<CheckActors> for Lifecycle {
     fn handle(&mut self, _: CheckActors, _: &mut Self::Context) {}
 }
 
-impl Handler<DataDirSeen> for Lifecycle {
+impl Handler<DataDirExists> for Lifecycle {
     type Result = ();
 
     /// The model has no cache file.
-    fn handle(&mut self, _: DataDirSeen, _: &mut Self::Context) {}
+    fn handle(&mut self, _: DataDirExists, _: &mut Self::Context) {}
 }
 
 fn wire(build: &Build) -> Addr<Coordinator> {

@@ -48,6 +48,6 @@ async fn measure(link: &Link, facts: &Facts, timeline: Timeline, meter: &mut Met
     let lag = meter
         .measure(&link.instance(), &repository, catalog.and_then(|it| it.windows.last()), (timeline, lsn, size))
         .await?;
-    // What the repository had earlier says nothing while it cannot be read.
+    // What the repository had earlier proves nothing while it cannot be read.
     (lag.lacking.is_some() || !facts.state.problems.contains_key(&facts.settings.name)).then_some(lag)
 }

@@ -108,7 +108,7 @@ async fn inspect(link: &Link, facts: &Facts, policy: &Policy, has_catalog: bool)
     Ok(Some(Found::Catalog(jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?.abridged())))
 }
 
-/// Returns whether the repository works, and the DCS says so.
+/// Returns whether the repository works, and the DCS records that.
 async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> bool {
     let (me, now) = (&facts.settings.name, link.facts());
     // The result is out of date, or a stop of the server has caused it.

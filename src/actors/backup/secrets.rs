@@ -37,7 +37,7 @@ pub(super) async fn exchange(mut link: Link) {
             link.update(|state| drop(state.recipients.remove(&facts.settings.name))).await;
         }
         if let Some(id) = in_use {
-            answer(&link, &facts, id).await;
+            respond(&link, &facts, id).await;
         }
         if !link.changed().await {
             return;
@@ -82,11 +82,11 @@ async fn request(link: &Link, facts: &Facts, id: &str, key: &mut Option<(String,
     result
 }
 
-async fn answer(link: &Link, facts: &Facts, id: &str) {
+async fn respond(link: &Link, facts: &Facts, id: &str) {
     if facts.state.recipients.values().any(|it| it.secrets_id == id && it.sealed.is_none())
         && let Some(secrets) = stored_secrets(&facts.settings, id).await
     {
         let message = Message { base: None, secrets };
-        link.update(|state| message.answer(state, id)).await;
+        link.update(|state| message.respond(state, id)).await;
     }
 }

@@ -50,7 +50,7 @@ pub struct HearWorker {
 #[rtype(result = "()")]
 pub struct ReadGroups {
     /// Dropped if the DCS does not respond.
-    pub answer: oneshot::Sender<Groups>,
+    pub response: oneshot::Sender<Groups>,
 }
 
 /// State shared by the worker side and the coordinator side.
@@ -77,7 +77,7 @@ pub struct CitusManager {
     shared: Shared,
     control: Rc<dyn PostgresControl>,
     events: mpsc::UnboundedSender<HearWorker>,
-    heard: Option<mpsc::UnboundedReceiver<HearWorker>>,
+    inbox: Option<mpsc::UnboundedReceiver<HearWorker>>,
     /// Arrives before [`LocalReread`], when the snapshot may still hold the previous settings.
     settings: Option<Arc<Settings>>,
 }
@@ -92,10 +92,10 @@ impl CitusManager {
         snapshots: watch::Receiver<Arc<Snapshot>>,
         transport: Arc<dyn PeerTransport>,
     ) -> Self {
-        let (events, heard) = mpsc::unbounded_channel();
+        let (events, inbox) = mpsc::unbounded_channel();
         let transport = Rc::new(RefCell::new(transport));
         let shared = Shared { clock, citus, groups: Arc::new(groups), snapshots, transport };
-        Self { shared, control, events, heard: Some(heard), settings: None }
+        Self { shared, control, events, inbox: Some(inbox), settings: None }
     }
 }
 
@@ -103,10 +103,10 @@ impl Actor for CitusManager {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let Some(heard) = self.heard.take() else { return };
+        let Some(inbox) = self.inbox.take() else { return };
         let shared = self.shared.clone();
         let work = if shared.citus.is_coordinator() {
-            futures_util::future::Either::Left(NodeUpdater::new(shared, Rc::clone(&self.control), heard).run())
+            futures_util::future::Either::Left(NodeUpdater::new(shared, Rc::clone(&self.control), inbox).run())
         } else {
             futures_util::future::Either::Right(worker::tell_of_promotions(shared))
         };
@@ -138,7 +138,7 @@ impl Handler<ReadGroups> for CitusManager {
         let time_limit = self.shared.snapshots.borrow().settings.global.retry_timeout;
         actix::spawn(async move {
             if let Ok(groups) = store.load(time_limit).await {
-                drop(message.answer.send(groups));
+                drop(message.response.send(groups));
             }
         });
     }

@@ -41,7 +41,7 @@ struct Waiting {
 pub(super) struct NodeUpdater {
     shared: Shared,
     control: Rc<dyn PostgresControl>,
-    heard: UnboundedReceiver<HearWorker>,
+    inbox: UnboundedReceiver<HearWorker>,
     waiting: VecDeque<Waiting>,
     table: Option<Box<dyn NodeTable>>,
     held: Option<Held>,
@@ -54,11 +54,11 @@ pub(super) struct NodeUpdater {
 }
 
 impl NodeUpdater {
-    pub(super) fn new(shared: Shared, control: Rc<dyn PostgresControl>, heard: UnboundedReceiver<HearWorker>) -> Self {
+    pub(super) fn new(shared: Shared, control: Rc<dyn PostgresControl>, inbox: UnboundedReceiver<HearWorker>) -> Self {
         Self {
             shared,
             control,
-            heard,
+            inbox,
             waiting: VecDeque::new(),
             table: None,
             held: None,
@@ -83,7 +83,7 @@ impl NodeUpdater {
                         (self.again, self.compared) = (None, None);
                     }
                 }
-                message = self.heard.recv() => match message {
+                message = self.inbox.recv() => match message {
                     Some(message) => {
                         let until = self.shared.clock.mono() + message.event.timeout;
                         self.waiting.push_back(Waiting { message, until });

@@ -1,7 +1,7 @@
 //! The Citus manager with an in-memory DCS and a scripted node table.
 
 use super::*;
-use crate::actors::peers::PeerAnswer;
+use crate::actors::peers::PeerResponse;
 use crate::actors::testing::scripted_postgres::ScriptedPostgres;
 use crate::api::fixture;
 use crate::cluster::{Keys, NodeRow};
@@ -24,13 +24,13 @@ impl PeerTransport for Post {
         Err(format!("unexpected GET {url}"))
     }
 
-    async fn post(&self, url: &str, body: &Value, _: Duration) -> Result<PeerAnswer, String> {
+    async fn post(&self, url: &str, body: &Value, _: Duration) -> Result<PeerResponse, String> {
         self.0.lock().unwrap().push((url.to_owned(), body.clone()));
-        Ok(PeerAnswer { status: 200, lsn: None, body: "OK".to_owned() })
+        Ok(PeerResponse { status: 200, lsn: None, body: "OK".to_owned() })
     }
 }
 
-struct Rig {
+struct Fixture {
     clock: Clock,
     store: MemoryStore,
     nodes: Rc<RefCell<Vec<NodeRow>>>,
@@ -39,7 +39,7 @@ struct Rig {
     post: Arc<Post>,
 }
 
-impl Rig {
+impl Fixture {
     /// The manager of this group's leader.
     fn new(group: u32) -> Self {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
@@ -52,10 +52,10 @@ impl Rig {
         let citus = Citus { group, database: "postgres".to_owned() };
         let groups = store.all_groups(&Keys::new("service", "batman"));
         let manager = CitusManager::new(clock.clone(), citus, groups, control, seen, post.clone()).start();
-        let rig = Self { clock, store, nodes, snapshots, manager, post };
-        rig.member(0, "a", Role::Primary);
-        rig.lead(0, "a");
-        rig
+        let fixture = Self { clock, store, nodes, snapshots, manager, post };
+        fixture.member(0, "a", Role::Primary);
+        fixture.lead(0, "a");
+        fixture
     }
 
     fn member(&self, group: u32, name: &str, role: Role) {
@@ -89,11 +89,13 @@ impl Rig {
 
     /// Sends an event and returns whether it is acknowledged promptly.
     async fn hear(&self, change: WorkerChange, leader: &str) -> bool {
-        let (done, heard) = oneshot::channel();
+        let (done, acknowledged) = oneshot::channel();
         let cooldown = Duration::from_secs(10);
         let event = WorkerEvent { change, group: 1, leader: leader.to_owned(), timeout: TTL, cooldown };
         self.manager.do_send(HearWorker { event, done });
-        tokio::time::timeout(Duration::from_millis(100), heard).await.is_ok_and(|heard| heard.is_ok())
+        tokio::time::timeout(Duration::from_millis(100), acknowledged)
+            .await
+            .is_ok_and(|acknowledged| acknowledged.is_ok())
     }
 
     /// The table by group: "host" for primaries, "(host)" for other nodes.
@@ -114,112 +116,112 @@ fn run(test: impl AsyncFnOnce()) {
 #[test]
 fn the_table_follows_cycles_and_events() {
     run(async || {
-        let rig = Rig::new(0);
-        rig.add_worker().await;
+        let fixture = Fixture::new(0);
+        fixture.add_worker().await;
         // An event from a member that is not the group's leader is ignored.
-        assert!(rig.hear(WorkerChange::BeforeDemote, "x").await);
-        assert!(rig.hear(WorkerChange::BeforeDemote, "w").await);
-        assert_eq!(rig.table(), "a w (x)", "what holds clients up is not committed");
+        assert!(fixture.hear(WorkerChange::BeforeDemote, "x").await);
+        assert!(fixture.hear(WorkerChange::BeforeDemote, "w").await);
+        assert_eq!(fixture.table(), "a w (x)", "what holds clients up is not committed");
         // The member key of the outgoing primary still shows it as running.
-        rig.cycle(true).await;
-        rig.lead(1, "x");
-        assert!(rig.hear(WorkerChange::BeforePromote, "x").await);
-        assert_eq!(rig.table(), "a w (x)");
-        rig.member(1, "x", Role::Primary);
-        assert!(rig.hear(WorkerChange::AfterPromote, "x").await);
-        assert_eq!(rig.table(), "a x (w)");
+        fixture.cycle(true).await;
+        fixture.lead(1, "x");
+        assert!(fixture.hear(WorkerChange::BeforePromote, "x").await);
+        assert_eq!(fixture.table(), "a w (x)");
+        fixture.member(1, "x", Role::Primary);
+        assert!(fixture.hear(WorkerChange::AfterPromote, "x").await);
+        assert_eq!(fixture.table(), "a x (w)");
     });
 }
 
 #[test]
 fn what_was_changed_by_hand_is_put_back() {
     run(async || {
-        let rig = Rig::new(0);
-        rig.add_worker().await;
-        rig.nodes.borrow_mut().retain(|row| row.address.host != "x");
-        rig.nodes.borrow_mut()[1].address.host = "elsewhere".to_owned();
-        assert_eq!(rig.table(), "a elsewhere");
+        let fixture = Fixture::new(0);
+        fixture.add_worker().await;
+        fixture.nodes.borrow_mut().retain(|row| row.address.host != "x");
+        fixture.nodes.borrow_mut()[1].address.host = "elsewhere".to_owned();
+        assert_eq!(fixture.table(), "a elsewhere");
         // New rows are added one round after the primary's address is changed.
-        rig.cycle(true).await;
-        rig.cycle(true).await;
-        assert_eq!(rig.table(), "a w (x)");
+        fixture.cycle(true).await;
+        fixture.cycle(true).await;
+        assert_eq!(fixture.table(), "a w (x)");
     });
 }
 
 #[test]
 fn the_next_cycle_compensates_for_a_lost_event() {
     run(async || {
-        let rig = Rig::new(0);
-        rig.add_worker().await;
-        assert!(rig.hear(WorkerChange::BeforeDemote, "w").await);
-        rig.lead(1, "x");
-        rig.member(1, "x", Role::Primary);
-        rig.member(1, "w", Role::Replica);
-        rig.cycle(true).await;
-        assert_eq!(rig.table(), "a x (w)");
+        let fixture = Fixture::new(0);
+        fixture.add_worker().await;
+        assert!(fixture.hear(WorkerChange::BeforeDemote, "w").await);
+        fixture.lead(1, "x");
+        fixture.member(1, "x", Role::Primary);
+        fixture.member(1, "w", Role::Replica);
+        fixture.cycle(true).await;
+        assert_eq!(fixture.table(), "a x (w)");
     });
 }
 
 #[test]
 fn clients_are_released_at_the_deadline_and_other_groups_wait_for_it() {
     run(async || {
-        let rig = Rig::new(0);
+        let fixture = Fixture::new(0);
         for (group, name) in [(1, "w"), (2, "v")] {
-            rig.member(group, name, Role::Primary);
-            rig.lead(group, name);
+            fixture.member(group, name, Role::Primary);
+            fixture.lead(group, name);
         }
-        rig.cycle(true).await;
-        assert!(rig.hear(WorkerChange::BeforeDemote, "w").await);
-        let (done, heard) = oneshot::channel();
+        fixture.cycle(true).await;
+        assert!(fixture.hear(WorkerChange::BeforeDemote, "w").await);
+        let (done, acknowledged) = oneshot::channel();
         let (leader, timeout, cooldown) = ("v".to_owned(), TTL * 2, TTL);
         let event = WorkerEvent { change: WorkerChange::BeforeDemote, group: 2, leader, timeout, cooldown };
-        rig.manager.do_send(HearWorker { event, done });
-        let begun = rig.clock.mono();
+        fixture.manager.do_send(HearWorker { event, done });
+        let begun = fixture.clock.mono();
         let cycles = async {
             loop {
-                rig.cycle(true).await;
+                fixture.cycle(true).await;
                 tokio::time::sleep(TTL / 3).await;
             }
         };
-        tokio::select! { heard = heard => heard.unwrap(), () = cycles => {} }
-        let waited = rig.clock.mono().since(begun);
+        tokio::select! { acknowledged = acknowledged => acknowledged.unwrap(), () = cycles => {} }
+        let waited = fixture.clock.mono().since(begun);
         assert!(waited >= TTL - Duration::from_secs(1) && waited <= TTL + Duration::from_secs(1), "{waited:?}");
-        assert_eq!(rig.table(), "a w v");
+        assert_eq!(fixture.table(), "a w v");
     });
 }
 
 #[test]
 fn a_non_leader_does_not_change_the_table() {
     run(async || {
-        let rig = Rig::new(0);
-        rig.cycle(false).await;
-        assert!(!rig.hear(WorkerChange::AfterPromote, "w").await);
-        assert_eq!(rig.table(), "");
-        rig.cycle(true).await;
-        assert_eq!(rig.table(), "a");
+        let fixture = Fixture::new(0);
+        fixture.cycle(false).await;
+        assert!(!fixture.hear(WorkerChange::AfterPromote, "w").await);
+        assert_eq!(fixture.table(), "");
+        fixture.cycle(true).await;
+        assert_eq!(fixture.table(), "a");
     });
 }
 
 #[test]
 fn a_worker_tells_the_leader_of_the_coordinator() {
     run(async || {
-        let rig = Rig::new(1);
-        rig.cycle(false).await;
-        rig.cycle(true).await;
-        rig.cycle(true).await;
-        let (done, told) = oneshot::channel();
-        rig.manager.do_send(AnnounceChange { change: WorkerChange::BeforeDemote, done });
-        told.await.unwrap();
-        let posted = std::mem::take(&mut *rig.post.0.lock().unwrap());
+        let fixture = Fixture::new(1);
+        fixture.cycle(false).await;
+        fixture.cycle(true).await;
+        fixture.cycle(true).await;
+        let (done, finished) = oneshot::channel();
+        fixture.manager.do_send(AnnounceChange { change: WorkerChange::BeforeDemote, done });
+        finished.await.unwrap();
+        let posted = std::mem::take(&mut *fixture.post.0.lock().unwrap());
         let kinds: Vec<_> = posted.iter().map(|(url, body)| (url.as_str(), body["type"].as_str().unwrap())).collect();
         let url = "http://a:8008/citus";
         assert_eq!(kinds, [(url, "after_promote"), (url, "before_demote")]);
         assert_eq!(posted[1].1["timeout"], 30);
         // An unreachable coordinator does not block the shutdown of a primary.
-        rig.store.delete("/service/batman/0/leader");
-        let (done, told) = oneshot::channel();
-        rig.manager.do_send(AnnounceChange { change: WorkerChange::BeforeDemote, done });
-        told.await.unwrap();
-        assert!(rig.post.0.lock().unwrap().is_empty());
+        fixture.store.delete("/service/batman/0/leader");
+        let (done, finished) = oneshot::channel();
+        fixture.manager.do_send(AnnounceChange { change: WorkerChange::BeforeDemote, done });
+        finished.await.unwrap();
+        assert!(fixture.post.0.lock().unwrap().is_empty());
     });
 }

@@ -32,13 +32,13 @@ pub(super) async fn announce(shared: &Shared, change: WorkerChange) {
         change,
         group: shared.citus.group,
         leader: settings.name.clone(),
-        timeout: settings.global.usual_ttl(),
+        timeout: settings.global.regular_ttl(),
         cooldown: settings.global.retry_timeout,
     };
     let time_limit = if change == WorkerChange::BeforeDemote { event.timeout } else { BRIEF };
     let late = |_| Err(format!("no response within {} s", time_limit.as_secs()));
-    let told = tokio::time::timeout(time_limit, tell(shared, &event, time_limit)).await.unwrap_or_else(late);
-    match told {
+    let sent = tokio::time::timeout(time_limit, tell(shared, &event, time_limit)).await.unwrap_or_else(late);
+    match sent {
         Ok(()) => {}
         // Harmless: the coordinator detects the change in its next cycle, even if it starts later.
         Err(error) if change == WorkerChange::AfterPromote => {
@@ -56,7 +56,7 @@ async fn tell(shared: &Shared, event: &WorkerEvent, time_limit: Duration) -> Res
     let leader = coordinator.ok_or("it has no leader")?;
     let url = endpoint(leader.data.api_url.as_deref().ok_or("its leader has no api_url")?, "citus");
     let transport = Arc::clone(&shared.transport.borrow());
-    let answer =
+    let response =
         transport.post(&url, &event.to_json(), time_limit).await.map_err(|error| format!("POST {url}: {error}"))?;
-    if answer.status == 200 { Ok(()) } else { Err(format!("POST {url}: {} {}", answer.status, answer.body)) }
+    if response.status == 200 { Ok(()) } else { Err(format!("POST {url}: {} {}", response.status, response.body)) }
 }

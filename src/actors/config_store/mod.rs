@@ -69,7 +69,7 @@ pub struct ReloadLocal;
 /// The data directory exists, so the cache file can be written. Sent by the coordinator after each such cycle.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
-pub struct DataDirSeen;
+pub struct DataDirExists;
 
 /// Completes when all previously queued work is done.
 #[derive(Debug, Message)]
@@ -267,10 +267,10 @@ impl Handler<ReloadLocal> for ConfigStore {
     }
 }
 
-impl Handler<DataDirSeen> for ConfigStore {
+impl Handler<DataDirExists> for ConfigStore {
     type Result = ();
 
-    fn handle(&mut self, _msg: DataDirSeen, ctx: &mut Self::Context) {
+    fn handle(&mut self, _msg: DataDirExists, ctx: &mut Self::Context) {
         // Whether there is anything to save is known only after the queued work is done.
         if !matches!(self.waiting.back(), Some(Work::Save)) {
             self.work(Work::Save, ctx);

@@ -81,7 +81,7 @@ impl Handler<DynamicApplied> for Probe {
     }
 }
 
-struct Rig {
+struct Fixture {
     store: actix::Addr<ConfigStore>,
     probe: actix::Addr<Probe>,
     got: mpsc::UnboundedReceiver<Got>,
@@ -89,7 +89,7 @@ struct Rig {
     saves: std_mpsc::Receiver<()>,
 }
 
-fn rig() -> Rig {
+fn fixture() -> Fixture {
     let (go_on, gate) = std_mpsc::channel();
     let (saved, saves) = std_mpsc::channel();
     let source = Source {
@@ -108,10 +108,10 @@ fn rig() -> Rig {
         local_only: vec![local.recipient()],
         reread: Vec::new(),
     });
-    Rig { store, probe, got, go_on, saves }
+    Fixture { store, probe, got, go_on, saves }
 }
 
-impl Rig {
+impl Fixture {
     fn apply(&self, index: usize, key: &str) {
         let data = [(key.to_owned(), Value::Bool(true))].into_iter().collect();
         let ticket = Ticket { cycle: 1, index };
@@ -139,60 +139,60 @@ impl Rig {
 }
 
 #[test]
-fn a_dynamic_configuration_is_answered_and_told_only_when_it_changes_something() {
+fn a_dynamic_configuration_is_answered_and_reported_only_when_it_changes_something() {
     actix::System::new().block_on(async {
-        let mut rig = rig();
-        rig.apply(1, "pause");
-        assert_eq!(rig.applied().await, (1, true));
-        assert_eq!(rig.settings().await, ("all", "a".to_owned()));
-        rig.apply(2, "pause");
-        rig.apply(3, "bad");
-        assert_eq!(rig.applied().await, (2, true));
-        assert_eq!(rig.applied().await, (3, true), "one that cannot be obeyed leaves the former in force");
+        let mut fixture = fixture();
+        fixture.apply(1, "pause");
+        assert_eq!(fixture.applied().await, (1, true));
+        assert_eq!(fixture.settings().await, ("all", "a".to_owned()));
+        fixture.apply(2, "pause");
+        fixture.apply(3, "bad");
+        assert_eq!(fixture.applied().await, (2, true));
+        assert_eq!(fixture.applied().await, (3, true), "one that cannot be obeyed leaves the former in force");
     });
 }
 
 #[test]
 fn while_files_are_read_other_work_waits_its_turn_and_the_actor_does_not_hang() {
     actix::System::new().block_on(async {
-        let mut rig = rig();
-        rig.store.do_send(ReloadLocal);
-        rig.apply(1, "pause");
-        assert!(tokio::time::timeout(Duration::from_millis(100), rig.got.recv()).await.is_err());
-        rig.go_on.send(Ok(true)).unwrap();
-        let (mut told, mut applied) = (Vec::new(), Vec::new());
+        let mut fixture = fixture();
+        fixture.store.do_send(ReloadLocal);
+        fixture.apply(1, "pause");
+        assert!(tokio::time::timeout(Duration::from_millis(100), fixture.got.recv()).await.is_err());
+        fixture.go_on.send(Ok(true)).unwrap();
+        let (mut reported, mut applied) = (Vec::new(), Vec::new());
         for _ in 0..4 {
-            match rig.got.recv().await.unwrap() {
-                Got::Settings(who, name) => told.push((who, name)),
+            match fixture.got.recv().await.unwrap() {
+                Got::Settings(who, name) => reported.push((who, name)),
                 Got::Applied(index, pause) => applied.push((index, pause)),
                 Got::Reread => panic!("unexpected reread"),
             }
         }
-        told.sort();
+        reported.sort();
         let other = || "other".to_owned();
-        assert_eq!(told, [("all", other()), ("all", other()), ("local", other())]);
+        assert_eq!(reported, [("all", other()), ("all", other()), ("local", other())]);
         assert_eq!(applied, [(1, true)]);
-        rig.store.do_send(ReloadLocal);
-        rig.go_on.send(Err("as if it were no YAML".to_owned())).unwrap();
-        rig.apply(2, "pause");
-        assert_eq!(rig.applied().await, (2, true), "a bad file changes nothing");
+        fixture.store.do_send(ReloadLocal);
+        fixture.go_on.send(Err("as if it were no YAML".to_owned())).unwrap();
+        fixture.apply(2, "pause");
+        assert_eq!(fixture.applied().await, (2, true), "a bad file changes nothing");
     });
 }
 
 #[test]
 fn the_cache_is_written_once_there_is_a_data_directory_and_then_only_after_changes() {
     actix::System::new().block_on(async {
-        let mut rig = rig();
-        rig.store.do_send(DataDirSeen);
-        rig.apply(1, "pause");
-        rig.applied().await;
-        assert!(rig.saves.try_recv().is_err(), "nothing to write");
-        rig.settings().await;
+        let mut fixture = fixture();
+        fixture.store.do_send(DataDirExists);
+        fixture.apply(1, "pause");
+        fixture.applied().await;
+        assert!(fixture.saves.try_recv().is_err(), "nothing to write");
+        fixture.settings().await;
         for (index, expected) in [(2, true), (3, true), (4, false)] {
-            rig.store.do_send(DataDirSeen);
-            rig.apply(index, "pause");
-            rig.applied().await;
-            assert_eq!(rig.saves.try_recv().is_ok(), expected, "{index}");
+            fixture.store.do_send(DataDirExists);
+            fixture.apply(index, "pause");
+            fixture.applied().await;
+            assert_eq!(fixture.saves.try_recv().is_ok(), expected, "{index}");
         }
     });
 }
@@ -200,13 +200,13 @@ fn the_cache_is_written_once_there_is_a_data_directory_and_then_only_after_chang
 #[test]
 fn subscribers_are_notified_of_every_reread_of_the_local_files() {
     actix::System::new().block_on(async {
-        let mut rig = rig();
-        let reread = vec![rig.probe.clone().recipient()];
-        rig.store.do_send(Subscribers { reread, ..Subscribers::default() });
+        let mut fixture = fixture();
+        let reread = vec![fixture.probe.clone().recipient()];
+        fixture.store.do_send(Subscribers { reread, ..Subscribers::default() });
         for result in [Ok(false), Err("as if it were no YAML".to_owned()), Ok(true)] {
-            rig.store.do_send(ReloadLocal);
-            rig.go_on.send(result).unwrap();
-            assert!(matches!(rig.got.recv().await.unwrap(), Got::Reread));
+            fixture.store.do_send(ReloadLocal);
+            fixture.go_on.send(result).unwrap();
+            assert!(matches!(fixture.got.recv().await.unwrap(), Got::Reread));
         }
     });
 }

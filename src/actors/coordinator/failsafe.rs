@@ -38,7 +38,7 @@ impl Coordinator {
         }
         let other = |name: &&str| *name != call.name && *name != self.settings.name;
         let leader = self.publisher.leader(self.settings.global.loop_wait * 2, now);
-        let leader = leader.as_deref().filter(|_| !self.store.is_silent).filter(other);
+        let leader = leader.as_deref().filter(|_| !self.store.is_unreachable).filter(other);
         leader.map(|name| format!("{name} has the leader lock"))
     }
 }
@@ -64,7 +64,7 @@ impl Handler<HearPrimary> for Coordinator {
                 Verdict::Accepted(self.server.position)
             }
         };
-        if msg.answer.send(verdict).is_err() {
+        if msg.response.send(verdict).is_err() {
             tracing::debug!("the failsafe call was abandoned before its response");
         }
     }

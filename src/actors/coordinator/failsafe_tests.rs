@@ -12,19 +12,19 @@ fn call(name: &str) -> FailsafeCall {
     FailsafeCall { name: name.to_owned(), conn_url, api_url, slots: None, ttl: None }
 }
 
-impl Rig {
-    async fn says(&self, call: FailsafeCall) -> Verdict {
-        let (answer, verdict) = oneshot::channel();
-        self.coordinator.do_send(HearPrimary { call, answer });
+impl Fixture {
+    async fn verdict(&self, call: FailsafeCall) -> Verdict {
+        let (response, verdict) = oneshot::channel();
+        self.coordinator.do_send(HearPrimary { call, response });
         verdict.await.unwrap()
     }
 
     /// Provides the inputs of a cycle.
     async fn view(&mut self, cluster: Result<Cluster, DcsError>, status: Option<NodeStatus>) {
-        let (load, observe, answer) = self.questions().await;
+        let (load, observe, response) = self.requests().await;
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: cluster.map(Arc::new) });
         observe.reply.do_send(Observed { ticket: observe.ticket, report: self.report.clone() });
-        answer.reply.do_send(StatusAnswered { ticket: answer.ticket, status });
+        response.reply.do_send(StatusResponse { ticket: response.ticket, status });
     }
 
     fn server(&mut self, role: Role, standby: bool) {
@@ -43,7 +43,7 @@ fn led(by: &str) -> Cluster {
     Cluster { leader: Some(leader), ..Cluster::default() }
 }
 
-fn silent() -> Result<Cluster, DcsError> {
+fn unreachable() -> Result<Cluster, DcsError> {
     Err(DcsError::Unreachable("away".to_owned()))
 }
 
@@ -65,22 +65,22 @@ fn careful(view: &View) -> Round {
 fn a_promise_counts_also_in_the_cycle_that_was_open() {
     for called in [true, false] {
         on_paused_clock(async move {
-            let mut rig = rig(careful);
-            rig.server(Role::Replica, true);
-            rig.view(Ok(Cluster::default()), standby()).await;
-            let poll = rig.command().await;
+            let mut fixture = fixture(careful);
+            fixture.server(Role::Replica, true);
+            fixture.view(Ok(Cluster::default()), standby()).await;
+            let poll = fixture.command().await;
             if called {
-                assert_eq!(rig.says(call("b")).await, Verdict::Accepted(Some(Lsn(700))));
+                assert_eq!(fixture.verdict(call("b")).await, Verdict::Accepted(Some(Lsn(700))));
             }
-            answer(&poll, Outcome::Peers(Vec::new()));
+            respond(&poll, Outcome::Peers(Vec::new()));
             let next = if called { Command::CancelJob } else { Command::AcquireLeader };
-            assert_eq!(rig.command().await.command, next);
+            assert_eq!(fixture.command().await.command, next);
         });
     }
 }
 
 #[test]
-fn a_winner_that_was_suspended_after_its_poll_learns_the_age_of_the_answers() {
+fn a_winner_that_was_suspended_after_its_poll_learns_the_age_of_the_responses() {
     fn checks(view: &View) -> Round {
         match view.done.get(1) {
             Some((_, Outcome::Leased { took, .. })) if *took < Duration::from_secs(50) => idle(view),
@@ -88,15 +88,15 @@ fn a_winner_that_was_suspended_after_its_poll_learns_the_age_of_the_answers() {
         }
     }
     on_paused_clock(async {
-        let mut rig = rig(checks);
-        rig.server(Role::Replica, true);
-        rig.view(Ok(Cluster::default()), standby()).await;
-        answer(&rig.command().await, Outcome::Peers(Vec::new()));
+        let mut fixture = fixture(checks);
+        fixture.server(Role::Replica, true);
+        fixture.view(Ok(Cluster::default()), standby()).await;
+        respond(&fixture.command().await, Outcome::Peers(Vec::new()));
         tokio::time::advance(Duration::from_secs(60)).await;
-        let acquire = rig.command().await;
+        let acquire = fixture.command().await;
         assert_eq!(acquire.command, Command::AcquireLeader);
-        answer(&acquire, Outcome::leased(rig.clock.mono() + Duration::from_secs(30)));
-        let next = tokio::time::timeout(Duration::from_secs(1), rig.command()).await;
+        respond(&acquire, Outcome::leased(fixture.clock.mono() + Duration::from_secs(30)));
+        let next = tokio::time::timeout(Duration::from_secs(1), fixture.command()).await;
         assert_eq!(next.unwrap().command, Command::CancelJob);
     });
 }
@@ -113,27 +113,31 @@ fn a_standby_accepts_a_failsafe_call() {
         idle(view)
     }
     on_paused_clock(async {
-        let mut rig = rig(notes);
-        assert_eq!(rig.says(call("b")).await, Verdict::Accepted(None), "before anything is known");
-        let until = rig.clock.mono() + Duration::from_secs(30);
-        assert_eq!(rig.snapshots.borrow().failsafe_until, Some(until));
-        rig.server(Role::Replica, true);
-        rig.view(silent(), standby()).await;
-        let (load, ..) = rig.questions().await;
+        let mut fixture = fixture(notes);
+        assert_eq!(fixture.verdict(call("b")).await, Verdict::Accepted(None), "before anything is known");
+        let until = fixture.clock.mono() + Duration::from_secs(30);
+        assert_eq!(fixture.snapshots.borrow().failsafe_until, Some(until));
+        fixture.server(Role::Replica, true);
+        fixture.view(unreachable(), standby()).await;
+        let (load, ..) = fixture.requests().await;
         assert_eq!(load.ticket.cycle, 2);
         assert_eq!(*SEEN.lock().unwrap(), [Some(until)], "it is in the view of the cycle that was open");
         // A longer `ttl` of the caller extends the promise; a shorter one does not shorten it.
         let longer = FailsafeCall { ttl: Some(Duration::from_secs(60)), ..call("b") };
-        assert_eq!(rig.says(longer).await, Verdict::Accepted(Some(Lsn(700))));
-        let until = rig.clock.mono() + Duration::from_secs(60);
+        assert_eq!(fixture.verdict(longer).await, Verdict::Accepted(Some(Lsn(700))));
+        let until = fixture.clock.mono() + Duration::from_secs(60);
         assert_eq!(
-            rig.says(FailsafeCall { ttl: Some(Duration::ZERO), ..call("b") }).await,
+            fixture.verdict(FailsafeCall { ttl: Some(Duration::ZERO), ..call("b") }).await,
             Verdict::Accepted(Some(Lsn(700)))
         );
-        assert_eq!(rig.snapshots.borrow().failsafe_until, Some(until));
-        assert_eq!(rig.says(call("c")).await, Verdict::Accepted(Some(Lsn(700))), "the lead has passed on meanwhile");
-        assert_eq!(rig.snapshots.borrow().failsafe_until, Some(until), "the earlier promise holds");
-        assert!(matches!(rig.says(call(&settings(|_| ()).name)).await, Verdict::Refused(_)), "my own name");
+        assert_eq!(fixture.snapshots.borrow().failsafe_until, Some(until));
+        assert_eq!(
+            fixture.verdict(call("c")).await,
+            Verdict::Accepted(Some(Lsn(700))),
+            "the lead has passed on meanwhile"
+        );
+        assert_eq!(fixture.snapshots.borrow().failsafe_until, Some(until), "the earlier promise holds");
+        assert!(matches!(fixture.verdict(call(&settings(|_| ()).name)).await, Verdict::Refused(_)), "my own name");
     });
 }
 
@@ -146,54 +150,54 @@ fn a_leader_or_imminent_leader_rejects_failsafe_calls() {
         (Role::Replica, true, standby(), Verdict::Accepted(Some(Lsn(700)))),
     ] {
         on_paused_clock(async move {
-            let mut rig = rig(idle);
-            rig.server(role, files);
-            rig.view(silent(), status).await;
-            rig.questions().await;
-            assert_eq!(rig.says(call("b")).await, verdict, "{role:?}");
+            let mut fixture = fixture(idle);
+            fixture.server(role, files);
+            fixture.view(unreachable(), status).await;
+            fixture.requests().await;
+            assert_eq!(fixture.verdict(call("b")).await, verdict, "{role:?}");
         });
     }
     // The lock is acquired, but the server is not a primary yet.
     on_paused_clock(async {
-        let mut rig = rig(leader);
-        rig.server(Role::Replica, true);
-        rig.view(Ok(Cluster::default()), standby()).await;
-        let renew = rig.command().await;
-        answer(&renew, Outcome::leased(rig.clock.mono() + Duration::from_secs(30)));
-        rig.command().await;
-        assert_eq!(rig.says(call("b")).await, refused("Running as a leader"));
+        let mut fixture = fixture(leader);
+        fixture.server(Role::Replica, true);
+        fixture.view(Ok(Cluster::default()), standby()).await;
+        let renew = fixture.command().await;
+        respond(&renew, Outcome::leased(fixture.clock.mono() + Duration::from_secs(30)));
+        fixture.command().await;
+        assert_eq!(fixture.verdict(call("b")).await, refused("Running as a leader"));
     });
     // The attempt to acquire the lock is in progress.
     on_paused_clock(async {
-        let mut rig = rig(racer);
-        rig.server(Role::Replica, true);
-        rig.view(Ok(Cluster::default()), standby()).await;
-        let acquire = rig.command().await;
-        assert_eq!(rig.says(call("b")).await, refused("Running as a leader"));
-        answer(&acquire, Outcome::Conflict);
-        rig.questions().await;
-        assert_eq!(rig.says(call("b")).await, Verdict::Accepted(Some(Lsn(700))));
+        let mut fixture = fixture(racer);
+        fixture.server(Role::Replica, true);
+        fixture.view(Ok(Cluster::default()), standby()).await;
+        let acquire = fixture.command().await;
+        assert_eq!(fixture.verdict(call("b")).await, refused("Running as a leader"));
+        respond(&acquire, Outcome::Conflict);
+        fixture.requests().await;
+        assert_eq!(fixture.verdict(call("b")).await, Verdict::Accepted(Some(Lsn(700))));
     });
 }
 
 #[test]
 fn a_call_is_rejected_if_the_dcs_shows_another_leader() {
     on_paused_clock(async {
-        let mut rig = rig(idle);
-        rig.server(Role::Replica, true);
-        rig.view(Ok(led("c")), standby()).await;
-        rig.questions().await;
-        assert_eq!(rig.says(call("b")).await, refused("c has the leader lock"));
-        assert_eq!(rig.says(call("c")).await, Verdict::Accepted(Some(Lsn(700))), "its key has not run out yet");
+        let mut fixture = fixture(idle);
+        fixture.server(Role::Replica, true);
+        fixture.view(Ok(led("c")), standby()).await;
+        fixture.requests().await;
+        assert_eq!(fixture.verdict(call("b")).await, refused("c has the leader lock"));
+        assert_eq!(fixture.verdict(call("c")).await, Verdict::Accepted(Some(Lsn(700))), "its key has not run out yet");
     });
     // The leader may have changed since the DCS was last read.
     on_paused_clock(async {
-        let mut rig = rig(idle);
-        rig.server(Role::Replica, true);
-        rig.view(Ok(led("c")), standby()).await;
-        rig.view(silent(), standby()).await;
-        rig.questions().await;
-        assert_eq!(rig.says(call("b")).await, Verdict::Accepted(Some(Lsn(700))));
+        let mut fixture = fixture(idle);
+        fixture.server(Role::Replica, true);
+        fixture.view(Ok(led("c")), standby()).await;
+        fixture.view(unreachable(), standby()).await;
+        fixture.requests().await;
+        assert_eq!(fixture.verdict(call("b")).await, Verdict::Accepted(Some(Lsn(700))));
     });
 }
 
@@ -208,9 +212,9 @@ fn caller(view: &View) -> Round {
 }
 
 /// Records the deadlines sent to the fence.
-struct Told(mpsc::UnboundedSender<Mono>);
+struct RecordedFence(mpsc::UnboundedSender<Mono>);
 
-impl Fencing for Told {
+impl Fencing for RecordedFence {
     fn lease(&self, until: Mono, _: Duration) {
         self.0.send(until).unwrap();
     }
@@ -226,19 +230,19 @@ impl Fencing for Told {
 fn only_a_unanimous_failsafe_round_extends_the_fence_deadline() {
     for accepted in [true, false] {
         on_paused_clock(async move {
-            let (sender, mut told) = mpsc::unbounded_channel();
-            let mut rig = rig_with(caller, Box::new(Told(sender)));
-            rig.server(Role::Primary, false);
-            rig.view(silent(), Some(NodeStatus::default())).await;
-            let called = rig.command().await;
+            let (sender, mut deadlines) = mpsc::unbounded_channel();
+            let mut fixture = fixture_with(caller, Box::new(RecordedFence(sender)));
+            fixture.server(Role::Primary, false);
+            fixture.view(unreachable(), Some(NodeStatus::default())).await;
+            let called = fixture.command().await;
             assert_eq!(called.time_limit, Duration::from_millis(4200), "two tries");
-            let until = rig.clock.mono() + Duration::from_secs(30);
-            let answers = vec![FailsafeAnswer { name: "b".to_owned(), accepted, refused: false, position: None }];
-            answer(&called, Outcome::Failsafe { until, answers });
-            rig.command().await;
+            let until = fixture.clock.mono() + Duration::from_secs(30);
+            let responses = vec![FailsafeAnswer { name: "b".to_owned(), accepted, refused: false, position: None }];
+            respond(&called, Outcome::Failsafe { until, answers: responses });
+            fixture.command().await;
             let expected = accepted.then_some(until);
-            assert_eq!((told.try_recv().ok(), told.try_recv().ok()), (expected, None));
-            let seen = rig.snapshots.borrow().clone();
+            assert_eq!((deadlines.try_recv().ok(), deadlines.try_recv().ok()), (expected, None));
+            let seen = fixture.snapshots.borrow().clone();
             assert_eq!(
                 (seen.lease_until, seen.failsafe_until),
                 (None, None),

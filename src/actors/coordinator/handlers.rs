@@ -5,12 +5,12 @@ use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_timeout};
 use crate::actors::config_store::{ApplyDynamic, DynamicApplied};
 use crate::actors::messages::{
     ApiServed, Ask, ClusterLoaded, Executed, HostReported, Observed, ReportTo, ServerMoved, SettingsChanged,
-    StatusAnswered, Ticket, Wake,
+    StatusResponse, Ticket, Wake,
 };
 use crate::actors::watchdog::WatchdogChanged;
 use crate::cluster::Cluster;
 use crate::config::keys::dynamic::SHORT_LEASES;
-use crate::ha::{Answer, AnswerKind, Request, ServerReport, StoreFailure, short_leases};
+use crate::ha::{Request, Response, ResponseKind, ServerReport, StoreFailure, short_leases};
 use actix::{AsyncContext, Context, Handler};
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Coordinator {
     }
 
     fn late(&self) {
-        metrics::counter!(crate::api::own_metrics::LATE_ANSWERS).increment(1);
+        metrics::counter!(crate::api::own_metrics::LATE_RESPONSES).increment(1);
     }
 }
 
@@ -122,10 +122,10 @@ impl Handler<ServerMoved> for Coordinator {
     }
 }
 
-impl Handler<StatusAnswered> for Coordinator {
+impl Handler<StatusResponse> for Coordinator {
     type Result = ();
 
-    fn handle(&mut self, msg: StatusAnswered, ctx: &mut Self::Context) {
+    fn handle(&mut self, msg: StatusResponse, ctx: &mut Self::Context) {
         let current = self.is_current(msg.ticket);
         let gather = self.cycle.as_mut().and_then(super::OpenCycle::gather).filter(|g| current && g.status.is_none());
         match gather {
@@ -185,13 +185,13 @@ impl Handler<Ask> for Coordinator {
 
     fn handle(&mut self, msg: Ask, ctx: &mut Self::Context) {
         let taken = if msg.request == Request::Wake {
-            let answer = Answer { kind: AnswerKind::Done, text: String::new() };
-            if msg.answer.send(answer).is_err() {
+            let response = Response { kind: ResponseKind::Done, text: String::new() };
+            if msg.response.send(response).is_err() {
                 tracing::debug!("the REST request was abandoned before its response");
             }
             true
         } else {
-            self.requests.add(msg.request, self.clock.mono(), msg.answer)
+            self.requests.add(msg.request, self.clock.mono(), msg.response)
         };
         if taken {
             self.handle(Wake::Request, ctx);
@@ -271,7 +271,7 @@ impl Handler<ReadJournal> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, msg: ReadJournal, _ctx: &mut Self::Context) {
-        if msg.answer.send(self.journal.lines()).is_err() {
+        if msg.response.send(self.journal.lines()).is_err() {
             tracing::debug!("the request for the journal was abandoned");
         }
     }

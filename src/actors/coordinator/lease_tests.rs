@@ -21,26 +21,26 @@ fn dcs_timeouts_are_limited_by_the_lease_only_on_a_primary() {
         (false, Off, 0, 10_000, 10_000),
     ] {
         on_paused_clock(async move {
-            let mut rig = rig_of(leader, Box::new(NoFence), settings(|s| s.global.synchronous_mode = mode));
+            let mut fixture = fixture_of(leader, Box::new(NoFence), settings(|s| s.global.synchronous_mode = mode));
             if primary_runs {
-                rig.report = primary(rig.report.clone());
+                fixture.report = primary(fixture.report.clone());
             }
-            rig.gather().await;
-            let renew = rig.command().await;
+            fixture.gather().await;
+            let renew = fixture.command().await;
             assert_eq!(renew.time_limit, Duration::from_secs(10), "no lease is at stake yet");
-            let until = rig.clock.mono() + Duration::from_secs(20);
-            answer(&renew, Outcome::Leased { until, took: Duration::from_millis(took) });
+            let until = fixture.clock.mono() + Duration::from_secs(20);
+            respond(&renew, Outcome::Leased { until, took: Duration::from_millis(took) });
             for _ in 0..2 {
-                let command = rig.command().await;
-                answer(&command, Outcome::Ok);
+                let command = fixture.command().await;
+                respond(&command, Outcome::Ok);
             }
             // 10 s later, 10 s remain: 2 s are reserved for the fence and 3 s for the stop.
-            let (load, observe, status) = rig.questions().await;
+            let (load, observe, status) = fixture.requests().await;
             assert_eq!(load.time_limit, Duration::from_millis(read));
             load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
-            observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-            status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
-            assert_eq!(rig.command().await.time_limit, Duration::from_millis(renewal));
+            observe.reply.do_send(Observed { ticket: observe.ticket, report: fixture.report.clone() });
+            status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
+            assert_eq!(fixture.command().await.time_limit, Duration::from_millis(renewal));
         });
     }
 }
@@ -48,26 +48,26 @@ fn dcs_timeouts_are_limited_by_the_lease_only_on_a_primary() {
 #[test]
 fn the_watchdog_is_fed_by_a_renewed_lease_at_once_and_by_nothing_else() {
     on_paused_clock(async {
-        let mut rig = rig(leader);
-        rig.gather().await;
-        let renew = rig.command().await;
-        assert!(rig.fed.try_recv().is_err(), "a cycle alone is no reason");
-        let until = rig.clock.mono() + Duration::from_secs(30);
-        answer(&renew, Outcome::leased(until));
-        assert_eq!(rig.fed.recv().await, Some(until));
-        assert_eq!(rig.clock.mono() + Duration::from_secs(30), until, "not at the end of the cycle");
+        let mut fixture = fixture(leader);
+        fixture.gather().await;
+        let renew = fixture.command().await;
+        assert!(fixture.fed.try_recv().is_err(), "a cycle alone is no reason");
+        let until = fixture.clock.mono() + Duration::from_secs(30);
+        respond(&renew, Outcome::leased(until));
+        assert_eq!(fixture.fed.recv().await, Some(until));
+        assert_eq!(fixture.clock.mono() + Duration::from_secs(30), until, "not at the end of the cycle");
         for _ in 0..2 {
-            let command = rig.command().await;
-            answer(&command, Outcome::Ok);
+            let command = fixture.command().await;
+            respond(&command, Outcome::Ok);
         }
         for refused in [Outcome::Conflict, Outcome::Unknown("late".to_owned()), Outcome::Ok] {
-            rig.gather().await;
-            let renew = rig.command().await;
-            answer(&renew, refused);
-            while rig.got.try_recv().is_ok() {}
+            fixture.gather().await;
+            let renew = fixture.command().await;
+            respond(&renew, refused);
+            while fixture.got.try_recv().is_ok() {}
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert!(rig.fed.try_recv().is_err(), "what was not renewed feeds nothing");
+        assert!(fixture.fed.try_recv().is_err(), "what was not renewed feeds nothing");
     });
 }
 
@@ -82,15 +82,15 @@ fn nothing_is_promoted_on_a_lease_that_has_ended() {
     }
     for (left, starts) in [(1, false), (30, true)] {
         on_paused_clock(async move {
-            let mut rig = rig(rules);
-            rig.gather().await;
-            let acquire = rig.command().await;
+            let mut fixture = fixture(rules);
+            fixture.gather().await;
+            let acquire = fixture.command().await;
             // The lease time that remains after the machine was suspended.
-            answer(&acquire, Outcome::leased(rig.clock.mono() + Duration::from_secs(left)));
+            respond(&acquire, Outcome::leased(fixture.clock.mono() + Duration::from_secs(left)));
             if starts {
-                assert!(matches!(rig.command().await.command, Command::StartJob(_)));
+                assert!(matches!(fixture.command().await.command, Command::StartJob(_)));
             } else {
-                rig.quiet(Duration::from_secs(5)).await;
+                fixture.quiet(Duration::from_secs(5)).await;
             }
         });
     }
@@ -99,18 +99,20 @@ fn nothing_is_promoted_on_a_lease_that_has_ended() {
 #[test]
 fn a_shorter_ttl_shortens_the_lease_before_the_next_renewal() {
     on_paused_clock(async {
-        let mut rig = rig(leader);
-        rig.gather().await;
-        let renew = rig.command().await;
-        answer(&renew, Outcome::leased(rig.clock.mono() + Duration::from_secs(30)));
-        rig.fed.recv().await.unwrap();
+        let mut fixture = fixture(leader);
+        fixture.gather().await;
+        let renew = fixture.command().await;
+        respond(&renew, Outcome::leased(fixture.clock.mono() + Duration::from_secs(30)));
+        fixture.fed.recv().await.unwrap();
         for ttl in [60, 20] {
-            rig.coordinator.do_send(SettingsChanged(Arc::new(settings(|s| s.global.ttl = Duration::from_secs(ttl)))));
+            fixture
+                .coordinator
+                .do_send(SettingsChanged(Arc::new(settings(|s| s.global.ttl = Duration::from_secs(ttl)))));
         }
-        let until = rig.fed.recv().await.unwrap();
-        assert_eq!(until, rig.clock.mono() + Duration::from_secs(20));
+        let until = fixture.fed.recv().await.unwrap();
+        assert_eq!(until, fixture.clock.mono() + Duration::from_secs(20));
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert!(rig.fed.try_recv().is_err());
+        assert!(fixture.fed.try_recv().is_err());
     });
 }
 
@@ -131,22 +133,22 @@ fn demoting(mode: DemoteMode) -> Round {
 }
 
 #[test]
-fn a_demotion_waits_briefly_for_a_silent_dcs_whose_answer_it_does_not_need() {
-    for (rules, silent, time_limit) in [
+fn a_demotion_waits_briefly_for_an_unreachable_dcs_whose_response_it_does_not_need() {
+    for (rules, unreachable, time_limit) in [
         ((|_| demoting(DemoteMode::Offline)) as fn(&View) -> Round, true, 1),
         (|_| demoting(DemoteMode::Offline), false, 10),
         (|_| demoting(DemoteMode::Graceful), true, 10),
         (idle, true, 10),
     ] {
         on_paused_clock(async move {
-            let mut rig = rig(rules);
-            let (load, observe, status) = rig.questions().await;
-            observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-            status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
-            if !silent {
+            let mut fixture = fixture(rules);
+            let (load, observe, status) = fixture.requests().await;
+            observe.reply.do_send(Observed { ticket: observe.ticket, report: fixture.report.clone() });
+            status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
+            if !unreachable {
                 load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
             }
-            let (again, ..) = rig.questions().await;
+            let (again, ..) = fixture.requests().await;
             assert_eq!(again.time_limit, Duration::from_secs(time_limit));
         });
     }

@@ -22,8 +22,8 @@ pub(super) fn left(now: Mono, until: Mono, calls: Duration, global: &DynamicConf
 }
 
 /// A renewal may use all the remaining time.
-pub(super) fn for_renewal(usual: Duration, left: Option<Duration>) -> Duration {
-    left.map_or(usual, |left| usual.min(left.max(LEAST)))
+pub(super) fn for_renewal(configured: Duration, left: Option<Duration>) -> Duration {
+    left.map_or(configured, |left| configured.min(left.max(LEAST)))
 }
 
 /// The longest renewal beside a failsafe round. The cycle waits for it after the members have consented, and their
@@ -33,13 +33,13 @@ pub(super) fn beside_round(ttl: Duration) -> Duration {
 }
 
 /// Any other request may use half of the remaining time, which leaves some for the renewal.
-pub(super) fn for_others(usual: Duration, left: Option<Duration>) -> Duration {
-    for_renewal(usual, left.map(|left| left / 2))
+pub(super) fn for_others(configured: Duration, left: Option<Duration>) -> Duration {
+    for_renewal(configured, left.map(|left| left / 2))
 }
 
 /// The timeout of a server step or a peer request under a short lease. Several may run in sequence.
-pub(super) fn for_step(usual: Duration, left: Option<Duration>) -> Duration {
-    left.map_or(usual, |left| usual.min((left / 3).max(QUICK)))
+pub(super) fn for_step(configured: Duration, left: Option<Duration>) -> Duration {
+    left.map_or(configured, |left| configured.min((left / 3).max(QUICK)))
 }
 
 #[cfg(test)]
@@ -68,13 +68,13 @@ mod tests {
             let then = now + ms(read);
             let rest = left(then, until, Duration::ZERO, &global);
             assert_eq!(for_renewal(retry, rest), ms(renewal), "{lease}");
-            let silent = then + ms(renewal);
-            assert!(lease < 4_000 || silent + ms(1_000) <= until - margin(global.ttl), "{lease}");
+            let timed_out = then + ms(renewal);
+            assert!(lease < 4_000 || timed_out + ms(1_000) <= until - margin(global.ttl), "{lease}");
         }
     }
 
     #[test]
-    fn a_round_of_calls_fits_between_a_silent_store_and_the_stop() {
+    fn a_round_of_calls_fits_between_an_unreachable_store_and_the_stop() {
         let secs = Duration::from_secs;
         for (ttl, loop_wait, retry) in [(30, 10, 10), (20, 2, 3), (20, 10, 5), (20, 1, 9), (60, 10, 25)] {
             let (global, calls) =

@@ -90,7 +90,7 @@ mod tests {
         let restart = || Job::Restart { timeout: None };
         let stop = || Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None };
         let shut_down = || JobPhase::ShutDown { checkpoint: Lsn(1), release: Lsn(1) };
-        for (what, report, says, expected) in [
+        for (what, report, reported, expected) in [
             ("a primary", report(Role::Primary, true, false, None), Some(false), true),
             ("a silent primary", report(Role::Primary, true, false, None), None, true),
             ("an adopted server", report(Role::Uninitialized, true, false, None), None, true),
@@ -126,7 +126,7 @@ mod tests {
             ),
             ("nothing", report(Role::Demoted, false, false, None), None, false),
         ] {
-            assert_eq!(may_write(&report, says), expected, "{what}");
+            assert_eq!(may_write(&report, reported), expected, "{what}");
         }
     }
 

@@ -57,7 +57,7 @@ pub(super) fn with_ports(host: &HostReport, settings: &Settings) -> Box<HostRepo
 fn connect_address(postgresql: &Postgresql) -> String {
     let wanted = &postgresql.connect_address;
     let place = split_host_port(wanted, postgresql.port);
-    let Some(((host, port), (_, now))) = place.zip(Listening::told(postgresql)) else { return wanted.clone() };
+    let Some(((host, port), (_, now))) = place.zip(Listening::reported(postgresql)) else { return wanted.clone() };
     let port = if port == postgresql.port { now.port } else { port };
     let former = now.are_all_addresses.then(|| former_host(&host, &postgresql.listen_addresses, &now.addresses));
     format!("{}:{port}", former.flatten().unwrap_or(&host))
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_address_is_told_when_the_server_listens_there() {
+    fn a_new_address_is_reported_when_the_server_listens_there() {
         let dir = tempfile::tempdir().unwrap();
         let url = |listen: &str, port: u16, connect: &str| {
             let settings = crate::test_settings::settings(|s| {
@@ -112,7 +112,7 @@ mod tests {
         // The pid file of a server that listens on 10.0.0.1:5432.
         let file = format!("{}\n/data\n1700000000\n5432\n/run/pg\n10.0.0.1\n", i32::MAX);
         std::fs::write(dir.path().join("postmaster.pid"), file).unwrap();
-        for (listen, port, connect, told) in [
+        for (listen, port, connect, reported) in [
             ("10.0.0.1", 5432, "10.0.0.1:5432", "10.0.0.1:5432"),
             ("10.0.0.1", 5433, "10.0.0.1:5433", "10.0.0.1:5432"),
             // The file holds only the first address; there may be others.
@@ -122,7 +122,11 @@ mod tests {
             ("10.0.0.2", 5433, "db1:5433", "db1:5432"),
             ("10.0.0.1", 5433, "10.0.0.1:6432", "10.0.0.1:6432"),
         ] {
-            assert_eq!(url(listen, port, connect), format!("postgres://{told}/postgres"), "{listen}:{port} {connect}");
+            assert_eq!(
+                url(listen, port, connect),
+                format!("postgres://{reported}/postgres"),
+                "{listen}:{port} {connect}"
+            );
         }
     }
 

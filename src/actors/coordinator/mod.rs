@@ -20,7 +20,7 @@ mod tests;
 
 pub(super) use cycle_log::lines as log_lines;
 
-use crate::actors::config_store::{ApplyDynamic, DataDirSeen};
+use crate::actors::config_store::{ApplyDynamic, DataDirExists};
 use crate::actors::journal::Journal;
 use crate::actors::messages::{Execute, LoadCluster, Observe, QueryStatus, Ticket};
 use crate::actors::rest::snapshot_publisher::SnapshotPublisher;
@@ -64,7 +64,7 @@ pub struct Partners {
     /// Config store: the dynamic configuration that a cycle has read.
     pub config: Recipient<ApplyDynamic>,
     /// Config store: the data directory exists.
-    pub data_dir_seen: Recipient<DataDirSeen>,
+    pub data_dir_seen: Recipient<DataDirExists>,
 }
 
 /// The constructor arguments of a [`Coordinator`].
@@ -106,7 +106,7 @@ pub struct CheckActors;
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReadJournal {
-    pub answer: tokio::sync::oneshot::Sender<Vec<Arc<str>>>,
+    pub response: tokio::sync::oneshot::Sender<Vec<Arc<str>>>,
 }
 
 pub struct Coordinator {

@@ -16,20 +16,20 @@ fn actors_are_checked_after_each_cycle_and_when_the_coordinator_stops() {
         }
     }
     on_paused_clock(async {
-        let mut rig = rig_with(idle, Box::new(Broken));
+        let mut fixture = fixture_with(idle, Box::new(Broken));
         for _ in 0..2 {
-            assert!(rig.checks.try_recv().is_err(), "the cycle has not ended");
-            rig.gather().await;
-            rig.checks.recv().await.unwrap();
+            assert!(fixture.checks.try_recv().is_err(), "the cycle has not ended");
+            fixture.gather().await;
+            fixture.checks.recv().await.unwrap();
         }
-        let (load, observe, _) = rig.questions().await;
-        let before = rig.clock.mono();
-        rig.report.facts.postmaster = Some(Postmaster { pid: 1, start_ticks: 1 });
-        observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-        rig.checks.recv().await.unwrap();
-        assert_eq!(rig.clock.mono(), before);
+        let (load, observe, _) = fixture.requests().await;
+        let before = fixture.clock.mono();
+        fixture.report.facts.postmaster = Some(Postmaster { pid: 1, start_ticks: 1 });
+        observe.reply.do_send(Observed { ticket: observe.ticket, report: fixture.report.clone() });
+        fixture.checks.recv().await.unwrap();
+        assert_eq!(fixture.clock.mono(), before);
         tokio::task::yield_now().await;
-        assert!(!rig.coordinator.connected() && !load.reply.connected());
+        assert!(!fixture.coordinator.connected() && !load.reply.connected());
     });
 }
 
@@ -38,15 +38,15 @@ fn actors_are_checked_after_each_cycle_and_when_the_coordinator_stops() {
 fn the_report_of_a_cycle_does_not_replace_a_newer_one() {
     use crate::cluster::PgState::{Running, Stopping};
     on_paused_clock(async {
-        let mut rig = rig(idle);
-        let (load, observe, status) = rig.questions().await;
-        let [old, new] = [Running, Stopping].map(|state| ServerReport { state, ..rig.report.clone() });
+        let mut fixture = fixture(idle);
+        let (load, observe, status) = fixture.requests().await;
+        let [old, new] = [Running, Stopping].map(|state| ServerReport { state, ..fixture.report.clone() });
         observe.reply.do_send(Observed { ticket: observe.ticket, report: old });
-        rig.coordinator.do_send(crate::actors::messages::ServerMoved(Box::new(new)));
+        fixture.coordinator.do_send(crate::actors::messages::ServerMoved(Box::new(new)));
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
-        rig.checks.recv().await.unwrap();
-        assert_eq!(rig.snapshots.borrow().server.state, Stopping);
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
+        fixture.checks.recv().await.unwrap();
+        assert_eq!(fixture.snapshots.borrow().server.state, Stopping);
     });
 }
 
@@ -57,38 +57,38 @@ fn a_stop_is_shown_to_the_rules_and_their_exit_ends_the_cycles() {
         done(CycleResult { exit, ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        rig.gather().await;
-        rig.coordinator.do_send(StopAgent);
-        rig.coordinator.do_send(StopAgent);
-        rig.gather().await;
-        let Got::Done(exit) = rig.next().await else { panic!("the lifecycle actor was not notified") };
+        let mut fixture = fixture(rules);
+        fixture.gather().await;
+        fixture.coordinator.do_send(StopAgent);
+        fixture.coordinator.do_send(StopAgent);
+        fixture.gather().await;
+        let Got::Done(exit) = fixture.next().await else { panic!("the lifecycle actor was not notified") };
         assert_eq!(exit.code, 0);
-        rig.coordinator.do_send(Wake::Store);
-        rig.quiet(Duration::from_secs(60)).await;
+        fixture.coordinator.do_send(Wake::Store);
+        fixture.quiet(Duration::from_secs(60)).await;
     });
 }
 
 #[test]
-fn a_request_reaches_the_rules_at_once_and_gets_its_answer() {
+fn a_request_reaches_the_rules_at_once_and_gets_its_response() {
     fn rules(view: &View) -> Round {
-        let say = |text: &str| Answer { kind: AnswerKind::Done, text: text.to_owned() };
-        let answers = view.requests.iter().map(|r| (r.id, say("as you wish"))).collect();
+        let say = |text: &str| Response { kind: ResponseKind::Done, text: text.to_owned() };
+        let responses = view.requests.iter().map(|r| (r.id, say("as you wish"))).collect();
         done(CycleResult {
-            answers,
+            responses,
             log: vec![LogLine { level: crate::ha::Level::Info, text: "x".into() }],
             ..finish(view.memory.clone())
         })
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        rig.gather().await;
+        let mut fixture = fixture(rules);
+        fixture.gather().await;
         let (sender, answered) = oneshot::channel();
-        rig.coordinator.do_send(Ask { request: Request::CancelRestart, answer: sender });
-        rig.gather().await;
+        fixture.coordinator.do_send(Ask { request: Request::CancelRestart, response: sender });
+        fixture.gather().await;
         assert_eq!(answered.await.unwrap().text, "as you wish");
         let (sender, lines) = oneshot::channel();
-        rig.coordinator.do_send(ReadJournal { answer: sender });
+        fixture.coordinator.do_send(ReadJournal { response: sender });
         assert_eq!(lines.await.unwrap().len(), 2);
     });
 }
@@ -101,30 +101,30 @@ fn a_new_dynamic_configuration_is_in_force_before_the_rules_are_asked() {
         done(CycleResult { commands: vec![command], ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        let (load, observe, status) = rig.questions().await;
-        observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: Some(NodeStatus::default()) });
+        let mut fixture = fixture(rules);
+        let (load, observe, status) = fixture.requests().await;
+        observe.reply.do_send(Observed { ticket: observe.ticket, report: fixture.report.clone() });
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: Some(NodeStatus::default()) });
         let data: Map<String, Value> = [("pause".to_owned(), Value::Bool(true))].into_iter().collect();
         let config = Some(ClusterConfig { revision: Revision(7), data: data.clone().into() });
         let cluster = Arc::new(Cluster { config, ..Cluster::default() });
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(cluster.clone()) });
-        let Got::Apply(apply) = rig.next().await else { panic!("the config store was not asked") };
+        let Got::Apply(apply) = fixture.next().await else { panic!("the config store was not asked") };
         let mut paused = (*Arc::new(settings(|_| ()))).clone();
         paused.global.pause = true;
         let applied = DynamicApplied { ticket: apply.ticket, settings: Arc::new(paused), dynamic: Arc::new(data) };
         apply.reply.do_send(applied);
-        let command = rig.command().await;
+        let command = fixture.command().await;
         assert_eq!(command.command, Command::WatchdogActivate);
-        answer(&command, Outcome::Ok);
-        assert!(rig.snapshots.borrow().settings.global.pause);
-        rig.coordinator.do_send(SettingsChanged(Arc::new(settings(|_| ()))));
-        let (load, observe, status) = rig.questions().await;
-        observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
+        respond(&command, Outcome::Ok);
+        assert!(fixture.snapshots.borrow().settings.global.pause);
+        fixture.coordinator.do_send(SettingsChanged(Arc::new(settings(|_| ()))));
+        let (load, observe, status) = fixture.requests().await;
+        observe.reply.do_send(Observed { ticket: observe.ticket, report: fixture.report.clone() });
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(cluster) });
         assert_eq!(
-            rig.command().await.command,
+            fixture.command().await.command,
             Command::WatchdogDisable,
             "the same configuration is not applied twice"
         );
@@ -132,22 +132,22 @@ fn a_new_dynamic_configuration_is_in_force_before_the_rules_are_asked() {
 }
 
 #[test]
-fn others_are_told_where_the_rest_api_really_is() {
+fn others_learn_where_the_rest_api_really_is() {
     static SEEN: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
     fn rules(view: &View) -> Round {
         SEEN.lock().unwrap().push(view.me.api_url.clone());
         idle(view)
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        rig.gather().await;
+        let mut fixture = fixture(rules);
+        fixture.gather().await;
         let elsewhere = settings(|s| s.restapi.connect_address = "elsewhere:1".to_owned());
         let first = settings(|_| {}).restapi.api_url();
-        rig.coordinator.do_send(SettingsChanged(Arc::new(elsewhere)));
-        rig.gather().await;
-        rig.coordinator.do_send(ApiServed("http://elsewhere:1/patroni".to_owned()));
-        rig.gather().await;
-        rig.quiet(Duration::from_secs(5)).await;
+        fixture.coordinator.do_send(SettingsChanged(Arc::new(elsewhere)));
+        fixture.gather().await;
+        fixture.coordinator.do_send(ApiServed("http://elsewhere:1/patroni".to_owned()));
+        fixture.gather().await;
+        fixture.quiet(Duration::from_secs(5)).await;
         assert_eq!(*SEEN.lock().unwrap(), [first.clone(), first, "http://elsewhere:1/patroni".to_owned()]);
     });
 }

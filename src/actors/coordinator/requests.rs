@@ -1,6 +1,6 @@
 //! REST API requests that wait for a decision of the rules.
 
-use crate::ha::{Answer, AnswerKind, PendingRequest, Request, RequestId};
+use crate::ha::{PendingRequest, Request, RequestId, Response, ResponseKind};
 use crate::types::Mono;
 use tokio::sync::oneshot;
 
@@ -11,19 +11,19 @@ const MOST: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     last_id: u64,
-    open: Vec<(PendingRequest, oneshot::Sender<Answer>)>,
+    open: Vec<(PendingRequest, oneshot::Sender<Response>)>,
 }
 
 impl Requests {
     /// Queues a request. Returns `false` if it was rejected, in which case the response has been sent.
-    pub(super) fn add(&mut self, request: Request, at: Mono, answer: oneshot::Sender<Answer>) -> bool {
+    pub(super) fn add(&mut self, request: Request, at: Mono, response: oneshot::Sender<Response>) -> bool {
         if self.open.len() >= MOST {
             let text = "too many requests are waiting".to_owned();
-            send(answer, Answer { kind: AnswerKind::NotDone, text });
+            send(response, Response { kind: ResponseKind::NotDone, text });
             return false;
         }
         self.last_id += 1;
-        self.open.push((PendingRequest { id: RequestId(self.last_id), request, at }, answer));
+        self.open.push((PendingRequest { id: RequestId(self.last_id), request, at }, response));
         true
     }
 
@@ -32,17 +32,17 @@ impl Requests {
     }
 
     /// Sends the responses and removes their requests.
-    pub(super) fn settle(&mut self, answers: Vec<(RequestId, Answer)>) {
-        for (id, answer) in answers {
+    pub(super) fn settle(&mut self, responses: Vec<(RequestId, Response)>) {
+        for (id, response) in responses {
             if let Some(at) = self.open.iter().position(|(request, _)| request.id == id) {
-                send(self.open.remove(at).1, answer);
+                send(self.open.remove(at).1, response);
             }
         }
     }
 }
 
-fn send(channel: oneshot::Sender<Answer>, answer: Answer) {
-    if channel.send(answer).is_err() {
+fn send(channel: oneshot::Sender<Response>, response: Response) {
+    if channel.send(response).is_err() {
         tracing::debug!("the REST request was abandoned before its response");
     }
 }

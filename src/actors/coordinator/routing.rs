@@ -160,7 +160,7 @@ pub(super) fn one_try(global: &DynamicConfig) -> Duration {
 }
 
 /// The outcome of a command that timed out. A DCS write may still have been applied.
-pub(super) fn silence(command: &Command) -> Outcome {
+pub(super) fn timeout_outcome(command: &Command) -> Outcome {
     match command {
         Command::ReloadCluster => Outcome::Unreachable("the DCS request timed out".to_owned()),
         Command::PollPeers(asked) => {

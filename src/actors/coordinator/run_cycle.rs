@@ -3,9 +3,9 @@
 
 use super::cycle::{Asked, Gather, OpenCycle, Phase, Progress, complete_round};
 use super::may_write::{makes_writable, may_write};
-use super::routing::{FAILSAFE_TIMEOUT, Route, route, silence, time_limit};
+use super::routing::{FAILSAFE_TIMEOUT, Route, route, time_limit, timeout_outcome};
 use super::{AgentDone, CheckActors, Coordinator, cycle_log, lease_timeout};
-use crate::actors::config_store::DataDirSeen;
+use crate::actors::config_store::DataDirExists;
 use crate::actors::coordinator::me::{me, with_ports};
 use crate::actors::journal::Record;
 use crate::actors::messages::{Execute, Executed, LoadCluster, Observe, QueryStatus, Ticket};
@@ -69,12 +69,12 @@ impl Coordinator {
 
     /// The timeout of the DCS read at the start of a cycle.
     fn read_timeout(&self, now: Mono) -> Duration {
-        let usual = self.settings.global.retry_timeout;
+        let configured = self.settings.global.retry_timeout;
         // A demotion that does not release the leader key proceeds regardless of the DCS.
         let unneeded = self.memory.demotion.as_ref().is_some_and(|d| !d.mode.releases());
-        let is_short = unneeded && self.store.is_silent || self.has_to_know_soon(now);
-        let usual = if is_short { usual.min(lease_timeout::SHORT_TIMEOUT) } else { usual };
-        lease_timeout::for_others(usual, self.lease_left(now))
+        let is_short = unneeded && self.store.is_unreachable || self.has_to_know_soon(now);
+        let configured = if is_short { configured.min(lease_timeout::SHORT_TIMEOUT) } else { configured };
+        lease_timeout::for_others(configured, self.lease_left(now))
     }
 
     /// An isolated asynchronous primary loses the commits that it acknowledges. When a previously fast DCS becomes
@@ -107,30 +107,30 @@ impl Coordinator {
     }
 
     fn command_timeout(&self, command: &Command) -> Duration {
-        let usual = time_limit(command, &self.settings.global);
+        let configured = time_limit(command, &self.settings.global);
         match (route(command), command) {
             // The round, and a renewal beside it, have until the demotion.
             (route, _) if self.is_calling_failsafe() => {
-                let usual = match route {
+                let configured = match route {
                     Route::Store => FAILSAFE_TIMEOUT.min(lease_timeout::beside_round(self.settings.global.ttl)),
                     _ => FAILSAFE_TIMEOUT,
                 };
-                lease_timeout::for_renewal(usual, self.left_but(Duration::ZERO, self.clock.mono()))
+                lease_timeout::for_renewal(configured, self.left_but(Duration::ZERO, self.clock.mono()))
             }
             (Route::Store, Command::RenewLeader) => {
                 let now = self.clock.mono();
                 let is_short = self.store.renewal_was_quick && self.has_to_know_soon(now);
-                let usual = if is_short { usual.min(lease_timeout::SHORT_TIMEOUT) } else { usual };
-                lease_timeout::for_renewal(usual, self.lease_left(now))
+                let configured = if is_short { configured.min(lease_timeout::SHORT_TIMEOUT) } else { configured };
+                lease_timeout::for_renewal(configured, self.lease_left(now))
             }
-            (Route::Store, _) => lease_timeout::for_others(usual, self.lease_left(self.clock.mono())),
+            (Route::Store, _) => lease_timeout::for_others(configured, self.lease_left(self.clock.mono())),
             // A job starts immediately, or replaces another one when the lease is lost anyway.
-            (_, Command::StartJob(_) | Command::CancelJob) | (Route::Watchdog, _) => usual,
-            // The usual timeout of one step exceeds an entire short lease.
+            (_, Command::StartJob(_) | Command::CancelJob) | (Route::Watchdog, _) => configured,
+            // The normal timeout of one step exceeds an entire short lease.
             _ if self.settings.global.has_short_lease() => {
-                lease_timeout::for_step(usual, self.lease_left(self.clock.mono()))
+                lease_timeout::for_step(configured, self.lease_left(self.clock.mono()))
             }
-            _ => usual,
+            _ => configured,
         }
     }
 
@@ -140,7 +140,7 @@ impl Coordinator {
         self.server.fenced_in = may_write && !self.settings.global.pause;
         self.fence.server(self.server.fenced_in, self.server.postmaster);
         if self.server.fenced_in {
-            let ttl = self.settings.global.usual_ttl();
+            let ttl = self.settings.global.regular_ttl();
             self.fence.unleased(self.clock.mono() + ttl, ttl);
         }
     }
@@ -167,10 +167,10 @@ impl Coordinator {
         self.timers.deadlines.remove(&ticket.index);
         let Some(cycle) = self.cycle.as_mut() else { return };
         if let Some(gather) = cycle.gather() {
-            silent_part(gather, ticket.index);
+            time_out_part(gather, ticket.index);
             self.gathered(ctx);
         } else if let Some(command) = cycle.awaited(ticket.index) {
-            let outcome = silence(command);
+            let outcome = timeout_outcome(command);
             self.outcome(ticket.index, outcome, ctx);
         }
     }
@@ -187,8 +187,8 @@ impl Coordinator {
             self.give_up("PostgreSQL's supervisor did not report in time", ctx);
             return;
         };
-        self.store.is_silent = cluster.is_err();
-        self.store.was_quick &= !self.store.is_silent;
+        self.store.is_unreachable = cluster.is_err();
+        self.store.was_quick &= !self.store.is_unreachable;
         if let Some(leader) = cluster.as_ref().ok().and_then(|c| c.leader.as_ref()).filter(|l| l.own_session) {
             self.fence.leader_key(leader.revision);
         }
@@ -322,7 +322,7 @@ impl Coordinator {
             Route::Watchdog => &self.partners.watchdog,
             Route::Membership => match &self.partners.membership {
                 Some(actor) => actor,
-                None => return ctx.address().do_send(Executed { ticket, outcome: silence(&command) }),
+                None => return ctx.address().do_send(Executed { ticket, outcome: timeout_outcome(&command) }),
             },
         };
         actor.do_send(Execute { ticket, command, time_limit, reply: ctx.address().recipient() });
@@ -347,7 +347,7 @@ impl Coordinator {
         }
         let progress = cycle.outcome(index, outcome);
         if progress == Progress::Stray {
-            metrics::counter!(own_metrics::LATE_ANSWERS).increment(1);
+            metrics::counter!(own_metrics::LATE_RESPONSES).increment(1);
             return;
         }
         self.answered(index, ctx);
@@ -411,11 +411,11 @@ impl Coordinator {
         let Some(OpenCycle { rounds, phase, .. }) = self.cycle.take() else { return };
         let Phase::Tail { view, finish, .. } = phase else { return };
         self.publisher.cycle_ended();
-        self.requests.settle(finish.answers.clone());
+        self.requests.settle(finish.responses.clone());
         let wake_in = finish.wake_in;
         let exit = finish.exit.clone();
         if view.server.role != Role::Uninitialized {
-            self.partners.data_dir_seen.do_send(DataDirSeen);
+            self.partners.data_dir_seen.do_send(DataDirExists);
         }
         let rule = cycle_log::variant(&finish.rule);
         self.journal.record(Record { view: *view, rounds, finish: *finish });
@@ -465,7 +465,7 @@ impl Coordinator {
 }
 
 /// Marks a part of the view as timed out.
-fn silent_part(gather: &mut Gather, index: usize) {
+fn time_out_part(gather: &mut Gather, index: usize) {
     match index {
         LOAD => {
             let reason = "the DCS request timed out".to_owned();

@@ -50,10 +50,10 @@ pub(super) struct ServerState {
 #[derive(Default)]
 pub(super) struct StoreHealth {
     /// The last cycle could not read the DCS.
-    pub is_silent: bool,
+    pub is_unreachable: bool,
     /// The DCS responded quickly in the last cycle.
     pub was_quick: bool,
-    /// The DCS responded quickly to the last renewal. A read served from a watch cache says nothing about the DCS.
+    /// The DCS responded quickly to the last renewal. A read served from a watch cache proves nothing about the DCS.
     pub renewal_was_quick: bool,
 }
 

@@ -3,13 +3,13 @@
 use super::*;
 use crate::actors::config_store::DynamicApplied;
 use crate::actors::messages::{
-    ApiServed, Ask, ClusterLoaded, Executed, Observed, SettingsChanged, StatusAnswered, Wake,
+    ApiServed, Ask, ClusterLoaded, Executed, Observed, SettingsChanged, StatusResponse, Wake,
 };
 use crate::api::Snapshot;
 use crate::cluster::{Cluster, FailsafeAnswer, FailsafeCall, NodeStatus, Revision};
 use crate::fencing::NoFence;
 use crate::ha::{
-    Answer, AnswerKind, Command, CycleResult, Decision, Job, JobEnd, JobId, JobResult, LogLine, Outcome, Request,
+    Command, CycleResult, Decision, Job, JobEnd, JobId, JobResult, LogLine, Outcome, Request, Response, ResponseKind,
     ServerReport,
 };
 use crate::test_settings::settings;
@@ -76,12 +76,12 @@ impl Handler<CheckActors> for CheckRecorder {
     }
 }
 
-impl Handler<DataDirSeen> for Probe {
+impl Handler<DataDirExists> for Probe {
     type Result = ();
-    fn handle(&mut self, _msg: DataDirSeen, _ctx: &mut Self::Context) {}
+    fn handle(&mut self, _msg: DataDirExists, _ctx: &mut Self::Context) {}
 }
 
-struct Rig {
+struct Fixture {
     got: mpsc::UnboundedReceiver<Got>,
     fed: mpsc::UnboundedReceiver<Mono>,
     checks: mpsc::UnboundedReceiver<CheckActors>,
@@ -91,15 +91,15 @@ struct Rig {
     report: ServerReport,
 }
 
-fn rig(decide: fn(&View) -> Round) -> Rig {
-    rig_with(decide, Box::new(NoFence))
+fn fixture(decide: fn(&View) -> Round) -> Fixture {
+    fixture_with(decide, Box::new(NoFence))
 }
 
-fn rig_with(decide: fn(&View) -> Round, fence: Box<dyn Fencing>) -> Rig {
-    rig_of(decide, fence, settings(|_| ()))
+fn fixture_with(decide: fn(&View) -> Round, fence: Box<dyn Fencing>) -> Fixture {
+    fixture_of(decide, fence, settings(|_| ()))
 }
 
-fn rig_of(decide: fn(&View) -> Round, fence: Box<dyn Fencing>, settings: Settings) -> Rig {
+fn fixture_of(decide: fn(&View) -> Round, fence: Box<dyn Fencing>, settings: Settings) -> Fixture {
     let settings = Arc::new(settings);
     let (sender, got) = mpsc::unbounded_channel();
     let probe = Probe(sender).start();
@@ -138,16 +138,16 @@ fn rig_of(decide: fn(&View) -> Round, fence: Box<dyn Fencing>, settings: Setting
         memory: Memory::default(),
     })
     .start();
-    Rig { got, fed, checks, coordinator, snapshots, clock, report }
+    Fixture { got, fed, checks, coordinator, snapshots, clock, report }
 }
 
-impl Rig {
+impl Fixture {
     async fn next(&mut self) -> Got {
         tokio::time::timeout(Duration::from_secs(3600), self.got.recv()).await.unwrap().unwrap()
     }
 
     /// Receives the three initial requests of a cycle.
-    async fn questions(&mut self) -> (LoadCluster, Observe, QueryStatus) {
+    async fn requests(&mut self) -> (LoadCluster, Observe, QueryStatus) {
         match (self.next().await, self.next().await, self.next().await) {
             (Got::Load(load), Got::Observe(observe), Got::Status(status)) => (load, observe, status),
             _ => panic!("a cycle asks for store, server and status"),
@@ -156,10 +156,10 @@ impl Rig {
 
     /// Replies to them as for a stopped server.
     async fn gather(&mut self) -> u64 {
-        let (load, observe, status) = self.questions().await;
+        let (load, observe, status) = self.requests().await;
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
         observe.reply.do_send(Observed { ticket: observe.ticket, report: self.report.clone() });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
         load.ticket.cycle
     }
 
@@ -176,7 +176,7 @@ impl Rig {
     }
 }
 
-fn answer(execute: &Execute, outcome: Outcome) {
+fn respond(execute: &Execute, outcome: Outcome) {
     execute.reply.do_send(Executed { ticket: execute.ticket, outcome });
 }
 
@@ -188,7 +188,7 @@ fn finish(memory: Memory) -> CycleResult {
         memory,
         commands: Vec::new(),
         events: Vec::new(),
-        answers: Vec::new(),
+        responses: Vec::new(),
         wake_in: None,
         refused: None,
         exit: None,
@@ -228,24 +228,24 @@ fn on_paused_clock<F: Future<Output = ()>>(test: F) {
 #[test]
 fn a_cycle_gathers_renews_writes_in_order_and_comes_again_on_schedule() {
     on_paused_clock(async {
-        let mut rig = rig(leader);
-        let start = rig.clock.mono();
-        assert_eq!(rig.gather().await, 1);
-        let renew = rig.command().await;
+        let mut fixture = fixture(leader);
+        let start = fixture.clock.mono();
+        assert_eq!(fixture.gather().await, 1);
+        let renew = fixture.command().await;
         assert_eq!((renew.command.clone(), renew.time_limit), (Command::RenewLeader, Duration::from_secs(10)));
-        let until = rig.clock.mono() + Duration::from_secs(30);
-        answer(&renew, Outcome::leased(until));
-        let first = rig.command().await;
-        assert_eq!(rig.snapshots.borrow().lease_until, Some(until), "the lease is published before the cycle ends");
+        let until = fixture.clock.mono() + Duration::from_secs(30);
+        respond(&renew, Outcome::leased(until));
+        let first = fixture.command().await;
+        assert_eq!(fixture.snapshots.borrow().lease_until, Some(until), "the lease is published before the cycle ends");
         assert_eq!(first.command, Command::CancelInitialize);
-        rig.quiet(Duration::from_millis(500)).await;
-        answer(&first, Outcome::Ok);
-        let second = rig.command().await;
+        fixture.quiet(Duration::from_millis(500)).await;
+        respond(&first, Outcome::Ok);
+        let second = fixture.command().await;
         assert_eq!(second.command, Command::CancelJob);
-        answer(&second, Outcome::Ok);
-        let (load, ..) = rig.questions().await;
+        respond(&second, Outcome::Ok);
+        let (load, ..) = fixture.requests().await;
         assert_eq!(load.ticket.cycle, 2);
-        assert_eq!(rig.clock.mono().since(start), Duration::from_secs(10));
+        assert_eq!(fixture.clock.mono().since(start), Duration::from_secs(10));
     });
 }
 
@@ -261,14 +261,14 @@ fn calls(view: &View) -> Round {
 fn a_failsafe_round_also_feeds_the_watchdog() {
     on_paused_clock(async {
         for accepted in [true, false] {
-            let mut rig = rig(calls);
-            rig.gather().await;
-            let call = rig.command().await;
-            let until = rig.clock.mono() + Duration::from_secs(30);
-            let answers = vec![FailsafeAnswer { name: "b".to_owned(), accepted, refused: false, position: None }];
-            answer(&call, Outcome::Failsafe { until, answers });
-            rig.quiet(Duration::from_millis(500)).await;
-            assert_eq!(rig.fed.try_recv().ok(), accepted.then_some(until));
+            let mut fixture = fixture(calls);
+            fixture.gather().await;
+            let call = fixture.command().await;
+            let until = fixture.clock.mono() + Duration::from_secs(30);
+            let responses = vec![FailsafeAnswer { name: "b".to_owned(), accepted, refused: false, position: None }];
+            respond(&call, Outcome::Failsafe { until, answers: responses });
+            fixture.quiet(Duration::from_millis(500)).await;
+            assert_eq!(fixture.fed.try_recv().ok(), accepted.then_some(until));
         }
     });
 }
@@ -281,25 +281,25 @@ fn a_dcs_read_times_out_after_retry_timeout() {
         done(CycleResult { commands: vec![Command::WatchdogDisable], ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        let (_load, observe, status) = rig.questions().await;
-        observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
-        assert_eq!(rig.command().await.command, Command::WatchdogDisable);
+        let mut fixture = fixture(rules);
+        let (_load, observe, status) = fixture.requests().await;
+        observe.reply.do_send(Observed { ticket: observe.ticket, report: fixture.report.clone() });
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
+        assert_eq!(fixture.command().await.command, Command::WatchdogDisable);
     });
 }
 
 #[test]
-fn a_write_without_answer_is_unknown_and_its_late_answer_is_dropped() {
+fn a_write_without_response_is_unknown_and_its_late_response_is_dropped() {
     on_paused_clock(async {
-        let mut rig = rig(leader);
-        rig.gather().await;
-        let renew = rig.command().await;
-        let (_, observe, _) = rig.questions().await;
+        let mut fixture = fixture(leader);
+        fixture.gather().await;
+        let renew = fixture.command().await;
+        let (_, observe, _) = fixture.requests().await;
         assert_eq!(observe.ticket.cycle, 2, "the first cycle has ended without an answer");
-        answer(&renew, Outcome::leased(rig.clock.mono() + Duration::from_secs(30)));
+        respond(&renew, Outcome::leased(fixture.clock.mono() + Duration::from_secs(30)));
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert_eq!(rig.snapshots.borrow().lease_until, None);
+        assert_eq!(fixture.snapshots.borrow().lease_until, None);
     });
 }
 
@@ -313,48 +313,48 @@ fn without_a_report_of_the_server_nothing_is_decided_and_late_ended_jobs_are_kep
     }
     let ended = |id, at| JobEnd { id: JobId(id), job: Job::CrashRecovery, result: JobResult::Done, at };
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        let (load, observe, status) = rig.questions().await;
+        let mut fixture = fixture(rules);
+        let (load, observe, status) = fixture.requests().await;
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
         tokio::time::sleep(Duration::from_secs(6)).await;
-        let at = rig.clock.mono();
-        let late = ServerReport { ended: vec![ended(1, at)], ..rig.report.clone() };
+        let at = fixture.clock.mono();
+        let late = ServerReport { ended: vec![ended(1, at)], ..fixture.report.clone() };
         observe.reply.do_send(Observed { ticket: observe.ticket, report: late });
-        rig.report.ended = vec![ended(2, at)];
-        rig.gather().await;
-        assert_eq!(rig.command().await.command, Command::WatchdogDisable);
+        fixture.report.ended = vec![ended(2, at)];
+        fixture.gather().await;
+        assert_eq!(fixture.command().await.command, Command::WatchdogDisable);
     });
 }
 
 #[test]
 fn wake_ups_coalesce_and_those_of_an_open_cycle_lead_to_one_more() {
     on_paused_clock(async {
-        let mut rig = rig(idle);
-        let (load, observe, status) = rig.questions().await;
+        let mut fixture = fixture(idle);
+        let (load, observe, status) = fixture.requests().await;
         for _ in 0..3 {
-            rig.coordinator.do_send(Wake::Store);
-            rig.coordinator.do_send(Wake::Request);
+            fixture.coordinator.do_send(Wake::Store);
+            fixture.coordinator.do_send(Wake::Request);
         }
-        rig.quiet(Duration::from_millis(100)).await;
+        fixture.quiet(Duration::from_millis(100)).await;
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
-        observe.reply.do_send(Observed { ticket: observe.ticket, report: rig.report.clone() });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
-        let before = rig.clock.mono();
-        assert_eq!(rig.gather().await, 2);
-        assert_eq!(rig.clock.mono().since(before), Duration::from_millis(20));
-        rig.quiet(Duration::from_secs(10)).await;
-        assert_eq!(rig.gather().await, 3, "on schedule, half a second late as no leader");
-        rig.quiet(Duration::from_secs(1)).await;
-        rig.coordinator.do_send(Wake::PostmasterExit);
-        let before = rig.clock.mono();
-        assert_eq!(rig.gather().await, 4);
-        assert_eq!(rig.clock.mono(), before);
+        observe.reply.do_send(Observed { ticket: observe.ticket, report: fixture.report.clone() });
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
+        let before = fixture.clock.mono();
+        assert_eq!(fixture.gather().await, 2);
+        assert_eq!(fixture.clock.mono().since(before), Duration::from_millis(20));
+        fixture.quiet(Duration::from_secs(10)).await;
+        assert_eq!(fixture.gather().await, 3, "on schedule, half a second late as no leader");
+        fixture.quiet(Duration::from_secs(1)).await;
+        fixture.coordinator.do_send(Wake::PostmasterExit);
+        let before = fixture.clock.mono();
+        assert_eq!(fixture.gather().await, 4);
+        assert_eq!(fixture.clock.mono(), before);
     });
 }
 
 #[test]
-fn while_the_store_is_silent_the_server_is_looked_at_when_something_happens_to_it() {
+fn while_the_store_is_unreachable_the_server_is_looked_at_when_something_happens_to_it() {
     fn rules(view: &View) -> Round {
         let newest = view.server.state == crate::cluster::PgState::Crashed;
         let command =
@@ -362,24 +362,28 @@ fn while_the_store_is_silent_the_server_is_looked_at_when_something_happens_to_i
         done(CycleResult { commands: vec![command], ..finish(view.memory.clone()) })
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        let (load, observe, status) = rig.questions().await;
+        let mut fixture = fixture(rules);
+        let (load, observe, status) = fixture.requests().await;
         let ended =
             || vec![JobEnd { id: JobId(1), job: Job::CrashRecovery, result: JobResult::Done, at: Mono::default() }];
-        let report = ServerReport { ended: ended(), ..rig.report.clone() };
+        let report = ServerReport { ended: ended(), ..fixture.report.clone() };
         observe.reply.do_send(Observed { ticket: observe.ticket, report });
-        status.reply.do_send(StatusAnswered { ticket: status.ticket, status: None });
-        rig.coordinator.do_send(Wake::Job);
-        let Got::Observe(again) = rig.next().await else { panic!("the server was not looked at") };
+        status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
+        fixture.coordinator.do_send(Wake::Job);
+        let Got::Observe(again) = fixture.next().await else { panic!("the server was not looked at") };
         let state = crate::cluster::PgState::Crashed;
         again.reply.do_send(Observed {
             ticket: again.ticket,
-            report: ServerReport { state, ended: ended(), ..rig.report.clone() },
+            report: ServerReport { state, ended: ended(), ..fixture.report.clone() },
         });
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert_eq!(rig.snapshots.borrow().server.state, state);
+        assert_eq!(fixture.snapshots.borrow().server.state, state);
         load.reply.do_send(ClusterLoaded { ticket: load.ticket, result: Ok(Arc::new(Cluster::default())) });
-        assert_eq!(rig.command().await.command, Command::WatchdogActivate, "the newest report with all ends of jobs");
+        assert_eq!(
+            fixture.command().await.command,
+            Command::WatchdogActivate,
+            "the newest report with all ends of jobs"
+        );
     });
 }
 
@@ -389,13 +393,13 @@ fn rules_that_reach_no_decision_abort_only_one_cycle() {
         if view.cycle == 1 { need(vec![Command::WatchdogActivate]) } else { idle(view) }
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        rig.gather().await;
+        let mut fixture = fixture(rules);
+        fixture.gather().await;
         for _ in 0..crate::ha::MAX_ROUNDS {
-            let command = rig.command().await;
-            answer(&command, Outcome::Ok);
+            let command = fixture.command().await;
+            respond(&command, Outcome::Ok);
         }
-        assert_eq!(rig.gather().await, 2);
+        assert_eq!(fixture.gather().await, 2);
     });
 }
 
@@ -406,10 +410,10 @@ fn rules_that_panic_cost_one_cycle() {
         idle(view)
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        rig.gather().await;
-        assert_eq!(rig.gather().await, 2);
-        assert_eq!(rig.gather().await, 3);
+        let mut fixture = fixture(rules);
+        fixture.gather().await;
+        assert_eq!(fixture.gather().await, 2);
+        assert_eq!(fixture.gather().await, 3);
     });
 }
 
@@ -434,8 +438,8 @@ fn invariant_violations_are_detected() {
         need(vec![Command::RenewLeader])
     }
     on_paused_clock(async {
-        let mut rig = rig(rules);
-        rig.gather().await;
-        assert_eq!(rig.command().await.command, Command::RenewLeader, "the rules have panicked");
+        let mut fixture = fixture(rules);
+        fixture.gather().await;
+        assert_eq!(fixture.command().await.command, Command::RenewLeader, "the rules have panicked");
     });
 }

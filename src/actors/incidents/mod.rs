@@ -108,11 +108,11 @@ impl IncidentService {
         let body = json!({"scope": settings.scope, "notes": self.log.notes()});
         let with_member = async |(name, api_url): (String, &str)| {
             let url = endpoint(api_url, "incidents");
-            let answer = transport.post(&url, &body, POLL_TIMEOUT).await.ok()?;
+            let response = transport.post(&url, &body, POLL_TIMEOUT).await.ok()?;
             // A member that does not admit this one can still be read.
-            let is_refused = matches!(answer.status, 401 | 403);
+            let is_refused = matches!(response.status, 401 | 403);
             let text =
-                if is_refused { transport.get(&url, POLL_TIMEOUT).await.ok()? } else { answer.body.into_bytes() };
+                if is_refused { transport.get(&url, POLL_TIMEOUT).await.ok()? } else { response.body.into_bytes() };
             let theirs: Value = serde_json::from_slice(&text).unwrap_or_default();
             let has_notes = theirs.get("scope") == body.get("scope");
             if has_notes {

@@ -33,8 +33,8 @@ pub async fn send(settings: &Settings, id: &str, content: Content<'_>) -> Result
     let body = Post { id: id.to_owned(), scope: &settings.scope, sender: &settings.name, content }.body(webhook.format);
     let request = HttpRequest { method: hyper::Method::POST, url: &url, body: Some(&body), timeout: TIMEOUT };
     match client.send_with(request, webhook.headers.clone()).await {
-        Ok(answer) if (200..300).contains(&answer.status) => Ok(()),
-        Ok(answer) => Err(format!("status {}", answer.status)),
+        Ok(response) if (200..300).contains(&response.status) => Ok(()),
+        Ok(response) => Err(format!("status {}", response.status)),
         Err(error) => Err(error.to_string().replace(&url, "webhook.url") + hint),
     }
 }

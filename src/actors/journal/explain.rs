@@ -9,7 +9,7 @@ use serde::Deserialize;
 /// Number of earlier cycles that are examined. Older ones are no longer relevant.
 const LOOK_BACK: usize = 100;
 /// Number of earlier decisions that are shown.
-const TOLD: usize = 10;
+const MAX_EARLIER: usize = 10;
 
 /// The fields that are read from an earlier cycle.
 #[derive(Deserialize)]
@@ -42,9 +42,9 @@ pub fn explain<L: AsRef<str>>(lines: &[L]) -> Option<Explanation> {
     let seen: Vec<Brief> = seen.iter().filter_map(brief).collect();
     let complete = seen.first().map_or(record.view.cycle, |brief| brief.view.cycle) == 1;
     let history = seen.into_iter().map(|b| Past::new(b.view.wall, &b.finish.rule, b.finish.sentence));
-    let mut told = Explanation::new(&record.view, &record.finish, history.collect(), complete);
-    told.before.drain(..told.before.len().saturating_sub(TOLD));
-    Some(told)
+    let mut explanation = Explanation::new(&record.view, &record.finish, history.collect(), complete);
+    explanation.before.drain(..explanation.before.len().saturating_sub(MAX_EARLIER));
+    Some(explanation)
 }
 
 #[cfg(test)]
@@ -75,14 +75,14 @@ mod tests {
         for minute in 22..30 {
             decided(minute, Decision::Leader);
         }
-        let told = decided(31, Decision::Leader);
-        assert_eq!((told.rule.as_str(), told.cycle, told.at), ("Leader", 31, at(31)));
-        assert_eq!((told.since, told.since_is_known), (at(22), true), "quiet cycles between count");
-        let before: Vec<_> = told.before.iter().map(|p| (p.rule.as_str(), p.at)).collect();
+        let explanation = decided(31, Decision::Leader);
+        assert_eq!((explanation.rule.as_str(), explanation.cycle, explanation.at), ("Leader", 31, at(31)));
+        assert_eq!((explanation.since, explanation.since_is_known), (at(22), true), "quiet cycles between count");
+        let before: Vec<_> = explanation.before.iter().map(|p| (p.rule.as_str(), p.at)).collect();
         assert_eq!(before, [("StillStarting", at(1)), ("Promoted", at(21))]);
         for minute in 32..=59 {
             decided(minute, if minute % 2 == 0 { Decision::Promoted } else { Decision::Leader });
         }
-        assert_eq!(decided(59, Decision::Leader).before.len(), TOLD);
+        assert_eq!(decided(59, Decision::Leader).before.len(), MAX_EARLIER);
     }
 }

@@ -50,7 +50,7 @@ impl Record {
     fn is_quiet_after(&self, before: &Self) -> bool {
         let finish = &self.finish;
         finish.log == before.finish.log
-            && finish.answers.is_empty()
+            && finish.responses.is_empty()
             && finish.exit.is_none()
             && finish.rule == before.finish.rule
             && finish.sentence == before.finish.sentence

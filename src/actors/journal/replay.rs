@@ -93,14 +93,14 @@ fn shown_finish(finish: &CycleResult) -> String {
     format!("{:?} with {:?}, memory {:?}", finish.rule, finish.commands, finish.memory)
 }
 
-fn tell(record: &Record, difference: Option<&str>, whole: bool, out: &mut impl Write) -> std::io::Result<()> {
+fn tell(record: &Record, difference: Option<&str>, verbose: bool, out: &mut impl Write) -> std::io::Result<()> {
     let Record { view, finish, .. } = record;
     let verdict = if difference.is_none() { "same" } else { "DIFFERENT" };
     writeln!(out, "cycle {} at {}: {verdict}: {:?}: {}", view.cycle, view.wall, finish.rule, finish.sentence)?;
     if let Some(difference) = difference {
         writeln!(out, "  {difference}")?;
     }
-    if whole {
+    if verbose {
         for (command, outcome) in &view.done {
             writeln!(out, "  {command:?}\n    {outcome:?}")?;
         }

@@ -46,7 +46,7 @@ fn decide(view: &View) -> Round {
             memory: view.memory.clone(),
             commands: vec![Command::WatchdogDisable],
             events: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             wake_in: None,
             exit: None,
             refused: None,
@@ -79,7 +79,7 @@ fn quiet_cycles_are_kept_only_before_an_event_and_at_the_end() {
 }
 
 #[test]
-fn what_a_leader_says_in_each_cycle_is_no_event() {
+fn what_a_leader_reports_in_each_cycle_is_no_event() {
     let mut journal = Journal::in_memory();
     let cycle = |number, text: &str| {
         let mut record = record(number, Outcome::Ok);
@@ -208,7 +208,7 @@ fn a_journal_in_a_directory_is_written_there() {
 }
 
 #[test]
-fn a_removed_host_is_told_from_one_without_the_dcs() {
+fn a_removed_host_is_distinguished_from_one_without_the_dcs() {
     let settings = Arc::new(settings(|it| it.restapi.ui = false));
     let (_publisher, snapshots) = SnapshotPublisher::new(settings, Mono::default(), Arc::new(|| (0, 0)));
     let dir = tempfile::tempdir().unwrap();

@@ -125,8 +125,8 @@ pub async fn run(mut blueprint: Blueprint) -> Result<i32, StartError> {
     let (session, cluster) = tokio::select! {
         started = starting => started?,
         never = release_boot(is_enrolled) => match never {},
-        _ = terminate.recv() => return Ok(told_to_stop()),
-        _ = interrupt.recv() => return Ok(told_to_stop()),
+        _ = terminate.recv() => return Ok(stop_requested()),
+        _ = interrupt.recv() => return Ok(stop_requested()),
     };
     let unsaved = first_dynamic(blueprint.config.as_mut(), &cluster);
     ensure_distinct_name(&blueprint.config.settings(), &cluster, blueprint.control.as_ref()).await?;
@@ -150,7 +150,7 @@ async fn release_boot(is_enrolled: bool) -> std::convert::Infallible {
 }
 
 /// Handles a stop signal during startup.
-fn told_to_stop() -> i32 {
+fn stop_requested() -> i32 {
     notify::stopping();
     0
 }
@@ -173,8 +173,8 @@ async fn find_site(config: &mut dyn ConfigSource, clock: &Clock) -> Result<(), S
 
 /// Waits without a time limit until the DCS can be read.
 async fn first_cluster(session: &Addr<DcsSession>, settings: &Settings) -> Result<Arc<Cluster>, StartError> {
-    let (answer, cluster) = oneshot::channel();
-    session.do_send(AwaitStore { time_limit: settings.global.retry_timeout, answer });
+    let (response, cluster) = oneshot::channel();
+    session.do_send(AwaitStore { time_limit: settings.global.retry_timeout, response });
     cluster.await.map_err(|_| StartError::Store("the DCS session has failed".to_owned()))
 }
 

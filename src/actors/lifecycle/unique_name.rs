@@ -54,7 +54,7 @@ async fn ask(transport: &dyn PeerTransport, api_url: &str, scope: &str, name: &s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::peers::PeerAnswer;
+    use crate::actors::peers::PeerResponse;
 
     /// The bodies of /liveness and /patroni; `None`: no response.
     struct Host(Option<&'static str>, Option<&'static str>);
@@ -66,7 +66,7 @@ mod tests {
             body.map(Vec::from).ok_or_else(|| "timed out".to_owned())
         }
 
-        async fn post(&self, url: &str, _: &Value, _: Duration) -> Result<PeerAnswer, String> {
+        async fn post(&self, url: &str, _: &Value, _: Duration) -> Result<PeerResponse, String> {
             panic!("POST {url}")
         }
     }

@@ -65,9 +65,9 @@ impl Host for Agent {
             snapshots.wait_for(|now| now.settings.membership.version == version).await.ok()?;
             self.services.send(ConfirmReload).await.ok()
         };
-        let answer = tokio::time::timeout(RELOAD_TIMEOUT, confirmed).await.ok().flatten();
+        let response = tokio::time::timeout(RELOAD_TIMEOUT, confirmed).await.ok().flatten();
         let late = || Err("the reload has timed out; see the errors above".to_owned());
-        answer.unwrap_or_else(late).map_err(HostError::NotReloaded)?;
+        response.unwrap_or_else(late).map_err(HostError::NotReloaded)?;
         self.must_reload.set(false);
         Ok(())
     }

@@ -64,8 +64,8 @@ pub(super) async fn run(
         }
         let (ticket, reply) = (Ticket { cycle: 0, index: 0 }, inbox.clone().recipient());
         actor.do_send(Execute { ticket, command, time_limit: TIME_LIMIT, reply });
-        let answer = tokio::time::timeout(TIME_LIMIT, outcome.recv()).await.ok().flatten();
-        answer.unwrap_or_else(|| Outcome::Failed("timed out".to_owned()))
+        let response = tokio::time::timeout(TIME_LIMIT, outcome.recv()).await.ok().flatten();
+        response.unwrap_or_else(|| Outcome::Failed("timed out".to_owned()))
     };
     let mut memory = Memory::default();
     loop {

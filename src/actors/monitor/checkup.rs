@@ -18,31 +18,31 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AskCheckup {
-    pub answer: oneshot::Sender<ServerCheckup>,
+    pub response: oneshot::Sender<ServerCheckup>,
 }
 
 /// The requests that wait for the running checkup.
 #[derive(Default)]
 pub(super) struct Waiters {
-    answers: Rc<RefCell<Vec<oneshot::Sender<ServerCheckup>>>>,
+    responses: Rc<RefCell<Vec<oneshot::Sender<ServerCheckup>>>>,
     last_start: Cell<Option<Mono>>,
 }
 
 impl Waiters {
     /// Joins the running checkup or starts one. Each of its steps has its own timeout.
-    pub(super) fn join(&self, control: &Rc<dyn PostgresControl>, now: Mono, answer: oneshot::Sender<ServerCheckup>) {
-        self.answers.borrow_mut().push(answer);
-        if self.answers.borrow().len() > 1 {
+    pub(super) fn join(&self, control: &Rc<dyn PostgresControl>, now: Mono, response: oneshot::Sender<ServerCheckup>) {
+        self.responses.borrow_mut().push(response);
+        if self.responses.borrow().len() > 1 {
             return;
         }
         let start = self.last_start.get().map_or(now, |last| now.max(last + MIN_INTERVAL));
         self.last_start.set(Some(start));
-        let (answers, control) = (Rc::clone(&self.answers), Rc::clone(control));
+        let (responses, control) = (Rc::clone(&self.responses), Rc::clone(control));
         actix::spawn(async move {
             tokio::time::sleep(start.since(now)).await;
             let found = control.checkup().await;
-            for answer in answers.take() {
-                if answer.send(found.clone()).is_err() {
+            for response in responses.take() {
+                if response.send(found.clone()).is_err() {
                     debug!("the request for the checkup was abandoned");
                 }
             }
@@ -54,6 +54,6 @@ impl Handler<AskCheckup> for PostgresMonitor {
     type Result = ();
 
     fn handle(&mut self, message: AskCheckup, _: &mut Context<Self>) {
-        self.look(message.answer);
+        self.look(message.response);
     }
 }

@@ -5,7 +5,7 @@ pub mod checkup;
 #[cfg(test)]
 mod tests;
 
-use super::messages::{AskStatus, QueryStatus, StatusAnswered, StatusSeen, Told, Wake};
+use super::messages::{AskStatus, QueryStatus, StatusOutcome, StatusResponse, TimedStatus, Wake};
 use super::monitor::checkup::Waiters;
 use crate::api::Freshness;
 use crate::clock::Clock;
@@ -26,16 +26,16 @@ use tracing::{debug, warn};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(12);
 /// After a query has been pending this long, the server counts as unresponsive: the last status is no longer reused,
 /// and a REST request waits only if its own time limit is longer than the query has taken so far.
-const SILENCE: Duration = Duration::from_secs(1);
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 /// A lasting error is logged again after this time, because the cycle's own line does not name it.
 const REPEAT_AFTER: Duration = Duration::from_secs(20);
 
 pub struct PostgresMonitor {
     control: Rc<dyn PostgresControl>,
     clock: Clock,
-    supervisor: Recipient<StatusSeen>,
+    supervisor: Recipient<StatusOutcome>,
     /// The last status; `None` if the last query failed.
-    last: Option<Told>,
+    last: Option<TimedStatus>,
     /// The requests that wait for the running query; `None` if no query runs.
     running: Option<Waiting>,
     next_ask: u64,
@@ -74,7 +74,7 @@ struct Impatient(u64);
 impl PostgresMonitor {
     /// `supervisor` is notified after each query whether the server responded.
     #[must_use]
-    pub fn new(control: Rc<dyn PostgresControl>, clock: Clock, supervisor: Recipient<StatusSeen>) -> Self {
+    pub fn new(control: Rc<dyn PostgresControl>, clock: Clock, supervisor: Recipient<StatusOutcome>) -> Self {
         Self {
             control,
             clock,
@@ -131,8 +131,8 @@ impl PostgresMonitor {
     }
 
     /// Runs a checkup of the machine and the server.
-    pub(super) fn look(&self, answer: oneshot::Sender<ServerCheckup>) {
-        self.waiters.join(&self.control, self.clock.mono(), answer);
+    pub(super) fn look(&self, response: oneshot::Sender<ServerCheckup>) {
+        self.waiters.join(&self.control, self.clock.mono(), response);
     }
 
     /// How long the running query has been pending.
@@ -146,8 +146,8 @@ impl PostgresMonitor {
         self.running.get_or_insert_with(|| {
             actix::spawn(async move {
                 let result = timeout(QUERY_TIMEOUT, control.status()).await;
-                let silence = || Err(PgError::TimedOut("the status query hangs".to_owned()));
-                me.do_send(Queried(result.unwrap_or_else(|_| silence())));
+                let timed_out = || Err(PgError::TimedOut("the status query hangs".to_owned()));
+                me.do_send(Queried(result.unwrap_or_else(|_| timed_out())));
             });
             Waiting { since, cycles: Vec::new(), asks: Vec::new() }
         })
@@ -166,7 +166,7 @@ impl Handler<QueryStatus> for PostgresMonitor {
         cycles.push(message);
         if cycles.len() > 1 {
             // An earlier cycle has timed out on this query. The supervisor probes the port from now on.
-            self.supervisor.do_send(StatusSeen::Silent);
+            self.supervisor.do_send(StatusOutcome::NoResponse);
         }
     }
 }
@@ -177,10 +177,10 @@ impl Handler<AskStatus> for PostgresMonitor {
     fn handle(&mut self, message: AskStatus, context: &mut Self::Context) {
         let now = self.clock.mono();
         if self.last.as_ref().is_some_and(|last| last.is_fresh(now, message.freshness)) {
-            return give(message.answer, self.last.clone());
+            return give(message.response, self.last.clone());
         }
-        if self.pending_for(now) >= SILENCE.max(message.time_limit) {
-            return give(message.answer, None);
+        if self.pending_for(now) >= UNRESPONSIVE_AFTER.max(message.time_limit) {
+            return give(message.response, None);
         }
         let id = self.next_ask;
         self.next_ask += 1;
@@ -196,10 +196,10 @@ impl Handler<Impatient> for PostgresMonitor {
     fn handle(&mut self, message: Impatient, _: &mut Self::Context) {
         let Some(waiting) = &mut self.running else { return };
         let Some(place) = waiting.asks.iter().position(|ask| ask.id == message.0) else { return };
-        let AskStatus { freshness, answer, .. } = waiting.asks.swap_remove(place).request;
+        let AskStatus { freshness, response, .. } = waiting.asks.swap_remove(place).request;
         // Members wait for longer than `SILENCE`, and must still see a slow primary.
-        let is_reusable = freshness == Freshness::Current || self.pending_for(self.clock.mono()) < SILENCE;
-        give(answer, self.last.clone().filter(|last| is_reusable && freshness.accepts_earlier(&last.status)));
+        let is_reusable = freshness == Freshness::Current || self.pending_for(self.clock.mono()) < UNRESPONSIVE_AFTER;
+        give(response, self.last.clone().filter(|last| is_reusable && freshness.accepts_earlier(&last.status)));
     }
 }
 
@@ -209,15 +209,15 @@ impl Handler<Queried> for PostgresMonitor {
     fn handle(&mut self, message: Queried, context: &mut Self::Context) {
         let Some(waiting) = self.running.take() else { return };
         self.supervisor.do_send(match &message.0 {
-            Ok(_) => StatusSeen::Answered,
-            Err(PgError::Sql(_)) => StatusSeen::Rejected,
-            Err(_) => StatusSeen::Silent,
+            Ok(_) => StatusOutcome::Answered,
+            Err(PgError::Sql(_)) => StatusOutcome::Rejected,
+            Err(_) => StatusOutcome::NoResponse,
         });
         self.last = match message.0 {
             Ok(mut status) => {
                 self.watch_standbys(&mut status, context);
                 self.complaint = None;
-                Some(Told {
+                Some(TimedStatus {
                     status: Arc::new(status),
                     at: self.clock.mono(),
                     session_end: self.control.status_session(),
@@ -229,15 +229,15 @@ impl Handler<Queried> for PostgresMonitor {
             }
         };
         let status = self.last.as_ref().map(|last| Arc::clone(&last.status));
-        for question in waiting.cycles {
+        for request in waiting.cycles {
             let status = status.as_deref().cloned();
-            question.reply.do_send(StatusAnswered { ticket: question.ticket, status });
+            request.reply.do_send(StatusResponse { ticket: request.ticket, status });
         }
         for ask in waiting.asks {
             if ask.needs_next_query {
                 self.join(context).asks.push(WaitingAsk { needs_next_query: false, ..ask });
             } else {
-                give(ask.request.answer, self.last.clone());
+                give(ask.request.response, self.last.clone());
             }
         }
     }
@@ -248,8 +248,8 @@ fn is_server_down(reason: &str) -> bool {
     ["refused", "connecting to server: No such file", "the database system is"].iter().any(|text| reason.contains(text))
 }
 
-fn give(answer: oneshot::Sender<Option<Told>>, status: Option<Told>) {
-    if answer.send(status).is_err() {
+fn give(response: oneshot::Sender<Option<TimedStatus>>, status: Option<TimedStatus>) {
+    if response.send(status).is_err() {
         debug!("the request for the status was abandoned");
     }
 }

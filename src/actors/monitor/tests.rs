@@ -2,7 +2,7 @@
 
 use crate::actors::messages::{AskStatus, Execute, QueryStatus};
 use crate::actors::testing::scripted_postgres::ScriptedPostgres;
-use crate::actors::testing::stage::{SECOND, Stage, TICKET, ear, ms, paused};
+use crate::actors::testing::testbed::{SECOND, TICKET, Testbed, ear, ms, paused};
 use crate::actors::{CallbackRunner, PostgresMonitor, SlotManager};
 use crate::api::Freshness;
 use crate::cluster::{CallbackEvent, NodeStatus, Role, SlotKind, SlotPlan, SlotReport, WantedSlot};
@@ -13,42 +13,42 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 #[test]
-fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
+fn requests_share_a_status_query_and_rest_is_not_kept_waiting() {
     paused(async {
-        let stage = Stage::primary().await;
-        stage.postgres.calls.borrow_mut().clear();
-        let seen = stage.supervisor.clone().recipient();
-        let monitor = PostgresMonitor::new(stage.postgres.clone(), stage.clock.clone(), seen).start();
-        let (reply, mut answers) = ear();
+        let testbed = Testbed::primary().await;
+        testbed.postgres.calls.borrow_mut().clear();
+        let seen = testbed.supervisor.clone().recipient();
+        let monitor = PostgresMonitor::new(testbed.postgres.clone(), testbed.clock.clone(), seen).start();
+        let (reply, mut responses) = ear();
         for _ in 0..3 {
             monitor.do_send(QueryStatus { ticket: TICKET, reply: reply.clone() });
         }
         for _ in 0..3 {
-            assert!(answers.recv().await.unwrap().status.is_some());
+            assert!(responses.recv().await.unwrap().status.is_some());
         }
-        assert_eq!(stage.postgres.called(), ["status"]);
+        assert_eq!(testbed.postgres.called(), ["status"]);
         let ask = |max_age: Duration| {
-            let (answer, given) = tokio::sync::oneshot::channel();
-            monitor.do_send(AskStatus { freshness: Freshness::Recent(max_age), time_limit: ms(500), answer });
+            let (response, given) = tokio::sync::oneshot::channel();
+            monitor.do_send(AskStatus { freshness: Freshness::Recent(max_age), time_limit: ms(500), response });
             given
         };
         assert!(ask(SECOND).await.unwrap().is_some());
-        assert_eq!(stage.postgres.called(), ["status"]);
+        assert_eq!(testbed.postgres.called(), ["status"]);
         // A status is not reused after its session has ended.
-        stage.postgres.session.take();
+        testbed.postgres.session.take();
         assert!(ask(SECOND).await.unwrap().is_some());
-        assert_eq!(stage.postgres.called(), ["status", "status"]);
+        assert_eq!(testbed.postgres.called(), ["status", "status"]);
         sleep(2 * SECOND).await;
         // The server is frozen: the last status is returned.
-        stage.postgres.status_takes.set(3600 * SECOND);
-        let before = stage.clock.mono();
+        testbed.postgres.status_takes.set(3600 * SECOND);
+        let before = testbed.clock.mono();
         assert!(ask(SECOND).await.unwrap().is_some());
-        assert_eq!(stage.clock.mono().since(before), ms(500));
+        assert_eq!(testbed.clock.mono().since(before), ms(500));
         // After one second without a response, the last status is stale and requests no longer wait.
         sleep(ms(500)).await;
-        let before = stage.clock.mono();
+        let before = testbed.clock.mono();
         assert!(ask(SECOND).await.unwrap().is_none());
-        assert_eq!(stage.clock.mono(), before);
+        assert_eq!(testbed.clock.mono(), before);
         // The query times out, which leaves no status to reuse.
         sleep(20 * SECOND).await;
         assert!(ask(SECOND).await.unwrap().is_none());
@@ -58,36 +58,36 @@ fn questions_share_a_status_query_and_rest_is_not_kept_waiting() {
 #[test]
 fn at_most_one_checkup_starts_in_a_second() {
     paused(async {
-        let stage = Stage::primary().await;
-        let seen = stage.supervisor.clone().recipient();
-        let monitor = PostgresMonitor::new(stage.postgres.clone(), stage.clock.clone(), seen).start();
+        let testbed = Testbed::primary().await;
+        let seen = testbed.supervisor.clone().recipient();
+        let monitor = PostgresMonitor::new(testbed.postgres.clone(), testbed.clock.clone(), seen).start();
         let ask = async || {
-            let (answer, given) = tokio::sync::oneshot::channel();
-            monitor.do_send(super::checkup::AskCheckup { answer });
+            let (response, given) = tokio::sync::oneshot::channel();
+            monitor.do_send(super::checkup::AskCheckup { response });
             given.await.unwrap();
         };
-        let began = stage.clock.mono();
+        let began = testbed.clock.mono();
         for second in 0..3 {
             tokio::join!(ask(), ask());
-            assert_eq!(stage.clock.mono().since(began).as_secs(), second);
+            assert_eq!(testbed.clock.mono().since(began).as_secs(), second);
         }
     });
 }
 
 /// Sends the request of a member at once, and returns the future position.
 fn ask_position(monitor: &Addr<PostgresMonitor>) -> impl Future<Output = Option<Lsn>> {
-    let (answer, given) = tokio::sync::oneshot::channel();
-    monitor.do_send(AskStatus { freshness: Freshness::Current, time_limit: ms(1500), answer });
-    async { given.await.unwrap().map(|told| told.status.position()) }
+    let (response, given) = tokio::sync::oneshot::channel();
+    monitor.do_send(AskStatus { freshness: Freshness::Current, time_limit: ms(1500), response });
+    async { given.await.unwrap().map(|reported| reported.status.position()) }
 }
 
 #[test]
 fn a_member_gets_no_position_of_a_standby_from_before_its_request() {
     for (in_recovery, query_takes, expected) in [(true, 700, Some(2)), (true, 900, None), (false, 900, Some(1))] {
         paused(async move {
-            let stage = Stage::primary().await;
-            let (postgres, seen) = (ScriptedPostgres::new(), stage.supervisor.clone().recipient());
-            let monitor = PostgresMonitor::new(postgres.clone(), stage.clock.clone(), seen).start();
+            let testbed = Testbed::primary().await;
+            let (postgres, seen) = (ScriptedPostgres::new(), testbed.supervisor.clone().recipient());
+            let monitor = PostgresMonitor::new(postgres.clone(), testbed.clock.clone(), seen).start();
             let move_to = |lsn| {
                 let status =
                     NodeStatus { in_recovery, write_lsn: lsn, receive_lsn: Some(lsn), ..NodeStatus::default() };
@@ -118,7 +118,7 @@ fn logical_slots_are_advanced_beside_the_passes() {
     paused(async {
         let postgres = ScriptedPostgres::new();
         let slots = SlotManager::new(postgres.clone()).start();
-        let (reply, mut answers) = ear();
+        let (reply, mut responses) = ear();
         let logical = |name: &str| {
             let kind = SlotKind::Logical { database: "d".to_owned(), plugin: "p".to_owned() };
             WantedSlot { kind, ..WantedSlot::physical(name, None) }
@@ -131,14 +131,14 @@ fn logical_slots_are_advanced_beside_the_passes() {
         postgres.advances_take.set(60 * SECOND);
         for name in ["a", "b", "c"] {
             sync(name, false);
-            assert!(matches!(answers.recv().await.unwrap().outcome, Outcome::Slots(_)));
+            assert!(matches!(responses.recv().await.unwrap().outcome, Outcome::Slots(_)));
         }
         sleep(300 * SECOND).await;
         assert_eq!(postgres.called(), ["sync_slots", "advance_slots a", "sync_slots", "sync_slots", "advance_slots c"]);
         // A primary advances no slots.
         postgres.calls.borrow_mut().clear();
         sync("a", true);
-        assert!(matches!(answers.recv().await.unwrap().outcome, Outcome::Slots(_)));
+        assert!(matches!(responses.recv().await.unwrap().outcome, Outcome::Slots(_)));
         sleep(SECOND).await;
         assert_eq!(postgres.called(), ["sync_slots"]);
     });
@@ -149,7 +149,7 @@ fn one_pass_over_the_slots_at_a_time_and_each_within_its_timeout() {
     paused(async {
         let postgres = ScriptedPostgres::new();
         let slots = SlotManager::new(postgres.clone()).start();
-        let (reply, mut answers) = ear();
+        let (reply, mut responses) = ear();
         let plan = |name: &str| SlotPlan { slots: vec![WantedSlot::physical(name, None)], ..SlotPlan::default() };
         let there = |name: &str| {
             Outcome::Slots(SlotReport { slots: vec![(name.to_owned(), None, false)], ..SlotReport::default() })
@@ -159,18 +159,18 @@ fn one_pass_over_the_slots_at_a_time_and_each_within_its_timeout() {
             slots.do_send(Execute { ticket: TICKET, command, time_limit: 2 * SECOND, reply: reply.clone() });
         };
         sync("b");
-        assert_eq!(answers.recv().await.unwrap().outcome, there("b"));
+        assert_eq!(responses.recv().await.unwrap().outcome, there("b"));
         postgres.slots_take.set(3 * SECOND);
         sync("b");
         sync("c");
-        assert!(matches!(answers.recv().await.unwrap().outcome, Outcome::Unknown(_)));
-        assert!(matches!(answers.recv().await.unwrap().outcome, Outcome::Unknown(_)));
+        assert!(matches!(responses.recv().await.unwrap().outcome, Outcome::Unknown(_)));
+        assert!(matches!(responses.recv().await.unwrap().outcome, Outcome::Unknown(_)));
         sleep(10 * SECOND).await;
         // The plan whose request had timed out was not executed.
         assert_eq!(postgres.called().len(), 2);
         postgres.slots_take.set(ms(5));
         sync("d");
-        assert_eq!(answers.recv().await.unwrap().outcome, there("d"));
+        assert_eq!(responses.recv().await.unwrap().outcome, there("d"));
     });
 }
 
@@ -179,10 +179,10 @@ fn callbacks_know_a_promoted_server_as_primary() {
     paused(async {
         let postgres = ScriptedPostgres::new();
         let runner = CallbackRunner::new(postgres.clone()).start();
-        let (reply, mut answers) = ear();
+        let (reply, mut responses) = ear();
         let command = Command::Callback { event: CallbackEvent::OnRoleChange, role: Role::Promoted };
         runner.do_send(Execute { ticket: TICKET, command, time_limit: SECOND, reply });
-        assert_eq!(answers.recv().await.unwrap().outcome, Outcome::Ok);
+        assert_eq!(responses.recv().await.unwrap().outcome, Outcome::Ok);
         assert_eq!(postgres.called(), ["callback OnRoleChange primary"]);
     });
 }

@@ -1,6 +1,6 @@
 //! The HTTP transport to other members.
 
-use super::{PeerAnswer, PeerTransport};
+use super::{PeerResponse, PeerTransport};
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, KeyPair, Names, Verify};
@@ -20,14 +20,14 @@ struct PeerHttp(HttpClient);
 impl PeerTransport for PeerHttp {
     async fn get(&self, url: &str, time_limit: Duration) -> Result<Vec<u8>, String> {
         let request = HttpRequest { method: Method::GET, url, body: None, timeout: time_limit };
-        self.0.send(request).await.map(|answer| answer.body).map_err(|error| error.to_string())
+        self.0.send(request).await.map(|response| response.body).map_err(|error| error.to_string())
     }
 
-    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerAnswer, String> {
+    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerResponse, String> {
         let request = HttpRequest { method: Method::POST, url, body: Some(body), timeout: time_limit };
-        let answer = self.0.send(request).await.map_err(|error| error.to_string())?;
-        let lsn = answer.headers.iter().find(|(name, _)| name == "lsn").map(|(_, value)| value.clone());
-        Ok(PeerAnswer { status: answer.status, lsn, body: answer.text() })
+        let response = self.0.send(request).await.map_err(|error| error.to_string())?;
+        let lsn = response.headers.iter().find(|(name, _)| name == "lsn").map(|(_, value)| value.clone());
+        Ok(PeerResponse { status: response.status, lsn, body: response.text() })
     }
 
     fn resolve_ahead(&self, url: &str) {
@@ -95,8 +95,8 @@ mod tests {
             String::from_utf8_lossy(&seen[..length]).to_lowercase()
         };
         let way = transport(&settings(change));
-        let (seen, answer) = tokio::join!(serve, way.get(&url, Duration::from_secs(5)));
-        answer.map(|_| seen)
+        let (seen, response) = tokio::join!(serve, way.get(&url, Duration::from_secs(5)));
+        response.map(|_| seen)
     }
 
     #[tokio::test]

@@ -23,7 +23,7 @@ pub const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much longer than the others a member with an expired lease is waited for. This is enough if it is alive.
 const EXTRA_WAIT: Duration = Duration::from_millis(100);
 /// The response of a REST server whose agent has timed out. It is not a decision of that member.
-pub(super) const SILENT_AGENT: &str = "the agent did not answer in time";
+pub(super) const AGENT_TIMED_OUT: &str = "the agent did not answer in time";
 
 /// The transport to other members: HTTP with the `ctl` certificates, or a simulation.
 #[async_trait]
@@ -32,7 +32,7 @@ pub trait PeerTransport: Send + Sync {
     async fn get(&self, url: &str, time_limit: Duration) -> Result<Vec<u8>, String>;
 
     /// Returns the response, whatever the status code.
-    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerAnswer, String>;
+    async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerResponse, String>;
 
     /// Looks up the host of this URL in the background, so that a later request does not depend on DNS.
     fn resolve_ahead(&self, _url: &str) {}
@@ -40,7 +40,7 @@ pub trait PeerTransport: Send + Sync {
 
 /// A member's response to a POST.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerAnswer {
+pub struct PeerResponse {
     pub status: u16,
     /// The `lsn` header.
     pub lsn: Option<String>,
@@ -54,7 +54,7 @@ pub struct AskPeers {
     /// Names and API URLs.
     pub members: Vec<(String, String)>,
     /// Receives the statuses in the order of `members`.
-    pub answer: oneshot::Sender<Vec<PeerStatus>>,
+    pub response: oneshot::Sender<Vec<PeerStatus>>,
 }
 
 /// Replaces the transport after its certificates or settings have changed.
@@ -94,8 +94,8 @@ impl Handler<Execute> for Peers {
                 Command::CallFailsafe { call, ttl, members } => {
                     // Counted from before the first request, so that every member's promise outlasts this leadership.
                     let until = clock.mono() + *ttl;
-                    let answers = call_all(transport.as_ref(), &call.to_json(), members, msg.time_limit).await;
-                    Outcome::Failsafe { until, answers }
+                    let responses = call_all(transport.as_ref(), &call.to_json(), members, msg.time_limit).await;
+                    Outcome::Failsafe { until, answers: responses }
                 }
                 Command::ResolvePeers(urls) => {
                     urls.iter().for_each(|url| transport.resolve_ahead(url));
@@ -115,8 +115,8 @@ impl Handler<AskPeers> for Peers {
     fn handle(&mut self, msg: AskPeers, _ctx: &mut Self::Context) {
         let (transport, clock) = (self.transport.clone(), self.clock.clone());
         actix::spawn(async move {
-            let answers = poll(transport.as_ref(), &clock, &msg.members).await;
-            if msg.answer.send(answers).is_err() {
+            let responses = poll(transport.as_ref(), &clock, &msg.members).await;
+            if msg.response.send(responses).is_err() {
                 tracing::debug!("the request for the members' statuses was abandoned");
             }
         });
@@ -143,8 +143,8 @@ async fn poll_within(
     time_limit: Duration,
 ) -> Vec<PeerStatus> {
     let asked = members.iter().map(async |(name, url)| {
-        let answer = tokio::time::timeout(time_limit, ask(transport, clock, name, url)).await;
-        answer.unwrap_or_else(|_| PeerStatus::unreachable(name))
+        let response = tokio::time::timeout(time_limit, ask(transport, clock, name, url)).await;
+        response.unwrap_or_else(|_| PeerStatus::unreachable(name))
     });
     join_all(asked).await
 }
@@ -158,25 +158,26 @@ async fn poll_with_short_wait(
 ) -> Vec<PeerStatus> {
     let (name, url) = lost;
     let (others, last) = (pin!(poll(transport, clock, members)), pin!(ask(transport, clock, name, url)));
-    let (mut answers, status) = match select(others, last).await {
-        Either::Left((answers, last)) => {
+    let (mut responses, status) = match select(others, last).await {
+        Either::Left((responses, last)) => {
             let status = tokio::time::timeout(EXTRA_WAIT, last).await;
             let gone = |_| {
                 tracing::info!(target: "patroni.ha", "Not waiting for {name}, whose lease has expired");
                 PeerStatus::unreachable(name)
             };
-            (answers, status.unwrap_or_else(gone))
+            (responses, status.unwrap_or_else(gone))
         }
         Either::Right((status, others)) => (others.await, status),
     };
-    answers.push(status);
-    answers
+    responses.push(status);
+    responses
 }
 
 async fn ask(transport: &dyn PeerTransport, clock: &Clock, name: &str, url: &str) -> PeerStatus {
     let late = || Err(format!("no response within {} s", POLL_TIMEOUT.as_secs()));
-    let answer = tokio::time::timeout(POLL_TIMEOUT, transport.get(url, POLL_TIMEOUT)).await.unwrap_or_else(|_| late());
-    match answer {
+    let response =
+        tokio::time::timeout(POLL_TIMEOUT, transport.get(url, POLL_TIMEOUT)).await.unwrap_or_else(|_| late());
+    match response {
         Ok(body) => {
             tracing::info!(target: "patroni.ha", "Got response from {name} {url}: {}", String::from_utf8_lossy(&body).trim_end());
             PeerStatus::parse(name, &body, clock.wall()).unwrap_or_else(|| PeerStatus::unreachable(name))
@@ -229,14 +230,14 @@ async fn call(
     let attempt = || tokio::time::timeout(time_limit, transport.post(&url, body, time_limit));
     // A member that refuses connections may only be restarting, so the second attempt is delayed.
     let pause = tokio::time::sleep(time_limit / 2);
-    let mut answer = attempt().await.unwrap_or_else(|_| late());
-    if answer.as_ref().map_or(true, |answer| answer.body == SILENT_AGENT) {
+    let mut response = attempt().await.unwrap_or_else(|_| late());
+    if response.as_ref().map_or(true, |response| response.body == AGENT_TIMED_OUT) {
         pause.await;
-        answer = attempt().await.unwrap_or_else(|_| late());
+        response = attempt().await.unwrap_or_else(|_| late());
     }
-    let refused = answer.as_ref().is_ok_and(|answer| answer.status == 500 && answer.body != SILENT_AGENT);
-    let (accepted, position) = match answer {
-        Ok(PeerAnswer { status, lsn, body }) => {
+    let refused = response.as_ref().is_ok_and(|response| response.status == 500 && response.body != AGENT_TIMED_OUT);
+    let (accepted, position) = match response {
+        Ok(PeerResponse { status, lsn, body }) => {
             tracing::info!(target: "patroni.ha", "Got response from {name} {url}: {body}");
             (status == 200 && body == "Accepted", lsn.and_then(|text| text.trim().parse().ok()).map(Lsn))
         }
@@ -281,7 +282,7 @@ mod tests {
             }
         }
 
-        async fn post(&self, url: &str, _: &Value, _: Duration) -> Result<PeerAnswer, String> {
+        async fn post(&self, url: &str, _: &Value, _: Duration) -> Result<PeerResponse, String> {
             Err(format!("unexpected POST {url}"))
         }
     }
@@ -293,11 +294,11 @@ mod tests {
         let urls = ["mute", "dead", "1", "2", "3", "4", "5", "6", "7"];
         let members: Vec<(String, String)> = urls.iter().map(|url| (format!("m{url}"), (*url).to_owned())).collect();
         let started = clock.mono();
-        let answers = poll(&transport, &clock, &members).await;
+        let responses = poll(&transport, &clock, &members).await;
         assert_eq!(clock.mono().since(started), POLL_TIMEOUT, "two seconds for all of them, however many");
-        let reached: Vec<(&str, bool)> = answers.iter().map(|a| (a.name.as_str(), a.reachable)).collect();
+        let reached: Vec<(&str, bool)> = responses.iter().map(|a| (a.name.as_str(), a.reachable)).collect();
         assert_eq!(reached[..3], [("mmute", false), ("mdead", false), ("m1", true)]);
-        assert!(answers[2..].iter().all(|a| a.reachable && a.position == Lsn(7)));
+        assert!(responses[2..].iter().all(|a| a.reachable && a.position == Lsn(7)));
         let mut asked = transport.0.into_inner().unwrap();
         asked.sort_unstable();
         assert_eq!(asked, ["1", "2", "3", "4", "5", "6", "7", "dead", "mute"]);
@@ -317,10 +318,10 @@ mod tests {
             let transport = Slow(std::sync::Mutex::default());
             let others: Vec<_> = others.into_iter().map(member).collect();
             let started = clock.mono();
-            let answers = poll_with_short_wait(&transport, &clock, &others, &member(lost)).await;
+            let responses = poll_with_short_wait(&transport, &clock, &others, &member(lost)).await;
             assert_eq!(clock.mono().since(started), Duration::from_millis(took), "{others:?} {lost}");
-            assert_eq!(answers.iter().map(|a| a.reachable).collect::<Vec<_>>(), reached);
-            assert_eq!(answers.last().unwrap().name, format!("m{lost}"));
+            assert_eq!(responses.iter().map(|a| a.reachable).collect::<Vec<_>>(), reached);
+            assert_eq!(responses.last().unwrap().name, format!("m{lost}"));
         }
     }
 
@@ -364,22 +365,22 @@ mod tests {
             Err("no GET".to_owned())
         }
 
-        async fn post(&self, url: &str, body: &Value, _: Duration) -> Result<PeerAnswer, String> {
+        async fn post(&self, url: &str, body: &Value, _: Duration) -> Result<PeerResponse, String> {
             assert_eq!(body["name"], "a");
             let left = {
                 let mut left = self.0.lock().unwrap();
                 *left = left.saturating_sub(1);
                 *left
             };
-            let answer =
-                |status, body: &str| Ok(PeerAnswer { status, lsn: Some("70".to_owned()), body: body.to_owned() });
+            let response =
+                |status, body: &str| Ok(PeerResponse { status, lsn: Some("70".to_owned()), body: body.to_owned() });
             match url {
-                "http://yes/failsafe" => answer(200, "Accepted"),
-                "http://no/failsafe" => answer(500, "Running as a leader"),
-                "http://odd/failsafe" => answer(200, "accepted"),
+                "http://yes/failsafe" => response(200, "Accepted"),
+                "http://no/failsafe" => response(500, "Running as a leader"),
+                "http://odd/failsafe" => response(200, "accepted"),
                 "http://slow/failsafe" => std::future::pending().await,
                 _ if left > 0 => Err("broken".to_owned()),
-                _ => answer(200, "Accepted"),
+                _ => response(200, "Accepted"),
             }
         }
     }
@@ -415,20 +416,20 @@ mod tests {
             let body = serde_json::json!({"name": "a"});
             let transport = Scripted(std::sync::Mutex::default());
             let began = clock.mono();
-            let answers = call_all(&transport, &body, &members, Duration::from_millis(time_limit)).await;
-            assert!(!answers[0].accepted);
+            let responses = call_all(&transport, &body, &members, Duration::from_millis(time_limit)).await;
+            assert!(!responses[0].accepted);
             assert_eq!(clock.mono().since(began), Duration::from_millis(2 * each), "{time_limit}");
         }
     }
 
     #[test]
-    fn an_answer_without_positions_is_no_answer() {
+    fn a_response_without_positions_is_no_response() {
         for body in ["", "[]", "<html>"] {
             assert_eq!(read(body), None, "{body}");
         }
         for body in ["{}", r#"{"role":"replica","wal":{}}"#, r#"{"role":"replica","xlog":7}"#] {
             let peer = read(body).unwrap();
-            assert_eq!((peer.reachable, peer.answered, peer.evidence()), (false, true, None), "{body}");
+            assert_eq!((peer.reachable, peer.answered, peer.highest_timeline()), (false, true, None), "{body}");
         }
         let newer = r#"{"role":"replica","wal":{"replayed_location":4},"watchdog_failed":true}"#;
         assert!(read(newer).unwrap().watchdog_failed && !read(newer).unwrap().disk_full);
@@ -438,14 +439,14 @@ mod tests {
     #[test]
     fn a_member_reports_its_newest_known_timeline() {
         let down = read(r#"{"state":"starting","newest_timeline":4,"tags":{"nofailover":true}}"#).unwrap();
-        assert_eq!((down.reachable, down.answered, down.evidence()), (false, true, Some(Timeline(4))));
+        assert_eq!((down.reachable, down.answered, down.highest_timeline()), (false, true, Some(Timeline(4))));
         assert!(down.tags.nofailover() && down.in_recovery.is_none());
         let up = |timeline: &str, newest: &str| {
             let body =
                 format!(r#"{{"xlog":{{"received_location":1}},"timeline":{timeline},"newest_timeline":{newest}}}"#);
             let peer = read(&body).unwrap();
             assert!(peer.reachable);
-            peer.evidence().map(|t| t.0)
+            peer.highest_timeline().map(|t| t.0)
         };
         assert_eq!((up("3", "4"), up("4", "3"), up("0", "3"), up("null", "0")), (Some(4), Some(4), Some(3), Some(0)));
         assert_eq!((up("0", "null"), up("null", "\"x\""), up("3", "-1")), (None, None, Some(3)));

@@ -10,9 +10,9 @@ use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{CheckStore, ReadStore, StoreWrite, WriteStore};
 use crate::actors::journal::explain;
 use crate::actors::journal::recorder::Recorder;
-use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, Told};
+use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, TimedStatus};
 use crate::actors::monitor::checkup::AskCheckup;
-use crate::actors::peers::{AskPeers, POLL_TIMEOUT, SILENT_AGENT};
+use crate::actors::peers::{AGENT_TIMED_OUT, AskPeers, POLL_TIMEOUT};
 use crate::api::ui::history::{Event, History, Latest};
 use crate::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use crate::clients;
@@ -32,7 +32,7 @@ use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::Note;
 use crate::diagnosis::probes::shown_certificate;
 use crate::ha::explanation::Explanation;
-use crate::ha::{Answer, AnswerKind, Request};
+use crate::ha::{Request, Response, ResponseKind};
 use crate::net::HttpResponse;
 use crate::postgres::PgError;
 use crate::postgres::backup::{Repository, jobs};
@@ -63,7 +63,7 @@ const HEAR_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Two login attempts and two queries.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
-const PARCEL_TIMEOUT: Duration = Duration::from_secs(20);
+const CATALOG_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The recipients of the gateway's requests. Replaced when actors are restarted.
 #[derive(Clone)]
@@ -100,7 +100,7 @@ pub struct RestGateway {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     lines: watch::Receiver<Lines>,
     /// The monitor's last status, cached so that concurrent health checks do not each wake the main thread.
-    told: Mutex<Option<Told>>,
+    cached: Mutex<Option<TimedStatus>>,
     /// When the monitor last reported that the server does not respond.
     unresponsive_at: Mutex<Option<Mono>>,
     progress: watch::Receiver<Option<Progress>>,
@@ -122,7 +122,7 @@ impl RestGateway {
             clock,
             snapshots,
             lines,
-            told: Mutex::default(),
+            cached: Mutex::default(),
             unresponsive_at: Mutex::default(),
             progress,
             recorder,
@@ -135,8 +135,8 @@ impl RestGateway {
         self.lines.borrow().clone()
     }
 
-    fn told(&self) -> std::sync::MutexGuard<'_, Option<Told>> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached(&self) -> std::sync::MutexGuard<'_, Option<TimedStatus>> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn global(&self) -> DynamicConfig {
@@ -145,15 +145,15 @@ impl RestGateway {
 
     async fn write(&self, write: StoreWrite) -> Result<(), DcsError> {
         let time_limit = self.global().retry_timeout;
-        let (answer, result) = oneshot::channel();
-        self.lines().write.do_send(WriteStore { write, time_limit, answer });
-        within(time_limit + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
+        let (response, result) = oneshot::channel();
+        self.lines().write.do_send(WriteStore { write, time_limit, response });
+        within(time_limit + SLACK, result).await.unwrap_or_else(|| Err(dcs_unreachable()))
     }
 }
 
 /// `None` if the reply timed out or its sender was dropped.
-async fn within<T>(time_limit: Duration, answer: oneshot::Receiver<T>) -> Option<T> {
-    tokio::time::timeout(time_limit, answer).await.ok().and_then(Result::ok)
+async fn within<T>(time_limit: Duration, response: oneshot::Receiver<T>) -> Option<T> {
+    tokio::time::timeout(time_limit, response).await.ok().and_then(Result::ok)
 }
 
 /// The result of work that cannot leave the REST API's thread.
@@ -161,7 +161,7 @@ async fn joined<T>(task: tokio::task::JoinHandle<Result<T, PgError>>) -> Result<
     task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-fn silent_store() -> DcsError {
+fn dcs_unreachable() -> DcsError {
     DcsError::Unknown("the DCS request timed out".to_owned())
 }
 
@@ -188,7 +188,7 @@ impl Gateway for RestGateway {
 
     async fn live_status(&self, freshness: Freshness, time_limit: Duration) -> Option<Arc<NodeStatus>> {
         self.snapshot().server.facts.postmaster?;
-        let known = self.told().clone();
+        let known = self.cached().clone();
         // Clients wait for the end of a promotion, so a status from before it is always stale.
         let promoted = matches!(self.snapshot().server.role, Role::Promoted | Role::Primary);
         let outdated = promoted && known.as_ref().is_some_and(|known| known.status.in_recovery);
@@ -199,17 +199,17 @@ impl Gateway for RestGateway {
         if let Some(known) = known.as_ref().filter(|known| known.is_fresh(self.clock.mono(), freshness)) {
             return Some(Arc::clone(&known.status));
         }
-        let (answer, status) = oneshot::channel();
-        self.lines().status.do_send(AskStatus { freshness, time_limit, answer });
-        let answer = within(time_limit + STATUS_SLACK, status).await;
+        let (response, status) = oneshot::channel();
+        self.lines().status.do_send(AskStatus { freshness, time_limit, response });
+        let response = within(time_limit + STATUS_SLACK, status).await;
         let mut unresponsive_at = self.unresponsive_at.lock().unwrap_or_else(PoisonError::into_inner);
-        match answer {
+        match response {
             // Not cached: a standby that is too slow for an election can still pass health checks.
-            Some(told) if freshness == Freshness::Current => told.map(|told| told.status),
-            Some(told) => {
-                *unresponsive_at = told.is_none().then(|| self.clock.mono());
-                self.told().clone_from(&told);
-                told.map(|told| told.status)
+            Some(cached) if freshness == Freshness::Current => cached.map(|cached| cached.status),
+            Some(cached) => {
+                *unresponsive_at = cached.is_none().then(|| self.clock.mono());
+                self.cached().clone_from(&cached);
+                cached.map(|cached| cached.status)
             }
             // The monitor has timed out. Fall back to the last cycle's status for up to `ttl`, unless it is outdated.
             None => {
@@ -224,32 +224,32 @@ impl Gateway for RestGateway {
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError> {
         let time_limit = self.global().retry_timeout;
         let read = async {
-            let (answer, result) = oneshot::channel();
-            self.lines().read.do_send(ReadStore { time_limit, answer });
-            within(time_limit + SLACK, result).await.unwrap_or_else(|| Err(silent_store()))
+            let (response, result) = oneshot::channel();
+            self.lines().read.do_send(ReadStore { time_limit, response });
+            within(time_limit + SLACK, result).await.unwrap_or_else(|| Err(dcs_unreachable()))
         };
         self.reads.share(read).await
     }
 
-    async fn request(&self, request: Request) -> Answer {
+    async fn request(&self, request: Request) -> Response {
         let time_limit = time_limit(&request, &self.global());
-        let (answer, settled) = oneshot::channel();
-        self.lines().ask.do_send(Ask { request, answer });
+        let (response, settled) = oneshot::channel();
+        self.lines().ask.do_send(Ask { request, response });
         within(time_limit, settled)
             .await
-            .unwrap_or_else(|| Answer { kind: AnswerKind::NotDone, text: SILENT_AGENT.to_owned() })
+            .unwrap_or_else(|| Response { kind: ResponseKind::NotDone, text: AGENT_TIMED_OUT.to_owned() })
     }
 
     async fn poll_peers(&self, members: Vec<(String, String)>) -> Vec<PeerStatus> {
-        let silent = members.iter().map(|(name, _)| PeerStatus::unreachable(name)).collect();
-        let (answer, statuses) = oneshot::channel();
-        self.lines().peers.do_send(AskPeers { members, answer });
-        within(POLL_TIMEOUT + SLACK, statuses).await.unwrap_or(silent)
+        let unreachable = members.iter().map(|(name, _)| PeerStatus::unreachable(name)).collect();
+        let (response, statuses) = oneshot::channel();
+        self.lines().peers.do_send(AskPeers { members, response });
+        within(POLL_TIMEOUT + SLACK, statuses).await.unwrap_or(unreachable)
     }
 
     async fn explain(&self) -> Option<Explanation> {
-        let (answer, lines) = oneshot::channel();
-        self.lines().journal.do_send(ReadJournal { answer });
+        let (response, lines) = oneshot::channel();
+        self.lines().journal.do_send(ReadJournal { response });
         // Parsed on the API's thread, so that it does not delay the coordinator.
         explain::explain(&within(JOURNAL_TIMEOUT, lines).await?)
     }
@@ -267,8 +267,8 @@ impl Gateway for RestGateway {
     }
 
     async fn load_groups(&self) -> Option<Groups> {
-        let (answer, groups) = oneshot::channel();
-        self.lines().groups?.do_send(ReadGroups { answer });
+        let (response, groups) = oneshot::channel();
+        self.lines().groups?.do_send(ReadGroups { response });
         within(self.global().retry_timeout + SLACK, groups).await
     }
 
@@ -285,8 +285,8 @@ impl Gateway for RestGateway {
     }
 
     fn progress(&self) -> Option<Progress> {
-        let told = *self.progress.borrow();
-        told.or_else(|| recovery_progress::look(&self.snapshot()))
+        let cached = *self.progress.borrow();
+        cached.or_else(|| recovery_progress::look(&self.snapshot()))
     }
 
     async fn checkup(&self) -> Checkup {
@@ -295,8 +295,8 @@ impl Gateway for RestGateway {
             let read = tokio::time::timeout(CHECKUP_STORE_TIMEOUT, self.load_cluster()).await;
             read.ok().and_then(Result::ok).map(|_| self.clock.mono().since(started).as_secs_f64())
         };
-        let (answer, found) = oneshot::channel();
-        self.lines().checkup.do_send(AskCheckup { answer });
+        let (response, found) = oneshot::channel();
+        self.lines().checkup.do_send(AskCheckup { response });
         let gaps = tokio::time::timeout(CHECKUP_TIMEOUT, self.lines().hba_gaps.send(AskHbaGaps));
         let url = self.snapshot().settings.restapi.api_url();
         let shown = shown_certificate(Some(&url), POLL_TIMEOUT);
@@ -334,19 +334,19 @@ impl Gateway for RestGateway {
     }
 
     async fn hear_primary(&self, call: FailsafeCall) -> Verdict {
-        let (answer, verdict) = oneshot::channel();
-        self.lines().hear.do_send(HearPrimary { call, answer });
-        let silent = || Verdict::Refused(SILENT_AGENT.to_owned());
-        within(HEAR_TIMEOUT, verdict).await.unwrap_or_else(silent)
+        let (response, verdict) = oneshot::channel();
+        self.lines().hear.do_send(HearPrimary { call, response });
+        let unreachable = || Verdict::Refused(AGENT_TIMED_OUT.to_owned());
+        within(HEAR_TIMEOUT, verdict).await.unwrap_or_else(unreachable)
     }
 
     async fn hear_worker(&self, event: WorkerEvent) {
         let Some(manager) = self.lines().citus else { return };
         let time_limit = if event.change == WorkerChange::BeforeDemote { event.timeout } else { Duration::ZERO };
-        let (done, heard) = oneshot::channel();
+        let (done, acknowledged) = oneshot::channel();
         manager.do_send(HearWorker { event, done });
         if !time_limit.is_zero() {
-            within(time_limit, heard).await;
+            within(time_limit, acknowledged).await;
         }
     }
 
@@ -360,9 +360,9 @@ impl Gateway for RestGateway {
 
     async fn pause_pools(&self, leader: String) -> Result<(), String> {
         let limit = clients::pause_timeout(&self.snapshot().settings).unwrap_or_default();
-        let answer = self.lines().pools.send(PausePools(leader));
-        let answer = tokio::time::timeout(limit + HEAR_TIMEOUT, answer).await.ok().and_then(Result::ok);
-        answer.unwrap_or_else(|| Err(SILENT_AGENT.to_owned()))
+        let response = self.lines().pools.send(PausePools(leader));
+        let response = tokio::time::timeout(limit + HEAR_TIMEOUT, response).await.ok().and_then(Result::ok);
+        response.unwrap_or_else(|| Err(AGENT_TIMED_OUT.to_owned()))
     }
 
     async fn probe_servers(&self, servers: Vec<(String, u16)>) -> Option<Vec<ServerProbe>> {
@@ -404,10 +404,11 @@ impl Gateway for RestGateway {
         joined(actix::spawn(async move { jobs::mark(&Instance::new(settings, clock)).await })).await
     }
 
-    async fn read_parcel(&self, offset: u64) -> Result<Vec<u8>, String> {
+    async fn read_catalog_archive(&self, offset: u64) -> Result<Vec<u8>, String> {
         let data_dir = self.snapshot().settings.postgresql.data_dir.clone();
-        let read = tokio::task::spawn_blocking(move || crate::postgres::upgrade::read_parcel(&data_dir, offset));
-        match tokio::time::timeout(PARCEL_TIMEOUT, read).await {
+        let read =
+            tokio::task::spawn_blocking(move || crate::postgres::upgrade::read_catalog_archive(&data_dir, offset));
+        match tokio::time::timeout(CATALOG_ARCHIVE_TIMEOUT, read).await {
             Ok(Ok(piece)) => piece.map_err(|error| error.to_string()),
             _ => Err("reading it timed out".to_owned()),
         }

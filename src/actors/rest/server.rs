@@ -71,7 +71,7 @@ pub struct RestServer {
     served: Arc<Settings>,
     running: Option<Box<dyn RunningRest>>,
     /// Receives the served URL.
-    told: Recipient<ApiServed>,
+    url_recipient: Recipient<ApiServed>,
     /// The retry timer for settings that could not be applied, and its delay.
     retry: Option<(SpawnHandle, Duration)>,
     /// Numbers the servers, so that the exit of an earlier one is ignored.
@@ -97,7 +97,7 @@ impl RestServer {
         start: StartRest,
         gateway: Arc<dyn Gateway>,
         settings: Arc<Settings>,
-        told: Recipient<ApiServed>,
+        url_recipient: Recipient<ApiServed>,
     ) -> Result<Self, String> {
         let running = Some(start(&settings, gateway.clone()).map_err(|error| error.to_string())?);
         Ok(Self {
@@ -106,7 +106,7 @@ impl RestServer {
             served: settings.clone(),
             settings,
             running,
-            told,
+            url_recipient,
             retry: None,
             number: 0,
             replacing: false,
@@ -128,7 +128,7 @@ impl RestServer {
     }
 
     fn now_serving(&mut self, settings: Arc<Settings>) {
-        self.told.do_send(ApiServed(settings.restapi.api_url()));
+        self.url_recipient.do_send(ApiServed(settings.restapi.api_url()));
         self.served = settings;
     }
 

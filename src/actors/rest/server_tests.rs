@@ -1,13 +1,13 @@
 //! The REST actor with fake servers that record the calls to them.
 
 use super::*;
-use crate::actors::testing::stage::{SECOND, paused};
+use crate::actors::testing::testbed::{SECOND, paused};
 use crate::api::{Freshness, Snapshot, Verdict};
 use crate::clock::Clock;
 use crate::cluster::{Checkup, Cluster, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision};
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::ha::explanation::Explanation;
-use crate::ha::{Answer, Request};
+use crate::ha::{Request, Response};
 use crate::test_settings::settings;
 use crate::types::Wall;
 use actix::Addr;
@@ -20,7 +20,7 @@ thread_local! {
     static TAKEN: Cell<bool> = const { Cell::new(true) };
     /// How often a server was asked to apply settings.
     static ADOPTIONS: Cell<u32> = const { Cell::new(0) };
-    static TOLD: RefCell<String> = const { RefCell::new(String::new()) };
+    static SERVED_URL: RefCell<String> = const { RefCell::new(String::new()) };
     static NOTES: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     /// The running servers: the address, and a sender whose drop makes the server fail.
     static RUNNING: RefCell<Vec<(String, watch::Sender<()>)>> = const { RefCell::new(Vec::new()) };
@@ -53,7 +53,7 @@ impl Gateway for Nobody {
     async fn load_cluster(&self) -> Result<Arc<Cluster>, DcsError> {
         unreachable!()
     }
-    async fn request(&self, _: Request) -> Answer {
+    async fn request(&self, _: Request) -> Response {
         unreachable!()
     }
     async fn poll_peers(&self, _: Vec<(String, String)>) -> Vec<PeerStatus> {
@@ -143,7 +143,7 @@ impl Handler<ApiServed> for Teller {
     type Result = ();
 
     fn handle(&mut self, msg: ApiServed, _: &mut Self::Context) {
-        TOLD.set(msg.0);
+        SERVED_URL.set(msg.0);
     }
 }
 
@@ -202,21 +202,21 @@ fn unusable_settings_are_not_published_but_retried() {
         let rest_actor = rest_actor("a:1").await;
         rest_actor.do_send(LocalReread);
         assert_eq!(notes().await, ["adopt a:1"]);
-        assert_eq!(TOLD.take(), "http://a:1/patroni");
+        assert_eq!(SERVED_URL.take(), "http://a:1/patroni");
         rest_actor.do_send(SettingsChanged(listening("taken:2")));
         assert_eq!(notes().await, ["adopt taken:2", "taken:2 is in use"], "nothing is stopped");
         sleep(RETRY_AFTER * 7).await;
         assert_eq!(notes().await.len(), 2 * 3, "after 5 s, 10 s more, 20 s more");
         rest_actor.do_send(LocalReread);
         assert_eq!(notes().await.len(), 2, "a reload tries at once");
-        assert_eq!(TOLD.take(), "", "it is where it was");
+        assert_eq!(SERVED_URL.take(), "", "it is where it was");
         TAKEN.set(false);
         sleep(RETRY_AFTER).await;
         assert_eq!(notes().await, ["adopt taken:2", "start taken:2", "stop a:1"]);
-        assert_eq!(TOLD.take(), "http://taken:2/patroni");
+        assert_eq!(SERVED_URL.take(), "http://taken:2/patroni");
         rest_actor.do_send(SettingsChanged(Arc::new(broken("taken:2"))));
         assert_eq!(notes().await, [""; 0], "nothing is stopped");
-        assert_eq!(TOLD.take(), "");
+        assert_eq!(SERVED_URL.take(), "");
         // The settings do not change while the file is being repaired.
         ADOPTIONS.set(0);
         sleep(RETRY_AT_LEAST * 10).await;
@@ -236,7 +236,7 @@ fn an_address_that_only_the_server_itself_may_hold_is_tried_at_a_reload_only() {
         assert_eq!(notes().await.len(), 5);
         sleep(RETRY_AT_LEAST * 2).await;
         assert_eq!(notes().await, [""; 0], "the server that serves is not stopped again and again");
-        assert_eq!(TOLD.take(), "http://a:1/patroni");
+        assert_eq!(SERVED_URL.take(), "http://a:1/patroni");
         rest_actor.do_send(LocalReread);
         assert_eq!(notes().await.len(), 5);
     });

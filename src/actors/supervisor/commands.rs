@@ -38,40 +38,40 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             Outcome::Ok
         }
         Command::CheckRecovery { upstream } => {
-            answer(control.check_recovery(upstream.as_deref()).await, |(change, restart)| Outcome::RecoveryCheck {
+            to_outcome(control.check_recovery(upstream.as_deref()).await, |(change, restart)| Outcome::RecoveryCheck {
                 change,
                 restart,
             })
         }
         Command::ReloadRecovery { upstream, role } => {
-            answer(reload_recovery(server, upstream, role).await, |()| Outcome::Ok)
+            to_outcome(reload_recovery(server, upstream, role).await, |()| Outcome::Ok)
         }
-        Command::QueryPendingRestart => answer(pending_restart(server).await, Outcome::PendingRestart),
+        Command::QueryPendingRestart => to_outcome(pending_restart(server).await, Outcome::PendingRestart),
         Command::SaveUpgrade(record) | Command::SaveRestore(record) => {
             let saved = control.save_upgrade(&record).await;
             server.look().await;
-            answer(saved, |()| Outcome::Ok)
+            to_outcome(saved, |()| Outcome::Ok)
         }
         Command::ReadSavedUpgrade => {
-            answer(control.saved_upgrade().await, |record| Outcome::Operation(Box::new(record)))
+            to_outcome(control.saved_upgrade().await, |record| Outcome::Operation(Box::new(record)))
         }
-        Command::ReadSavedRestore => answer(control.saved_restore().await, |it| Outcome::Operation(Box::new(it))),
+        Command::ReadSavedRestore => to_outcome(control.saved_restore().await, |it| Outcome::Operation(Box::new(it))),
         Command::ReadIdentity => Outcome::Identity(control.identity().await),
-        Command::Detach => answer(detach(server).await, |()| Outcome::Ok),
-        Command::LimitArchive(access) => answer(control.limit_archive(access).await, |()| Outcome::Ok),
-        Command::QuerySender(sender) => answer(control.sender_wal(&sender).await, Outcome::SenderWal),
+        Command::Detach => to_outcome(detach(server).await, |()| Outcome::Ok),
+        Command::LimitArchive(access) => to_outcome(control.limit_archive(access).await, |()| Outcome::Ok),
+        Command::QuerySender(sender) => to_outcome(control.sender_wal(&sender).await, Outcome::SenderWal),
         Command::CheckpointAfterPromote => {
             checkpoint_after_promote(server);
             Outcome::Ok
         }
-        Command::ResumeReplay => answer(control.resume_replay().await, |()| Outcome::Ok),
-        Command::EndRecoveryConflicts => answer(control.end_recovery_conflicts().await, |()| Outcome::Ok),
+        Command::ResumeReplay => to_outcome(control.resume_replay().await, |()| Outcome::Ok),
+        Command::EndRecoveryConflicts => to_outcome(control.end_recovery_conflicts().await, |()| Outcome::Ok),
         Command::EndStalledSenders(timeouts) => {
             server.sender_timeouts.set(timeouts);
             Outcome::Ok
         }
-        Command::QueryOwnTimeline => answer(control.own_timeline().await, Outcome::Timeline),
-        Command::QueryLeader(leader) => answer(control.leader_point(&leader).await, |p| Outcome::LeaderPoint {
+        Command::QueryOwnTimeline => to_outcome(control.own_timeline().await, Outcome::Timeline),
+        Command::QueryLeader(leader) => to_outcome(control.leader_point(&leader).await, |p| Outcome::LeaderPoint {
             read_write: p.read_write,
             timeline: p.timeline,
             lsn: p.lsn,
@@ -83,11 +83,15 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
             server.candidates.check(&server.clock, name, async move { control.await_response_of(&other).await }).await
         }
         Command::ProbeWal { upstream, from } => {
-            answer(control.wal_is_removed(&upstream, from).await, Outcome::WalRemoved)
+            to_outcome(control.wal_is_removed(&upstream, from).await, Outcome::WalRemoved)
         }
-        Command::QueryCheckpointEnd { timeline, lsn } => answer(control.record_end(timeline, lsn).await, Outcome::Lsn),
-        Command::CheckOwnWal { timeline, lsn } => answer(control.wal_reaches(timeline, lsn).await, Outcome::WalReaches),
-        Command::ReadHistory(timeline) => answer(control.history(timeline).await, Outcome::History),
+        Command::QueryCheckpointEnd { timeline, lsn } => {
+            to_outcome(control.record_end(timeline, lsn).await, Outcome::Lsn)
+        }
+        Command::CheckOwnWal { timeline, lsn } => {
+            to_outcome(control.wal_reaches(timeline, lsn).await, Outcome::WalReaches)
+        }
+        Command::ReadHistory(timeline) => to_outcome(control.history(timeline).await, Outcome::History),
         Command::QueryArchiving => Outcome::Archiving(control.archives().await),
         Command::PausePools => {
             let manager = server.pools.borrow().clone();
@@ -108,7 +112,7 @@ async fn probe(server: &Server, other: &Upstream) -> Outcome {
     }
 }
 
-fn answer<T>(result: Result<T, PgError>, good: impl FnOnce(T) -> Outcome) -> Outcome {
+fn to_outcome<T>(result: Result<T, PgError>, good: impl FnOnce(T) -> Outcome) -> Outcome {
     match result {
         Ok(value) => good(value),
         Err(PgError::NoConnection(reason)) => Outcome::Unreachable(reason),

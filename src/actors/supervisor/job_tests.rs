@@ -2,7 +2,7 @@
 
 use crate::actors::messages::{Execute, Wake};
 use crate::actors::testing::scripted_postgres::{ScriptedPostgres, settings};
-use crate::actors::testing::stage::{SECOND, Stage, TICKET, ear, follow, ms, paused, stop, upstream};
+use crate::actors::testing::testbed::{SECOND, TICKET, Testbed, ear, follow, ms, paused, stop, upstream};
 use crate::cluster::{ControlState, DataDir, PgState, Role, SlotKind, StopMode, WantedSlot};
 use crate::ha::{Command, Job, JobPhase, JobResult, Outcome};
 use crate::postgres::PgError;
@@ -13,36 +13,36 @@ use tokio::time::sleep;
 #[test]
 fn a_crashed_primary_starts_in_place() {
     paused(async {
-        let mut stage = Stage::primary().await;
-        stage.postgres.kill();
-        stage.observe().await;
-        let (result, report) = stage.run(Job::StartPrimary { timeout: 300 * SECOND }).await;
+        let mut testbed = Testbed::primary().await;
+        testbed.postgres.kill();
+        testbed.observe().await;
+        let (result, report) = testbed.run(Job::StartPrimary { timeout: 300 * SECOND }).await;
         assert_eq!(result, JobResult::Done);
         assert_eq!((report.state, report.role), (PgState::Running, Role::Primary));
-        assert!(stage.heard(Wake::Job));
+        assert!(testbed.was_woken(Wake::Job));
     });
 }
 
 #[test]
 fn a_start_continues_after_its_timeout_and_is_noticed_when_ready() {
     paused(async {
-        let mut stage = Stage::stopped().await;
-        stage.postgres.ready_after.set(20 * SECOND);
-        let (result, report) = stage.run(follow(Some(5 * SECOND))).await;
+        let mut testbed = Testbed::stopped().await;
+        testbed.postgres.ready_after.set(20 * SECOND);
+        let (result, report) = testbed.run(follow(Some(5 * SECOND))).await;
         assert_eq!((result, report.state), (JobResult::StillStarting, PgState::Starting));
         sleep(SECOND).await;
-        stage.heard(Wake::Job);
-        while stage.wakes.recv().await != Some(Wake::Job) {}
-        assert_eq!(stage.observe().await.state, PgState::Running);
+        testbed.was_woken(Wake::Job);
+        while testbed.wakes.recv().await != Some(Wake::Job) {}
+        assert_eq!(testbed.observe().await.state, PgState::Running);
     });
 }
 
 #[test]
 fn a_postmaster_that_ends_before_it_is_ready_is_a_failed_start() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.postgres.dies_at_start.set(true);
-        let (result, report) = stage.run(follow(None)).await;
+        let testbed = Testbed::stopped().await;
+        testbed.postgres.dies_at_start.set(true);
+        let (result, report) = testbed.run(follow(None)).await;
         assert!(matches!(result, JobResult::Failed(_)));
         assert_eq!((report.state, report.facts.postmaster), (PgState::StartFailed, None));
     });
@@ -51,53 +51,53 @@ fn a_postmaster_that_ends_before_it_is_ready_is_a_failed_start() {
 #[test]
 fn a_primary_is_not_started_after_its_lease_can_have_ended() {
     paused(async {
-        let renew = |stage: &Stage, left| {
-            stage.supervisor.do_send(crate::actors::watchdog::LeadRenewed { until: stage.clock.mono() + left });
+        let renew = |testbed: &Testbed, left| {
+            testbed.supervisor.do_send(crate::actors::watchdog::LeadRenewed { until: testbed.clock.mono() + left });
         };
-        let stage = Stage::stopped().await;
-        renew(&stage, 30 * SECOND);
-        stage.postgres.config_takes.set(29 * SECOND);
-        let (result, _) = stage.run(Job::StartPrimary { timeout: 300 * SECOND }).await;
-        assert!(matches!(result, JobResult::Failed(_)) && !stage.postgres.is_alive(), "{result:?}");
-        assert_eq!(stage.run(follow(None)).await.0, JobResult::Done);
-        let (result, _) = stage.run(Job::Promote { wait: SECOND, timeline: None }).await;
+        let testbed = Testbed::stopped().await;
+        renew(&testbed, 30 * SECOND);
+        testbed.postgres.config_takes.set(29 * SECOND);
+        let (result, _) = testbed.run(Job::StartPrimary { timeout: 300 * SECOND }).await;
+        assert!(matches!(result, JobResult::Failed(_)) && !testbed.postgres.is_alive(), "{result:?}");
+        assert_eq!(testbed.run(follow(None)).await.0, JobResult::Done);
+        let (result, _) = testbed.run(Job::Promote { wait: SECOND, timeline: None }).await;
         assert!(matches!(&result, JobResult::Failed(reason) if reason.contains("lease has ended")), "{result:?}");
 
-        let stage = Stage::primary().await;
-        renew(&stage, SECOND);
-        let (result, _) = stage.run(Job::Restart { timeout: None }).await;
-        assert!(matches!(result, JobResult::Failed(_)) && !stage.postgres.is_alive(), "{result:?}");
+        let testbed = Testbed::primary().await;
+        renew(&testbed, SECOND);
+        let (result, _) = testbed.run(Job::Restart { timeout: None }).await;
+        assert!(matches!(result, JobResult::Failed(_)) && !testbed.postgres.is_alive(), "{result:?}");
     });
 }
 
 #[test]
 fn a_cancelled_start_leaves_no_server_behind() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.postgres.ready_after.set(3600 * SECOND);
-        stage.start(Job::StartPrimary { timeout: 300 * SECOND }).await;
+        let testbed = Testbed::stopped().await;
+        testbed.postgres.ready_after.set(3600 * SECOND);
+        testbed.start(Job::StartPrimary { timeout: 300 * SECOND }).await;
         sleep(SECOND).await;
-        assert_eq!(stage.execute(Command::CancelJob).await, Outcome::Ok);
-        let (result, report) = stage.ended().await;
+        assert_eq!(testbed.execute(Command::CancelJob).await, Outcome::Ok);
+        let (result, report) = testbed.ended().await;
         assert_eq!((result, report.state), (JobResult::Cancelled, PgState::Stopped));
-        assert!(!stage.postgres.is_alive());
+        assert!(!testbed.postgres.is_alive());
     });
 }
 
 #[test]
 fn a_second_job_is_refused_while_one_runs_and_waits_for_one_that_is_cancelled() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.postgres.ready_after.set(3600 * SECOND);
-        stage.start(follow(None)).await;
-        let refused = stage.execute(Command::StartJob(Job::CrashRecovery)).await;
+        let testbed = Testbed::stopped().await;
+        testbed.postgres.ready_after.set(3600 * SECOND);
+        testbed.start(follow(None)).await;
+        let refused = testbed.execute(Command::StartJob(Job::CrashRecovery)).await;
         assert_eq!(refused, Outcome::Conflict);
-        let (reply, mut answers) = ear();
+        let (reply, mut responses) = ear();
         for command in [Command::CancelJob, Command::StartJob(Job::CrashRecovery)] {
             let reply = reply.clone();
-            stage.supervisor.do_send(Execute { ticket: TICKET, command, time_limit: 5 * SECOND, reply });
+            testbed.supervisor.do_send(Execute { ticket: TICKET, command, time_limit: 5 * SECOND, reply });
         }
-        let outcomes = [answers.recv().await.unwrap().outcome, answers.recv().await.unwrap().outcome];
+        let outcomes = [responses.recv().await.unwrap().outcome, responses.recv().await.unwrap().outcome];
         assert!(outcomes.contains(&Outcome::Ok), "{outcomes:?}");
         assert!(outcomes.iter().any(|o| matches!(o, Outcome::JobStarted(_))), "{outcomes:?}");
     });
@@ -106,19 +106,19 @@ fn a_second_job_is_refused_while_one_runs_and_waits_for_one_that_is_cancelled() 
 #[test]
 fn a_clean_stop_tells_the_shutdown_point_before_the_postmaster_has_ended() {
     paused(async {
-        let mut stage = Stage::primary().await;
-        stage.postgres.fast_stop_takes.set(Some(30 * SECOND));
-        stage.start(stop(StopMode::Fast, None)).await;
+        let mut testbed = Testbed::primary().await;
+        testbed.postgres.fast_stop_takes.set(Some(30 * SECOND));
+        testbed.start(stop(StopMode::Fast, None)).await;
         sleep(SECOND).await;
-        let report = stage.observe().await;
+        let report = testbed.observe().await;
         assert_eq!((report.state, report.role), (PgState::Stopping, Role::Demoted));
         let phase = JobPhase::ShutDown { checkpoint: Lsn(1000), release: Lsn(960) };
         assert_eq!(report.job.unwrap().phase, phase);
-        assert!(report.no_clients && stage.heard(Wake::Job));
-        let (result, report) = stage.ended().await;
+        assert!(report.no_clients && testbed.was_woken(Wake::Job));
+        let (result, report) = testbed.ended().await;
         assert_eq!(result, JobResult::Stopped { checkpoint: Lsn(1000), release: Lsn(960) });
         assert_eq!(report.state, PgState::Stopped);
-        let order: Vec<_> = stage.postgres.called().into_iter().filter(|c| c != "configure").collect();
+        let order: Vec<_> = testbed.postgres.called().into_iter().filter(|c| c != "configure").collect();
         let place = |call: &str| order.iter().position(|c| c == call).unwrap();
         assert!(place("checkpoint") < place("before_stop") && place("before_stop") < place("signal Fast"));
     });
@@ -128,13 +128,13 @@ fn a_clean_stop_tells_the_shutdown_point_before_the_postmaster_has_ended() {
 fn a_stop_that_hangs_ends_with_immediate_and_then_with_sigkill() {
     paused(async {
         for (immediate_works, killed) in [(true, false), (false, true)] {
-            let stage = Stage::primary().await;
-            stage.postgres.fast_stop_takes.set(None);
-            stage.postgres.immediate_works.set(immediate_works);
-            let (result, report) = stage.run(stop(StopMode::Fast, Some(5 * SECOND))).await;
+            let testbed = Testbed::primary().await;
+            testbed.postgres.fast_stop_takes.set(None);
+            testbed.postgres.immediate_works.set(immediate_works);
+            let (result, report) = testbed.run(stop(StopMode::Fast, Some(5 * SECOND))).await;
             assert_eq!((result, report.state), (JobResult::Done, PgState::Stopped));
-            assert!(stage.postgres.was_called("signal Immediate"));
-            assert_eq!(stage.postgres.was_called("kill_all"), killed);
+            assert!(testbed.postgres.was_called("signal Immediate"));
+            assert_eq!(testbed.postgres.was_called("kill_all"), killed);
         }
     });
 }
@@ -142,16 +142,16 @@ fn a_stop_that_hangs_ends_with_immediate_and_then_with_sigkill() {
 #[test]
 fn a_fast_stop_waits_only_while_the_checkpointer_writes() {
     paused(async {
-        let stage = Stage::primary().await;
-        stage.postgres.fast_stop_takes.set(None);
-        stage.start(stop(StopMode::Fast, None)).await;
+        let testbed = Testbed::primary().await;
+        testbed.postgres.fast_stop_takes.set(None);
+        testbed.start(stop(StopMode::Fast, None)).await;
         for written in 0..3 {
-            stage.postgres.checkpointer_writes.set(Some(written));
+            testbed.postgres.checkpointer_writes.set(Some(written));
             sleep(240 * SECOND).await;
-            assert!(!stage.postgres.was_called("signal Immediate"));
+            assert!(!testbed.postgres.was_called("signal Immediate"));
         }
         sleep(120 * SECOND).await;
-        assert!(stage.postgres.was_called("signal Immediate") && !stage.postgres.is_alive());
+        assert!(testbed.postgres.was_called("signal Immediate") && !testbed.postgres.is_alive());
     });
 }
 
@@ -159,13 +159,13 @@ fn a_fast_stop_waits_only_while_the_checkpointer_writes() {
 fn a_primary_in_crash_recovery_is_stopped_immediately() {
     for (state, startup_io) in [(ControlState::InCrashRecovery, None), (ControlState::InProduction, Some(1))] {
         paused(async move {
-            let stage = Stage::primary().await;
-            stage.postgres.fast_stop_takes.set(None);
-            stage.postgres.control.set(state);
-            stage.postgres.io.set(startup_io);
-            stage.start(stop(StopMode::Fast, None)).await;
+            let testbed = Testbed::primary().await;
+            testbed.postgres.fast_stop_takes.set(None);
+            testbed.postgres.control.set(state);
+            testbed.postgres.io.set(startup_io);
+            testbed.start(stop(StopMode::Fast, None)).await;
             sleep(2 * SECOND).await;
-            assert!(stage.postgres.was_called("signal Immediate") && !stage.postgres.is_alive());
+            assert!(testbed.postgres.was_called("signal Immediate") && !testbed.postgres.is_alive());
         });
     }
 }
@@ -173,74 +173,74 @@ fn a_primary_in_crash_recovery_is_stopped_immediately() {
 #[test]
 fn the_fast_stop_of_a_standby_that_is_not_ready_times_out_early() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.postgres.ready_after.set(100_000 * SECOND);
-        stage.run(follow(Some(5 * SECOND))).await;
-        stage.postgres.fast_stop_takes.set(None);
-        stage.postgres.checkpointer_writes.set(Some(0));
-        stage.postgres.io.set(Some(0));
-        stage.start(stop(StopMode::Fast, None)).await;
+        let testbed = Testbed::stopped().await;
+        testbed.postgres.ready_after.set(100_000 * SECOND);
+        testbed.run(follow(Some(5 * SECOND))).await;
+        testbed.postgres.fast_stop_takes.set(None);
+        testbed.postgres.checkpointer_writes.set(Some(0));
+        testbed.postgres.io.set(Some(0));
+        testbed.start(stop(StopMode::Fast, None)).await;
         sleep(20 * SECOND).await;
-        assert!(stage.postgres.is_alive());
+        assert!(testbed.postgres.is_alive());
         sleep(20 * SECOND).await;
-        assert!(!stage.postgres.is_alive());
+        assert!(!testbed.postgres.is_alive());
     });
 }
 
 #[test]
 fn a_stop_waits_after_its_checkpoint_only_while_the_server_does_io() {
     paused(async {
-        let stage = Stage::primary().await;
-        stage.postgres.fast_stop_takes.set(Some(3600 * SECOND));
-        stage.start(stop(StopMode::Fast, None)).await;
+        let testbed = Testbed::primary().await;
+        testbed.postgres.fast_stop_takes.set(Some(3600 * SECOND));
+        testbed.start(stop(StopMode::Fast, None)).await;
         for bytes in 0..3 {
-            stage.postgres.io.set(Some(bytes));
+            testbed.postgres.io.set(Some(bytes));
             sleep(240 * SECOND).await;
-            assert!(!stage.postgres.was_called("signal Immediate"));
+            assert!(!testbed.postgres.was_called("signal Immediate"));
         }
         sleep(120 * SECOND).await;
-        assert!(stage.postgres.was_called("signal Immediate") && !stage.postgres.is_alive());
+        assert!(testbed.postgres.was_called("signal Immediate") && !testbed.postgres.is_alive());
     });
 }
 
 #[test]
 fn a_standby_whose_start_makes_no_progress_is_stopped() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.postgres.ready_after.set(100_000 * SECOND);
-        stage.run(follow(Some(5 * SECOND))).await;
+        let testbed = Testbed::stopped().await;
+        testbed.postgres.ready_after.set(100_000 * SECOND);
+        testbed.run(follow(Some(5 * SECOND))).await;
         for bytes in 0..2 {
-            stage.postgres.io.set(Some(bytes));
+            testbed.postgres.io.set(Some(bytes));
             sleep(9_000 * SECOND).await;
-            assert!(stage.postgres.is_alive());
+            assert!(testbed.postgres.is_alive());
         }
         sleep(3_600 * SECOND).await;
-        assert_eq!(stage.observe().await.state, PgState::StartFailed);
+        assert_eq!(testbed.observe().await.state, PgState::StartFailed);
     });
 }
 
 #[test]
 fn an_immediate_stop_needs_no_disk() {
     paused(async {
-        let stage = Stage::primary().await;
-        stage.postgres.look_hangs.set(true);
-        stage.start(stop(StopMode::Immediate, None)).await;
+        let testbed = Testbed::primary().await;
+        testbed.postgres.look_hangs.set(true);
+        testbed.start(stop(StopMode::Immediate, None)).await;
         sleep(ms(200)).await;
-        assert!(!stage.postgres.is_alive());
-        assert!(!stage.postgres.was_called("checkpoint"));
+        assert!(!testbed.postgres.is_alive());
+        assert!(!testbed.postgres.was_called("checkpoint"));
     });
 }
 
 #[test]
 fn a_graceful_stop_that_hangs_gives_way_to_an_immediate_one() {
     paused(async {
-        let stage = Stage::primary().await;
-        stage.postgres.fast_stop_takes.set(None);
-        stage.start(stop(StopMode::Fast, None)).await;
+        let testbed = Testbed::primary().await;
+        testbed.postgres.fast_stop_takes.set(None);
+        testbed.start(stop(StopMode::Fast, None)).await;
         sleep(SECOND).await;
-        assert_eq!(stage.execute(Command::CancelJob).await, Outcome::Ok);
-        assert_eq!(stage.observe().await.state, PgState::Stopping);
-        let (result, report) = stage.run(stop(StopMode::Immediate, None)).await;
+        assert_eq!(testbed.execute(Command::CancelJob).await, Outcome::Ok);
+        assert_eq!(testbed.observe().await.state, PgState::Stopping);
+        let (result, report) = testbed.run(stop(StopMode::Immediate, None)).await;
         assert_eq!((result, report.state), (JobResult::Done, PgState::Stopped));
     });
 }
@@ -248,10 +248,10 @@ fn a_graceful_stop_that_hangs_gives_way_to_an_immediate_one() {
 #[test]
 fn promotion_goes_from_promoted_to_primary() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.run(follow(None)).await;
-        stage.postgres.promote_takes.set(ms(300));
-        let (result, report) = stage.run(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
+        let testbed = Testbed::stopped().await;
+        testbed.run(follow(None)).await;
+        testbed.postgres.promote_takes.set(ms(300));
+        let (result, report) = testbed.run(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
         assert_eq!((result, report.role), (JobResult::Done, Role::Primary));
     });
 }
@@ -259,26 +259,26 @@ fn promotion_goes_from_promoted_to_primary() {
 #[test]
 fn a_promotion_can_be_cancelled_until_the_script_has_passed_and_a_failed_script_stops_it() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.run(follow(None)).await;
-        *stage.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
-        stage.start(Job::PreparePromotion { timeline: None, timeout: None }).await;
+        let testbed = Testbed::stopped().await;
+        testbed.run(follow(None)).await;
+        *testbed.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
+        testbed.start(Job::PreparePromotion { timeline: None, timeout: None }).await;
         sleep(SECOND).await;
-        assert_eq!(stage.observe().await.job.unwrap().phase, JobPhase::PrePromote);
-        assert_eq!(stage.execute(Command::CancelJob).await, Outcome::Ok);
-        assert_eq!(stage.ended().await.0, JobResult::Cancelled);
-        *stage.postgres.pre_promote.borrow_mut() = Err(PgError::Program("exited with code=1".to_owned()));
+        assert_eq!(testbed.observe().await.job.unwrap().phase, JobPhase::PrePromote);
+        assert_eq!(testbed.execute(Command::CancelJob).await, Outcome::Ok);
+        assert_eq!(testbed.ended().await.0, JobResult::Cancelled);
+        *testbed.postgres.pre_promote.borrow_mut() = Err(PgError::Program("exited with code=1".to_owned()));
         assert_eq!(
-            stage.run(Job::PreparePromotion { timeline: None, timeout: None }).await.0,
+            testbed.run(Job::PreparePromotion { timeline: None, timeout: None }).await.0,
             JobResult::PrePromoteFailed
         );
-        assert!(!stage.postgres.was_called("promote"));
-        *stage.postgres.pre_promote.borrow_mut() = Ok(Duration::ZERO);
-        stage.postgres.promote_takes.set(2 * SECOND);
-        stage.start(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
+        assert!(!testbed.postgres.was_called("promote"));
+        *testbed.postgres.pre_promote.borrow_mut() = Ok(Duration::ZERO);
+        testbed.postgres.promote_takes.set(2 * SECOND);
+        testbed.start(Job::Promote { wait: 10 * SECOND, timeline: None }).await;
         sleep(SECOND).await;
-        assert!(matches!(stage.execute(Command::CancelJob).await, Outcome::Failed(_)));
-        assert_eq!(stage.ended().await.0, JobResult::Done);
+        assert!(matches!(testbed.execute(Command::CancelJob).await, Outcome::Failed(_)));
+        assert_eq!(testbed.ended().await.0, JobResult::Done);
     });
 }
 
@@ -287,18 +287,18 @@ fn a_cancelled_copy_is_removed() {
     paused(async {
         let postgres = ScriptedPostgres::new();
         postgres.data.set(false);
-        let stage = Stage::with(postgres, settings(|_| ()));
-        assert_eq!(stage.observe().await.role, Role::Uninitialized);
+        let testbed = Testbed::with(postgres, settings(|_| ()));
+        assert_eq!(testbed.observe().await.role, Role::Uninitialized);
         let job = || Job::Clone { source: Some(upstream()), upstream: Some(upstream()), basebackup_only: false };
-        stage.start(job()).await;
+        testbed.start(job()).await;
         sleep(SECOND).await;
-        let report = stage.observe().await;
+        let report = testbed.observe().await;
         assert_eq!((report.state, report.job.unwrap().phase), (PgState::CreatingReplica, JobPhase::Copying));
-        stage.execute(Command::CancelJob).await;
-        let (result, report) = stage.ended().await;
+        testbed.execute(Command::CancelJob).await;
+        let (result, report) = testbed.ended().await;
         assert_eq!((result, report.state), (JobResult::Cancelled, PgState::Stopped));
         assert_eq!(report.facts.data_dir, DataDir::Empty);
-        let (result, report) = stage.run(job()).await;
+        let (result, report) = testbed.run(job()).await;
         assert_eq!((result, report.state, report.role), (JobResult::Done, PgState::Running, Role::Replica));
     });
 }
@@ -306,44 +306,44 @@ fn a_cancelled_copy_is_removed() {
 #[test]
 fn a_failed_copy_is_removed_and_a_new_copy_replaces_a_running_standby() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.run(follow(None)).await;
-        stage.postgres.copy_fails.set(true);
+        let testbed = Testbed::stopped().await;
+        testbed.run(follow(None)).await;
+        testbed.postgres.copy_fails.set(true);
         let job = || Job::Reinitialize { source: Some(upstream()), upstream: Some(upstream()), basebackup_only: true };
-        stage.postgres.copy_is_refused.set(true);
-        assert!(matches!(stage.run(job()).await.0, JobResult::Failed(_)));
-        assert!(!stage.postgres.was_called("remove_data"), "the old data is untouched and stays");
-        stage.postgres.copy_is_refused.set(false);
-        let (result, report) = stage.run(job()).await;
+        testbed.postgres.copy_is_refused.set(true);
+        assert!(matches!(testbed.run(job()).await.0, JobResult::Failed(_)));
+        assert!(!testbed.postgres.was_called("remove_data"), "the old data is untouched and stays");
+        testbed.postgres.copy_is_refused.set(false);
+        let (result, report) = testbed.run(job()).await;
         assert!(matches!(result, JobResult::Failed(_)));
         assert_eq!(report.facts.data_dir, DataDir::Empty);
-        stage.postgres.copy_fails.set(false);
-        assert_eq!(stage.run(job()).await.0, JobResult::Done);
-        assert!(stage.postgres.is_alive());
+        testbed.postgres.copy_fails.set(false);
+        assert_eq!(testbed.run(job()).await.0, JobResult::Done);
+        assert!(testbed.postgres.is_alive());
     });
 }
 
 #[test]
 fn a_new_copy_leaves_the_old_data_to_the_methods() {
     paused(async {
-        let stage = Stage::stopped().await;
-        stage.run(follow(None)).await;
+        let testbed = Testbed::stopped().await;
+        testbed.run(follow(None)).await;
         let job = Job::Reinitialize { source: Some(upstream()), upstream: Some(upstream()), basebackup_only: false };
-        assert_eq!(stage.run(job).await.0, JobResult::Done);
-        assert!(stage.postgres.was_called("create_replica"));
-        assert!(!stage.postgres.was_called("remove_data"), "{:?}", stage.postgres.called());
+        assert_eq!(testbed.run(job).await.0, JobResult::Done);
+        assert!(testbed.postgres.was_called("create_replica"));
+        assert!(!testbed.postgres.was_called("remove_data"), "{:?}", testbed.postgres.called());
     });
 }
 
 #[test]
 fn jobs_on_the_data_directory_stop_the_server_or_refuse() {
     paused(async {
-        let stage = Stage::primary().await;
-        assert!(matches!(stage.run(Job::RemoveData).await.0, JobResult::Failed(_)));
-        assert!(matches!(stage.run(Job::CrashRecovery).await.0, JobResult::Failed(_)));
-        assert_eq!(stage.run(Job::Rewind { upstream: upstream() }).await.0, JobResult::Done);
-        assert_eq!(stage.run(Job::CrashRecovery).await.0, JobResult::Done);
-        let (result, report) = stage.run(Job::MoveDataAside).await;
+        let testbed = Testbed::primary().await;
+        assert!(matches!(testbed.run(Job::RemoveData).await.0, JobResult::Failed(_)));
+        assert!(matches!(testbed.run(Job::CrashRecovery).await.0, JobResult::Failed(_)));
+        assert_eq!(testbed.run(Job::Rewind { upstream: upstream() }).await.0, JobResult::Done);
+        assert_eq!(testbed.run(Job::CrashRecovery).await.0, JobResult::Done);
+        let (result, report) = testbed.run(Job::MoveDataAside).await;
         assert_eq!((result, report.role), (JobResult::Done, Role::Uninitialized));
     });
 }
@@ -353,13 +353,13 @@ fn a_bootstrap_creates_starts_and_sets_up_a_cluster() {
     paused(async {
         let postgres = ScriptedPostgres::new();
         postgres.data.set(false);
-        let stage = Stage::with(postgres, settings(|_| ()));
-        stage.observe().await;
-        let (result, report) = stage.run(Job::Bootstrap).await;
+        let testbed = Testbed::with(postgres, settings(|_| ()));
+        testbed.observe().await;
+        let (result, report) = testbed.run(Job::Bootstrap).await;
         assert_eq!((result, report.state, report.role), (JobResult::Done, PgState::Running, Role::Primary));
-        assert_eq!(stage.run(Job::PostBootstrap).await.0, JobResult::Done);
+        assert_eq!(testbed.run(Job::PostBootstrap).await.0, JobResult::Done);
         let wanted = ["initdb", "write_config primary", "launch", "post_bootstrap", "checkpoint"];
-        let calls = stage.postgres.called();
+        let calls = testbed.postgres.called();
         let mut rest = calls.iter();
         assert!(wanted.iter().all(|w| rest.any(|c| c == w)), "{calls:?}");
     });
@@ -372,15 +372,15 @@ fn the_recovery_of_a_custom_bootstrap_is_not_repeated_by_a_later_restart() {
         postgres.data.set(false);
         let method = crate::config::settings::CustomMethod { name: "own".to_owned(), ..Default::default() };
         let own = settings(|s| s.bootstrap.as_mut().unwrap().method = Some(method));
-        let stage = Stage::with(postgres, own);
-        stage.observe().await;
-        let (result, report) = stage.run(Job::Bootstrap).await;
+        let testbed = Testbed::with(postgres, own);
+        testbed.observe().await;
+        let (result, report) = testbed.run(Job::Bootstrap).await;
         assert_eq!((result, report.role), (JobResult::Done, Role::Replica));
-        assert!(stage.postgres.was_called("write_config recovery"));
-        assert_eq!(stage.run(Job::PostBootstrap).await.0, JobResult::Done);
-        let before = stage.postgres.called().len();
-        assert_eq!(stage.run(Job::Restart { timeout: None }).await.0, JobResult::Done);
-        let later = stage.postgres.called().split_off(before);
+        assert!(testbed.postgres.was_called("write_config recovery"));
+        assert_eq!(testbed.run(Job::PostBootstrap).await.0, JobResult::Done);
+        let before = testbed.postgres.called().len();
+        assert_eq!(testbed.run(Job::Restart { timeout: None }).await.0, JobResult::Done);
+        let later = testbed.postgres.called().split_off(before);
         assert!(!later.contains(&"write_config recovery".to_owned()), "{later:?}");
     });
 }
@@ -388,11 +388,11 @@ fn the_recovery_of_a_custom_bootstrap_is_not_repeated_by_a_later_restart() {
 #[test]
 fn a_custom_bootstrap_may_end_in_a_restart_as_primary() {
     paused(async {
-        let stage = Stage::primary().await;
-        stage.postgres.restart_after_bootstrap.set(true);
-        let (result, report) = stage.run(Job::PostBootstrap).await;
+        let testbed = Testbed::primary().await;
+        testbed.postgres.restart_after_bootstrap.set(true);
+        let (result, report) = testbed.run(Job::PostBootstrap).await;
         assert_eq!((result, report.state, report.role), (JobResult::Done, PgState::Running, Role::Primary));
-        let calls = stage.postgres.called();
+        let calls = testbed.postgres.called();
         let place = |call: &str| calls.iter().position(|c| c == call).unwrap_or_else(|| panic!("{call}: {calls:?}"));
         assert!(place("post_bootstrap") < place("signal Fast") && place("signal Fast") < place("launch"));
     });
@@ -401,11 +401,11 @@ fn a_custom_bootstrap_may_end_in_a_restart_as_primary() {
 #[test]
 fn a_restart_keeps_role_and_recovery_settings() {
     paused(async {
-        let stage = Stage::primary().await;
-        let (result, report) = stage.run(Job::Restart { timeout: None }).await;
+        let testbed = Testbed::primary().await;
+        let (result, report) = testbed.run(Job::Restart { timeout: None }).await;
         assert_eq!((result, report.state, report.role), (JobResult::Done, PgState::Running, Role::Primary));
-        assert!(stage.postgres.was_called("checkpoint") && !stage.postgres.was_called("write_config primary"));
-        let standby = Stage::stopped().await;
+        assert!(testbed.postgres.was_called("checkpoint") && !testbed.postgres.was_called("write_config primary"));
+        let standby = Testbed::stopped().await;
         standby.run(follow(None)).await;
         let (result, report) = standby.run(Job::Restart { timeout: None }).await;
         assert_eq!((result, report.role), (JobResult::Done, Role::Replica));
@@ -421,49 +421,49 @@ fn an_immediate_stop_takes_the_place_of_whatever_runs() {
             Job::Promote { wait: 10 * SECOND, timeline: None },
         );
         for (job, phase) in [(script, JobPhase::PrePromote), (promotion, JobPhase::Promoting)] {
-            let stage = Stage::stopped().await;
-            stage.run(follow(None)).await;
-            *stage.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
-            stage.postgres.promote_takes.set(20 * SECOND);
-            stage.start(job).await;
+            let testbed = Testbed::stopped().await;
+            testbed.run(follow(None)).await;
+            *testbed.postgres.pre_promote.borrow_mut() = Ok(60 * SECOND);
+            testbed.postgres.promote_takes.set(20 * SECOND);
+            testbed.start(job).await;
             sleep(SECOND).await;
-            assert_eq!(stage.observe().await.job.unwrap().phase, phase);
-            let asked = stage.clock.mono();
-            stage.start(stop(StopMode::Immediate, None)).await;
+            assert_eq!(testbed.observe().await.job.unwrap().phase, phase);
+            let asked = testbed.clock.mono();
+            testbed.start(stop(StopMode::Immediate, None)).await;
             sleep(SECOND).await;
-            assert!(!stage.postgres.is_alive(), "{phase:?}");
-            assert!(stage.clock.mono().since(asked) <= 2 * SECOND);
-            let ended = stage.observe().await.ended;
+            assert!(!testbed.postgres.is_alive(), "{phase:?}");
+            assert!(testbed.clock.mono().since(asked) <= 2 * SECOND);
+            let ended = testbed.observe().await.ended;
             let results: Vec<&JobResult> = ended.iter().map(|end| &end.result).collect();
             assert_eq!(results, [&JobResult::Cancelled, &JobResult::Done]);
         }
         // A restart that waits for clients, and a slow start.
-        let stage = Stage::primary().await;
-        stage.postgres.fast_stop_takes.set(None);
-        stage.start(Job::Restart { timeout: None }).await;
+        let testbed = Testbed::primary().await;
+        testbed.postgres.fast_stop_takes.set(None);
+        testbed.start(Job::Restart { timeout: None }).await;
         sleep(SECOND).await;
-        stage.start(stop(StopMode::Immediate, None)).await;
+        testbed.start(stop(StopMode::Immediate, None)).await;
         sleep(SECOND).await;
-        assert!(!stage.postgres.is_alive());
-        stage.postgres.ready_after.set(3600 * SECOND);
-        stage.start(Job::StartPrimary { timeout: 300 * SECOND }).await;
+        assert!(!testbed.postgres.is_alive());
+        testbed.postgres.ready_after.set(3600 * SECOND);
+        testbed.start(Job::StartPrimary { timeout: 300 * SECOND }).await;
         sleep(SECOND).await;
-        stage.start(stop(StopMode::Immediate, None)).await;
+        testbed.start(stop(StopMode::Immediate, None)).await;
         sleep(SECOND).await;
-        assert!(!stage.postgres.is_alive());
-        assert_eq!(stage.observe().await.state, PgState::Stopped);
+        assert!(!testbed.postgres.is_alive());
+        assert_eq!(testbed.observe().await.state, PgState::Stopped);
     });
 }
 
 #[test]
 fn a_copy_is_not_made_over_data_that_has_appeared() {
     paused(async {
-        let stage = Stage::stopped().await;
+        let testbed = Testbed::stopped().await;
         let job = Job::Clone { source: Some(upstream()), upstream: Some(upstream()), basebackup_only: false };
-        let (result, report) = stage.run(job).await;
+        let (result, report) = testbed.run(job).await;
         assert!(matches!(result, JobResult::Failed(_)), "{result:?}");
         assert!(matches!(report.facts.data_dir, DataDir::Present(_)));
-        assert!(!stage.postgres.was_called("remove_data"), "{:?}", stage.postgres.called());
+        assert!(!testbed.postgres.was_called("remove_data"), "{:?}", testbed.postgres.called());
     });
 }
 
@@ -475,7 +475,7 @@ fn logical_slots_are_written_while_the_standby_is_stopped() {
         Job::CopySlots { upstream: upstream(), slots }
     };
     paused(async {
-        let standby = Stage::stopped().await;
+        let standby = Testbed::stopped().await;
         standby.run(follow(None)).await;
         // Nothing to copy: the server keeps running.
         standby.postgres.calls.borrow_mut().clear();
@@ -487,7 +487,7 @@ fn logical_slots_are_written_while_the_standby_is_stopped() {
         let at = |wanted: &str| calls.iter().position(|c| c.starts_with(wanted)).unwrap_or_else(|| panic!("{calls:?}"));
         assert!(at("signal ") < at("write_slots l") && at("write_slots l") < at("launch"), "{calls:?}");
         // A primary is not stopped for it.
-        let primary = Stage::primary().await;
+        let primary = Testbed::primary().await;
         primary.postgres.calls.borrow_mut().clear();
         assert!(matches!(primary.run(copy(Some(Lsn(1)))).await.0, JobResult::Failed(_)));
         assert!(!primary.postgres.called().iter().any(|c| c.starts_with("signal ")));

@@ -15,7 +15,7 @@ use super::citus::AnnounceTo;
 use super::client_manager::PausePoolsBy;
 use super::messages::{
     ConfirmReload, Execute, Executed, LocalReread, Observe, Observed, ProbeServers, RoleSettingsChanged, ServerMoved,
-    SettingsChanged, StatusSeen, Wake, WalRetentionChanged,
+    SettingsChanged, StatusOutcome, Wake, WalRetentionChanged,
 };
 use super::supervisor::commands::{apply_settings, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
@@ -191,12 +191,12 @@ impl Handler<PausePoolsBy> for PostgresSupervisor {
     }
 }
 
-impl Handler<StatusSeen> for PostgresSupervisor {
+impl Handler<StatusOutcome> for PostgresSupervisor {
     type Result = ();
 
-    fn handle(&mut self, message: StatusSeen, _: &mut Self::Context) {
-        self.server.set_answered(message == StatusSeen::Answered);
-        if message == StatusSeen::Rejected {
+    fn handle(&mut self, message: StatusOutcome, _: &mut Self::Context) {
+        self.server.set_answered(message == StatusOutcome::Answered);
+        if message == StatusOutcome::Rejected {
             self.server.note_status_error();
         }
     }

@@ -2,4 +2,4 @@
 
 pub mod scripted_nodes;
 pub mod scripted_postgres;
-pub mod stage;
+pub mod testbed;

@@ -148,7 +148,7 @@ impl Holder {
         let probe = match &settings.proxy.primary_listen {
             Some(listen) if probes::proxy_serves(listen).await => Probe::Serving,
             _ if link.is_assigned() && crate::clients::is_draining(&settings).await => Probe::Draining,
-            _ => Probe::Silent,
+            _ => Probe::Unreachable,
         };
         self.health.update(|health| health.after(probe, self.clock.mono()));
         if let Some(fault) = self.health.get().fault(self.clock.mono(), ttl) {

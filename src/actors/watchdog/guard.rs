@@ -5,7 +5,7 @@ use crate::actors::messages::{Executed, Ticket};
 use crate::cluster::GuardState;
 use crate::config::Settings;
 use crate::config::settings::{Watchdog as Section, WatchdogMode};
-use crate::fencing::guard::{GuardLine, Heard, Listener};
+use crate::fencing::guard::{GuardEvent, GuardLine, Listener};
 use crate::fencing::watchdog::{GUARD_DRIVER, TESTING_DRIVER};
 use crate::ha::{Command, Outcome};
 use actix::{ActorFutureExt, AsyncContext, Context, Recipient, WrapFuture};
@@ -19,7 +19,7 @@ const LOGGER: &str = "patroni.watchdog.base";
 /// must not cost the leader lock.
 const TRIES: u8 = 2;
 /// A start fails if the new guard does not respond within this time.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The watchdog actor's view of the guard.
 pub(super) struct Guarding {
@@ -35,7 +35,7 @@ pub(super) struct Guarding {
     /// The guards of an earlier agent, which may have had other settings, have been terminated.
     alone: bool,
     /// This actor is listening to a guard.
-    heard: bool,
+    listening: bool,
     /// Commands that wait for a starting guard.
     waiting: Vec<(Ticket, Recipient<Executed>)>,
     /// With `mode: required`: the rules have activated it before taking the leader lock.
@@ -46,9 +46,9 @@ impl Guarding {
     pub(super) fn new(line: GuardLine, settings: &Settings) -> Self {
         let section = settings.watchdog.clone();
         let (wanted, starting, served, failures) = (false, false, false, 0);
-        let (alone, heard, waiting, active) = (false, false, Vec::new(), false);
+        let (alone, listening, waiting, active) = (false, false, Vec::new(), false);
         let device_usable = false;
-        Self { line, section, device_usable, wanted, starting, served, failures, alone, heard, waiting, active }
+        Self { line, section, device_usable, wanted, starting, served, failures, alone, listening, waiting, active }
     }
 
     pub(super) fn adopt(&mut self, settings: &Settings) {
@@ -171,8 +171,8 @@ impl Watchdog {
             self.end_other_guards(ctx);
         }
         // A restarted actor is not listening to any guard yet.
-        let unheard = wanted && !self.guard.heard && self.guard.line.is_there();
-        if !self.guard.starting && (unheard || self.guard.line.needs_start()) {
+        let unwatched = wanted && !self.guard.listening && self.guard.line.is_there();
+        if !self.guard.starting && (unwatched || self.guard.line.needs_start()) {
             self.start_guard(ctx);
         }
     }
@@ -189,7 +189,7 @@ impl Watchdog {
         ctx.spawn(starting.into_actor(self).map(|started, act, ctx| match started {
             Ok(listener) => {
                 tracing::info!(target: LOGGER, "Guard process {} started", listener.pid());
-                act.guard.heard = true;
+                act.guard.listening = true;
                 listen(listener, false, act, ctx);
             }
             Err(error) => {
@@ -239,29 +239,29 @@ impl Watchdog {
 /// Listens to a guard until it exits. `answered`: it has responded at least once.
 fn listen(mut listener: Listener, answered: bool, act: &mut Watchdog, ctx: &mut Context<Watchdog>) {
     let hearing = async move {
-        let heard = if answered {
+        let received = if answered {
             listener.next().await
         } else {
             // The next start disconnects an unresponsive guard.
-            tokio::time::timeout(ANSWER_TIMEOUT, listener.next()).await.unwrap_or(Heard::Gone)
+            tokio::time::timeout(RESPONSE_TIMEOUT, listener.next()).await.unwrap_or(GuardEvent::Gone)
         };
-        (listener, heard)
+        (listener, received)
     };
-    ctx.spawn(hearing.into_actor(act).map(move |(listener, heard), act, ctx| {
-        act.guard.heard = heard != Heard::Gone;
-        match heard {
-            Heard::Answer { takes_over } => {
+    ctx.spawn(hearing.into_actor(act).map(move |(listener, received), act, ctx| {
+        act.guard.listening = received != GuardEvent::Gone;
+        match received {
+            GuardEvent::Response { takes_over } => {
                 act.guard_answered(takes_over, ctx);
                 listen(listener, true, act, ctx);
             }
-            Heard::Gone if !act.guard.wanted => act.guard.starting = false,
-            Heard::Gone if answered => {
+            GuardEvent::Gone if !act.guard.wanted => act.guard.starting = false,
+            GuardEvent::Gone if answered => {
                 tracing::error!(target: LOGGER, "The guard process {} has exited, starting another", listener.pid());
                 act.guard.starting = false;
                 act.tend_guard(ctx);
                 act.tell();
             }
-            Heard::Gone => {
+            GuardEvent::Gone => {
                 tracing::error!(target: LOGGER, "The guard process {} is unresponsive or has exited", listener.pid());
                 act.guard_failed(ctx);
             }

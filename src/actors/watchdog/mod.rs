@@ -7,7 +7,7 @@ use super::messages::{Execute, Executed, SettingsChanged};
 use crate::clock::Clock;
 use crate::config::Settings;
 use crate::fencing::guard::GuardLine;
-use crate::fencing::watchdog::{WatchdogAnswer, WatchdogLine, WatchdogOrder, WatchdogPlan};
+use crate::fencing::watchdog::{WatchdogLine, WatchdogOrder, WatchdogPlan, WatchdogResponse};
 use crate::ha::{Command, Outcome, WatchdogReport};
 use crate::types::Mono;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture};
@@ -78,7 +78,7 @@ impl Watchdog {
         &mut self,
         order: WatchdogOrder,
         ctx: &mut Context<Self>,
-        then: impl FnOnce(Option<WatchdogAnswer>) + 'static,
+        then: impl FnOnce(Option<WatchdogResponse>) + 'static,
     ) {
         let Some(answered) = self.line.order(order) else {
             then(None);
@@ -86,9 +86,9 @@ impl Watchdog {
         };
         self.open.push_back(self.clock.mono());
         self.look_later(ctx);
-        ctx.spawn(answered.into_actor(self).map(move |answer, act, ctx| {
+        ctx.spawn(answered.into_actor(self).map(move |response, act, ctx| {
             act.open.pop_front();
-            if let Ok(WatchdogAnswer { state, .. }) = answer {
+            if let Ok(WatchdogResponse { state, .. }) = response {
                 let report = WatchdogReport {
                     required: state.required,
                     active: state.active,
@@ -101,7 +101,7 @@ impl Watchdog {
                 act.report(report, ctx);
             }
             // After the report, so that the recipient of the outcome already has the new state.
-            then(answer.ok());
+            then(response.ok());
         }));
     }
 
@@ -115,10 +115,10 @@ impl Watchdog {
     /// Reports a changed state to the coordinator.
     fn tell(&mut self) {
         let Some(device) = self.device else { return };
-        let news = self.guard.report(device);
-        if self.reported != Some(news) {
-            self.reported = Some(news);
-            self.coordinator.do_send(WatchdogChanged(news));
+        let state = self.guard.report(device);
+        if self.reported != Some(state) {
+            self.reported = Some(state);
+            self.coordinator.do_send(WatchdogChanged(state));
         }
     }
 
@@ -187,9 +187,9 @@ impl Handler<Execute> for Watchdog {
                 return;
             }
         };
-        self.order(order, ctx, move |answer| {
-            let outcome = match answer {
-                Some(WatchdogAnswer { done: true, .. }) => Outcome::Ok,
+        self.order(order, ctx, move |response| {
+            let outcome = match response {
+                Some(WatchdogResponse { done: true, .. }) => Outcome::Ok,
                 Some(_) => Outcome::Failed("the watchdog could not be activated".to_owned()),
                 None => Outcome::Failed("the watchdog device does not respond".to_owned()),
             };

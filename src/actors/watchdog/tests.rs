@@ -96,9 +96,9 @@ const IDLE: WatchdogReport = WatchdogReport {
 const COUNTING: WatchdogReport = WatchdogReport { active: true, resets: true, ..IDLE };
 
 #[test]
-fn it_is_armed_fed_and_disarmed_and_says_so_before_it_answers() {
+fn it_is_armed_fed_and_disarmed_and_reports_it_before_it_responds() {
     let _turn = TURN.lock();
-    crate::actors::testing::stage::paused(async {
+    crate::actors::testing::testbed::paused(async {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let (sender, mut got) = mpsc::unbounded_channel();
         let probe = Probe(sender).start();
@@ -122,10 +122,10 @@ fn it_is_armed_fed_and_disarmed_and_says_so_before_it_answers() {
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!(written(), "1[35]", "a right that has ended feeds nothing");
         // A restarted actor finds the device armed.
-        let (sender, mut heard) = mpsc::unbounded_channel();
+        let (sender, mut received) = mpsc::unbounded_channel();
         let second = Probe(sender).start();
         let _child_kind = Watchdog::new(line, clock.clone(), &wanted(40), second.recipient()).start();
-        assert_eq!(heard.recv().await, Some(Got::Changed(COUNTING)));
+        assert_eq!(received.recv().await, Some(Got::Changed(COUNTING)));
         watchdog.do_send(execute(Command::WatchdogDisable, &probe));
         assert_eq!(got.recv().await, Some(Got::Changed(IDLE)));
         assert_eq!(got.recv().await, Some(Got::Executed(Outcome::Ok)));
@@ -136,7 +136,7 @@ fn it_is_armed_fed_and_disarmed_and_says_so_before_it_answers() {
 }
 
 #[test]
-fn a_device_that_hangs_counts_as_broken_until_it_answers() {
+fn a_device_that_hangs_counts_as_broken_until_it_responds() {
     use rustix::fs::{CWD, FileType, Mode, mknodat};
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pipe");
@@ -147,7 +147,7 @@ fn a_device_that_hangs_counts_as_broken_until_it_answers() {
         s.watchdog.device = path.clone();
     });
     // The pipe has no reader, so opening it blocks forever. The paused clock skips to each timeout.
-    crate::actors::testing::stage::paused(async {
+    crate::actors::testing::testbed::paused(async {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let (sender, mut got) = mpsc::unbounded_channel();
         let probe = Probe(sender).start();

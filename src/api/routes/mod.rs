@@ -41,7 +41,7 @@ use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, heal
 use crate::cluster::WorkerEvent;
 use crate::cluster::{NodeStatus, PgState, Role};
 use crate::config::settings::RestApi;
-use crate::ha::{Answer, AnswerKind, Request};
+use crate::ha::{Request, Response, ResponseKind};
 use crate::sys::disk_probe::WAL_DISK;
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -202,7 +202,7 @@ impl Call<'_> {
             Route::Operation => Box::pin(operation::handle(self, payload)).await,
             Route::Join => Box::pin(join::handle(self, payload)).await,
             Route::Backup => Box::pin(backup::handle(self, payload)).await,
-            Route::Parcel => operation::parcel(self, payload).await,
+            Route::CatalogArchive => operation::catalog_archive(self, payload).await,
             Route::Incidents => incidents::handle(self, payload).await,
             Route::Probe => Box::pin(switch::probe(self, payload)).await,
             // As in Patroni, this has no effect on a platform with signals.
@@ -280,8 +280,8 @@ impl Call<'_> {
 
     async fn server_status(&self, policy: StatusPolicy) -> Option<Arc<NodeStatus>> {
         let ask = async |time_limit| {
-            let answer = self.app.gateway.live_status(policy.freshness, time_limit);
-            tokio::time::timeout(time_limit + GATEWAY_SLACK, answer).await.unwrap_or_default()
+            let response = self.app.gateway.live_status(policy.freshness, time_limit);
+            tokio::time::timeout(time_limit + GATEWAY_SLACK, response).await.unwrap_or_default()
         };
         let (server, asked) = (&self.snapshot.server, self.now());
         let status = ask(policy.timeout).await;
@@ -347,9 +347,10 @@ impl Call<'_> {
     }
 
     /// Sends a request to the coordinator.
-    async fn ask(&self, request: Request, time_limit: Duration) -> Result<Answer, Refusal> {
-        let answer = tokio::time::timeout(time_limit, self.app.gateway.request(request)).await;
-        answer.map_err(|_| Box::new(Reply::text(503, "the HA loop did not respond in time; see the log of this agent")))
+    async fn ask(&self, request: Request, time_limit: Duration) -> Result<Response, Refusal> {
+        let response = tokio::time::timeout(time_limit, self.app.gateway.request(request)).await;
+        response
+            .map_err(|_| Box::new(Reply::text(503, "the HA loop did not respond in time; see the log of this agent")))
     }
 
     /// Wakes the coordinator without waiting for it.
@@ -368,13 +369,13 @@ impl Call<'_> {
 }
 
 /// Converts the coordinator's response to an HTTP reply.
-fn reply_of(answer: Answer) -> Reply {
-    let code = match answer.kind {
-        AnswerKind::Done => 200,
-        AnswerKind::Scheduled => 202,
-        AnswerKind::NotFound => 404,
-        AnswerKind::Conflict => 409,
-        AnswerKind::NotDone => 503,
+fn reply_of(response: Response) -> Reply {
+    let code = match response.kind {
+        ResponseKind::Done => 200,
+        ResponseKind::Scheduled => 202,
+        ResponseKind::NotFound => 404,
+        ResponseKind::Conflict => 409,
+        ResponseKind::NotDone => 503,
     };
-    Reply::text(code, answer.text)
+    Reply::text(code, response.text)
 }

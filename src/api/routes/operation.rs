@@ -141,9 +141,9 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         .iter()
         .flat_map(|requested| &requested.other.servers)
         .map(|it| (it.api_url.as_str(), it.api_url.as_str()));
-    let answers =
+    let responses =
         join_all(others.chain(remote).map(|(name, url)| can_take_part(call, name, url, requested.kind()))).await;
-    answers.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
+    responses.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
     if matches!(requested, OperationRequest::Rotate(_)) {
         all_voters_respond(call).await.map_err(|reason| refusal(412, reason))?;
     }
@@ -176,10 +176,10 @@ async fn all_voters_respond(call: &Call<'_>) -> Result<(), String> {
 async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, kind: &str) -> Result<(), String> {
     let url = format!("{}/operation", origin::of_api_url(api_url).unwrap_or_default());
     let request = MemberRequest { method: "GET", url, timeout: MEMBER_TIMEOUT, ..MemberRequest::default() };
-    let answer = call.app.gateway.ask_member(request).await.map_err(|error| {
+    let response = call.app.gateway.ask_member(request).await.map_err(|error| {
         format!("{name} does not respond: {error}. Start it, or wait until it has left patronictl list")
     })?;
-    let kinds = answer.json().and_then(|body| serde_json::from_value::<Vec<String>>(body.get("kinds")?.clone()).ok());
+    let kinds = response.json().and_then(|body| serde_json::from_value::<Vec<String>>(body.get("kinds")?.clone()).ok());
     match kinds.is_some_and(|kinds| kinds.iter().any(|known| known == kind)) {
         true => Ok(()),
         false => {
@@ -218,7 +218,7 @@ async fn write(call: &Call<'_>, operation: &Operation) -> Result<Option<Reply>, 
 }
 
 /// POST /parcel: a piece of the new catalog, for a standby whose token has the digest that it wrote to the DCS.
-pub async fn parcel(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+pub async fn catalog_archive(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let body = call.json(payload, Body::Required).await?;
     let text = |key| body.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -229,7 +229,11 @@ pub async fn parcel(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal>
         return Err(refusal(403, "only a standby in an upgrade gets the parcel"));
     }
     let offset = body.get("offset").and_then(Value::as_u64).ok_or_else(|| refusal(400, "offset must be a number"))?;
-    let piece =
-        call.app.gateway.read_parcel(offset).await.map_err(|error| refusal(503, format!("no parcel: {error}")))?;
+    let piece = call
+        .app
+        .gateway
+        .read_catalog_archive(offset)
+        .await
+        .map_err(|error| refusal(503, format!("no parcel: {error}")))?;
     Ok(Reply { content_type: Some("application/octet-stream"), binary: Some(piece), ..Reply::bare(200) })
 }

@@ -7,7 +7,7 @@ use crate::api::call::Body;
 use crate::cluster::{Modes, Role, ScheduleTime};
 use crate::config::loose;
 use crate::ha::request::RestartFilter;
-use crate::ha::{AnswerKind, Request};
+use crate::ha::{Request, ResponseKind};
 use crate::types::Wall;
 use crate::types::check_version;
 use actix_web::web::Payload;
@@ -40,11 +40,11 @@ pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
 /// Cancels the scheduled restart.
 pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
-    let answer = call.ask(Request::CancelRestart, NOTE_TIMEOUT).await?;
-    Ok(match answer.kind {
-        AnswerKind::Done => Reply::text(200, "scheduled restart deleted"),
-        AnswerKind::NotFound => Reply::text(404, "no restarts are scheduled"),
-        _ => reply_of(answer),
+    let response = call.ask(Request::CancelRestart, NOTE_TIMEOUT).await?;
+    Ok(match response.kind {
+        ResponseKind::Done => Reply::text(200, "scheduled restart deleted"),
+        ResponseKind::NotFound => Reply::text(404, "no restarts are scheduled"),
+        _ => reply_of(response),
     })
 }
 

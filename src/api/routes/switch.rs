@@ -9,7 +9,7 @@ use crate::cluster::operation::{OtherCluster, Side, abridged};
 use crate::cluster::{Cluster, ServerProbe};
 use crate::config::StandbyCluster;
 use crate::config::loose::parse_int;
-use crate::ha::operation::switch::{Evidence, SwitchRequest, lost_slots, obstacles};
+use crate::ha::operation::switch::{SwitchFacts, SwitchRequest, lost_slots, obstacles};
 use crate::types::address::is_one_host;
 use actix_web::web::Payload;
 use serde::Deserialize;
@@ -66,13 +66,13 @@ pub(super) async fn check(
     let servers = requested.other.servers.iter().map(|server| (server.host.clone(), server.port)).collect();
     let probes = probe_all(call, servers).await?;
     let status = call.app.gateway.live_status(Freshness::Recent(Duration::ZERO), STATUS_TIMEOUT).await;
-    let evidence = Evidence {
+    let switch_facts = SwitchFacts {
         system_id: cluster.initialize.as_deref(),
         status: status.as_deref(),
         probes: &probes,
         checks_divergence: settings.global.use_pg_rewind || settings.global.remove_data_directory_on_diverged_timelines,
     };
-    match obstacles(requested.side, evidence).as_slice() {
+    match obstacles(requested.side, switch_facts).as_slice() {
         [] => Ok(lost_slots(requested.side, &probes)),
         found => Err(refusal(412, found.iter().map(|text| abridged(text)).collect::<Vec<_>>().join("\n"))),
     }

@@ -136,11 +136,11 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
         return Ok(Reply::text(412, text));
     }
     if scheduled_at.is_none() {
-        let answers = match handover::members_to_ask(&cluster, request) {
+        let responses = match handover::members_to_ask(&cluster, request) {
             Ok(members) => gateway.poll_peers(members).await,
             Err(text) => return Ok(Reply::text(412, text)),
         };
-        if let Err(text) = handover::successors(&cluster, &answers, request) {
+        if let Err(text) = handover::successors(&cluster, &responses, request) {
             return Ok(Reply::text(412, text));
         }
     }
@@ -203,8 +203,8 @@ async fn wait_for_result(call: &Call<'_>, watch: Watch) -> Reply {
         tokio::time::sleep(LOOK_EVERY).await;
         let now = gateway.clock().mono();
         let snapshot = gateway.snapshot();
-        let news = snapshot.cluster.as_ref().filter(|(_, at)| *at > watch.written);
-        let hint = news.is_some_and(|(cluster, _)| watch.result(cluster).is_some());
+        let newer = snapshot.cluster.as_ref().filter(|(_, at)| *at > watch.written);
+        let hint = newer.is_some_and(|(cluster, _)| watch.result(cluster).is_some());
         // A snapshot published after the write may hold a view read before it, so only a fresh read counts.
         if hint || now.since(last_read) >= READ_EVERY {
             last_read = now;

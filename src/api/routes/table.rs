@@ -61,7 +61,7 @@ pub enum Route {
     /// GET and POST /backup
     Backup,
     /// POST /parcel
-    Parcel,
+    CatalogArchive,
     /// POST /probe
     Probe,
     /// GET and POST /incidents
@@ -89,7 +89,7 @@ pub enum Ui {
     Action,
 }
 
-/// Method, first path segment (the whole path for the page), and handler.
+/// Method, first path segment (the entire path for the page), and handler.
 pub const ROUTES: [(&str, &str, Route); 44] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
@@ -123,7 +123,7 @@ pub const ROUTES: [(&str, &str, Route); 44] = [
     ("DELETE", "operation", Route::Operation),
     ("GET", "backup", Route::Backup),
     ("POST", "backup", Route::Backup),
-    ("POST", "parcel", Route::Parcel),
+    ("POST", "parcel", Route::CatalogArchive),
     ("POST", "probe", Route::Probe),
     ("GET", "incidents", Route::Incidents),
     ("POST", "incidents", Route::Incidents),

@@ -89,8 +89,8 @@ async fn state(call: &Call<'_>) -> Result<Reply, Refusal> {
 
 async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
     let _permit = call.app.ui.admit().ok_or_else(busy)?;
-    match call.app.ui.history(destination(call).await?).await.map(|answer| answer.result) {
-        Some(Ok(answer)) if answer.status == 200 => Ok(json_reply(answer.text())),
+    match call.app.ui.history(destination(call).await?).await.map(|response| response.result) {
+        Some(Ok(response)) if response.status == 200 => Ok(json_reply(response.text())),
         _ => Err(refuse(502, "that member does not respond or keeps no history")),
     }
 }
@@ -136,10 +136,10 @@ async fn action(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     let url = format!("{origin}/{endpoint}");
     tracing::info!("forwarding {method} {url} for {}", call.address_text());
     match call.app.gateway.ask_member(MemberRequest { method, url, headers, body, timeout: ACTION_TIMEOUT }).await {
-        Ok(answer) if matches!(answer.status, 401 | 403) => {
-            Err(refuse(403, format!("that member refused the request ({}): log in at {origin}/ui", answer.text())))
+        Ok(response) if matches!(response.status, 401 | 403) => {
+            Err(refuse(403, format!("that member refused the request ({}): log in at {origin}/ui", response.text())))
         }
-        Ok(answer) => Ok(Reply::text(answer.status, answer.text())),
+        Ok(response) => Ok(Reply::text(response.status, response.text())),
         Err(reason) => Err(refuse(502, format!("{reason}; check the state of that member before you try again"))),
     }
 }

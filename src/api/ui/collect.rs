@@ -5,9 +5,9 @@ use super::{origin, overview};
 use crate::api::{Facts, Freshness, Gateway, MemberRequest, facts, status};
 use crate::cluster::{Cluster, Groups, Member};
 use crate::dcs::raft::quorum::Quorum;
-use crate::diagnosis::answer::Answer;
 use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::{FindingReports, incidents};
+use crate::diagnosis::response::Response;
 use crate::net::HttpResponse;
 use crate::types::Mono;
 use futures_util::future::join_all;
@@ -46,7 +46,7 @@ const fn timing(max_age: u64, first_wait: u64, wait: u64) -> Timing {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Question {
+enum Query {
     Status,
     Doctor,
     History,
@@ -67,7 +67,7 @@ pub struct Collector {
     overview: Cache<String>,
     groups: Cache<Option<Arc<Groups>>>,
     dcs: Cache<Option<DcsReport>>,
-    answers: Cache<Answer>,
+    responses: Cache<Response>,
     /// When a scrape last started the checks, and the newest findings.
     scraped: Mutex<Option<(Mono, Vec<Value>)>>,
 }
@@ -81,7 +81,7 @@ impl Collector {
             overview: Cache::new(clock.clone()),
             groups: Cache::new(clock.clone()),
             dcs: Cache::new(clock.clone()),
-            answers: Cache::new(clock),
+            responses: Cache::new(clock),
             scraped: Mutex::default(),
         })
     }
@@ -145,8 +145,8 @@ impl Collector {
     }
 
     /// A member's response to GET /ui/history.
-    pub async fn history(&self, destination: Destination) -> Option<Answer> {
-        self.ask(destination, Question::History, HISTORY).await
+    pub async fn history(&self, destination: Destination) -> Option<Response> {
+        self.ask(destination, Query::History, HISTORY).await
     }
 
     /// Looks a member up in the DCS view, so that a client cannot choose the address of a request.
@@ -183,16 +183,16 @@ impl Collector {
     }
 
     async fn group(&self, group: Option<u32>, cluster: &Cluster, status: Timing, doctor: Timing) -> Value {
-        let all = |question, timing| {
-            join_all(cluster.members.iter().map(move |m| self.ask(self.destination(group, m), question, timing)))
+        let all = |query, timing| {
+            join_all(cluster.members.iter().map(move |m| self.ask(self.destination(group, m), query, timing)))
         };
         let gateway = Arc::clone(&self.gateway);
         let dcs = self.dcs.get("", doctor, async move { gateway.check_dcs().await });
-        let (statuses, checkups, dcs) = tokio::join!(all(Question::Status, status), all(Question::Doctor, doctor), dcs);
+        let (statuses, checkups, dcs) = tokio::join!(all(Query::Status, status), all(Query::Doctor, doctor), dcs);
         let dcs = DcsReport { quorum: Quorum::latest(), ..dcs.flatten().unwrap_or_default() };
         let now = self.gateway.clock().wall();
-        let late = || Answer { result: Err("timed out".to_owned()), asked: now, answered: now };
-        let statuses: Vec<Answer> = statuses.into_iter().map(|answer| answer.unwrap_or_else(late)).collect();
+        let late = || Response { result: Err("timed out".to_owned()), asked: now, answered: now };
+        let statuses: Vec<Response> = statuses.into_iter().map(|response| response.unwrap_or_else(late)).collect();
         overview::group(group, cluster, &statuses, &checkups, dcs, now)
     }
 
@@ -227,44 +227,44 @@ impl Collector {
         Destination::Remote(member.data.api_url.as_deref().and_then(origin::of_api_url))
     }
 
-    async fn ask(&self, destination: Destination, question: Question, timing: Timing) -> Option<Answer> {
-        let key = format!("{destination:?} {question:?}");
-        self.answers.get(&key, timing, fetch(Arc::clone(&self.gateway), destination, question)).await
+    async fn ask(&self, destination: Destination, query: Query, timing: Timing) -> Option<Response> {
+        let key = format!("{destination:?} {query:?}");
+        self.responses.get(&key, timing, fetch(Arc::clone(&self.gateway), destination, query)).await
     }
 }
 
-async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, question: Question) -> Answer {
+async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, query: Query) -> Response {
     let asked = gateway.clock().wall();
     let result = match destination {
         Destination::Local => {
-            let body = match question {
-                Question::Status => serde_json::to_vec(&own_status(gateway.as_ref()).await),
-                Question::Doctor => serde_json::to_vec(&gateway.checkup().await),
-                Question::History => serde_json::to_vec(&gateway.history()),
+            let body = match query {
+                Query::Status => serde_json::to_vec(&own_status(gateway.as_ref()).await),
+                Query::Doctor => serde_json::to_vec(&gateway.checkup().await),
+                Query::History => serde_json::to_vec(&gateway.history()),
             };
             body.map(|body| HttpResponse { status: 200, headers: Vec::new(), body }).map_err(|error| error.to_string())
         }
         Destination::Remote(Some(origin)) => {
-            let (path, timeout) = match question {
+            let (path, timeout) = match query {
                 // An agent without the page treats this path as a health check and returns its plain status.
-                Question::Status => ("ui/member", MEMBER_TIMEOUT),
-                Question::Doctor => ("doctor", DOCTOR_TIMEOUT),
-                Question::History => ("ui/history", MEMBER_TIMEOUT),
+                Query::Status => ("ui/member", MEMBER_TIMEOUT),
+                Query::Doctor => ("doctor", DOCTOR_TIMEOUT),
+                Query::History => ("ui/history", MEMBER_TIMEOUT),
             };
             let url = format!("{origin}/{path}");
             gateway.ask_member(MemberRequest { method: "GET", url, timeout, ..MemberRequest::default() }).await
         }
         Destination::Remote(None) => Err("the DCS has no usable api_url for it".to_owned()),
     };
-    Answer { result, asked, answered: gateway.clock().wall() }
+    Response { result, asked, answered: gateway.clock().wall() }
 }
 
 /// The body of GET /ui/member: the status of GET /patroni, and under `ui` what only the page needs.
 pub async fn own_status(gateway: &dyn Gateway) -> Value {
     let mut server = None;
     if facts::may_answer(gateway.snapshot().server.state) {
-        let answer = gateway.live_status(Freshness::Recent(SERVER_AGE), SERVER_TIMEOUT);
-        server = tokio::time::timeout(SERVER_TIMEOUT * 2, answer).await.unwrap_or_default();
+        let response = gateway.live_status(Freshness::Recent(SERVER_AGE), SERVER_TIMEOUT);
+        server = tokio::time::timeout(SERVER_TIMEOUT * 2, response).await.unwrap_or_default();
     }
     let facts =
         Facts { progress: gateway.progress(), ..Facts::new(gateway.snapshot(), server, gateway.clock().mono()) };

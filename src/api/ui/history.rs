@@ -66,7 +66,7 @@ impl Event {
 
 fn shorten(text: &str) -> String {
     match text.split_at(text.floor_char_boundary(MAX_TEXT_BYTES)) {
-        (whole, "") => whole.to_owned(),
+        (integer, "") => integer.to_owned(),
         (start, _) => format!("{start}…"),
     }
 }

@@ -5,9 +5,9 @@
 use super::origin;
 use crate::cluster::{Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, connection_string};
 use crate::config::DynamicConfig;
-use crate::diagnosis::answer::Answer;
 use crate::diagnosis::backups::BackupStatus;
-use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, Grade, MemberReport};
+use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, MemberReport, Severity};
+use crate::diagnosis::response::Response;
 use crate::diagnosis::sites;
 use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Succession, succession};
@@ -22,27 +22,28 @@ use std::time::Duration;
 /// The status of each member that responds, by name.
 type Statuses<'a> = BTreeMap<&'a str, Value>;
 
-/// `answers` and `checkups` are in the order of `cluster.members`.
+/// `responses` and `checkups` are in the order of `cluster.members`.
 pub fn group(
     number: Option<u32>,
     cluster: &Cluster,
-    answers: &[Answer],
-    checkups: &[Option<Answer>],
+    responses: &[Response],
+    checkups: &[Option<Response>],
     dcs: DcsReport,
     now: Wall,
 ) -> Value {
     let voters = &dcs.quorum.clone().unwrap_or_default().states();
     let members: Vec<_> = cluster.members.iter().collect();
-    let named = || members.iter().map(|member| member.name.as_str()).zip(answers);
-    let statuses: Statuses = named().filter_map(|(name, answer)| Some((name, Value::Object(answer.read()?)))).collect();
-    let peers: Vec<PeerStatus> = named().map(|(name, answer)| answer.peer(name)).collect();
+    let named = || members.iter().map(|member| member.name.as_str()).zip(responses);
+    let statuses: Statuses =
+        named().filter_map(|(name, response)| Some((name, Value::Object(response.read()?)))).collect();
+    let peers: Vec<PeerStatus> = named().map(|(name, response)| response.peer(name)).collect();
     let leader = cluster.leader_name().and_then(|name| statuses.get(name.as_str())).unwrap_or(&Value::Null);
     let written = leader["xlog"]["location"].as_u64().or(leader["xlog"]["received_location"].as_u64()).map(Lsn);
     let position = written.unwrap_or(cluster.last_lsn());
     let (global, complaints) =
         DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
-    let reports = members.iter().zip(answers).zip(checkups).map(|((member, answer), checkup)| {
-        MemberReport::new(member, answer, checkup.as_ref().filter(|_| answer.is_there()))
+    let reports = members.iter().zip(responses).zip(checkups).map(|((member, response), checkup)| {
+        MemberReport::new(member, response, checkup.as_ref().filter(|_| response.is_there()))
     });
     let report = ClusterReport {
         succession: succession(cluster, &global, written, &peers).with_voters(cluster, voters),
@@ -60,11 +61,11 @@ pub fn group(
     let mut findings = doctor::examine(&report);
     // This check concerns the connection of patronictl to the DCS.
     findings.retain(|finding| finding.check != Check::Store || finding.member.is_some());
-    for (member, _) in members.iter().zip(checkups).filter(|(_, c)| !c.as_ref().is_some_and(Answer::is_there)) {
+    for (member, _) in members.iter().zip(checkups).filter(|(_, c)| !c.as_ref().is_some_and(Response::is_there)) {
         let own = findings
             .iter_mut()
             .filter(|f| f.check == Check::Machine && f.member.as_deref() == Some(member.name.as_str()));
-        own.for_each(|finding| (finding.grade, finding.text) = (Grade::Unknown, "not checked yet".to_owned()));
+        own.for_each(|finding| (finding.severity, finding.text) = (Severity::Unknown, "not checked yet".to_owned()));
     }
     let view = ClusterView::of(cluster);
     let shown = |view| member(view, cluster, &statuses, &report.succession, position, now);
@@ -116,7 +117,7 @@ fn site_loss(site: &SiteLoss, cluster: &Cluster, leader: &Value) -> Value {
     let mut site = site.clone();
     site.failover.iter_mut().for_each(|failover| failover.commits_are_safe &= local_commit(leader).is_none());
     let text = sites::lines(&site, cluster.leader_name().map(|name| name.as_str()));
-    json!({"name": site.site, "grade": sites::grade(&site), "text": text})
+    json!({"name": site.site, "grade": sites::severity(&site), "text": text})
 }
 
 fn member(

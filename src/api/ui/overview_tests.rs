@@ -31,12 +31,12 @@ fn shown(statuses: [Value; 3]) -> Value {
     let mut third = cluster.members[1].clone();
     (third.name, third.data.conn_url) = ("c".into(), Some("postgres://u:Sekret@h:1/postgres".into()));
     cluster.members.push(third);
-    let answers = statuses.map(|status| Answer {
+    let responses = statuses.map(|status| Response {
         result: Ok(HttpResponse { status: 200, headers: Vec::new(), body: status.to_string().into() }),
         asked: now,
         answered: now,
     });
-    group(None, &cluster, &answers, &[None, None, None], DcsReport::default(), now)
+    group(None, &cluster, &responses, &[None, None, None], DcsReport::default(), now)
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn cascades_and_lag_come_from_the_servers_and_secrets_stay_out() {
 }
 
 #[test]
-fn answers_of_another_form_are_not_trusted() {
+fn responses_of_another_form_are_not_trusted() {
     let group = shown([json!([1]), json!({"xlog": 1, "replication": [1], "ui": []}), json!("text")]);
     assert_eq!((&group["members"][0]["reachable"], &group["next"]), (&json!(false), &Value::Null));
 }

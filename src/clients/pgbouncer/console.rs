@@ -2,7 +2,7 @@
 
 use crate::config::settings::PgBouncer;
 use crate::postgres::connection::conninfo::Conninfo;
-use crate::postgres::connection::text_query::{Answer, TextSession};
+use crate::postgres::connection::text_query::{QueryResult, TextSession};
 use crate::postgres::files::{self, Step};
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 /// For the login, the file, and each command but PAUSE.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// PgBouncer's fallback database. Its databases come and go, so with it the whole PgBouncer is paused.
+/// PgBouncer's fallback database. Its databases come and go, so with it the entire PgBouncer is paused.
 const FALLBACK: &str = "*";
 /// The options may hold passwords. PgBouncer may run as another user of the agent's group.
 const FILE_MODE: u32 = 0o640;
@@ -42,23 +42,23 @@ impl<'a> Console<'a> {
         session.map_err(|error| error.message.lines().next().unwrap_or_default().to_owned())
     }
 
-    async fn run(&mut self, command: &str) -> Result<Answer, String> {
+    async fn run(&mut self, command: &str) -> Result<QueryResult, String> {
         let session = match self.session.take() {
             Some(session) => session,
             None => Self::log_in(self.config, self.address).await,
         };
         let session = self.session.insert(session).as_mut().map_err(|error| error.clone())?;
-        let Ok(answer) = timeout(TIMEOUT, session.run(command)).await else {
+        let Ok(response) = timeout(TIMEOUT, session.run(command)).await else {
             let error = format!("{command}: timed out");
             self.session = Some(Err(error.clone()));
             return Err(error);
         };
-        answer.map_err(|error| format!("{command}: {error}"))
+        response.map_err(|error| format!("{command}: {error}"))
     }
 
     /// These columns of a SHOW command. Their positions differ between versions.
     async fn show<const N: usize>(&mut self, what: &str, names: [&str; N]) -> Result<Vec<[String; N]>, String> {
-        let Answer::Rows { columns, rows } = self.run(&format!("SHOW {what}")).await? else {
+        let QueryResult::Rows { columns, rows } = self.run(&format!("SHOW {what}")).await? else {
             return Err(format!("SHOW {what} gave no rows: check pgbouncer.host and pgbouncer.port"));
         };
         let positions = names.map(|name| columns.iter().position(|(column, _)| column == name));
@@ -74,7 +74,7 @@ impl<'a> Console<'a> {
         rows.iter().any(|[key, value]| key == "so_reuseport" && value != "0")
     }
 
-    /// Ends the pause of a database, or that of the whole PgBouncer. Returns whether there was one.
+    /// Ends the pause of a database, or that of the entire PgBouncer. Returns whether there was one.
     async fn end_pause(&mut self, database: Option<&str>) -> Result<bool, String> {
         match self.run(&database.map_or_else(|| "RESUME".to_owned(), |name| command("RESUME", name))).await {
             Err(error) if error.contains("not paused") || error.contains("no such database") => Ok(false),
@@ -133,7 +133,7 @@ pub async fn resume(console: &mut Console<'_>, config: &PgBouncer) -> Result<boo
 /// Closes all connections of these databases, which leaves them paused.
 pub async fn kill(console: &mut Console<'_>, databases: &[String]) -> Result<(), String> {
     if has_fallback(console.config) {
-        // KILL is refused while the whole PgBouncer is paused.
+        // KILL is refused while the entire PgBouncer is paused.
         console.end_pause(None).await?;
     }
     for name in databases {

@@ -125,8 +125,8 @@ impl Manager {
 
     /// The file comes first: a PgBouncer that is down reads it when it starts.
     async fn write_file(&self, config: &PgBouncer) -> Result<(), String> {
-        let is_news = |primary: &&Server| self.processes.iter().any(|process| !process.points_to(config, primary));
-        let Some(primary) = self.primary.as_ref().filter(is_news) else { return Ok(()) };
+        let is_new = |primary: &&Server| self.processes.iter().any(|process| !process.points_to(config, primary));
+        let Some(primary) = self.primary.as_ref().filter(is_new) else { return Ok(()) };
         let address = primary.address.as_ref().ok_or_else(|| format!("{} has no usable conn_url", primary.name))?;
         console::write_file(config, address).await
     }

@@ -32,10 +32,10 @@ async fn serve(listener: &TcpListener, mut respond: impl FnMut(&[u8]) -> Option<
     while body(&mut client).await.len() == 4 {
         client.write_all(b"N").await.unwrap();
     }
-    let mut answer = message(b'R', &[0; 4]);
-    while client.write_all(&[answer, message(b'Z', b"I")].concat()).await.is_ok() && client.read_u8().await.is_ok() {
+    let mut response = message(b'R', &[0; 4]);
+    while client.write_all(&[response, message(b'Z', b"I")].concat()).await.is_ok() && client.read_u8().await.is_ok() {
         let Some(next) = respond(&body(&mut client).await) else { return };
-        answer = next;
+        response = next;
     }
 }
 

@@ -22,10 +22,10 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 
 /// The number of proxies that a member can have, the retired ones included.
 pub const SLOTS: usize = 32;
-/// The first byte of a connection says who calls.
+/// The first byte of a connection identifies the caller.
 pub const AGENT: u8 = b'A';
 pub const SUCCESSOR: u8 = b'S';
-pub const QUESTION: u8 = b'Q';
+pub const REQUEST: u8 = b'Q';
 const MOST_LISTENERS: usize = 64;
 
 /// Why the agent exits.

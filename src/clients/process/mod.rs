@@ -5,12 +5,12 @@
 //! The retired proxy exits with its last session.
 
 mod channel;
-mod questions;
+mod requests;
 mod run;
 mod supervise;
 mod telemetry;
 
 pub use channel::{Exit, socket_name};
-pub use questions::{Question, ask, is_draining};
+pub use requests::{SessionRequest, ask, is_draining};
 pub use run::{PROXY_COMMAND, run_proxy};
 pub use supervise::supervise;

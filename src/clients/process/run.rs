@@ -1,7 +1,7 @@
-//! The proxy's side of the control socket, and the life of its process.
+//! The proxy's side of the control socket, and the lifecycle of its process.
 
-use super::channel::{self, AGENT, Exit, Notice, Order, QUESTION, Reader, SLOTS, SUCCESSOR, Writer};
-use super::questions;
+use super::channel::{self, AGENT, Exit, Notice, Order, REQUEST, Reader, SLOTS, SUCCESSOR, Writer};
+use super::requests;
 use super::telemetry::{LogQueue, Meters};
 use crate::clients::metrics::{LIMIT, LISTENING, SERVERS};
 use crate::clients::proxy::{self, Listeners, Shared};
@@ -52,7 +52,7 @@ struct Process {
     has_agent_left: Cell<bool>,
     is_listening: Cell<bool>,
     is_retired: Cell<bool>,
-    /// `patroni vip` has been told of the drain.
+    /// `patroni vip` has been notified of the drain.
     is_drain_known: watch::Sender<bool>,
 }
 
@@ -119,9 +119,9 @@ impl Process {
             }
             match timeout(CALL_TIMEOUT, stream.read_u8()).await {
                 Ok(Ok(AGENT)) => drop(agent.try_send(stream)),
-                Ok(Ok(QUESTION)) => {
+                Ok(Ok(REQUEST)) => {
                     if let Some(shared) = self.shared.get() {
-                        spawn_local(questions::answer(Rc::clone(shared), stream, self.is_drain_known.clone()));
+                        spawn_local(requests::respond(Rc::clone(shared), stream, self.is_drain_known.clone()));
                     }
                 }
                 Ok(Ok(SUCCESSOR)) if self.is_listening.get() => drop(successor.try_send(stream)),
@@ -205,9 +205,7 @@ impl Process {
         let shared = Rc::new(Shared::new(self.clock.clone(), routes, recheck));
         self.shared.get_or_init(|| Rc::clone(&shared));
         let own = name.to_owned();
-        shared
-            .forward_cancel
-            .get_or_init(|| Box::new(move |key| Box::pin(questions::forward_cancel(own.clone(), key))));
+        shared.forward_cancel.get_or_init(|| Box::new(move |key| Box::pin(requests::forward_cancel(own.clone(), key))));
         let work = async {
             let mut ports = inherit(name, slot).await;
             self.is_listening.set(true);

@@ -59,7 +59,7 @@ async fn follow_routes(shared: &Shared) {
                 );
             }
             shared.limit.set(limit);
-            shared.room.notify_waiters();
+            shared.capacity.notify_waiters();
             shared.resolve_anew();
             metrics::gauge!(LIMIT).set(limit as f64);
             for port in [Port::Primary, Port::Replica] {
@@ -111,18 +111,18 @@ async fn accept(shared: &Rc<Shared>, port: Port, socket: &TcpListener) {
     loop {
         match socket.accept().await {
             Ok((client, address)) => {
-                let room = async {
+                let capacity = async {
                     while shared.clients.get() >= shared.limit.get() + SPARE_CLIENTS {
-                        shared.room.notified().await;
+                        shared.capacity.notified().await;
                     }
                 };
-                shared.silent.make_room(room).await;
+                shared.idle.evict_until(capacity).await;
                 shared.clients.update(|count| count + 1);
                 let shared = Rc::clone(shared);
                 tokio::task::spawn_local(async move {
                     let _counted = OnDrop(|| {
                         shared.clients.update(|count| count - 1);
-                        shared.room.notify_waiters();
+                        shared.capacity.notify_waiters();
                     });
                     // A client outside the allowlist gets the refusal of the other ports.
                     if port == Port::Session && shared.is_in_allowlist(address.ip()) {

@@ -112,32 +112,32 @@ fn message_size(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Skips NegotiateProtocolVersion, which a server sends to a newer client before it decides whether to accept it.
-pub fn after_negotiation(answer: &[u8]) -> &[u8] {
-    match answer {
-        [b'v', ..] => message_size(answer).and_then(|size| answer.get(size..)).unwrap_or_default(),
-        _ => answer,
+pub fn after_negotiation(response: &[u8]) -> &[u8] {
+    match response {
+        [b'v', ..] => message_size(response).and_then(|size| response.get(size..)).unwrap_or_default(),
+        _ => response,
     }
 }
 
 /// Whether enough of a server's response has arrived to tell if it accepts the client.
-pub fn is_decisive(kind: Kind, answer: &[u8]) -> bool {
-    match (kind, after_negotiation(answer)) {
+pub fn is_decisive(kind: Kind, response: &[u8]) -> bool {
+    match (kind, after_negotiation(response)) {
         // Of a direct handshake only the first bytes have been sent.
         (Kind::DirectTls, _) => true,
-        _ if answer.len() > LONGEST_PACKET => true,
+        _ if response.len() > LONGEST_PACKET => true,
         (Kind::Startup, first @ [b'E' | b'R', ..]) => message_size(first).is_some_and(|size| size <= first.len()),
         (_, rest) => !rest.is_empty(),
     }
 }
 
 /// Whether a server's first response is AuthenticationOk.
-pub fn is_trusted(answer: &[u8]) -> bool {
-    after_negotiation(answer).starts_with(b"R\0\0\0\x08\0\0\0\0")
+pub fn is_trusted(response: &[u8]) -> bool {
+    after_negotiation(response).starts_with(b"R\0\0\0\x08\0\0\0\0")
 }
 
 /// Whether a server's first response reports that it is starting or stopping.
-pub fn cannot_connect_now(answer: &[u8]) -> bool {
-    let [b'E', _, _, _, _, fields @ ..] = after_negotiation(answer) else { return false };
+pub fn cannot_connect_now(response: &[u8]) -> bool {
+    let [b'E', _, _, _, _, fields @ ..] = after_negotiation(response) else { return false };
     fields.split(|byte| *byte == 0).any(|field| field.strip_prefix(b"C") == Some(CANNOT_CONNECT_NOW.as_bytes()))
 }
 

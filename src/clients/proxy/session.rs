@@ -112,7 +112,7 @@ impl<'a> Session<'a> {
     async fn run(&mut self) -> io::Result<End> {
         set_options(&self.client)?;
         let (shared, mut place, mut backend) = (self.shared, None, None);
-        let Some(first) = shared.silent.unless_evicted(self.packet()).await else { return Ok(End::Evicted) };
+        let Some(first) = shared.idle.unless_evicted(self.packet()).await else { return Ok(End::Evicted) };
         let first = first?;
         if !self.shared.is_in_allowlist(self.address.ip()) {
             return Ok(self.refuse(first, End::Allowlist).await);
@@ -128,7 +128,7 @@ impl<'a> Session<'a> {
             }
             place = place.or_else(|| shared.admit());
             let found = if place.is_some() { self.find_server(&packet, backend.take()).await } else { Err(End::Limit) };
-            let (found, answer) = match found {
+            let (found, response) = match found {
                 Ok(found) => found,
                 // After a rejection by the server, libpq would try the next transport, which can have other rules.
                 Err(end @ End::Rules(Refusal::Rule(_) | Refusal::Unlisted | Refusal::InDoubt(_)))
@@ -142,8 +142,8 @@ impl<'a> Session<'a> {
                 }
                 Err(end) => return Ok(self.refuse(packet, end).await),
             };
-            self.client.write_all(&answer).await?;
-            if packet.kind != Kind::EncryptionRequest || answer != DECLINED {
+            self.client.write_all(&response).await?;
+            if packet.kind != Kind::EncryptionRequest || response != DECLINED {
                 return Ok(self.relay(found).await);
             }
             backend = Some(found);
@@ -174,7 +174,7 @@ impl<'a> Session<'a> {
                     offered = self.offer(packet, &choice.server, stream) => offered,
                 };
                 match offered {
-                    Ok(Ok((stream, answer))) => return Ok(((choice, stream), answer)),
+                    Ok(Ok((stream, response))) => return Ok(((choice, stream), response)),
                     Ok(Err(end)) => return Err(end),
                     Err(error) => reason = format!("{}: {error}", choice.server.name),
                 }
@@ -230,15 +230,15 @@ impl<'a> Session<'a> {
         {
             return Ok(Err(end));
         }
-        let mut answer = Vec::with_capacity(1024);
+        let mut response = Vec::with_capacity(1024);
         let exchange = async {
             stream.write_all(&packet.bytes).await?;
-            while !protocol::is_decisive(packet.kind, &answer) {
-                if stream.read_buf(&mut answer).await? > 0 {
+            while !protocol::is_decisive(packet.kind, &response) {
+                if stream.read_buf(&mut response).await? > 0 {
                     continue;
                 }
                 // A postmaster that cannot fork sends its error in an old format, without a length.
-                if protocol::after_negotiation(&answer).is_empty() {
+                if protocol::after_negotiation(&response).is_empty() {
                     return Err(io::Error::other("the server closed the connection"));
                 }
                 break;
@@ -246,17 +246,17 @@ impl<'a> Session<'a> {
             Ok(())
         };
         timeout(proxy.wait_timeout.max(proxy.connect_timeout), exchange).await??;
-        if protocol::cannot_connect_now(&answer) {
+        if protocol::cannot_connect_now(&response) {
             return Err(io::Error::other("the server is starting or stopping"));
         }
-        let is_trusted = protocol::is_trusted(&answer);
-        let is_encrypted = packet.kind == Kind::EncryptionRequest && answer != DECLINED;
+        let is_trusted = protocol::is_trusted(&response);
+        let is_encrypted = packet.kind == Kind::EncryptionRequest && response != DECLINED;
         if (is_trusted || is_encrypted)
             && let Some(end) = self.check_rules(packet, server, &stream, is_trusted).await?
         {
             return Ok(Err(end));
         }
-        Ok(Ok((stream, answer)))
+        Ok(Ok((stream, response)))
     }
 
     /// The refusal by pg_hba, if any. While the rules are unknown, the error makes the client wait.
@@ -313,8 +313,7 @@ impl<'a> Session<'a> {
     async fn refuse(&mut self, packet: Packet, end: End) -> End {
         let Some((code, text)) = end.refusal(self.port) else { return end };
         let (shared, error) = (self.shared, protocol::fatal(code, &text));
-        let sent =
-            Box::pin(shared.silent.unless_evicted(timeout(PACKET_TIMEOUT, self.send_error(packet, &error)))).await;
+        let sent = Box::pin(shared.idle.unless_evicted(timeout(PACKET_TIMEOUT, self.send_error(packet, &error)))).await;
         if let Some(Ok(Ok(last))) = sent
             && last.kind == Kind::Cancel
             && shared.is_in_allowlist(self.address.ip())

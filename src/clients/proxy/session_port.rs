@@ -8,7 +8,7 @@ use crate::clients::routes::{Routes, Server};
 use crate::clients::sessions::protocol::startup::CancelKey;
 use crate::clients::sessions::{self, Denial, Event, Host, Route, Target};
 use crate::config::hba::{Hop, Login, Policy, Transport};
-use crate::net::Silent;
+use crate::net::IdleConnections;
 use crate::types::Mono;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use std::io;
@@ -74,8 +74,8 @@ impl Host for Shared {
         self.clock.mono()
     }
 
-    fn silent(&self) -> &Silent {
-        &self.silent
+    fn idle(&self) -> &IdleConnections {
+        &self.idle
     }
 
     fn reserve(&self) -> Option<impl Sized> {

@@ -9,7 +9,7 @@ use crate::clients::sessions::SessionPort;
 use crate::clients::sessions::protocol::startup::CancelKey;
 use crate::clients::view::ClientSettings;
 use crate::clock::Clock;
-use crate::net::{Failures, Names, Silent};
+use crate::net::{Failures, IdleConnections, Names};
 use crate::types::Mono;
 use futures_util::future::LocalBoxFuture;
 use rustix::net::sockopt;
@@ -46,10 +46,10 @@ pub struct Shared {
     pub limit: Cell<usize>,
     /// Accepted sockets.
     pub clients: Cell<usize>,
-    /// Notified when there may be room for another socket.
-    pub room: Notify,
+    /// Notified when there may be capacity for another socket.
+    pub capacity: Notify,
     /// Clients whose first packet has not come yet.
-    pub silent: Silent,
+    pub idle: IdleConnections,
     /// The member stops, so the listeners are closed and the sessions are to end.
     pub is_draining: watch::Sender<bool>,
     pub cancels: Semaphore,
@@ -75,8 +75,8 @@ impl Shared {
             recheck,
             limit: Cell::new(0),
             clients: Cell::new(0),
-            room: Notify::new(),
-            silent: Silent::default(),
+            capacity: Notify::new(),
+            idle: IdleConnections::default(),
             is_draining: watch::Sender::default(),
             cancels: Semaphore::new(balance::CANCEL_CONNECTIONS),
             admission: Admission::default(),
@@ -117,7 +117,7 @@ impl Shared {
     /// Resolves when the last client has left.
     pub async fn emptied(&self) {
         while self.clients.get() > 0 {
-            self.room.notified().await;
+            self.capacity.notified().await;
         }
     }
 

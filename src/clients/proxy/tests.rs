@@ -48,8 +48,13 @@ fn routes(port: u16, change: impl FnOnce(&mut Proxy)) -> Routes {
     Routes { members, leader: Some(server("a")), ready: true, replicas, ..Routes::empty(settings) }
 }
 
-/// Runs one session of a client that claims this address. The script plays the client and the servers.
-async fn play(port: Port, from: &str, change: fn(&mut Proxy), script: impl AsyncFnOnce(TcpStream, TcpListener)) {
+/// Runs one session of a client that claims this address. The script acts as the client and the servers.
+async fn run_scenario(
+    port: Port,
+    from: &str,
+    change: fn(&mut Proxy),
+    script: impl AsyncFnOnce(TcpStream, TcpListener),
+) {
     let servers = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = servers.local_addr().unwrap();
     let (client, accepted) = (TcpStream::connect(address).await.unwrap(), servers.accept().await.unwrap().0);
@@ -68,10 +73,10 @@ async fn expect(stream: &mut TcpStream, bytes: &[u8]) {
     assert_eq!(read, bytes);
 }
 
-async fn answer(servers: &TcpListener, request: &[u8], answer: &[u8]) -> TcpStream {
+async fn respond(servers: &TcpListener, request: &[u8], response: &[u8]) -> TcpStream {
     let mut server = servers.accept().await.unwrap().0;
     expect(&mut server, request).await;
-    server.write_all(answer).await.unwrap();
+    server.write_all(response).await.unwrap();
     server
 }
 
@@ -85,12 +90,12 @@ async fn rest(mut stream: TcpStream) -> String {
 async fn a_client_sees_nothing_of_a_server_that_stops() {
     let script = async |mut client: TcpStream, servers| {
         client.write_all(STARTUP).await.unwrap();
-        answer(&servers, STARTUP, &fatal("57P03", "shutting down")).await;
-        answer(&servers, STARTUP, b"").await;
-        answer(&servers, STARTUP, b"R").await;
+        respond(&servers, STARTUP, &fatal("57P03", "shutting down")).await;
+        respond(&servers, STARTUP, b"").await;
+        respond(&servers, STARTUP, b"R").await;
         assert_eq!(rest(client).await, "R");
     };
-    play(Port::Primary, "127.0.0.1:1", |_| (), script).await;
+    run_scenario(Port::Primary, "127.0.0.1:1", |_| (), script).await;
 }
 
 #[tokio::test]
@@ -101,19 +106,19 @@ async fn a_newer_client_sees_nothing_of_a_server_that_starts() {
         client.write_all(NEWER).await.unwrap();
         let refusal = [NEGOTIATE, &fatal("57P03", "starting up")].concat();
         for cut in [3, NEGOTIATE.len(), NEGOTIATE.len() + 7, refusal.len()] {
-            let mut server = answer(&servers, NEWER, &refusal[..cut]).await;
+            let mut server = respond(&servers, NEWER, &refusal[..cut]).await;
             sleep(Duration::from_millis(20)).await;
             server.write_all(&refusal[cut..]).await.unwrap();
         }
-        answer(&servers, NEWER, NEGOTIATE).await;
-        answer(&servers, NEWER, &[NEGOTIATE, b"R"].concat()).await;
+        respond(&servers, NEWER, NEGOTIATE).await;
+        respond(&servers, NEWER, &[NEGOTIATE, b"R"].concat()).await;
         assert_eq!(rest(client).await.as_bytes(), [NEGOTIATE, b"R"].concat());
     };
-    play(Port::Primary, "127.0.0.1:1", |_| (), script).await;
+    run_scenario(Port::Primary, "127.0.0.1:1", |_| (), script).await;
 }
 
 #[tokio::test]
-async fn silent_connections_make_room_for_a_client() {
+async fn idle_connections_are_evicted_for_a_client() {
     let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (servers, proxy) = (bind().await, bind().await);
     let (_publisher, routes) = watch::channel(routes(servers.local_addr().unwrap().port(), |_| ()));
@@ -127,7 +132,7 @@ async fn silent_connections_make_room_for_a_client() {
         // The last one is beyond the limit. The one before it must still be open afterwards.
         for mut client in open.drain(SPARE_CLIENTS..).rev() {
             client.write_all(STARTUP).await.unwrap();
-            answer(&servers, STARTUP, b"R").await;
+            respond(&servers, STARTUP, b"R").await;
             assert_eq!(rest(client).await, "R");
         }
     };
@@ -144,12 +149,12 @@ async fn silent_connections_make_room_for_a_client() {
 async fn a_cancel_request_after_declined_tls_reaches_every_replica() {
     let script = async |mut client: TcpStream, servers| {
         client.write_all(&[SSL, CANCEL].concat()).await.unwrap();
-        answer(&servers, SSL, b"N").await;
-        answer(&servers, CANCEL, b"").await;
-        answer(&servers, CANCEL, b"").await;
+        respond(&servers, SSL, b"N").await;
+        respond(&servers, CANCEL, b"").await;
+        respond(&servers, CANCEL, b"").await;
         assert_eq!(rest(client).await, "N");
     };
-    play(Port::Replica, "127.0.0.1:1", |_| (), script).await;
+    run_scenario(Port::Replica, "127.0.0.1:1", |_| (), script).await;
 }
 
 #[tokio::test]
@@ -157,27 +162,27 @@ async fn direct_tls_and_a_half_close_pass_through() {
     let script = async |mut client: TcpStream, servers| {
         client.write_all(b"\x16\x03\x01 client hello").await.unwrap();
         client.shutdown().await.unwrap();
-        let mut server = answer(&servers, b"\x16\x03\x01 client hello", b"").await;
+        let mut server = respond(&servers, b"\x16\x03\x01 client hello", b"").await;
         assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
         server.write_all(b"late").await.unwrap();
         expect(&mut client, b"late").await;
     };
-    play(Port::Primary, "127.0.0.1:1", |_| (), script).await;
+    run_scenario(Port::Primary, "127.0.0.1:1", |_| (), script).await;
 }
 
 #[tokio::test]
 async fn a_remote_client_gets_to_loopback_only_if_that_is_allowed() {
     let refused = async |mut client: TcpStream, servers| {
         client.write_all(STARTUP).await.unwrap();
-        assert_eq!(rest(answer(&servers, b"", b"").await).await, "");
+        assert_eq!(rest(respond(&servers, b"", b"").await).await, "");
         assert!(rest(client).await.contains("proxy.allow_loopback"));
     };
-    play(Port::Primary, "192.0.2.1:1", |_| (), refused).await;
+    run_scenario(Port::Primary, "192.0.2.1:1", |_| (), refused).await;
     let admitted = async |mut client: TcpStream, servers| {
         client.write_all(STARTUP).await.unwrap();
-        answer(&servers, STARTUP, b"R").await;
+        respond(&servers, STARTUP, b"R").await;
     };
-    play(Port::Primary, "192.0.2.1:1", |proxy| proxy.allow_loopback = true, admitted).await;
+    run_scenario(Port::Primary, "192.0.2.1:1", |proxy| proxy.allow_loopback = true, admitted).await;
 }
 
 #[tokio::test]
@@ -262,13 +267,13 @@ async fn the_rules_apply_to_the_address_of_the_client() {
         let script = async |mut client: TcpStream, servers| {
             client.write_all(&packets.concat()).await.unwrap();
             for (request, response) in exchanges {
-                let mut server = answer(&servers, request, response).await;
+                let mut server = respond(&servers, request, response).await;
                 server.shutdown().await.unwrap();
                 assert_eq!(rest(server).await, "");
             }
             assert_eq!(rest(client).await, expected);
         };
-        play(Port::Primary, from, |proxy| proxy.allow_loopback = true, script).await;
+        run_scenario(Port::Primary, from, |proxy| proxy.allow_loopback = true, script).await;
     }
 }
 
@@ -278,11 +283,11 @@ async fn only_clients_in_the_allowlist_reach_a_server() {
         let script = async |mut client: TcpStream, servers| {
             client.write_all(STARTUP).await.unwrap();
             if expected == "R" {
-                answer(&servers, STARTUP, b"R").await;
+                respond(&servers, STARTUP, b"R").await;
             }
             assert!(rest(client).await.contains(expected));
         };
-        play(Port::Primary, from, |proxy| proxy.allowlist.extend(Network::parse("127.0.0.0/24")), script).await;
+        run_scenario(Port::Primary, from, |proxy| proxy.allowlist.extend(Network::parse("127.0.0.0/24")), script).await;
     }
 }
 
@@ -313,7 +318,7 @@ async fn an_error_of_a_servers_agent_does_not_erase_its_rules() {
     for (status, body) in [(200, report.as_str()), (500, "")] {
         let response = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let asked = server_rules::policies(&shared, &server, server_rules::Need::Since(shared.clock.mono()));
-        let both = join(asked, answer(&api, b"GET /pg_hba", response.as_bytes()));
+        let both = join(asked, respond(&api, b"GET /pg_hba", response.as_bytes()));
         let (policies, _connection) = timeout(Duration::from_secs(60), both).await.unwrap();
         assert!(policies.unwrap().contains(&trust), "{status}");
     }

@@ -3,7 +3,7 @@
 use super::protocol::startup::CancelKey;
 use crate::cluster::sessions::Obstacle;
 use crate::config::hba::{Login, Transport};
-use crate::net::Silent;
+use crate::net::IdleConnections;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::types::Mono;
 use serde::{Deserialize, Serialize};
@@ -104,7 +104,7 @@ pub trait Host {
     fn now(&self) -> Mono;
 
     /// The connections that give way when the proxy is full.
-    fn silent(&self) -> &Silent;
+    fn idle(&self) -> &IdleConnections;
 
     /// Reserves a place within the limit of connections.
     fn reserve(&self) -> Option<impl Sized>;

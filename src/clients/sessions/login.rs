@@ -69,7 +69,7 @@ async fn read_packet(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet
 
 /// Negotiates encryption, and reads the packet that follows.
 pub async fn open(port: &SessionPort, host: &impl Host, stream: TcpStream) -> Option<(Peer, Channel, Packet)> {
-    host.silent().unless_evicted(timeout(CLIENT_TIMEOUT, negotiate(port, host, stream))).await?.ok()?.ok()
+    host.idle().unless_evicted(timeout(CLIENT_TIMEOUT, negotiate(port, host, stream))).await?.ok()?.ok()
 }
 
 async fn negotiate(port: &SessionPort, host: &impl Host, stream: TcpStream) -> io::Result<(Peer, Channel, Packet)> {

@@ -128,7 +128,7 @@ impl<H: Host> Mover<'_, H> {
         if !routes.borrow().keeps(server) {
             return Err(timeout(FAREWELL_TIMEOUT, backend.ended()).await.map_err(io::Error::from)?);
         }
-        // News of a restart can overtake the end of the connection.
+        // The report of a restart can overtake the end of the connection.
         timeout(READ_TIMEOUT, backend.run(Batch::begin())).await.map_err(io::Error::from)??;
         *active = Some(self.who.port.active.join());
         Ok(())

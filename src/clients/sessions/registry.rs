@@ -14,7 +14,7 @@ pub struct Entry {
     /// Where cancel requests go. `None` while the client's requests wait in the proxy.
     pub backend: RefCell<Option<(Target, CancelKey)>>,
     pub is_cancelled: Cell<bool>,
-    /// The check that it has yet to answer.
+    /// The check that it has yet to respond to.
     pub check: RefCell<Option<(Mono, Token)>>,
     pub wake: Notify,
 }

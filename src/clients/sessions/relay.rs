@@ -20,8 +20,8 @@ pub fn poll(
 ) -> Poll<Stop> {
     loop {
         // A server that takes no more input may still have an error to report.
-        let server_has_room = matches!(server.poll_flush(context), Poll::Ready(Ok(())));
-        let client_has_room = match client.poll_flush(context) {
+        let server_has_capacity = matches!(server.poll_flush(context), Poll::Ready(Ok(())));
+        let client_has_capacity = match client.poll_flush(context) {
             Poll::Ready(Err(_)) => return Poll::Ready(Stop::ClientGone),
             flushed => flushed.is_ready(),
         };
@@ -30,14 +30,14 @@ pub fn poll(
             return Poll::Ready(Stop::Boundary);
         }
         let mut has_passed = false;
-        if server_has_room && !(is_seeking && tracker.awaits_ready()) {
+        if server_has_capacity && !(is_seeking && tracker.awaits_ready()) {
             match pass(context, client, server) {
                 Poll::Ready(true) if tracker.sent(&server.outbox).is_ok() => has_passed = true,
                 Poll::Ready(_) => return Poll::Ready(Stop::ClientGone),
                 Poll::Pending => {}
             }
         }
-        if client_has_room {
+        if client_has_capacity {
             match pass(context, server, client) {
                 Poll::Ready(true) if tracker.received(&client.outbox).is_ok() => has_passed = true,
                 Poll::Ready(_) => return Poll::Ready(Stop::ServerGone),

@@ -21,11 +21,11 @@ pub enum UpgradeWork {
         /// An upgrade follows, so initialize the new cluster and run a checkpoint.
         prepares: bool,
     },
-    /// Run `pg_upgrade` on the stopped primary, write the parcel, and put the new files in place.
+    /// Run `pg_upgrade` on the stopped primary, write the catalog archive, and put the new files in place.
     PgUpgrade,
     /// Move the files of the stopped standby aside. Fails afterwards if it is not at this checkpoint.
     Park { checkpoint: Lsn },
-    /// Fetch the parcel from the leader's REST API, link the old data files, and put the new files in place.
+    /// Fetch the catalog archive from the leader's REST API, link the old data files, and put the new files in place.
     Relink { api_url: String, new: NewCluster },
     /// Put the old files of a standby back in place, without their replication slots.
     Unpark,

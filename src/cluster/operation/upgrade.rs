@@ -22,7 +22,7 @@ pub struct Upgrade {
     pub old_system_id: String,
     /// Seconds that `pg_upgrade` took in the trial.
     pub estimate: Option<f64>,
-    /// The expected size of the parcel.
+    /// The expected size of the catalog archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parcel_estimate: Option<u64>,
     /// The shutdown checkpoint of the old primary.
@@ -83,7 +83,7 @@ pub struct NewCluster {
     pub checkpoint: Lsn,
     /// Seconds that `pg_upgrade` took.
     pub seconds: f64,
-    /// Size and SHA-256 of the parcel: the new catalog files and the link map for the standbys.
+    /// Size and SHA-256 of the catalog archive: the new catalog files and the link map for the standbys.
     pub parcel_size: u64,
     pub parcel_digest: String,
 }
@@ -92,10 +92,10 @@ pub struct NewCluster {
 #[serde(default)]
 pub struct Participant {
     pub progress: MemberProgress,
-    /// SHA-256 of the token with which this member fetches the parcel.
+    /// SHA-256 of the token with which this member fetches the catalog archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_digest: Option<String>,
-    /// The bytes of the parcel that have arrived, if the transfer takes some time.
+    /// The bytes of the catalog archive that have arrived, if the transfer takes some time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub received: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -180,13 +180,13 @@ impl Upgrade {
         is_parked && self.direction == Direction::Forward && self.step != UpgradeStep::Finish
     }
 
-    /// The expected time for sending the parcel to one standby, at 1 Gbit/s.
+    /// The expected time for sending the catalog archive to one standby, at 1 Gbit/s.
     #[must_use]
     pub fn transfer_estimate(&self) -> Duration {
         Duration::from_secs(self.parcel_estimate.unwrap_or_default() / 125_000_000)
     }
 
-    /// How much of the parcel the furthest standby has.
+    /// How much of the catalog archive the furthest standby has.
     #[must_use]
     pub fn received_percent(&self) -> Option<u64> {
         let received = self.members.values().filter_map(|member| member.received).max()?;

@@ -55,7 +55,7 @@ impl LoadedRules {
     }
 }
 
-/// What the server says about the present file.
+/// What the server reports about the present file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileState {
     Loaded { at: Mono },
@@ -63,7 +63,7 @@ pub enum FileState {
     Invalid,
 }
 
-struct Seen {
+struct Generation {
     rules: Vec<Rule>,
     policy: Policy,
     replaced_at: Option<Mono>,
@@ -72,7 +72,7 @@ struct Seen {
 /// The versions of one server's file.
 #[derive(Default)]
 pub struct History {
-    seen: Vec<Seen>,
+    seen: Vec<Generation>,
     coverage: Coverage,
 }
 
@@ -80,7 +80,7 @@ impl History {
     /// Records the present content of the file. In `policy`, the host names are resolved.
     pub fn add(&mut self, rules: Vec<Rule>, policy: Policy, now: Mono) {
         self.seen.retain(|it| it.rules != rules && it.replaced_at.is_none_or(|at| now.since(at) < KEEP_REPLACED));
-        self.seen.push(Seen { rules, policy, replaced_at: None });
+        self.seen.push(Generation { rules, policy, replaced_at: None });
     }
 
     /// `rules` is the present content, or `None` if the agent cannot parse it.
@@ -105,7 +105,7 @@ impl History {
     #[must_use]
     pub fn report(&self, now: Mono) -> LoadedRules {
         let version =
-            |it: &Seen| Version { policy: it.policy.clone(), replaced: it.replaced_at.map(|at| now.since(at)) };
+            |it: &Generation| Version { policy: it.policy.clone(), replaced: it.replaced_at.map(|at| now.since(at)) };
         LoadedRules {
             versions: self.seen.iter().map(version).collect(),
             coverage: self.coverage,

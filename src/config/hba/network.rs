@@ -27,7 +27,7 @@ impl Network {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (base, length) = text.split_once('/').map_or((text, None), |(base, length)| (base, Some(length)));
-        // A zone plays no part in a comparison.
+        // A zone is ignored in a comparison.
         let base: IpAddr = base.split('%').next()?.parse().ok()?;
         let width = if base.is_ipv4() { 32 } else { 128 };
         let length: u32 = length.map_or(Ok(width), str::parse).ok().filter(|length| *length <= width)?;

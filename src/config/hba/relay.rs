@@ -59,7 +59,7 @@ pub enum Refusal {
     InDoubt(String),
 }
 
-/// A rule that does not have its usual effect on clients of the proxy.
+/// A rule that does not have its normal effect on clients of the proxy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Gap {
     pub text: String,

@@ -1,7 +1,7 @@
 //! The dynamic settings that the HA rules read.
 
 use crate::config::standby_cluster::StandbyCluster;
-use crate::types::lease::USUAL_MIN_TTL;
+use crate::types::lease::REGULAR_MIN_TTL;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -80,8 +80,8 @@ impl DynamicConfig {
 
     /// `ttl` within Patroni's bounds, for timeouts that must not shrink with a short lease.
     #[must_use]
-    pub fn usual_ttl(&self) -> Duration {
-        if self.has_short_lease() { USUAL_MIN_TTL } else { self.ttl }
+    pub fn regular_ttl(&self) -> Duration {
+        if self.has_short_lease() { REGULAR_MIN_TTL } else { self.ttl }
     }
 
     /// Limits a wait between renewals to a sixth of a short lease. Normal leases leave it unchanged.
@@ -93,7 +93,7 @@ impl DynamicConfig {
     /// Whether a `ttl` below Patroni's minimum is in effect.
     #[must_use]
     pub fn has_short_lease(&self) -> bool {
-        self.short_leases.is_some() && self.ttl < USUAL_MIN_TTL
+        self.short_leases.is_some() && self.ttl < REGULAR_MIN_TTL
     }
 
     /// Whether strict mode keeps explicit standby names and never falls back to `*`.

@@ -210,9 +210,9 @@ fn data_dir(dir: &str, around: &Surroundings<'_>) -> Result<(), String> {
     if probe.look(&path.join(wal_dir)) != Found::Directory {
         return Err(format!("data dir for the cluster is not empty, but doesn't contain \"{wal_dir}\" directory"));
     }
-    let said = probe.postgres_version(around.bin_name("postgres"), around.bin_dir())?;
-    let installed =
-        major_version(&said).ok_or_else(|| format!("unexpected output of 'postgres --version': '{}'", said.trim()))?;
+    let version_line = probe.postgres_version(around.bin_name("postgres"), around.bin_dir())?;
+    let installed = major_version(&version_line)
+        .ok_or_else(|| format!("unexpected output of 'postgres --version': '{}'", version_line.trim()))?;
     if installed == version {
         return Ok(());
     }
@@ -223,8 +223,8 @@ fn data_dir(dir: &str, around: &Surroundings<'_>) -> Result<(), String> {
 
 /// The major version ("15", "9.6") in what `postgres --version` prints: `postgres (PostgreSQL) 15.18 (Debian ...)`.
 #[must_use]
-pub fn major_version(said: &str) -> Option<String> {
-    let version = said.split(' ').nth(2)?;
+pub fn major_version(version_line: &str) -> Option<String> {
+    let version = version_line.split(' ').nth(2)?;
     let numbers: String = version.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
     let mut parts = numbers.split('.');
     let first: u32 = parts.next()?.parse().ok()?;

@@ -104,7 +104,7 @@ fn beside(line: String, places: &Places, path: &[String], hint: Option<&str>) ->
 /// The value as Python prints it, with secrets masked.
 fn shown(failure: &Failure) -> &str {
     let secret = |key: &String| key.contains("password") || matches!(key.as_str(), "token" | "auth_data" | "set_acls");
-    // A value in place of a whole credentials section may be a secret.
+    // A value in place of an entire credentials section may be a secret.
     let login = |key: &String| matches!(key.as_str(), "authentication" | "superuser" | "replication" | "rewind");
     let hidden = failure.path.iter().any(secret) || failure.path.last().is_some_and(login);
     // A misplaced list or mapping may contain one too.
@@ -116,10 +116,10 @@ fn shown(failure: &Failure) -> &str {
 fn as_the_agent(local: &Local, stores: &[StoreKind]) -> (Vec<String>, Vec<String>) {
     let dynamic = local.tree.get("bootstrap").and_then(|section| section.get("dcs")).and_then(Value::as_object);
     let dynamic = dynamic.cloned().unwrap_or_default();
-    let told = known::near_misses(&local.tree, &dynamic);
+    let reported = known::near_misses(&local.tree, &dynamic);
     match build::settings(local, &dynamic, stores) {
         Ok((settings, warnings)) => {
-            let warnings = warnings.into_iter().filter(|line| !told.contains(line));
+            let warnings = warnings.into_iter().filter(|line| !reported.contains(line));
             (vec![], warnings.chain(advice::loopback_access(&settings)).collect())
         }
         Err(ConfigError::Invalid(lines)) => (lines, vec![]),

@@ -143,7 +143,7 @@ fn each(item: Rule, items: &[Value], around: &Surroundings<'_>, rule: Rule) -> O
     let mut outcome = Outcome::default();
     for (index, value) in items.iter().enumerate() {
         let mut inner = check(item, value, around);
-        // The message shows the whole item, whichever part of it is invalid.
+        // The message shows the entire item, whichever part of it is invalid.
         for failure in &mut inner.failures {
             failure.shown = python::text(value);
         }

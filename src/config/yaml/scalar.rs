@@ -130,9 +130,9 @@ fn is_float(text: &str) -> bool {
     if matches!(body, ".inf" | ".Inf" | ".INF") || matches!(text, ".nan" | ".NaN" | ".NAN") {
         return true;
     }
-    let Some((whole, rest)) = body.split_once('.') else { return false };
-    if whole.contains(':') {
-        let mut parts = whole.split(':');
+    let Some((integer, rest)) = body.split_once('.') else { return false };
+    if integer.contains(':') {
+        let mut parts = integer.split(':');
         let first = parts.next().unwrap_or("");
         return starts_with_digit(first)
             && all(first, is_digit_or_underscore)
@@ -153,11 +153,11 @@ fn is_float(text: &str) -> bool {
     if !fraction.bytes().all(is_digit_or_underscore) {
         return false;
     }
-    if whole.is_empty() {
+    if integer.is_empty() {
         // `.5` may not have a sign.
         body.len() == text.len() && starts_with_digit(fraction)
     } else {
-        starts_with_digit(whole) && all(whole, is_digit_or_underscore)
+        starts_with_digit(integer) && all(integer, is_digit_or_underscore)
     }
 }
 

@@ -4,16 +4,16 @@ use crate::cluster::{Checkup, Cluster, Member, PeerStatus};
 use crate::ctl::ask;
 use crate::ctl::context::Context;
 use crate::dcs::FailoverRequest;
-use crate::diagnosis::answer::Answer;
 use crate::diagnosis::doctor::takeover_warnings;
 use crate::diagnosis::handover;
+use crate::diagnosis::response::Response;
 use crate::diagnosis::units::bytes;
 use crate::ha::election::Request;
 use std::time::Duration;
 
 /// The checks delay a switchover by at most this time.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A smaller backlog is usual under load.
+/// A smaller backlog is normal under load.
 const LARGE_BACKLOG: u64 = 16 << 20;
 const SMALL_BACKLOG: u64 = 1 << 20;
 const POLL: Duration = Duration::from_secs(1);
@@ -46,11 +46,11 @@ pub(super) fn backlog_warning(peer: &PeerStatus) -> Option<String> {
 }
 
 /// Takes the responses to GET /doctor.
-pub(super) fn host_warnings(name: &str, own: &Answer, leader: Option<&Answer>) -> Vec<String> {
+pub(super) fn host_warnings(name: &str, own: &Response, leader: Option<&Response>) -> Vec<String> {
     if !own.is_there() {
         return vec![format!("The host of {name} was not checked in time; patronictl doctor checks it.")];
     }
-    let host = |answer: &Answer| answer.read::<Checkup>()?.server.host;
+    let host = |response: &Response| response.read::<Checkup>()?.server.host;
     host(own).map(|own| takeover_warnings(name, &own, leader.and_then(host).as_ref())).unwrap_or_default()
 }
 
@@ -85,8 +85,8 @@ pub(super) async fn warn<'a>(
 }
 
 async fn statuses(context: &Context<'_>, members: &[&Member]) -> Vec<PeerStatus> {
-    let answers = ask::all(context, members, "patroni", CHECK_TIMEOUT).await;
-    members.iter().zip(answers).map(|(member, answer)| answer.peer(member.name.as_str())).collect()
+    let responses = ask::all(context, members, "patroni", CHECK_TIMEOUT).await;
+    members.iter().zip(responses).map(|(member, response)| response.peer(member.name.as_str())).collect()
 }
 
 /// Waits while the backlog of these members shrinks. The primary serves its clients meanwhile.

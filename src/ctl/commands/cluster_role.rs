@@ -88,9 +88,9 @@ async fn patch(context: &Context<'_>, name: &str, leader: Option<&Member>, aim: 
     let Some(leader) = leader else { return Err(failed("the leader has no member key".to_owned())) };
     let body = json!({ "standby_cluster": section });
     match context.request(leader, Method::PATCH, "config", Some(&body), QUICK).await {
-        Ok(answer) if answer.status == 200 => Ok(()),
-        Ok(answer) => {
-            let text = failed(format!("/config PATCH status code={}, ({})", answer.status, answer.text()));
+        Ok(response) if response.status == 200 => Ok(()),
+        Ok(response) => {
+            let text = failed(format!("/config PATCH status code={}, ({})", response.status, response.text()));
             // Patroni wraps this error in its generic failure message a second time.
             Err(failed(text.to_string()))
         }

@@ -115,9 +115,9 @@ fn changed(
 ) -> Result<Option<Map<String, Value>>, CtlError> {
     let mut data = None;
     if let Some(file) = &args.replace {
-        let mut whole = Map::new();
-        edit::apply_yaml(&mut whole, &read(context, file)?, &file.display().to_string())?;
-        data = Some(whole);
+        let mut replacement = Map::new();
+        edit::apply_yaml(&mut replacement, &read(context, file)?, &file.display().to_string())?;
+        data = Some(replacement);
     }
     if let Some(file) = &args.apply {
         let text = read(context, file)?;

@@ -9,7 +9,7 @@ use crate::ctl::context::Context;
 use crate::ctl::output::ReportFormat;
 use crate::ctl::report_args::Doctor;
 use crate::diagnosis::doctor::{
-    ClusterReport, DcsReport, Grade, MemberReport, examine, no_report, report, text, worst,
+    ClusterReport, DcsReport, MemberReport, Severity, examine, no_report, report, text, worst,
 };
 use crate::diagnosis::probes::{self, shown_certificate};
 use crate::ha::forecast::succession;
@@ -50,7 +50,7 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
         check_remaining_databases(context, &mut report.members).await;
         examined.push((group, examine(&report)));
     }
-    let grade = worst(examined.iter().flat_map(|(_, findings)| findings));
+    let severity = worst(examined.iter().flat_map(|(_, findings)| findings));
     match args.format {
         ReportFormat::Pretty => {
             let parts: Vec<_> = examined.into_iter().map(|(group, f)| (clusters.heading(group), f)).collect();
@@ -61,9 +61,9 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
             context.console.line(&crate::cluster::json_text(&clusters.by_group(reports)));
         }
     }
-    match grade {
-        Grade::Ok => Ok(()),
-        grade => Err(CtlError::Verdict(grade.code())),
+    match severity {
+        Severity::Ok => Ok(()),
+        severity => Err(CtlError::Verdict(severity.code())),
     }
 }
 
@@ -74,7 +74,7 @@ pub fn unexamined(console: &mut Console, args: &Doctor, error: &CtlError) -> u8 
         ReportFormat::Pretty => console.line(&format!("UNKNOWN: {error}")),
         ReportFormat::Json => console.line(&crate::cluster::json_text(&no_report(name, &error.to_string()))),
     }
-    Grade::Unknown.code()
+    Severity::Unknown.code()
 }
 
 async fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<DcsReport, CtlError> {
@@ -97,7 +97,7 @@ async fn gather<'c>(
         ask::all(context, &members, "doctor", LOOK_TIMEOUT),
         join_all(members.iter().map(|member| shown_certificate(member.data.api_url.as_deref(), TIMEOUT)))
     );
-    let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, answer)| answer.peer(m.name.as_str())).collect();
+    let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, response)| response.peer(m.name.as_str())).collect();
     let nothing = Map::new();
     let (global, complaints) = DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
     let member_report = |(member, ((status, checkup), shown))| MemberReport {
@@ -132,8 +132,8 @@ async fn check_remaining_databases(context: &mut Context<'_>, reports: &mut [Mem
             context.console.complain(&format!("Checking the databases: {left} left"));
         }
         let members: Vec<_> = open.iter().map(|(member, _)| *member).collect();
-        for ((_, visits), answer) in open.iter_mut().zip(ask::all(context, &members, "doctor", LOOK_TIMEOUT).await) {
-            visits.update(answer.read::<Checkup>().and_then(|checkup| checkup.server.host));
+        for ((_, visits), response) in open.iter_mut().zip(ask::all(context, &members, "doctor", LOOK_TIMEOUT).await) {
+            visits.update(response.read::<Checkup>().and_then(|checkup| checkup.server.host));
         }
     }
 }

@@ -22,20 +22,22 @@ pub(super) async fn run(
     let statuses = ask::all(context, &members, "patroni", TIMEOUT).await;
     let (leader, others): (Vec<_>, Vec<_>) =
         members.iter().zip(&statuses).partition(|(member, _)| Some(&member.name) == cluster.leader_name());
-    let answers: Vec<PeerStatus> = others.iter().map(|(member, answer)| answer.peer(member.name.as_str())).collect();
+    let responses: Vec<PeerStatus> =
+        others.iter().map(|(member, response)| response.peer(member.name.as_str())).collect();
     let request = candidate::request(requested);
-    let (lines, has_winner) = forecast(cluster, &answers, request, leader.first().and_then(|(_, it)| it.location()));
+    let (lines, has_winner) = forecast(cluster, &responses, request, leader.first().and_then(|(_, it)| it.location()));
     context.console.line(&lines.join("\n"));
-    let leader = leader.iter().find(|(_, answer)| answer.result.is_ok()).map(|(member, _)| **member);
-    if let Ok(winners) = handover::successors(cluster, &answers, request) {
-        for line in answers.iter().filter(|peer| winners.contains(&peer.name)).filter_map(candidate::backlog_warning) {
+    let leader = leader.iter().find(|(_, response)| response.result.is_ok()).map(|(member, _)| **member);
+    if let Ok(winners) = handover::successors(cluster, &responses, request) {
+        for line in responses.iter().filter(|peer| winners.contains(&peer.name)).filter_map(candidate::backlog_warning)
+        {
             context.console.line(&line);
         }
         let winners: Vec<_> = winners.iter().filter_map(|name| cluster.member(name)).collect();
         warn_of_hosts(context, &winners, leader).await;
     }
     if has_winner && let Some(leader) = leader {
-        let reachable = members.iter().zip(&statuses).filter(|(_, answer)| answer.result.is_ok());
+        let reachable = members.iter().zip(&statuses).filter(|(_, response)| response.result.is_ok());
         let reachable: Vec<_> = reachable.map(|(member, _)| *member).collect();
         for line in super::sessions::forecast(context, &reachable, leader.name.as_str()).await {
             context.console.line(&line);
@@ -45,9 +47,9 @@ pub(super) async fn run(
 }
 
 async fn warn_of_hosts(context: &mut Context<'_>, winners: &[&Member], leader: Option<&Member>) {
-    let answers = ask::all(context, &[winners, leader.as_slice()].concat(), "doctor", LOOK_TIMEOUT).await;
-    for (winner, answer) in winners.iter().zip(&answers) {
-        for line in candidate::host_warnings(winner.name.as_str(), answer, answers.get(winners.len())) {
+    let responses = ask::all(context, &[winners, leader.as_slice()].concat(), "doctor", LOOK_TIMEOUT).await;
+    for (winner, response) in winners.iter().zip(&responses) {
+        for line in candidate::host_warnings(winner.name.as_str(), response, responses.get(winners.len())) {
             context.console.line(&line);
         }
     }
@@ -56,14 +58,14 @@ async fn warn_of_hosts(context: &mut Context<'_>, winners: &[&Member], leader: O
 /// `written` is the position of the leader, if it responds.
 fn forecast(
     cluster: &Cluster,
-    answers: &[PeerStatus],
+    responses: &[PeerStatus],
     request: Request<'_>,
     written: Option<Lsn>,
 ) -> (Vec<String>, bool) {
-    let result = handover::election(cluster, answers, request);
+    let result = handover::election(cluster, responses, request);
     let mut lines = vec!["Dry run: nothing is changed.".to_owned()];
     lines.extend(result.candidates.iter().map(|it| format!("  {}: {}", it.name, verdict(&it.verdict))));
-    let winners = match handover::successors(cluster, answers, request) {
+    let winners = match handover::successors(cluster, responses, request) {
         Ok(winners) => winners,
         Err(text) => {
             let first_line = text.lines().next().unwrap_or_default();

@@ -8,8 +8,8 @@ use crate::ctl::context::Context;
 use crate::ctl::groups::Clusters;
 use crate::ctl::output::ReportFormat;
 use crate::ctl::report_args::Explain;
-use crate::diagnosis::answer::Answer;
 use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
+use crate::diagnosis::response::Response;
 use crate::ha::forecast::succession;
 use crate::ha::site_loss::site_losses;
 use serde_json::{Map, Value};
@@ -73,9 +73,9 @@ async fn explain<'a>(
     let members: Vec<_> = cluster.members.iter().collect();
     let (statuses, explanations) =
         tokio::join!(ask::all(context, &members, "patroni", TIMEOUT), ask::all(context, &members, "explain", TIMEOUT));
-    let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, answer)| answer.peer(m.name.as_str())).collect();
+    let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, response)| response.peer(m.name.as_str())).collect();
     let leader = members.iter().position(|m| Some(&m.name) == cluster.leader_name());
-    let position = leader.and_then(|at| statuses.get(at)).and_then(Answer::location);
+    let position = leader.and_then(|at| statuses.get(at)).and_then(Response::location);
     let nothing = Map::new();
     let (global, _) = DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
     let voters = match context.nodes() {
@@ -84,11 +84,11 @@ async fn explain<'a>(
     };
     let chosen = |explained: &MemberExplanation<'_>| wanted.is_none_or(|name| explained.member.name == name);
     let stories =
-        members.iter().zip(statuses.iter().zip(&explanations)).map(|(member, (status, told))| MemberExplanation {
+        members.iter().zip(statuses.iter().zip(&explanations)).map(|(member, (status, body))| MemberExplanation {
             member,
-            explanation: told.read(),
+            explanation: body.read(),
             status: status.read::<Map<String, Value>>(),
-            silence: status.result.as_ref().err().cloned(),
+            error: status.result.as_ref().err().cloned(),
         });
     ClusterExplanation {
         name,

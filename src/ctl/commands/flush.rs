@@ -39,8 +39,8 @@ async fn restarts(
     select::confirm(context.console, &members, force, "flush")?;
     for member in members {
         if member.data.scheduled_restart.is_some() {
-            let answer = context.call(member, Method::DELETE, "restart", None, QUICK).await?;
-            if !report(context, &answer, member.name.as_str(), "flush scheduled restart", false) {
+            let response = context.call(member, Method::DELETE, "restart", None, QUICK).await?;
+            if !report(context, &response, member.name.as_str(), "flush scheduled restart", false) {
                 context.console.fail();
             }
         } else {
@@ -57,16 +57,16 @@ async fn switchover(context: &mut Context<'_>, args: &Flush, cluster: &Cluster) 
     };
     for member in select::leader_first(cluster) {
         match context.request(member, Method::DELETE, "switchover", None, QUICK).await {
-            Ok(answer) if matches!(answer.status, 200 | 404) => {
-                let prefix = if answer.status == 200 { "Success" } else { "Failed" };
-                context.console.line(&format!("{prefix}: {}", answer.text()));
-                if answer.status == 404 {
+            Ok(response) if matches!(response.status, 200 | 404) => {
+                let prefix = if response.status == 200 { "Success" } else { "Failed" };
+                context.console.line(&format!("{prefix}: {}", response.text()));
+                if response.status == 404 {
                     context.console.fail();
                 }
                 return Ok(());
             }
-            Ok(answer) => {
-                let (name, status, text) = (&member.name, answer.status, answer.text());
+            Ok(response) => {
+                let (name, status, text) = (&member.name, response.status, response.text());
                 context.console.line(&format!("Failed: member={name}, status_code={status}, ({text})"));
             }
             Err(error) => {

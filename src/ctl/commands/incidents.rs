@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 pub async fn run(context: &mut Context<'_>, args: &Incidents) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let cluster = context.load(&name).await?;
-    let answers = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "incidents", TIMEOUT).await;
-    let lists: Vec<Value> = answers.iter().filter_map(|answer| answer.read::<Value>()?.get("notes").cloned()).collect();
+    let responses = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "incidents", TIMEOUT).await;
+    let lists: Vec<Value> =
+        responses.iter().filter_map(|response| response.read::<Value>()?.get("notes").cloned()).collect();
     if lists.is_empty() {
         let text = format!("no member of {name} responds with incidents; Python Patroni and older agents keep none");
         return Err(CtlError::message(text));

@@ -66,8 +66,8 @@ async fn remove(
     if let Some(address) = entry.as_ref().and_then(|entry| entry.raft_address()) {
         context.nodes()?.check_removal(&address, TIMEOUT).await.map_err(CtlError::message)?;
     }
-    let question = format!("Remove {name} from {scope}? Its agent and PostgreSQL are stopped; its files stay.");
-    operation::confirm(context, force || entry.is_none(), &question)?;
+    let prompt = format!("Remove {name} from {scope}? Its agent and PostgreSQL are stopped; its files stay.");
+    operation::confirm(context, force || entry.is_none(), &prompt)?;
     complete(context, scope, json!({"kind": "remove", "member": name})).await?;
     context.console.line(&format!("{name} was removed."));
     if entry.is_some_and(|entry| !entry.is_witness()) {

@@ -89,9 +89,9 @@ fn require_site(exists: bool, site: &str, cluster: &str) -> Result<(), CtlError>
 }
 
 /// Prints the result of a request to a member and returns whether it was accepted.
-fn report(context: &mut Context<'_>, answer: &HttpResponse, member: &str, action: &str, quiet: bool) -> bool {
-    if answer.status >= 400 {
-        let (status, text) = (answer.status, answer.text());
+fn report(context: &mut Context<'_>, response: &HttpResponse, member: &str, action: &str, quiet: bool) -> bool {
+    if response.status >= 400 {
+        let (status, text) = (response.status, response.text());
         context.console.line(&format!("Failed: {action} for member {member}, status code={status}, ({text})"));
         return false;
     }

@@ -59,8 +59,8 @@ fn findings(operation: &Operation) -> Vec<String> {
     of_member.chain(of_restore.map(|text| format!("WARNING: {text}"))).collect()
 }
 
-pub(super) fn confirm(context: &mut Context<'_>, force: bool, question: &str) -> Result<(), CtlError> {
-    if force || context.console.confirm(question)? {
+pub(super) fn confirm(context: &mut Context<'_>, force: bool, prompt: &str) -> Result<(), CtlError> {
+    if force || context.console.confirm(prompt)? {
         Ok(())
     } else {
         Err(CtlError::message("Aborted; nothing was changed"))
@@ -87,8 +87,8 @@ pub(super) async fn send(
     method: Method,
     body: Option<&Value>,
 ) -> Result<Operation, CtlError> {
-    let answer = request(context, name, method, body).await?;
-    let record = answer.get("operation").and_then(|record| serde_json::from_value(record.clone()).ok());
+    let response = request(context, name, method, body).await?;
+    let record = response.get("operation").and_then(|record| serde_json::from_value(record.clone()).ok());
     record.ok_or_else(|| CtlError::message("the response has no operation; see patronictl operation"))
 }
 
@@ -109,21 +109,21 @@ pub(super) async fn request(
             tracing::warn!("Member {} is not accessible", member.name);
             continue;
         }
-        let answer = match context.request(member, method.clone(), "operation", body, QUICK).await {
-            Ok(answer) => answer,
+        let response = match context.request(member, method.clone(), "operation", body, QUICK).await {
+            Ok(response) => response,
             Err(error) => {
                 tracing::warn!("Member {} is not accessible: {error}", member.name);
                 continue;
             }
         };
-        return answer.json().filter(|_| matches!(answer.status, 200 | 202)).ok_or_else(|| {
-            CtlError::message(match answer.status {
-                400 | 409 | 412 => answer.text(),
+        return response.json().filter(|_| matches!(response.status, 200 | 202)).ok_or_else(|| {
+            CtlError::message(match response.status {
+                400 | 409 | 412 => response.text(),
                 501 => format!(
                     "{} cannot take part: it runs Python Patroni or an older agent; replace its agent first",
                     member.name
                 ),
-                status => format!("member {} responded with status {status}: {}", member.name, answer.text()),
+                status => format!("member {} responded with status {status}: {}", member.name, response.text()),
             })
         });
     }

@@ -23,10 +23,10 @@ pub async fn run(context: &mut Context<'_>, args: &Pause, pause: bool) -> Result
     let body = json!({"pause": pause.then_some(true)});
     for member in select::leader_first(&cluster) {
         match context.request(member, Method::PATCH, "config", Some(&body), QUICK).await {
-            Ok(answer) if answer.status == 200 && args.wait => return wait(context, &name, &cluster, pause).await,
-            Ok(answer) if answer.status == 200 => success(context, pause),
-            Ok(answer) => {
-                let (word, status, text) = (if pause { "pause" } else { "resume" }, answer.status, answer.text());
+            Ok(response) if response.status == 200 && args.wait => return wait(context, &name, &cluster, pause).await,
+            Ok(response) if response.status == 200 => success(context, pause),
+            Ok(response) => {
+                let (word, status, text) = (if pause { "pause" } else { "resume" }, response.status, response.text());
                 context.console.failure(&format!("Failed: {word} cluster management status code={status}, ({text})"));
             }
             Err(error) => {

@@ -26,8 +26,8 @@ pub(super) async fn report(context: &mut Context<'_>, cluster: &Cluster, section
         Some(section) => json!({"host": section.get("host"), "port": section.get("port")}),
         None => json!({"configured": true}),
     };
-    let answer = context.request(leader, Method::POST, "probe", Some(&body), TIMEOUT).await.ok();
-    let probed = answer.filter(|answer| answer.status == 200).and_then(|it| Probed::deserialize(it.json()?).ok());
+    let response = context.request(leader, Method::POST, "probe", Some(&body), TIMEOUT).await.ok();
+    let probed = response.filter(|response| response.status == 200).and_then(|it| Probed::deserialize(it.json()?).ok());
     let Some(probed) = probed else { return };
     let slot = section.and_then(|section| section.get("primary_slot_name")?.as_str()).map(slot_name);
     for line in findings(&probed, cluster.initialize.as_deref(), section.is_some(), slot.as_deref()) {
@@ -85,7 +85,7 @@ mod tests {
     use crate::types::Timeline;
 
     #[test]
-    fn a_promotion_is_told_what_the_source_still_has() {
+    fn a_promotion_learns_what_the_source_still_has() {
         let server = |lsn: u64| ServerProbe {
             identity: Some(ServerIdentity { system_id: "7".to_owned(), timeline: Timeline(1), lsn: Lsn(lsn) }),
             state: Some(ServerState::default()),

@@ -15,7 +15,7 @@ use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::passfile::{self, Purpose};
 use crate::postgres::connection::session::IN_RECOVERY;
 use crate::postgres::connection::sql_error::SqlError;
-use crate::postgres::connection::text_query::{Answer, TextSession};
+use crate::postgres::connection::text_query::{QueryResult, TextSession};
 use crate::postgres::connection::wire::endpoints;
 use serde_json::{Map, Value};
 use std::path::Path;
@@ -125,7 +125,7 @@ async fn ask(
     };
     let asked = asked.await;
     Ok(match asked {
-        Ok(Some(answer)) => table(answer).unwrap_or_else(|text| message(context, refused(&text))),
+        Ok(Some(response)) => table(response).unwrap_or_else(|text| message(context, refused(&text))),
         Ok(None) => failure(context, no_connection(args)),
         Err(SqlError { message: text, .. }) if connect_failed => {
             failure(context, refused(&format!("connection failed: {text}")))
@@ -148,7 +148,7 @@ async fn has_role(session: &mut TextSession, role: Option<RoleChoice>) -> Result
         Some(RoleChoice::Primary) => "f",
         Some(RoleChoice::Replica | RoleChoice::Standby | RoleChoice::StandbyLeader) => "t",
     };
-    let Answer::Rows { rows, .. } = session.run(IN_RECOVERY).await? else { return Ok(wanted == "t") };
+    let QueryResult::Rows { rows, .. } = session.run(IN_RECOVERY).await? else { return Ok(wanted == "t") };
     let in_recovery = rows.first().and_then(|row| row.first()?.as_deref());
     Ok(in_recovery.unwrap_or("t") == wanted)
 }
@@ -214,16 +214,16 @@ fn application_name() -> String {
 }
 
 /// The result rows, or the reason why there are none.
-fn table(answer: Answer) -> Result<Outcome, String> {
-    let (columns, rows) = match answer {
-        Answer::Rows { columns, rows } => (columns, rows),
-        Answer::Done(Some(tag)) => {
+fn table(response: QueryResult) -> Result<Outcome, String> {
+    let (columns, rows) = match response {
+        QueryResult::Rows { columns, rows } => (columns, rows),
+        QueryResult::Done(Some(tag)) => {
             return Err(format!("the last operation didn't produce records (command status: {tag})"));
         }
-        Answer::Done(None) => {
+        QueryResult::Done(None) => {
             return Err("the last operation didn't produce records (result status: EMPTY_QUERY)".to_owned());
         }
-        Answer::Copy => return Err("COPY cannot be used with this method; use copy() instead".to_owned()),
+        QueryResult::Copy => return Err("COPY cannot be used with this method; use copy() instead".to_owned()),
     };
     let read = |row: Vec<Option<String>>| {
         let values = columns.iter().zip(row);

@@ -42,11 +42,11 @@ async fn start(context: &mut Context<'_>, args: &Reinit, member: &Member) -> Res
     let mut force = args.force;
     loop {
         let body = json!({"force": force, "from_leader": args.from_leader});
-        let answer = context.call(member, Method::POST, "reinitialize", Some(&body), QUICK).await?;
-        if report(context, &answer, member.name.as_str(), "reinitialize", false) {
+        let response = context.call(member, Method::POST, "reinitialize", Some(&body), QUICK).await?;
+        if report(context, &response, member.name.as_str(), "reinitialize", false) {
             return Ok(true);
         }
-        let busy = answer.text().ends_with(" already in progress");
+        let busy = response.text().ends_with(" already in progress");
         if force || !busy || !context.console.confirm("Do you want to cancel it and reinitialize anyway?")? {
             context.console.fail();
             return Ok(false);
@@ -57,7 +57,7 @@ async fn start(context: &mut Context<'_>, args: &Reinit, member: &Member) -> Res
 
 async fn wait(context: &mut Context<'_>, mut members: Vec<&Member>) -> Result<(), CtlError> {
     let (mut shown, mut looks) = (0, 0);
-    let mut told: HashMap<String, Option<u64>> = HashMap::new();
+    let mut reported: HashMap<String, Option<u64>> = HashMap::new();
     while !members.is_empty() {
         if members.len() != shown {
             let names = select::names(&members);
@@ -68,10 +68,10 @@ async fn wait(context: &mut Context<'_>, mut members: Vec<&Member>) -> Result<()
         looks += 1;
         let mut left = Vec::new();
         for member in members {
-            let answer = context.call(member, Method::GET, "patroni", None, QUICK).await?;
-            let status = answer.json().unwrap_or_default();
+            let response = context.call(member, Method::GET, "patroni", None, QUICK).await?;
+            let status = response.json().unwrap_or_default();
             if let Some(done) = progress::of_status(&status)
-                && told.insert(member.name.to_string(), done.percent()) != Some(done.percent())
+                && reported.insert(member.name.to_string(), done.percent()) != Some(done.percent())
             {
                 // Progress goes to standard error, so that standard output matches Patroni's.
                 context.console.complain(&format!("{}: {}", member.name, progress::text(&done)));

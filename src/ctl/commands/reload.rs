@@ -22,8 +22,8 @@ pub async fn run(context: &mut Context<'_>, args: &Reload) -> Result<(), CtlErro
     let mut failed: Option<CtlError> = None;
     for member in members {
         let name = &member.name;
-        let answer = match context.call(member, Method::POST, "reload", None, QUICK).await {
-            Ok(answer) => answer,
+        let response = match context.call(member, Method::POST, "reload", None, QUICK).await {
+            Ok(response) => response,
             Err(error) => {
                 if let Some(former) = failed.replace(error) {
                     context.console.complain(&former.shown());
@@ -31,13 +31,13 @@ pub async fn run(context: &mut Context<'_>, args: &Reload) -> Result<(), CtlErro
                 continue;
             }
         };
-        let line = match answer.status {
+        let line = match response.status {
             200 => format!("No changes to apply on member {name}"),
             202 => format!("Reload request received for member {name} and will be processed within {seconds} seconds"),
-            status => format!("Failed: reload for member {name}, status code={status}, ({})", answer.text()),
+            status => format!("Failed: reload for member {name}, status code={status}, ({})", response.text()),
         };
         context.console.line(&line);
-        if !matches!(answer.status, 200 | 202) {
+        if !matches!(response.status, 200 | 202) {
             context.console.fail();
         }
     }

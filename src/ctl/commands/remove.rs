@@ -17,13 +17,13 @@ pub async fn run(context: &mut Context<'_>, args: &Remove) -> Result<(), CtlErro
         return Err(CtlError::message("Cluster names specified do not match"));
     }
     let wanted = "Yes I am aware";
-    let question = format!("You are about to remove all information in DCS for {name}, please type: \"{wanted}\"");
-    if context.console.prompt(&question, None)? != wanted {
+    let prompt = format!("You are about to remove all information in DCS for {name}, please type: \"{wanted}\"");
+    if context.console.prompt(&prompt, None)? != wanted {
         return Err(CtlError::message(format!("You did not exactly type \"{wanted}\"")));
     }
     if let Some(leader) = clusters.main.leader_name() {
-        let question = "This cluster currently is healthy. Please specify the leader name to continue";
-        if context.console.prompt(question, None)? != leader.as_str() {
+        let prompt = "This cluster currently is healthy. Please specify the leader name to continue";
+        if context.console.prompt(prompt, None)? != leader.as_str() {
             return Err(CtlError::message("You did not specify the current leader of the cluster"));
         }
     }

@@ -53,8 +53,8 @@ async fn rolling(context: &mut Context<'_>, args: &Restart) -> Result<(), CtlErr
     }
     let name = &args.cluster_name;
     let which = if args.pending { "the members with a pending restart" } else { "all members" };
-    let question = format!("Restart {which} of {name} one at a time, the leader by a switchover?");
-    if !args.force && !context.console.confirm(&question)? {
+    let prompt = format!("Restart {which} of {name} one at a time, the leader by a switchover?");
+    if !args.force && !context.console.confirm(&prompt)? {
         return Err(CtlError::message("Aborted rolling restart"));
     }
     let begun =
@@ -65,8 +65,8 @@ async fn rolling(context: &mut Context<'_>, args: &Restart) -> Result<(), CtlErr
 
 fn when(context: &mut Context<'_>, args: &Restart) -> Result<Option<ScheduleTime>, CtlError> {
     let asked = if args.scheduled.is_none() && !args.force {
-        let question = format!("When should the restart take place (e.g. {}) ", context.next_hour());
-        Some(context.console.prompt(&question, Some("now"))?)
+        let prompt = format!("When should the restart take place (e.g. {}) ", context.next_hour());
+        Some(context.console.prompt(&prompt, Some("now"))?)
     } else {
         args.scheduled.clone()
     };
@@ -80,14 +80,14 @@ fn confirm(
     scheduled: Option<ScheduleTime>,
 ) -> Result<(), CtlError> {
     let Some(at) = scheduled else { return select::confirm(context.console, members, args.force, "restart") };
-    let question = if args.pending {
+    let prompt = if args.pending {
         "The nodes needing a restart will be identified at the scheduled time, and might be different from the ones \
          showing pending restart right now. Is this fine?"
             .to_owned()
     } else {
         format!("Are you sure you want to schedule restart of members {} at {at}?", select::names(members))
     };
-    if args.force || context.console.confirm(&question)? {
+    if args.force || context.console.confirm(&prompt)? {
         return Ok(());
     }
     Err(CtlError::message("Aborted scheduled restart"))
@@ -100,8 +100,8 @@ fn body(context: &mut Context<'_>, args: &Restart, scheduled: Option<ScheduleTim
     }
     let version = match &args.pg_version {
         None if !args.force => {
-            let question = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2) ";
-            context.console.prompt(question, Some(""))?
+            let prompt = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2) ";
+            context.console.prompt(prompt, Some(""))?
         }
         given => given.clone().unwrap_or_default(),
     };
@@ -121,18 +121,18 @@ fn body(context: &mut Context<'_>, args: &Restart, scheduled: Option<ScheduleTim
 async fn one(context: &mut Context<'_>, args: &Restart, member: &Member, body: &Value) -> Result<(), CtlError> {
     let name = &member.name;
     if body.get("schedule").is_some() && args.force && member.data.scheduled_restart.is_some() {
-        let answer = context.call(member, Method::DELETE, "restart", None, QUICK).await?;
-        report(context, &answer, name.as_str(), "flush scheduled restart", true);
+        let response = context.call(member, Method::DELETE, "restart", None, QUICK).await?;
+        report(context, &response, name.as_str(), "flush scheduled restart", true);
     }
-    let answer = context.call(member, Method::POST, "restart", Some(body), LONG).await?;
-    let line = match answer.status {
+    let response = context.call(member, Method::POST, "restart", Some(body), LONG).await?;
+    let line = match response.status {
         200 => format!("Success: restart on member {name}"),
         202 => format!("Success: restart scheduled on member {name}"),
         409 => format!("Failed: another restart is already scheduled on member {name}"),
-        status => format!("Failed: restart for member {name}, status code={status}, ({})", answer.text()),
+        status => format!("Failed: restart for member {name}, status code={status}, ({})", response.text()),
     };
     context.console.line(&line);
-    if !matches!(answer.status, 200 | 202) {
+    if !matches!(response.status, 200 | 202) {
         context.console.fail();
     }
     Ok(())

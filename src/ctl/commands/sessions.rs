@@ -23,15 +23,15 @@ struct Survey<'a> {
 }
 
 async fn survey<'a>(context: &Context<'_>, members: &[&'a Member], listing: Listing) -> Survey<'a> {
-    let answers = match listing {
+    let responses = match listing {
         Listing::Plain => ask::all(context, members, "sessions", ask::TIMEOUT).await,
         Listing::Checked => ask::all(context, members, "sessions?check=true", CHECK_TIMEOUT).await,
     };
     let mut survey = Survey::default();
-    for (member, answer) in members.iter().zip(answers) {
+    for (member, response) in members.iter().zip(responses) {
         let name = member.name.as_str();
         let unknown = |reason: &str| format!("The sessions of {name} are not known: {reason}");
-        match (answer.read::<Vec<SessionInfo>>(), &answer.result) {
+        match (response.read::<Vec<SessionInfo>>(), &response.result) {
             (Some(sessions), _) => survey.sessions.extend(sessions.into_iter().map(|session| (name, session))),
             (None, Ok(reply)) if matches!(reply.status, 401 | 403 | 504) => {
                 survey.problems.push(unknown(&reply.text()))
@@ -40,7 +40,7 @@ async fn survey<'a>(context: &Context<'_>, members: &[&'a Member], listing: List
             (None, Ok(_)) => continue,
             (None, Err(error)) => survey.problems.push(unknown(error)),
         }
-        survey.ports.extend(answer.result.is_ok().then_some(name));
+        survey.ports.extend(response.result.is_ok().then_some(name));
     }
     survey.sessions.sort_by_key(|(name, session)| (*name, session.client));
     survey

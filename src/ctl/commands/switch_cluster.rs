@@ -13,7 +13,7 @@ use hyper::Method;
 use serde_json::{Map, Value, json};
 
 /// This many WAL files can wait for an archiver that keeps up.
-const USUAL_BACKLOG: u64 = 2;
+const NORMAL_BACKLOG: u64 = 2;
 
 pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), CtlError> {
     let SwitchCluster { source, target, .. } = args;
@@ -47,7 +47,8 @@ pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), 
     let on_source = request(context, source, Method::POST, Some(with(&of_source, "check", json!(true)))).await?;
     let checked = on_target(context, Method::POST, Some(with(&of_target, "check", json!(true)))).await?;
     context.console.write(&plan(args, [&from, &to], slot.as_deref(), &checked));
-    if let Some(files) = on_source.get("archive_backlog").and_then(Value::as_u64).filter(|files| *files > USUAL_BACKLOG)
+    if let Some(files) =
+        on_source.get("archive_backlog").and_then(Value::as_u64).filter(|files| *files > NORMAL_BACKLOG)
     {
         context.console.line(&format!(
             "WARNING {files} WAL files of {source} are not archived yet. Writes stop until they are, and the switch is \
@@ -90,8 +91,8 @@ async fn request(
     body: Option<Value>,
 ) -> Result<Value, CtlError> {
     let body = body.map(|body| with(&body, "requested_by", json!(operation::user())));
-    let answer = operation::request(context, name, method, body.as_ref()).await;
-    answer.map_err(|error| CtlError::message(format!("{name}: {error}")))
+    let response = operation::request(context, name, method, body.as_ref()).await;
+    response.map_err(|error| CtlError::message(format!("{name}: {error}")))
 }
 
 fn with(body: &Value, key: &str, value: Value) -> Value {

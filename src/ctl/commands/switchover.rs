@@ -92,8 +92,8 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
     }
     // After a fallback to the DCS, the table shows the previous state.
     let clusters = match send(context, &clusters.main, requested, &request).await {
-        Ok(answer) => {
-            let (mut response, mut note) = (Response { status: answer.status, text: answer.text() }, None);
+        Ok(reply) => {
+            let (mut response, mut note) = (Response { status: reply.status, text: reply.text() }, None);
             if let Some(leader) = clusters.main.leader_member().filter(|_| requested.switchover) {
                 let members = (leader, request.candidate.as_deref());
                 note = switchover_result::complete(context, name, members, &mut response).await;
@@ -160,8 +160,8 @@ fn ask_leader(
         Some(leader) => leader.to_owned(),
         None if requested.force => current.to_owned(),
         None => {
-            let question = if modes.standby_cluster { "Standby Leader" } else { "Primary" };
-            context.console.prompt(question, Some(current))?
+            let prompt = if modes.standby_cluster { "Standby Leader" } else { "Primary" };
+            context.console.prompt(prompt, Some(current))?
         }
     };
     if leader == current {
@@ -216,8 +216,8 @@ fn ask_time(
 ) -> Result<Option<String>, CtlError> {
     let asked = match requested.scheduled {
         None if !requested.force => {
-            let question = format!("When should the switchover take place (e.g. {} ) ", context.next_hour());
-            Some(context.console.prompt(&question, Some("now"))?)
+            let prompt = format!("When should the switchover take place (e.g. {} ) ", context.next_hour());
+            Some(context.console.prompt(&prompt, Some("now"))?)
         }
         given => given.map(str::to_owned),
     };
@@ -237,14 +237,14 @@ fn confirm(
     let (name, action) = (requested.cluster, requested.action());
     let demoting = current.map(|c| format!(", demoting current leader {c}")).unwrap_or_default();
     let demoting = demoting + &requested.site.map(|site| format!(" and switching to site {site}")).unwrap_or_default();
-    let (question, refusal) = match scheduled_at {
+    let (prompt, refusal) = match scheduled_at {
         Some(at) => (
             format!("Are you sure you want to schedule switchover of cluster {name} at {at}{demoting}?"),
             format!("Aborting scheduled {action}"),
         ),
         None => (format!("Are you sure you want to {action} cluster {name}{demoting}?"), format!("Aborting {action}")),
     };
-    if context.console.confirm(&question)? { Ok(()) } else { Err(CtlError::message(refusal)) }
+    if context.console.confirm(&prompt)? { Ok(()) } else { Err(CtlError::message(refusal)) }
 }
 
 /// Sends the request to the leader or, without one, to the candidate. `Err`: no member could be reached.
@@ -273,11 +273,11 @@ async fn send(
     }
     let body = Value::Object(body);
     let shown = |e: HttpError| e.to_string();
-    let answer = context.request(member, Method::POST, action, Some(&body), LONG).await.map_err(shown)?;
+    let reply = context.request(member, Method::POST, action, Some(&body), LONG).await.map_err(shown)?;
     // Very old members support only `/failover`.
-    let unknown = answer.status == 501 && answer.text().contains("Server does not support this operation");
+    let unknown = reply.status == 501 && reply.text().contains("Server does not support this operation");
     if unknown && action == "switchover" {
         return context.request(member, Method::POST, "failover", Some(&body), LONG).await.map_err(shown);
     }
-    Ok(answer)
+    Ok(reply)
 }

@@ -67,8 +67,8 @@ pub(super) async fn complete(
 async fn final_state(context: &Context<'_>, leader: &Member) -> Option<SwitchoverState> {
     let mut failures = 0;
     while failures < ATTEMPTS {
-        let answers = ask::all(context, &[leader], "patroni", ask::TIMEOUT).await;
-        match answers.first().and_then(|answer| answer.read::<Report>()) {
+        let responses = ask::all(context, &[leader], "patroni", ask::TIMEOUT).await;
+        match responses.first().and_then(|response| response.read::<Report>()) {
             Some(Report { last_switchover: Some(SwitchoverState::Stopping) }) => failures = 0,
             Some(report) => return report.last_switchover,
             None => failures += 1,

@@ -16,7 +16,7 @@ pub async fn run(context: &mut Context<'_>, args: &Version) -> Result<(), CtlErr
     let asked = |name: &str| args.member_names.is_empty() || args.member_names.iter().any(|n| n == name);
     for member in clusters.members().filter(|m| m.data.api_url.is_some() && asked(m.name.as_str())) {
         let line = match context.request(member, Method::GET, "patroni", None, QUICK).await {
-            Ok(answer) => versions(&answer.json().unwrap_or_default()),
+            Ok(response) => versions(&response.json().unwrap_or_default()),
             Err(error) => {
                 context.console.fail();
                 format!("failed to get version: {error}")

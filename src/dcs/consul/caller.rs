@@ -1,12 +1,12 @@
 //! Sends requests to the Consul agent, with retries and deadlines.
 
-use super::answer::{Failure, judge};
 use super::options::{Consistency, Options};
 use super::request::Request;
+use super::response::{Failure, judge};
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries};
 use crate::dcs::{DcsError, locked};
-use crate::net::pool::{HttpPool, NoAnswer};
+use crate::net::pool::{HttpPool, NoResponse};
 use crate::net::{Names, TlsError};
 use crate::types::Mono;
 use http_body_util::{BodyExt, Full, Limited};
@@ -27,7 +27,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
@@ -37,7 +37,7 @@ pub(super) struct Answer {
     pub perhaps_done_before: bool,
 }
 
-impl Answer {
+impl Response {
     /// Consul's index at the time of the response, or 0 if it is missing.
     pub(super) fn index(&self) -> u64 {
         self.header("x-consul-index").and_then(|text| text.parse().ok()).unwrap_or(0)
@@ -107,7 +107,7 @@ impl Caller {
         retries: Retries,
         time_limit: Duration,
         request: &Request,
-    ) -> Result<Answer, DcsError> {
+    ) -> Result<Response, DcsError> {
         let mut attempts = Attempts::new(self.clock.mono(), time_limit, 1, retries);
         let (mut lost, mut last) = (false, None);
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
@@ -127,7 +127,7 @@ impl Caller {
                 Next::Try(time) => time,
             };
             let failure = match self.one_try(&self.access(), time, request).await {
-                Ok(answer) => return Ok(Answer { perhaps_done_before: lost, ..answer }),
+                Ok(response) => return Ok(Response { perhaps_done_before: lost, ..response }),
                 Err(Failure::Refused(text)) => return Err(bad_end(lost, format!("Consul: {text}"), DcsError::Refused)),
                 Err(failure) => failure,
             };
@@ -148,7 +148,12 @@ impl Caller {
         }
     }
 
-    pub(super) async fn one_try(&self, access: &Access, time: Duration, request: &Request) -> Result<Answer, Failure> {
+    pub(super) async fn one_try(
+        &self,
+        access: &Access,
+        time: Duration,
+        request: &Request,
+    ) -> Result<Response, Failure> {
         let url = request.url(&self.agent, self.datacenter.as_deref());
         let mut message = hyper::Request::builder()
             .method(&request.method)
@@ -161,14 +166,14 @@ impl Caller {
         let sent = self.clock.mono();
         let exchange = async {
             let response = access.pool.send(message).await.map_err(|error| match error {
-                NoAnswer::NotSent(text) => Failure::NotDone(text),
-                NoAnswer::Lost(text) => Failure::Lost(text),
+                NoResponse::NotSent(text) => Failure::NotDone(text),
+                NoResponse::Lost(text) => Failure::Lost(text),
             })?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, BODY_LIMIT).collect().await;
             let body = body.map_err(|error| Failure::Lost(error.to_string()))?.to_bytes();
             judge(head.status, &body)?;
-            Ok(Answer { status: head.status, headers: head.headers, body, sent, perhaps_done_before: false })
+            Ok(Response { status: head.status, headers: head.headers, body, sent, perhaps_done_before: false })
         };
         timeout(time, exchange).await.map_err(|_| Failure::Lost("timed out".to_owned()))?
     }

@@ -1,7 +1,7 @@
 //! The keys that are bound to the member's session: its member key and the leader lock.
 
-use super::answer::{Node, Refusal};
 use super::request::Change;
+use super::response::{Node, Refusal};
 use super::session::Session;
 use super::{ConsulStore, changes_all_the_time};
 use crate::dcs::failover::Retries;

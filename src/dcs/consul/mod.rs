@@ -1,27 +1,27 @@
 //! The Consul back end, using the HTTP API of a Consul agent.
 
-mod answer;
 mod caller;
 mod lock;
 mod options;
 mod request;
+mod response;
 mod service;
 mod session;
 mod watch;
 
 use super::failover::Retries;
-use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, refused_write};
+use super::key_value::{Entry, Expect, KeyValueStore, Release, ShouldWake, changed_by_other, refused_write};
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreServer, countdown};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
 use crate::types::Mono;
-use answer::{Node, Refusal, nodes, outcome};
 use async_trait::async_trait;
 use caller::Caller;
 use options::{Consistency, ServiceOptions};
 pub use options::{KIND, Options as ConsulSettings};
 use request::{Change, Request};
+use response::{Node, Refusal, nodes, outcome};
 use serde_json::Value;
 use service::Service;
 use session::Sessions;
@@ -74,8 +74,8 @@ impl ConsulStore {
     /// A quorum read of a key, and the time before it was sent.
     async fn read(&self, name: &str, retries: Retries, time_limit: Duration) -> Result<(Option<Node>, Mono), DcsError> {
         let request = Request::key(&self.keys.key(name)).with("consistent", true);
-        let answer = self.caller.call(retries, time_limit, &request).await?;
-        Ok((nodes(answer.status, &answer.body)?.pop(), answer.sent))
+        let response = self.caller.call(retries, time_limit, &request).await?;
+        Ok((nodes(response.status, &response.body)?.pop(), response.sent))
     }
 
     /// Runs a transaction on the key `name`, or on keys below it.
@@ -87,14 +87,14 @@ impl ConsulStore {
         time_limit: Duration,
     ) -> Result<Written, DcsError> {
         let _writing = self.watcher.writing(name);
-        let answer = self.caller.call(retries, time_limit, &Request::transaction(changes)).await?;
+        let response = self.caller.call(retries, time_limit, &Request::transaction(changes)).await?;
         // Consul also returns a version for a condition, even if the key is then deleted.
         let deleted = changes.last().is_some_and(Change::deletes);
-        let version = outcome(&answer.body)?.map(|version| if deleted { 0 } else { version });
+        let version = outcome(&response.body)?.map(|version| if deleted { 0 } else { version });
         if let Ok(version) = version {
             self.watcher.note(name, version);
         }
-        Ok(Written { version, perhaps_done_before: answer.perhaps_done_before })
+        Ok(Written { version, perhaps_done_before: response.perhaps_done_before })
     }
 
     fn entry(&self, node: Node) -> Entry {
@@ -114,9 +114,9 @@ impl KeyValueStore for ConsulStore {
             Consistency::Consistent => request.with("consistent", true),
             Consistency::Stale => request.with("stale", true),
         };
-        let answer = self.caller.call(Retries::UntilTimeout, left(), &request).await?;
-        let (index, nodes) = (answer.index(), nodes(answer.status, &answer.body)?);
-        if answer.is_filtered() {
+        let response = self.caller.call(Retries::UntilTimeout, left(), &request).await?;
+        let (index, nodes) = (response.index(), nodes(response.status, &response.body)?);
+        if response.is_filtered() {
             return Err(DcsError::Refused("Consul: the token may not read all keys of the cluster".to_owned()));
         }
         if nodes.is_empty() {
@@ -232,8 +232,8 @@ impl KeyValueStore for ConsulStore {
         })
     }
 
-    async fn changed(&self, is_news: IsNews<'_>) {
-        self.watcher.changed(&self.caller, is_news).await;
+    async fn changed(&self, should_wake: ShouldWake<'_>) {
+        self.watcher.changed(&self.caller, should_wake).await;
     }
 
     async fn lost(&self) {
@@ -248,8 +248,8 @@ impl KeyValueStore for ConsulStore {
     }
 
     async fn server(&self, time_limit: Duration) -> Option<StoreServer> {
-        let answer = self.caller.call(Retries::OneRound, time_limit, &Request::agent()).await.ok()?;
-        let agent: Value = serde_json::from_slice(&answer.body).ok()?;
+        let response = self.caller.call(Retries::OneRound, time_limit, &Request::agent()).await.ok()?;
+        let agent: Value = serde_json::from_slice(&response.body).ok()?;
         let name = format!("Consul {}", agent.get("Config")?.get("Version")?.as_str()?);
         Some(StoreServer { name, fault: None })
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Keeps the registration from delaying the member key update.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Leaves room for `replica.` and `.service.consul` in a DNS name.
+/// Leaves space for `replica.` and `.service.consul` in a DNS name.
 const LONGEST_NAME: usize = 230;
 /// Consul deregisters a service whose check fails for this many session TTLs.
 const GONE_AFTER: u32 = 10;

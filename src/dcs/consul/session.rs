@@ -17,7 +17,7 @@ const GRACE: u32 = 2;
 /// How long a key cannot be locked after its session has ended. 0 would mean the default of 15 s.
 const LOCK_DELAY: &str = "0.001s";
 /// Consul's default `session_ttl_min`.
-const USUAL_MINIMUM: Duration = Duration::from_secs(10);
+const DEFAULT_MINIMUM: Duration = Duration::from_secs(10);
 
 /// A session that was just created or renewed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,10 +95,10 @@ impl Sessions {
             if caller.clock.mono().since(session.renewed) < fresh {
                 return Ok(session);
             }
-            let answer =
+            let response =
                 caller.call(Retries::UntilTimeout, left(), &Request::session(&format!("renew/{}", session.id))).await?;
-            if answer.status != StatusCode::NOT_FOUND {
-                let session = Session { renewed: answer.sent, ..session };
+            if response.status != StatusCode::NOT_FOUND {
+                let session = Session { renewed: response.sent, ..session };
                 *locked(&self.present) = Some(session.clone());
                 return Ok(session);
             }
@@ -132,10 +132,10 @@ impl Sessions {
             if let (Some(node), Some(fields)) = (node, session.as_object_mut()) {
                 fields.insert("Node".to_owned(), node.into());
             }
-            let answer =
+            let response =
                 match caller.call(Retries::UntilTimeout, left(), &Request::session("create").body(&session)).await {
                     Err(DcsError::Refused(text)) if text.contains("Invalid Session TTL") => {
-                        let minimum = minimum(&text).unwrap_or(USUAL_MINIMUM);
+                        let minimum = minimum(&text).unwrap_or(DEFAULT_MINIMUM);
                         if minimum <= ttl {
                             return Err(DcsError::Refused(text));
                         }
@@ -154,11 +154,11 @@ impl Sessions {
                         warn_of_refusal(name, &text);
                         continue;
                     }
-                    answer => answer?,
+                    response => response?,
                 };
-            let created: Created = serde_json::from_slice(&answer.body)
+            let created: Created = serde_json::from_slice(&response.body)
                 .map_err(|error| DcsError::Unreachable(format!("cannot parse Consul's new session: {error}")))?;
-            let (id, lasts, renewed) = (created.id, ttl * GRACE, answer.sent);
+            let (id, lasts, renewed) = (created.id, ttl * GRACE, response.sent);
             return Ok(Session { id, number, lasts, wanted, renewed });
         }
     }

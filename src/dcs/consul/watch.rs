@@ -1,10 +1,10 @@
 //! The watch on all keys of the cluster: a blocking query. It only wakes the agent, which then reads the keys.
 
-use super::answer::{Failure, Node, nodes};
-use super::caller::{Answer, Caller};
+use super::caller::{Caller, Response};
 use super::request::Request;
+use super::response::{Failure, Node, nodes};
 use crate::cluster::Keys;
-use crate::dcs::key_value::IsNews;
+use crate::dcs::key_value::ShouldWake;
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use futures_util::future::BoxFuture;
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 /// The `wait` of the blocking query. Consul adds up to a sixteenth as jitter.
 const WAIT: Duration = Duration::from_secs(30);
 /// The timeout of the blocking query. Consul may wait up to 7 s more for a leader.
-const SILENT_AFTER: Duration = Duration::from_secs(42);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(42);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
@@ -31,7 +31,7 @@ struct Known {
 
 /// The known versions of all keys, from reads, the watch and our own writes.
 #[derive(Default)]
-struct Seen {
+struct KnownVersions {
     /// `None` before the first read.
     keys: Option<BTreeMap<String, Known>>,
     /// Consul's index at the last read.
@@ -43,7 +43,7 @@ struct Seen {
 #[derive(Default)]
 struct State {
     /// The pending query. It stays open between calls.
-    asked: Option<BoxFuture<'static, Result<Answer, String>>>,
+    asked: Option<BoxFuture<'static, Result<Response, String>>>,
     /// Consul's index in the last response, or 0.
     index: u64,
     broken: bool,
@@ -52,7 +52,7 @@ struct State {
 
 pub(super) struct Watcher {
     keys: Keys,
-    seen: std::sync::Mutex<Seen>,
+    seen: std::sync::Mutex<KnownVersions>,
     /// Notified when one of our writes has finished.
     settled: Notify,
     state: Mutex<State>,
@@ -134,7 +134,7 @@ impl Watcher {
     }
 
     /// Returns on a relevant change. Dropping the future loses nothing: the query stays open for the next call.
-    pub(super) async fn changed(&self, caller: &Arc<Caller>, is_news: IsNews<'_>) {
+    pub(super) async fn changed(&self, caller: &Arc<Caller>, should_wake: ShouldWake<'_>) {
         let mut state = self.state.lock().await;
         loop {
             if state.asked.is_none() && state.broken {
@@ -142,11 +142,11 @@ impl Watcher {
             }
             let index = state.index;
             let asked = state.asked.get_or_insert_with(|| ask(Arc::clone(caller), &self.keys, index));
-            let answer = asked.await;
+            let response = asked.await;
             state.asked = None;
-            let read = answer.and_then(|answer| {
-                let nodes = nodes(answer.status, &answer.body).map_err(|error| error.to_string())?;
-                Ok((answer.index(), nodes))
+            let read = response.and_then(|response| {
+                let nodes = nodes(response.status, &response.body).map_err(|error| error.to_string())?;
+                Ok((response.index(), nodes))
             });
             let (index, nodes) = match read {
                 Ok(read) => read,
@@ -162,12 +162,12 @@ impl Watcher {
                     continue;
                 }
             };
-            let mut news = self.take(&self.versions(&nodes), index, is_news).await;
+            let mut changed = self.take(&self.versions(&nodes), index, should_wake).await;
             // After the index goes backwards, anything may have changed.
-            news |= index < state.index;
+            changed |= index < state.index;
             state.index = index;
             state.pause = Duration::ZERO;
-            if std::mem::take(&mut state.broken) || news {
+            if std::mem::take(&mut state.broken) || changed {
                 return;
             }
             if nodes.is_empty() {
@@ -178,7 +178,7 @@ impl Watcher {
     }
 
     /// Records a response and returns whether it contains a relevant change.
-    async fn take(&self, present: &BTreeMap<String, u64>, index: u64, is_news: IsNews<'_>) -> bool {
+    async fn take(&self, present: &BTreeMap<String, u64>, index: u64, should_wake: ShouldWake<'_>) -> bool {
         loop {
             let settled = self.settled.notified();
             if locked(&self.seen).writing.is_empty() {
@@ -187,7 +187,7 @@ impl Watcher {
             settled.await;
         }
         let changes = locked(&self.seen).keys.as_mut().map(|keys| compare(keys, present, index)).unwrap_or_default();
-        changes.iter().any(|(name, change)| is_news(&self.keys.key(name), *change))
+        changes.iter().any(|(name, change)| should_wake(&self.keys.key(name), *change))
     }
 }
 
@@ -214,7 +214,7 @@ fn compare(keys: &mut BTreeMap<String, Known>, present: &BTreeMap<String, u64>, 
 }
 
 /// Queries the keys, blocking until Consul's index exceeds this one. Does not block for 0.
-fn ask(caller: Arc<Caller>, keys: &Keys, index: u64) -> BoxFuture<'static, Result<Answer, String>> {
+fn ask(caller: Arc<Caller>, keys: &Keys, index: u64) -> BoxFuture<'static, Result<Response, String>> {
     let request = Request::keys(&keys.prefix());
     let request = if index == 0 {
         request
@@ -223,7 +223,7 @@ fn ask(caller: Arc<Caller>, keys: &Keys, index: u64) -> BoxFuture<'static, Resul
     };
     Box::pin(async move {
         let access = caller.access();
-        caller.one_try(&access, SILENT_AFTER, &request).await.map_err(Failure::text)
+        caller.one_try(&access, WATCH_TIMEOUT, &request).await.map_err(Failure::text)
     })
 }
 

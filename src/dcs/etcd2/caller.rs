@@ -1,20 +1,20 @@
 //! Sends requests, with endpoint rotation, retries and deadlines.
 
-use super::answer::{Event, Node, Refusal, code};
 use super::request::Request;
+use super::response::{Event, Node, Refusal, code};
 use crate::clock::Clock;
 use crate::dcs::etcd3::Discovery;
 use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation, TermGuard};
 use crate::dcs::{DcsError, ServerCluster, ServerClusters, StoreServer, locked};
-use crate::net::pool::{HttpPool, NoAnswer};
+use crate::net::pool::{HttpPool, NoResponse};
 use crate::net::{ClientTls, KeyPair, Names, TlsError};
 use crate::types::Mono;
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::Method;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap};
-use hyper::{Method, Response};
 use serde_json::Value;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -30,7 +30,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LAST_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub node: Result<Node, Refusal>,
     /// etcd's index.
     pub index: u64,
@@ -84,7 +84,7 @@ pub(super) struct Caller {
     asks_members: bool,
     looked_around: Mutex<Option<Mono>>,
     /// When the current endpoint last responded.
-    heard: Mutex<Mono>,
+    last_response: Mutex<Mono>,
     /// Notified when an endpoint is abandoned.
     pub left: Notify,
 }
@@ -106,7 +106,7 @@ impl Caller {
             discovery,
             asks_members,
             looked_around: Mutex::default(),
-            heard: Mutex::default(),
+            last_response: Mutex::default(),
             left: Notify::new(),
         }
     }
@@ -119,12 +119,12 @@ impl Caller {
         locked(&self.rotation)
     }
 
-    pub(super) fn heard(&self) -> Mono {
-        *locked(&self.heard)
+    pub(super) fn last_response(&self) -> Mono {
+        *locked(&self.last_response)
     }
 
-    fn note_heard(&self) {
-        *locked(&self.heard) = self.clock.mono();
+    fn note_response(&self) {
+        *locked(&self.last_response) = self.clock.mono();
     }
 
     /// Tries the endpoints in turn until one responds or the timeout is spent.
@@ -134,7 +134,7 @@ impl Caller {
         retries: Retries,
         time_limit: Duration,
         request: &Request,
-    ) -> Result<Answer, DcsError> {
+    ) -> Result<Response, DcsError> {
         let begun = self.clock.mono();
         self.discover(true, time_limit / 2).await;
         let time_limit = time_limit.saturating_sub(self.clock.mono().since(begun));
@@ -161,11 +161,11 @@ impl Caller {
             };
             let access = Arc::clone(&locked(&self.access));
             let failure = match self.one_try(&access, &endpoint, time, effect, request).await {
-                Ok(answer) => {
+                Ok(response) => {
                     if first_failed.is_some_and(|failed| failed != endpoint) {
                         tracing::info!("Selected new etcd server {endpoint}");
                     }
-                    return Ok(Answer { perhaps_done_before: lost, ..answer });
+                    return Ok(Response { perhaps_done_before: lost, ..response });
                 }
                 Err(Failure::Refused(text)) => return Err(bad_end(lost, text, DcsError::Refused)),
                 Err(Failure::NotDone(text)) => text,
@@ -193,7 +193,7 @@ impl Caller {
         time: Duration,
         effect: Effect,
         request: &Request,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let sent = self.clock.mono();
         let exchange = async {
             let response = self.open(access, endpoint, request).await?;
@@ -204,14 +204,19 @@ impl Caller {
         };
         let exchange = timeout(time, exchange).await;
         let (headers, body) = exchange.map_err(|_| Failure::Lost("timed out".to_owned()))??;
-        self.note_heard();
+        self.note_response();
         let node = read(&body)?;
         self.check_term(&headers, effect)?;
-        Ok(Answer { node, index: index(&headers), sent, perhaps_done_before: false })
+        Ok(Response { node, index: index(&headers), sent, perhaps_done_before: false })
     }
 
     /// Sends the request without reading the response body.
-    async fn open(&self, access: &Access, endpoint: &str, request: &Request) -> Result<Response<Incoming>, Failure> {
+    async fn open(
+        &self,
+        access: &Access,
+        endpoint: &str,
+        request: &Request,
+    ) -> Result<hyper::Response<Incoming>, Failure> {
         let (url, body) = request.url_and_body(endpoint);
         self.exchange(access, request.method(), &url, body).await
     }
@@ -222,7 +227,7 @@ impl Caller {
         method: &Method,
         url: &str,
         body: String,
-    ) -> Result<Response<Incoming>, Failure> {
+    ) -> Result<hyper::Response<Incoming>, Failure> {
         let message = hyper::Request::builder()
             .method(method)
             .uri(url)
@@ -230,17 +235,17 @@ impl Caller {
             .body(Full::new(Bytes::from(body)))
             .map_err(|error| Failure::Refused(format!("{url}: {error}")))?;
         access.pool.send(message).await.map_err(|error| match error {
-            NoAnswer::NotSent(text) => Failure::NotDone(text),
-            NoAnswer::Lost(text) => Failure::Lost(text),
+            NoResponse::NotSent(text) => Failure::NotDone(text),
+            NoResponse::Lost(text) => Failure::Lost(text),
         })
     }
 
     /// Opens a stream of changes.
-    pub(super) async fn watch(&self, endpoint: &str, request: &Request) -> Result<Response<Incoming>, String> {
+    pub(super) async fn watch(&self, endpoint: &str, request: &Request) -> Result<hyper::Response<Incoming>, String> {
         let access = Arc::clone(&locked(&self.access));
         match self.open(&access, endpoint, request).await {
             Ok(response) => {
-                self.note_heard();
+                self.note_response();
                 Ok(response)
             }
             Err(Failure::NotDone(text) | Failure::Lost(text) | Failure::Refused(text)) => Err(text),
@@ -248,8 +253,8 @@ impl Caller {
     }
 
     /// Records that the watch received data.
-    pub(super) fn told(&self) {
-        self.note_heard();
+    pub(super) fn note_watch_event(&self) {
+        self.note_response();
     }
 
     /// Abandons a failed endpoint and moves on to the next one.
@@ -309,7 +314,7 @@ impl Caller {
             is_good.then(|| String::from_utf8_lossy(&body).into_owned())
         };
         let text = timeout(time_limit, asking).await.ok()??;
-        self.note_heard();
+        self.note_response();
         Some(text)
     }
 
@@ -408,9 +413,9 @@ mod tests {
 
     #[test]
     fn inconclusive_errors_count_as_lost() {
-        let answer = |code: u32| read(format!(r#"{{"errorCode":{code},"message":"m","cause":"c"}}"#).as_bytes());
-        assert!(matches!(answer(300), Err(Failure::Lost(_))) && matches!(answer(301), Err(Failure::Lost(_))));
-        assert!(matches!(answer(110), Err(Failure::Refused(_))) && matches!(answer(100), Ok(Err(_))));
+        let response = |code: u32| read(format!(r#"{{"errorCode":{code},"message":"m","cause":"c"}}"#).as_bytes());
+        assert!(matches!(response(300), Err(Failure::Lost(_))) && matches!(response(301), Err(Failure::Lost(_))));
+        assert!(matches!(response(110), Err(Failure::Refused(_))) && matches!(response(100), Ok(Err(_))));
         assert!(matches!(read(b"404 page not found\n"), Err(Failure::Lost(_))));
     }
 }

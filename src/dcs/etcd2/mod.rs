@@ -3,15 +3,16 @@
 //! A key belongs to this client if it has the creation index that this client recorded. Refreshing a key or updating
 //! its value keeps that index.
 
-mod answer;
 mod caller;
 mod request;
+mod response;
 mod watch;
 
 use super::etcd3::{self, Discovery, EtcdSettings};
 use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{
-    Entry, Expect, IsNews, KeyValueStore, Release, Seen, changed_by_other, held_by, not_acquired, refused_write,
+    Entry, Expect, KeyValueStore, KnownRevisions, Release, ShouldWake, changed_by_other, held_by, not_acquired,
+    refused_write,
 };
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
 use crate::clock::Clock;
@@ -19,10 +20,10 @@ use crate::cluster::{Keys, Revision};
 use crate::config::{Store, StoreKind};
 use crate::net::Names;
 use crate::types::Mono;
-use answer::{Node, code};
 use async_trait::async_trait;
-use caller::{Access, Answer, Caller};
+use caller::{Access, Caller, Response};
 use request::Request;
+use response::{Node, code};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -40,7 +41,7 @@ struct Etcd2Store {
     /// This process acts on behalf of an agent that has exited and may have been restarted.
     is_deputy: bool,
     member: Mutex<Option<OwnMember>>,
-    seen: Mutex<Seen>,
+    seen: Mutex<KnownRevisions>,
     watcher: Watcher,
 }
 
@@ -101,18 +102,18 @@ impl Etcd2Store {
         self.ttl.load(Ordering::Acquire)
     }
 
-    async fn write(&self, retries: Retries, time_limit: Duration, request: Request) -> Result<Answer, DcsError> {
-        let answer = self.caller.call(Effect::Write, retries, time_limit, &request).await?;
-        if let Ok(node) = &answer.node {
+    async fn write(&self, retries: Retries, time_limit: Duration, request: Request) -> Result<Response, DcsError> {
+        let response = self.caller.call(Effect::Write, retries, time_limit, &request).await?;
+        if let Ok(node) = &response.node {
             locked(&self.seen).note_own(node.modified);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn read(&self, name: &str, retries: Retries, time_limit: Duration) -> Result<Option<Node>, DcsError> {
         let request = Request::get(self.keys.key(name));
-        let answer = self.caller.call(Effect::Read, retries, time_limit, &request).await?;
-        match answer.node {
+        let response = self.caller.call(Effect::Read, retries, time_limit, &request).await?;
+        match response.node {
             Ok(node) => Ok(Some(node)),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Ok(None),
             Err(refusal) => Err(refusal.unexpected()),
@@ -135,19 +136,19 @@ impl Etcd2Store {
         }
     }
 
-    fn lease(&self, answer: &Answer, ttl: u64) -> Lease {
-        Lease { until: answer.sent + Duration::from_secs(ttl) }
+    fn lease(&self, response: &Response, ttl: u64) -> Lease {
+        Lease { until: response.sent + Duration::from_secs(ttl) }
     }
 
     /// Extends the TTL of the leader key if it has our name. Returns `None` if the key is missing.
     async fn refresh_leader(&self, member: &str, time_limit: Duration) -> Result<Option<Lease>, DcsError> {
         let ttl = self.ttl();
         let request = Request::put(self.keys.key("leader")).refresh(ttl).with("prevValue", member);
-        let answer = self.write(Retries::UntilTimeout, time_limit, request).await?;
-        match &answer.node {
+        let response = self.write(Retries::UntilTimeout, time_limit, request).await?;
+        match &response.node {
             Ok(node) => {
                 self.leader.store(node.created, Ordering::Release);
-                Ok(Some(self.lease(&answer, ttl)))
+                Ok(Some(self.lease(&response, ttl)))
             }
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Ok(None),
             Err(refusal) if refusal.code == code::COMPARE_FAILED => Err(held_by(refusal.present())),
@@ -160,14 +161,14 @@ impl Etcd2Store {
         let left = countdown(self.caller.clock(), time_limit);
         let ttl = self.ttl();
         let request = Request::put(self.keys.key("leader")).value(member).ttl(ttl).with("prevExist", "false");
-        let answer = self.write(Retries::UntilTimeout, left(), request).await?;
-        match &answer.node {
+        let response = self.write(Retries::UntilTimeout, left(), request).await?;
+        match &response.node {
             Ok(node) => {
                 self.leader.store(node.created, Ordering::Release);
-                Ok(Some(self.lease(&answer, ttl)))
+                Ok(Some(self.lease(&response, ttl)))
             }
             // An earlier attempt whose response was lost may have created the key.
-            Err(refusal) if refusal.code == code::KEY_EXISTS && answer.perhaps_done_before => {
+            Err(refusal) if refusal.code == code::KEY_EXISTS && response.perhaps_done_before => {
                 match self.refresh_leader(member, left()).await {
                     Err(DcsError::Conflict(_)) => Ok(None),
                     other => other,
@@ -186,10 +187,10 @@ impl Etcd2Store {
             return Ok(true);
         }
         let request = Request::put(self.keys.member(&own.name)).refresh(ttl).with("prevIndex", own.modified);
-        let answer = self.write(Retries::OneRound, time_limit, request).await?;
-        match answer.node {
+        let response = self.write(Retries::OneRound, time_limit, request).await?;
+        match response.node {
             Ok(node) => {
-                self.note_member(&own.name, &node, answer.sent, ttl);
+                self.note_member(&own.name, &node, response.sent, ttl);
                 Ok(true)
             }
             Err(refusal) if matches!(refusal.code, code::KEY_NOT_FOUND | code::COMPARE_FAILED) => Ok(false),
@@ -208,13 +209,13 @@ impl KeyValueStore for Etcd2Store {
     async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         let before = locked(&self.seen).revision();
         let request = Request::get(self.keys.prefix()).with("recursive", "true");
-        let answer = self.caller.call(Effect::Read, Retries::UntilTimeout, time_limit, &request).await?;
-        let nodes = match answer.node {
+        let response = self.caller.call(Effect::Read, Retries::UntilTimeout, time_limit, &request).await?;
+        let nodes = match response.node {
             Ok(node) => node.leaves(),
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Vec::new(),
             Err(refusal) => return Err(refusal.unexpected()),
         };
-        locked(&self.seen).note_read(before, answer.index);
+        locked(&self.seen).note_read(before, response.index);
         self.caller.refresh_endpoints();
         Ok(nodes.into_iter().map(|node| self.entry(node)).collect())
     }
@@ -236,11 +237,11 @@ impl KeyValueStore for Etcd2Store {
             Expect::Version(Revision(0)) => return Err(changed_by_other(name)),
             Expect::Version(Revision(index)) => request.with("prevIndex", index),
         };
-        let answer = self.write(retries, left(), request).await?;
-        match answer.node {
+        let response = self.write(retries, left(), request).await?;
+        match response.node {
             Ok(node) => Ok(Revision(node.modified)),
             Err(refusal) if !refusal.is_condition() => Err(refusal.unexpected()),
-            Err(_) if !answer.perhaps_done_before => refused_write(name, value, false, None),
+            Err(_) if !response.perhaps_done_before => refused_write(name, value, false, None),
             Err(_) => {
                 let present = self.read(name, retries, left()).await;
                 let present = present.map_err(|error| DcsError::Unknown(error.to_string()))?;
@@ -257,10 +258,12 @@ impl KeyValueStore for Etcd2Store {
             Some(Revision(0)) => return Err(changed_by_other(name)),
             Some(Revision(index)) => request.with("prevIndex", index),
         };
-        let answer = self.write(Retries::UntilTimeout, time_limit, request).await?;
-        match answer.node {
+        let response = self.write(Retries::UntilTimeout, time_limit, request).await?;
+        match response.node {
             Ok(_) => Ok(()),
-            Err(refusal) if refusal.code == code::KEY_NOT_FOUND && (expect.is_none() || answer.perhaps_done_before) => {
+            Err(refusal)
+                if refusal.code == code::KEY_NOT_FOUND && (expect.is_none() || response.perhaps_done_before) =>
+            {
                 Ok(())
             }
             Err(refusal) if refusal.is_condition() => Err(changed_by_other(name)),
@@ -293,10 +296,10 @@ impl KeyValueStore for Etcd2Store {
         let ttl = self.ttl();
         let put = || Request::put(self.keys.member(member)).value(value).ttl(ttl);
         if let Some(own) = own {
-            let answer = self.write(Retries::OneRound, left(), put().with("prevIndex", own.modified)).await?;
-            match answer.node {
+            let response = self.write(Retries::OneRound, left(), put().with("prevIndex", own.modified)).await?;
+            match response.node {
                 Ok(node) => {
-                    self.note_member(member, &node, answer.sent, ttl);
+                    self.note_member(member, &node, response.sent, ttl);
                     return Ok(self.session);
                 }
                 Err(refusal) if !refusal.is_condition() => return Err(refusal.unexpected()),
@@ -304,9 +307,9 @@ impl KeyValueStore for Etcd2Store {
             }
         }
         // An existing key is left over from an earlier process. This write recreates it.
-        let answer = self.write(Retries::OneRound, left(), put()).await?;
-        let node = answer.node.map_err(|refusal| refusal.unexpected())?;
-        self.note_member(member, &node, answer.sent, ttl);
+        let response = self.write(Retries::OneRound, left(), put()).await?;
+        let node = response.node.map_err(|refusal| refusal.unexpected())?;
+        self.note_member(member, &node, response.sent, ttl);
         Ok(self.session)
     }
 
@@ -354,17 +357,17 @@ impl KeyValueStore for Etcd2Store {
         }
         // A refresh or a recreation changes the modification index, so a late request cannot delete a newer lock.
         let request = Request::delete(self.keys.key("leader")).with("prevIndex", leader.modified);
-        let answer = self.write(Retries::OneRound, left(), request).await?;
-        match answer.node {
+        let response = self.write(Retries::OneRound, left(), request).await?;
+        match response.node {
             Ok(_) => Ok(Release::Done),
             Err(refusal) if !refusal.is_condition() => Err(refusal.unexpected()),
-            Err(_) if answer.perhaps_done_before => Ok(Release::PerhapsDone),
+            Err(_) if response.perhaps_done_before => Ok(Release::PerhapsDone),
             Err(_) => Ok(Release::NotFound),
         }
     }
 
-    async fn changed(&self, is_news: IsNews<'_>) {
-        self.watcher.changed(&self.caller, &self.seen, is_news).await;
+    async fn changed(&self, should_wake: ShouldWake<'_>) {
+        self.watcher.changed(&self.caller, &self.seen, should_wake).await;
     }
 
     async fn lost(&self) {

@@ -1,9 +1,9 @@
 //! The watch on all keys of the cluster. It only wakes the agent, which then reads the keys.
 
-use super::answer::{Event, Refusal, code};
 use super::caller::{Caller, index};
 use super::request::Request;
-use crate::dcs::key_value::{IsNews, Seen};
+use super::response::{Event, Refusal, code};
+use crate::dcs::key_value::{KnownRevisions, ShouldWake};
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use crate::sys::Alarm;
@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// A server that has been silent for this long is probed, and abandoned if the probe times out. The reads of the cycles
+/// A server that has been idle for this long is probed, and abandoned if the probe times out. The reads of the cycles
 /// are usually frequent enough that no probe is needed.
 const PROBE_AFTER: Duration = Duration::from_secs(12);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -61,7 +61,12 @@ impl Watcher {
     }
 
     /// Returns on a relevant change. Dropping the future loses nothing: the stream stays open for the next call.
-    pub(super) async fn changed(&self, caller: &Caller, seen: &std::sync::Mutex<Seen>, is_news: IsNews<'_>) {
+    pub(super) async fn changed(
+        &self,
+        caller: &Caller,
+        seen: &std::sync::Mutex<KnownRevisions>,
+        should_wake: ShouldWake<'_>,
+    ) {
         let mut state = self.state.lock().await;
         loop {
             let replaced = locked(seen).replaced();
@@ -84,7 +89,7 @@ impl Watcher {
                 state.open = None;
                 continue;
             }
-            let silent_at = caller.heard() + PROBE_AFTER;
+            let probe_at = caller.last_response() + PROBE_AFTER;
             tokio::select! {
                 frame = open.stream.frame() => {
                     let data = frame.and_then(|frame| frame.ok()?.into_data().ok());
@@ -92,16 +97,16 @@ impl Watcher {
                         self.close(&mut state, caller);
                         continue;
                     };
-                    caller.told();
+                    caller.note_watch_event();
                     open.rest.extend_from_slice(&data);
-                    if take(&mut state, &locked(seen), is_news) {
+                    if take(&mut state, &locked(seen), should_wake) {
                         return;
                     }
                 }
                 () = left => {}
-                () = alarm.until(silent_at) => {
-                    let is_silent = caller.clock().mono() >= caller.heard() + PROBE_AFTER;
-                    if is_silent && caller.text(&open.endpoint, "/version", PROBE_TIMEOUT).await.is_none() {
+                () = alarm.until(probe_at) => {
+                    let is_idle = caller.clock().mono() >= caller.last_response() + PROBE_AFTER;
+                    if is_idle && caller.text(&open.endpoint, "/version", PROBE_TIMEOUT).await.is_none() {
                         tracing::debug!("watch: {} does not respond", open.endpoint);
                         self.close(&mut state, caller);
                     }
@@ -111,7 +116,7 @@ impl Watcher {
     }
 
     /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Seen>) -> bool {
+    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<KnownRevisions>) -> bool {
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
         }
@@ -146,17 +151,17 @@ impl Watcher {
 }
 
 /// Consumes the complete lines and returns whether any is a relevant change.
-fn take(state: &mut State, seen: &Seen, is_news: IsNews<'_>) -> bool {
+fn take(state: &mut State, seen: &KnownRevisions, should_wake: ShouldWake<'_>) -> bool {
     let Some(open) = state.open.as_mut() else { return false };
     let Some(end) = open.rest.iter().rposition(|byte| *byte == b'\n') else { return false };
     let lines: Vec<u8> = open.rest.drain(..=end).collect();
     let since = open.since;
-    let mut news = false;
+    let mut changed = false;
     for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         if let Ok(event) = serde_json::from_slice::<Event>(line) {
             state.pause = Duration::ZERO;
             state.next = state.next.max(event.node.modified + 1);
-            news |= seen.is_news(event.node.modified) && matters(&event, is_news);
+            changed |= seen.is_new(event.node.modified) && matters(&event, should_wake);
             if event.node.modified <= since {
                 // When etcd serves an event from its history, it sends nothing further on that stream.
                 state.open = None;
@@ -170,10 +175,10 @@ fn take(state: &mut State, seen: &Seen, is_news: IsNews<'_>) -> bool {
             return true;
         }
     }
-    news
+    changed
 }
 
-fn matters(event: &Event, is_news: IsNews<'_>) -> bool {
+fn matters(event: &Event, should_wake: ShouldWake<'_>) -> bool {
     let change = match event.action.as_str() {
         "delete" | "expire" | "compareAndDelete" => Change::Deleted,
         // Python Patroni rewrites the leader key with the same value in every cycle.
@@ -181,6 +186,6 @@ fn matters(event: &Event, is_news: IsNews<'_>) -> bool {
         _ if event.before.is_some() => Change::Modified,
         _ => Change::Created,
     };
-    // A deleted directory means that the whole cluster was removed.
-    event.node.dir && change == Change::Deleted || is_news(&event.node.key, change)
+    // A deleted directory means that the entire cluster was removed.
+    event.node.dir && change == Change::Deleted || should_wake(&event.node.key, change)
 }

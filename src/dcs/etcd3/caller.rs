@@ -66,7 +66,7 @@ struct Known {
     term: u64,
     /// How many clients of this endpoint were discarded.
     left: u64,
-    heard: Mono,
+    last_response: Mono,
 }
 
 pub(super) struct Caller {
@@ -90,11 +90,11 @@ pub(super) struct Connection {
     /// Changes when the connection to the endpoint is replaced.
     pub number: u64,
     /// When the endpoint last responded.
-    pub heard: Mono,
+    pub last_response: Mono,
 }
 
 /// The state of one call across its attempts.
-struct Course {
+struct CallState {
     effect: Effect,
     lost: bool,
     logged_in_again: Vec<String>,
@@ -172,10 +172,10 @@ impl Caller {
         self.discover(true, time_limit / 2).await;
         let time_limit = time_limit.saturating_sub(self.clock.mono().since(begun));
         let mut attempts = Attempts::new(self.clock.mono(), time_limit, self.rotation().len(), retries);
-        let mut course = Course::new(effect);
+        let mut call = CallState::new(effect);
         loop {
             let time = match attempts.next(self.clock.mono()) {
-                Next::GiveUp => return Err(CallError::Dcs(course.end())),
+                Next::GiveUp => return Err(CallError::Dcs(call.end())),
                 Next::Pause(time) => {
                     let left = attempts.remaining(self.clock.mono());
                     tokio::join!(tokio::time::sleep(time), self.discover(false, left / 2));
@@ -186,22 +186,22 @@ impl Caller {
             let Some(endpoint) = self.rotation().current().map(str::to_owned) else {
                 return Err(CallError::Dcs(DcsError::Unreachable("etcd3: no host is known".to_owned())));
             };
-            match self.one_try(&endpoint, time, &request, &mut course).await.inspect_err(|_| self.cache().clear()) {
+            match self.one_try(&endpoint, time, &request, &mut call).await.inspect_err(|_| self.cache().clear()) {
                 Ok(reply) => {
                     self.ring();
-                    if course.first_failed.is_some_and(|failed| failed != endpoint) {
+                    if call.first_failed.is_some_and(|failed| failed != endpoint) {
                         tracing::info!("Selected new etcd server {endpoint}");
                     }
                     return Ok(reply);
                 }
                 Err(Failure::LeaseNotFound) => return Err(CallError::LeaseNotFound),
                 Err(Failure::Refused(text) | Failure::Denied(text)) => {
-                    return Err(CallError::Dcs(course.refused(text)));
+                    return Err(CallError::Dcs(call.refused(text)));
                 }
                 Err(failure) => {
-                    course.report(&endpoint, failure.text());
-                    course.lost |= matches!(failure, Failure::Lost(_));
-                    course.last = format!("{endpoint}: {}", failure.text());
+                    call.report(&endpoint, failure.text());
+                    call.lost |= matches!(failure, Failure::Lost(_));
+                    call.last = format!("{endpoint}: {}", failure.text());
                     self.leave(&endpoint);
                 }
             }
@@ -214,7 +214,7 @@ impl Caller {
         endpoint: &str,
         time: Duration,
         request: &F,
-        course: &mut Course,
+        call: &mut CallState,
     ) -> Result<Reply<T>, Failure>
     where
         T: HasHeader,
@@ -230,14 +230,14 @@ impl Caller {
             let client = client.await.map_err(|_| Failure::NotDone("login timed out".to_owned()))??;
             let term_before = self.with_known(endpoint, |known| known.term);
             let sent = self.clock.mono();
-            let answer = timeout(until.since(sent), request(client)).await;
-            let failure = match answer {
+            let result = timeout(until.since(sent), request(client)).await;
+            let failure = match result {
                 Err(_) => Failure::Lost("timed out".to_owned()),
                 Ok(Err(error)) => Failure::of(&error),
                 Ok(Ok(response)) => {
-                    self.heard(endpoint);
-                    let term = self.note_header(endpoint, response.response_header(), course.effect)?;
-                    let perhaps_done_before = course.lost;
+                    self.note_response(endpoint);
+                    let term = self.note_header(endpoint, response.response_header(), call.effect)?;
+                    let perhaps_done_before = call.lost;
                     let endpoint = endpoint.to_owned();
                     return Ok(Reply { response, sent, endpoint, term_before, term, perhaps_done_before });
                 }
@@ -265,10 +265,10 @@ impl Caller {
             if !access.has_login() {
                 return Err(Failure::Refused(format!("{text}; username or password not set")));
             }
-            if course.logged_in_again.iter().any(|e| e == endpoint) {
+            if call.logged_in_again.iter().any(|e| e == endpoint) {
                 return Err(Failure::NotDone(text));
             }
-            course.logged_in_again.push(endpoint.to_owned());
+            call.logged_in_again.push(endpoint.to_owned());
             tracing::error!("The Etcd login has expired: {text}");
             let log_in = async { access.log_in(endpoint, &mut self.client(endpoint, left / 2).await?).await };
             let log_in = timeout(until.since(self.clock.mono()), log_in);
@@ -312,13 +312,13 @@ impl Caller {
     }
 
     pub(super) fn connection(&self, endpoint: &str) -> Connection {
-        self.with_known(endpoint, |known| Connection { number: known.left, heard: known.heard })
+        self.with_known(endpoint, |known| Connection { number: known.left, last_response: known.last_response })
     }
 
     /// Records a response from this endpoint.
-    pub(super) fn heard(&self, endpoint: &str) {
+    pub(super) fn note_response(&self, endpoint: &str) {
         let now = self.clock.mono();
-        self.with_known(endpoint, |known| known.heard = now);
+        self.with_known(endpoint, |known| known.last_response = now);
     }
 
     /// Wakes the waiters of [`Self::rung`].
@@ -365,7 +365,7 @@ impl Caller {
     }
 }
 
-impl Course {
+impl CallState {
     fn new(effect: Effect) -> Self {
         let last = "no time left".to_owned();
         Self { effect, lost: false, logged_in_again: Vec::new(), first_failed: None, last }

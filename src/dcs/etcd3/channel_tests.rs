@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy)]
 enum Act {
     /// Responds with this many bytes in a field that the client does not know.
-    Answer(u32),
+    Respond(u32),
     Reset(h2::Reason),
     ResetAfterHead(h2::Reason),
     Close,
@@ -50,7 +50,7 @@ async fn carry_out(act: Act, mut request: RecvStream, mut respond: h2::server::S
     }
     let mut stream = respond.send_response(Response::new(()), false).unwrap();
     match act {
-        Act::Answer(size) => {
+        Act::Respond(size) => {
             // Field 15, with its length as a varint of four bytes.
             let length = [size | 0x80, size >> 7 | 0x80, size >> 14 | 0x80, size >> 21].map(|part| part as u8);
             let message = [&[0][..], &(size + 5).to_be_bytes(), &[0x7a], &length, &vec![0; size as usize]].concat();
@@ -71,7 +71,7 @@ async fn ask(client: &mut Client) -> Result<(), Failure> {
 
 #[tokio::test]
 async fn responses_larger_than_the_flow_control_windows_arrive_over_one_connection() {
-    let (mut client, serving) = server(vec![vec![Act::Answer(3 << 20); 3]]).await;
+    let (mut client, serving) = server(vec![vec![Act::Respond(3 << 20); 3]]).await;
     for _ in 0..3 {
         assert_eq!(ask(&mut client).await, Ok(()));
     }
@@ -86,7 +86,7 @@ async fn only_a_failure_to_connect_is_surely_not_done() {
     let reasons = [R::NO_ERROR, R::CANCEL, R::REFUSED_STREAM, R::ENHANCE_YOUR_CALM, R::INADEQUATE_SECURITY];
     let mut acts: Vec<Act> = reasons.into_iter().flat_map(|r| [Act::Reset(r), Act::ResetAfterHead(r)]).collect();
     acts.push(Act::Close);
-    let (mut client, serving) = server(vec![acts.clone(), vec![Act::Answer(0), Act::Close]]).await;
+    let (mut client, serving) = server(vec![acts.clone(), vec![Act::Respond(0), Act::Close]]).await;
     for number in 0..acts.len() {
         let result = ask(&mut client).await;
         assert!(matches!(result, Err(Failure::Lost(_))), "act {number}: {result:?}");

@@ -23,7 +23,7 @@ impl Caller {
     pub(super) async fn server_clusters(&self, key: &str, time_limit: Duration) -> ServerClusters {
         let left = countdown(self.clock(), time_limit);
         let endpoints = self.rotation().configured();
-        // A silent server must leave time to compare the others.
+        // An unreachable server must leave time to compare the others.
         let identified =
             join_all(endpoints.into_iter().map(|endpoint| self.identify(endpoint, key, time_limit * 3 / 4)));
         let responders: Vec<Responder> = identified.await.into_iter().flatten().collect();

@@ -179,10 +179,10 @@ mod tests {
         tokio::spawn(async move {
             let mut buffer = [0; 512];
             while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
-                let question = Packet::parse(&buffer[..length]).unwrap();
-                let name = question.questions[0].qname.clone();
+                let query = Packet::parse(&buffer[..length]).unwrap();
+                let name = query.questions[0].qname.clone();
                 seen.lock().unwrap().push(name.to_string());
-                let mut reply = Packet::new_reply(question.id());
+                let mut reply = Packet::new_reply(query.id());
                 reply.set_flags(PacketFlag::RESPONSE);
                 let target = Name::new("localhost").unwrap();
                 for (_, port) in

@@ -17,7 +17,7 @@ mod watch;
 mod write;
 
 use super::failover::{Effect, Retries, Rotation};
-use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, Seen};
+use super::key_value::{Entry, Expect, KeyValueStore, KnownRevisions, Release, ShouldWake};
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
@@ -47,7 +47,7 @@ struct Etcd3Store {
     keys: Keys,
     caller: Arc<Caller>,
     session: Session,
-    seen: Mutex<Seen>,
+    seen: Mutex<KnownRevisions>,
     watcher: Watcher,
     looked_around: Mutex<Option<Mono>>,
     /// Agents query etcd's version; `patronictl` does not.
@@ -262,8 +262,8 @@ impl KeyValueStore for Etcd3Store {
         self.release_lock(member, version, time_limit).await
     }
 
-    async fn changed(&self, is_news: IsNews<'_>) {
-        self.watcher.changed(&self.caller, &self.seen, is_news).await;
+    async fn changed(&self, should_wake: ShouldWake<'_>) {
+        self.watcher.changed(&self.caller, &self.seen, should_wake).await;
     }
 
     async fn lost(&self) {

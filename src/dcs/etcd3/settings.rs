@@ -134,8 +134,8 @@ fn endpoint(
             return refused("contains credentials; set username and password instead");
         }
         Some(url) => {
-            let said = url.scheme == "https";
-            if *https.get_or_insert(said) != said {
+            let is_https = url.scheme == "https";
+            if *https.get_or_insert(is_https) != is_https {
                 return refused("has a scheme that conflicts with protocol or with another host");
             }
             url.address

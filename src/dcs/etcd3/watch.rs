@@ -5,7 +5,7 @@ use super::caller::Caller;
 use super::endpoint::Access;
 use super::error::Failure;
 use super::write::{item, version};
-use crate::dcs::key_value::{IsNews, Seen};
+use crate::dcs::key_value::{KnownRevisions, ShouldWake};
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use crate::sys::Alarm;
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// A server that has been silent for this long is probed, and abandoned if the probe times out. A watch has no other
+/// A server that has been idle for this long is probed, and abandoned if the probe times out. A watch has no other
 /// way to detect a dead server. Lease renewals are usually frequent enough that no probe is needed.
 const PROBE_AFTER: Duration = Duration::from_secs(12);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,7 +37,7 @@ enum Turn {
     Message(Result<Option<WatchResponse>, Error>),
     /// The state of the connection may have changed.
     Rung,
-    Silent,
+    Idle,
 }
 
 #[derive(Default)]
@@ -69,7 +69,12 @@ impl Watcher {
     }
 
     /// Returns on a relevant change. Dropping the future loses nothing: the stream stays open for the next call.
-    pub(super) async fn changed(&self, caller: &Caller, seen: &std::sync::Mutex<Seen>, is_news: IsNews<'_>) {
+    pub(super) async fn changed(
+        &self,
+        caller: &Caller,
+        seen: &std::sync::Mutex<KnownRevisions>,
+        should_wake: ShouldWake<'_>,
+    ) {
         let mut state = self.state.lock().await;
         loop {
             let replaced = locked(seen).replaced();
@@ -102,11 +107,11 @@ impl Watcher {
                     continue;
                 }
                 () = rung => Turn::Rung,
-                () = alarm.until(connection.heard + PROBE_AFTER) => Turn::Silent,
+                () = alarm.until(connection.last_response + PROBE_AFTER) => Turn::Idle,
             };
             let broken = match turn {
                 Turn::Rung => false,
-                Turn::Silent => !self.is_alive(caller, &open.endpoint).await,
+                Turn::Idle => !self.is_alive(caller, &open.endpoint).await,
                 Turn::Message(Ok(Some(message))) if message.canceled() => {
                     tracing::debug!("watch canceled: {}", message.cancel_reason());
                     // The next read covers the compacted revisions.
@@ -114,11 +119,11 @@ impl Watcher {
                     true
                 }
                 Turn::Message(Ok(Some(message))) => {
-                    caller.heard(&open.endpoint);
+                    caller.note_response(&open.endpoint);
                     let events: Vec<_> = message.events().iter().filter_map(change_of).collect();
-                    let news = take(&mut state, &events, &locked(seen), is_news);
+                    let changed = take(&mut state, &events, &locked(seen), should_wake);
                     caller.cache().apply(events);
-                    if news {
+                    if changed {
                         return;
                     }
                     false
@@ -151,12 +156,12 @@ impl Watcher {
             tracing::debug!("watch: {endpoint} does not respond: {}", failure.text());
             return false;
         }
-        caller.heard(endpoint);
+        caller.note_response(endpoint);
         true
     }
 
     /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Seen>) -> bool {
+    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<KnownRevisions>) -> bool {
         caller.cache().set_watched(false);
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
@@ -176,7 +181,7 @@ impl Watcher {
         };
         let error = match timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(stream)) => {
-                caller.heard(&endpoint);
+                caller.note_response(&endpoint);
                 // Without a start revision, it is unknown from which point the watch reports changes.
                 caller.cache().set_watched(start > 0);
                 state.open = Some(Open { endpoint, connection, stream, access });
@@ -213,12 +218,12 @@ fn change_of(event: &Event) -> Option<(Change, Item)> {
 }
 
 /// Records the events and returns whether any is relevant.
-fn take(state: &mut State, events: &[(Change, Item)], seen: &Seen, is_news: IsNews<'_>) -> bool {
+fn take(state: &mut State, events: &[(Change, Item)], seen: &KnownRevisions, should_wake: ShouldWake<'_>) -> bool {
     state.pause = Duration::ZERO;
-    let mut news = false;
+    let mut changed = false;
     for (change, item) in events {
         state.next = state.next.max(item.revision + 1);
-        news |= seen.is_news(item.revision) && is_news(&item.key, *change);
+        changed |= seen.is_new(item.revision) && should_wake(&item.key, *change);
     }
-    news
+    changed
 }

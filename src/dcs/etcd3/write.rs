@@ -146,7 +146,7 @@ pub(super) fn version(revision: i64) -> Revision {
     Revision(u64::try_from(revision).unwrap_or(0))
 }
 
-/// The revision of the whole etcd cluster.
+/// The revision of the entire etcd cluster.
 pub(super) fn revision_of(header: Option<&ResponseHeader>) -> u64 {
     version(header.map_or(0, ResponseHeader::revision)).0
 }

@@ -2,11 +2,11 @@
 
 mod one_cluster;
 mod parsed;
-mod seen;
+mod revisions;
 mod verbs;
 mod written;
 
-pub use seen::Seen;
+pub use revisions::KnownRevisions;
 pub use verbs::KeyValueDcs;
 
 use super::failover::Retries;
@@ -56,7 +56,7 @@ pub enum Release {
 }
 
 /// Decides whether a change of a key should start a cycle.
-pub type IsNews<'a> = &'a (dyn Fn(&str, Change) -> bool + Send + Sync);
+pub type ShouldWake<'a> = &'a (dyn Fn(&str, Change) -> bool + Send + Sync);
 
 /// One cluster's keys in a back end, and this client's session.
 ///
@@ -125,7 +125,7 @@ pub trait KeyValueStore: Send + Sync {
 
     /// Waits for an unread change by another client that satisfies `is_news`, or for the end of an outage. Dropping the
     /// future loses no change.
-    async fn changed(&self, is_news: IsNews<'_>);
+    async fn changed(&self, should_wake: ShouldWake<'_>);
 
     /// See [`super::Dcs::lost`].
     async fn lost(&self);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a successful comparison is reused, so that a silent server does not delay every read.
+/// How long a successful comparison is reused, so that an unreachable server does not delay every read.
 const VALID_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Default)]
@@ -27,7 +27,7 @@ pub(super) struct OneCluster {
     split: Arc<Mutex<ServerClusters>>,
 }
 
-/// A split holds until all of its servers respond and agree. One that is silent may be the one with the keys.
+/// A split holds until all of its servers respond and agree. One that is unreachable may be the one with the keys.
 fn compare(split: &Mutex<ServerClusters>, found: ServerClusters) -> Result<(), String> {
     let mut known = locked(split);
     let all_respond = known.0.iter().all(|server| found.0.iter().any(|it| it.endpoint == server.endpoint));

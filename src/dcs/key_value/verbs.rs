@@ -204,10 +204,10 @@ impl Dcs for KeyValueDcs {
 
     async fn write_status(&self, status: &Status, time_limit: Duration) -> Result<(), DcsError> {
         let left = countdown(&self.clock, time_limit);
-        let whole = locked(&self.written).status_to_write(status);
-        if let Some(whole) = whole {
-            self.put("status", &whole.to_json(), Expect::Anything, Retries::OneRound, left()).await?;
-            locked(&self.written).status(whole);
+        let complete = locked(&self.written).status_to_write(status);
+        if let Some(complete) = complete {
+            self.put("status", &complete.to_json(), Expect::Anything, Retries::OneRound, left()).await?;
+            locked(&self.written).status(complete);
         }
         let optime = locked(&self.written).optime_to_write(status);
         if let Some(lsn) = optime {
@@ -275,8 +275,8 @@ impl Dcs for KeyValueDcs {
     }
 
     async fn changed(&self) {
-        let is_news = |key: &str, change| self.wakes.wakes(key, change, self.leads.load(Ordering::Acquire));
-        self.store.changed(&is_news).await;
+        let should_wake = |key: &str, change| self.wakes.wakes(key, change, self.leads.load(Ordering::Acquire));
+        self.store.changed(&should_wake).await;
     }
 
     async fn lost(&self) {

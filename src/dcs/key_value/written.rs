@@ -58,11 +58,11 @@ impl Written {
 
     /// The `status` to write, or `None` if it is unchanged.
     pub fn status_to_write(&mut self, update: &Status) -> Option<Status> {
-        let whole = self.status.as_ref().map_or_else(|| update.clone(), |last| update.over(last));
+        let complete = self.status.as_ref().map_or_else(|| update.clone(), |last| update.over(last));
         let stands =
-            !self.status_in_doubt && self.status.as_ref().is_some_and(|last| last.to_json() == whole.to_json());
+            !self.status_in_doubt && self.status.as_ref().is_some_and(|last| last.to_json() == complete.to_json());
         self.status_in_doubt |= !stands;
-        (!stands).then_some(whole)
+        (!stands).then_some(complete)
     }
 
     /// Records a successful write.

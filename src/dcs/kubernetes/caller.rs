@@ -1,7 +1,7 @@
 //! Sends requests to the API, with retries and deadlines.
 
 use super::access::Access;
-use super::exchange::{Answer, Failure, Request, UNAVAILABLE, is_server_trouble, of_error, refusal, retry_after};
+use super::exchange::{Failure, Request, Response, UNAVAILABLE, is_server_trouble, of_error, refusal, retry_after};
 use super::objects::{List, Object};
 use super::options::Options;
 use crate::clock::Clock;
@@ -102,7 +102,7 @@ impl Caller {
     /// too. Each attempt builds its own request, because a renewal contains the current time.
     ///
     /// An attempt that has used up its share of the timeout stays open alongside the next one, and the first response is
-    /// used. A slow server therefore gets the whole timeout, and a silent one costs only a share.
+    /// used. A slow server therefore gets the entire timeout, and an unreachable one costs only a share.
     pub(super) async fn ask(
         &self,
         effect: Effect,
@@ -110,7 +110,7 @@ impl Caller {
         time_limit: Duration,
         also_again: &[u16],
         request: &(dyn Fn() -> Request + Send + Sync),
-    ) -> Result<Answer, DcsError> {
+    ) -> Result<Response, DcsError> {
         let mut attempts = Attempts::new(self.clock.mono(), time_limit, locked(&self.rotation).len(), retries);
         let (mut lost, mut is_first, mut last) = (false, true, "no time left".to_owned());
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
@@ -146,7 +146,7 @@ impl Caller {
             };
             let unanswered = lost || !open.is_empty();
             last = match end {
-                Ok(answer) => return Ok(Answer { perhaps_done_before: unanswered, ..answer }),
+                Ok(response) => return Ok(Response { perhaps_done_before: unanswered, ..response }),
                 Err(Failure::Refused(text)) => return Err(bad_end(unanswered, text, DcsError::Refused)),
                 Err(Failure::NotDone(text)) => text,
                 Err(Failure::Lost(text)) => {
@@ -178,7 +178,7 @@ impl Caller {
         also_again: &[u16],
         request: Request,
         waits: &Waits,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let sent = self.clock.mono();
         let mut server = String::new();
         let exchange = async {
@@ -217,7 +217,7 @@ impl Caller {
             _ if is_done => {}
             _ => return Err(Failure::Refused(format!("Kubernetes API: {}", refusal(code, &body)))),
         }
-        Ok(Answer { code, body, sent, perhaps_done_before: false })
+        Ok(Response { code, body, sent, perhaps_done_before: false })
     }
 
     /// Returns the credentials, reading their files on first use.
@@ -303,8 +303,8 @@ impl Caller {
         let access = read_access(Arc::clone(options), self.clock.clone()).await?;
         let client = access.client(&access.server())?;
         let request = Request::get(trial.to_owned()).message(&access)?;
-        let answer = timeout(LOOK_TIMEOUT, client.send(request)).await.map_err(|_| "timed out".to_owned())?;
-        let status = answer.map_err(|error| full_text(&error))?.status();
+        let response = timeout(LOOK_TIMEOUT, client.send(request)).await.map_err(|_| "timed out".to_owned())?;
+        let status = response.map_err(|error| full_text(&error))?.status();
         if status.is_success() { Ok(access) } else { Err(status.to_string()) }
     }
 
@@ -320,8 +320,8 @@ impl Caller {
         tokio::spawn(async move {
             let request = || Request::get(API_SERVERS.to_owned());
             match caller.ask(Effect::Read, Retries::OneRound, LOOK_TIMEOUT, &[], &request).await {
-                Ok(answer) => {
-                    let servers = answer.read::<Object>().map(|object| addresses(&object)).unwrap_or_default();
+                Ok(response) => {
+                    let servers = response.read::<Object>().map(|object| addresses(&object)).unwrap_or_default();
                     let before = std::mem::replace(&mut locked(&caller.looked_around).1, servers.clone());
                     if before != servers {
                         // Members start at different servers.

@@ -16,9 +16,9 @@ async fn server(head: &'static str) -> (String, Arc<AtomicUsize>) {
             let _read = stream.read(&mut [0; 4096]).await;
             counted.fetch_add(1, Ordering::SeqCst);
             let body = json!({"kind": "Status", "message": "as staged"}).to_string();
-            let answer =
+            let response =
                 format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
-            drop(stream.write_all(answer.as_bytes()).await);
+            drop(stream.write_all(response.as_bytes()).await);
         }
     });
     (url, count)
@@ -32,7 +32,7 @@ fn caller(servers: &[&str]) -> Caller {
     caller
 }
 
-async fn write(caller: &Caller, retries: Retries, time_limit: Duration) -> Result<Answer, DcsError> {
+async fn write(caller: &Caller, retries: Retries, time_limit: Duration) -> Result<Response, DcsError> {
     caller.ask(Effect::Write, retries, time_limit, &[], &|| Request::get("/x".to_owned())).await
 }
 
@@ -42,8 +42,8 @@ async fn a_server_in_trouble_is_left_for_the_next() {
         [("429 X", false), ("429 X\r\nRetry-After: 30", false), ("502 X", true), ("503 X", true)]
     {
         let ((bad, asked), (good, _)) = (server(head).await, server("200 OK").await);
-        let answer = write(&caller(&[&bad, &good]), Retries::OneRound, TIME_LIMIT).await.unwrap();
-        assert_eq!((answer.perhaps_done_before, asked.load(Ordering::SeqCst)), (perhaps_done, 1), "{head}");
+        let response = write(&caller(&[&bad, &good]), Retries::OneRound, TIME_LIMIT).await.unwrap();
+        assert_eq!((response.perhaps_done_before, asked.load(Ordering::SeqCst)), (perhaps_done, 1), "{head}");
         let watching = caller(&[&bad, &good]);
         let refusal = watching.open_watch("/x".to_owned(), TIME_LIMIT).await.err();
         assert_eq!(refusal, Some(format!("{}: as staged", &head[..3])));

@@ -1,7 +1,7 @@
 //! Connections to an API server.
 //!
 //! `kube`'s TLS context parses all system CAs before it replaces them with the cluster's, which is slow and leaves
-//! about 1 MiB on the heap. So the context is built here for the usual case in a pod, a CA and a token, and plain HTTP
+//! about 1 MiB on the heap. So the context is built here for the common case in a pod, a CA and a token, and plain HTTP
 //! gets none.
 
 use crate::net::Names;

@@ -49,7 +49,7 @@ impl Request {
 
 /// A conclusive response: success, not found or conflict.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct Response {
     pub code: u16,
     pub body: Bytes,
     /// The time before the successful attempt was sent.
@@ -58,7 +58,7 @@ pub(super) struct Answer {
     pub perhaps_done_before: bool,
 }
 
-impl Answer {
+impl Response {
     pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, DcsError> {
         serde_json::from_slice(&self.body).map_err(|error| DcsError::Unknown(format!("Kubernetes API: {error}")))
     }
@@ -106,6 +106,6 @@ pub(super) fn refusal(code: u16, body: &[u8]) -> String {
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = status.get("message").and_then(Value::as_str).map(str::to_owned);
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).trim().chars().take(200).collect());
-    let usual = hyper::StatusCode::from_u16(code).ok().and_then(|status| status.canonical_reason());
-    format!("{code}: {}", usual.filter(|_| message.is_empty()).unwrap_or(&message))
+    let standard = hyper::StatusCode::from_u16(code).ok().and_then(|status| status.canonical_reason());
+    format!("{code}: {}", standard.filter(|_| message.is_empty()).unwrap_or(&message))
 }

@@ -131,7 +131,7 @@ impl Check {
         let name = &pod.metadata.name;
         let request = Request::patch(format!("{}/{}", self.pods_path, segment(name)), json!({"metadata": metadata}));
         match self.caller.ask_once(&request, REQUEST_TIMEOUT).await {
-            Ok(answer) => answer.code == 200,
+            Ok(response) => response.code == 200,
             Err(error) => {
                 tracing::warn!("Cannot remove the outdated role of the pod {name}: {error}");
                 false

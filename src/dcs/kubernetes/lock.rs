@@ -1,6 +1,6 @@
 //! The leader lock. It belongs to the member whose compare-and-swap on the leader object succeeded last.
 
-use super::exchange::{Answer, Request};
+use super::exchange::{Request, Response};
 use super::objects::{Object, ObjectKind};
 use super::{KubernetesStore, record};
 use crate::cluster::Revision;
@@ -117,12 +117,12 @@ impl KubernetesStore {
         let (ttl, last) = (*locked(&self.ttl), locked(&self.tenure).lease);
         // Other members apply a shorter TTL as soon as it is written, even if the response is lost. So our own lease is
         // shortened first, and the record in the next renewal.
-        let told = ttl.max(last).as_secs().to_string();
+        let ttl_seconds = ttl.max(last).as_secs().to_string();
         let transitions = record::transitions(present, member).to_string();
         let subsets = self.subsets(member, present);
         let request = || {
             let annotations = json!({
-                "leader": member, "ttl": told, "renewTime": self.now(), "acquireTime": acquired, "transitions": transitions,
+                "leader": member, "ttl": ttl_seconds, "renewTime": self.now(), "acquireTime": acquired, "transitions": transitions,
             });
             let annotations = annotations.as_object().cloned().unwrap_or_default();
             let mut request =
@@ -131,23 +131,23 @@ impl KubernetesStore {
             request
         };
         self.slice.note(present);
-        let answer = self.caller.ask(Effect::Write, Retries::UntilTimeout, time_limit, &[403], &request).await?;
-        if self.take_answer(&answer)?.is_none() {
+        let response = self.caller.ask(Effect::Write, Retries::UntilTimeout, time_limit, &[403], &request).await?;
+        if self.take_response(&response)?.is_none() {
             return Ok(Written::Conflict);
         }
         *locked(&self.tenure) = Tenure { acquired: Some(acquired.to_owned()), lease: ttl };
         self.point_slice(member, acquired);
-        self.expire_members(member, answer.sent + ttl);
-        Ok(Written::Done(Lease { until: answer.sent + ttl }))
+        self.expire_members(member, response.sent + ttl);
+        Ok(Written::Done(Lease { until: response.sent + ttl }))
     }
 
     /// Caches the object from a write's response and returns the version that the write produced. A watch may already
     /// have seen a later version from another client. Returns `None` on a version conflict.
-    pub(super) fn take_answer(&self, answer: &Answer) -> Result<Option<Revision>, DcsError> {
-        if matches!(answer.code, 404 | 409) {
+    pub(super) fn take_response(&self, response: &Response) -> Result<Option<Revision>, DcsError> {
+        if matches!(response.code, 404 | 409) {
             return Ok(None);
         }
-        let object: Object = answer.read()?;
+        let object: Object = response.read()?;
         let version = Revision(object.version());
         self.note_object(object);
         Ok(Some(version))
@@ -201,12 +201,12 @@ impl KubernetesStore {
             let subsets = (self.use_endpoints && !object.subsets.is_empty()).then(|| json!([]));
             let request =
                 || self.write_request(ObjectKind::Leader, nobody.clone(), Some(object.version()), subsets.clone());
-            let answer = self.caller.ask(Effect::Write, Retries::UntilTimeout, left(), &[], &request).await?;
-            if self.take_answer(&answer)?.is_some() {
+            let response = self.caller.ask(Effect::Write, Retries::UntilTimeout, left(), &[], &request).await?;
+            if self.take_response(&response)?.is_some() {
                 self.leave_slice(object, left()).await;
                 return Ok(Release::Done);
             }
-            perhaps_done |= answer.perhaps_done_before;
+            perhaps_done |= response.perhaps_done_before;
             present = self.read_object(ObjectKind::Leader, left()).await?;
         }
         Err(DcsError::Unknown("the leader object keeps changing".to_owned()))

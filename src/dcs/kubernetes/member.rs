@@ -33,15 +33,15 @@ impl KubernetesStore {
             let metadata = json!({"annotations": {"status": text}, "labels": labels});
             let path = format!("{}/{}", self.pods_path(), super::segment(member));
             let request = || super::exchange::Request::patch(path.clone(), json!({"metadata": metadata}));
-            let answer = self.caller.ask(Effect::Write, Retries::OneRound, left(), &[], &request).await?;
-            if answer.code == 404 {
+            let response = self.caller.ask(Effect::Write, Retries::OneRound, left(), &[], &request).await?;
+            if response.code == 404 {
                 let text = format!(
                     "there is no pod {member} in {}: the member's name must be the name of its pod",
                     self.namespace
                 );
                 return Err(DcsError::Refused(text));
             }
-            let pod: Object = answer.read()?;
+            let pod: Object = response.read()?;
             let lacks = |(name, value): &(&String, &String)| pod.metadata.labels.get(*name) != Some(*value);
             if let Some((name, value)) = self.labels.iter().find(lacks) {
                 tracing::warn!("The pod {member} has no label {name}={value}: the other members do not see it");

@@ -27,7 +27,7 @@ mod watch;
 mod write;
 
 use super::failover::Retries;
-use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release};
+use super::key_value::{Entry, Expect, KeyValueStore, Release, ShouldWake};
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreEvent, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
@@ -200,7 +200,7 @@ impl KubernetesStore {
     fn entries(&self) -> Vec<Entry> {
         let is_free = self.is_free();
         let mut state = locked(&self.state);
-        state.news.clear();
+        state.unread.clear();
         *locked(&self.basis) = Some(state.object(ObjectKind::Leader).map_or(0, Object::version));
         let mut entries = Vec::new();
         for (place, object) in ObjectKind::ALL.into_iter().filter_map(|place| Some((place, state.object(place)?))) {
@@ -325,8 +325,8 @@ impl KeyValueStore for KubernetesStore {
         self.release_lock(member, version, time_limit).await
     }
 
-    async fn changed(&self, is_news: IsNews<'_>) {
-        self.wait_for_news(is_news).await;
+    async fn changed(&self, should_wake: ShouldWake<'_>) {
+        self.wait_for_change(should_wake).await;
     }
 
     async fn lost(&self) {

@@ -54,9 +54,9 @@ pub(super) async fn ensure(caller: &Caller, namespace: &str, name: &str, timeout
         annotations.insert(APPLIED.to_owned(), Value::Null);
         (Request::patch(format!("{core}/secrets/{id}"), json!({"metadata": {"annotations": annotations}})), "Kept")
     };
-    let answer = caller.ask_once(&request, timeout).await.map_err(Error::other)?;
-    if answer.code >= 400 {
-        return Err(Error::other(refusal(answer.code, &answer.body)));
+    let response = caller.ask_once(&request, timeout).await.map_err(Error::other)?;
+    if response.code >= 400 {
+        return Err(Error::other(refusal(response.code, &response.body)));
     }
     Ok(format!("{done} the secret {name}"))
 }

@@ -16,7 +16,7 @@ pub(super) struct Observed {
     /// When this record was first seen. It was written no later than that.
     since: Mono,
     /// The record's expiry has been reported as a change.
-    pub end_is_told: bool,
+    pub end_is_reported: bool,
     /// The latest holder, also after its release.
     pub last_holder: Option<String>,
 }
@@ -27,7 +27,7 @@ impl Observed {
         let fields = FIELDS.map(|name| object.and_then(|object| object.annotation(name)).map(str::to_owned));
         if fields != self.fields {
             let last_holder = fields[0].clone().filter(|name| !name.is_empty()).or_else(|| self.last_holder.take());
-            *self = Self { fields, since: now, end_is_told: false, last_holder };
+            *self = Self { fields, since: now, end_is_reported: false, last_holder };
         }
     }
 
@@ -39,8 +39,9 @@ impl Observed {
     /// valid TTL.
     pub(super) fn end(&self, ttl: Duration) -> Option<Mono> {
         self.holder()?;
-        let told = self.fields[1].as_deref().and_then(|text| text.trim().parse().ok()).filter(|seconds| *seconds > 0);
-        Some(self.since + told.map_or(ttl, Duration::from_secs))
+        let ttl_seconds =
+            self.fields[1].as_deref().and_then(|text| text.trim().parse().ok()).filter(|seconds| *seconds > 0);
+        Some(self.since + ttl_seconds.map_or(ttl, Duration::from_secs))
     }
 }
 

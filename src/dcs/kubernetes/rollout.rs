@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A pod is replaced after this many equal decisions in a row. That gives the leader a usual `loop_wait` to make the
+/// A pod is replaced after this many equal decisions in a row. That gives the leader a regular `loop_wait` to make the
 /// previous one synchronous again.
 const CONFIRMATIONS: u32 = 3;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -130,8 +130,8 @@ impl Rollout {
             }
             if self.prepare {
                 let patch = Request::patch(self.path(), json!({"spec": {"updateStrategy": {"rollingUpdate": null}}}));
-                let answer = caller.ask_once(&patch, REQUEST_TIMEOUT).await.map_err(std::io::Error::other)?;
-                return if answer.code == 404 { Err(std::io::Error::other(self.missing())) } else { Ok(()) };
+                let response = caller.ask_once(&patch, REQUEST_TIMEOUT).await.map_err(std::io::Error::other)?;
+                return if response.code == 404 { Err(std::io::Error::other(self.missing())) } else { Ok(()) };
             }
             // PID 1 ignores a signal that it does not handle.
             let mut terminate = signal(SignalKind::terminate())?;

@@ -34,7 +34,7 @@ pub async fn site(settings: &Settings, clock: &Clock) -> Result<Option<String>, 
     }
     let node = pod.spec.node_name.ok_or_else(|| DcsError::Refused(format!("the pod {name} has no node")))?;
     let request = || Request::get(format!("/api/v1/nodes/{}", segment(&node)));
-    let answer = caller.ask(Effect::Read, Retries::UntilTimeout, time_limit, &[], &request).await?;
-    let found = if answer.code == 404 { None } else { value(&answer.read()?) };
+    let response = caller.ask(Effect::Read, Retries::UntilTimeout, time_limit, &[], &request).await?;
+    let found = if response.code == 404 { None } else { value(&response.read()?) };
     found.map(Some).ok_or_else(|| DcsError::Refused(format!("the node {node} has no label {label}")))
 }

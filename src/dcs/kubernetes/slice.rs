@@ -255,8 +255,8 @@ impl Writer {
             }
             None => Request::post(self.collection.clone(), wanted),
         };
-        let answer = self.caller.ask_once(&request, REQUEST_TIMEOUT).await?;
-        Ok(if matches!(answer.code, 404 | 409) { Step::Conflict } else { self.done(target) })
+        let response = self.caller.ask_once(&request, REQUEST_TIMEOUT).await?;
+        Ok(if matches!(response.code, 404 | 409) { Step::Conflict } else { self.done(target) })
     }
 
     fn done(&self, target: &Target) -> Step {

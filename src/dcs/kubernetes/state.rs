@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 /// A watch counts as stalled if it has not delivered a change this long after a response showed it.
-const SILENT_AFTER: Duration = Duration::from_secs(5);
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Resource {
@@ -24,7 +24,7 @@ pub(super) struct Cache {
     /// Everything up to this version is known: an older object that is not cached was deleted.
     known: u64,
     /// The last version that the watch delivered.
-    told: u64,
+    delivered: u64,
     /// A version that the watch has yet to deliver, and since when.
     awaited: Option<(u64, Mono)>,
     /// Whether a watch is keeping the cache current.
@@ -33,7 +33,7 @@ pub(super) struct Cache {
 
 /// An unread change.
 #[derive(Debug)]
-pub(super) struct News {
+pub(super) struct UnreadChange {
     version: u64,
     pub key: String,
     pub change: Change,
@@ -49,8 +49,8 @@ impl Cache {
     }
 
     /// The version at which the next watch starts.
-    pub(super) fn told(&self) -> u64 {
-        self.told
+    pub(super) fn delivered(&self) -> u64 {
+        self.delivered
     }
 
     /// Caches an object unless the same or a later version is known. If it does, it returns the previous entry.
@@ -66,21 +66,21 @@ impl Cache {
 
     /// Caches an object from a response to our own request.
     fn answered(&mut self, object: Object, now: Mono) {
-        if object.version() > self.told && self.awaited.is_none() {
+        if object.version() > self.delivered && self.awaited.is_none() {
             self.awaited = Some((object.version(), now));
         }
         self.insert(object);
     }
 
-    /// Whether the watch has stalled. See [`SILENT_AFTER`].
-    pub(super) fn is_silent(&self, now: Mono, ttl: Duration) -> bool {
-        self.is_kept && self.awaited.is_some_and(|(_, since)| now.since(since) > scaled(SILENT_AFTER, ttl))
+    /// Whether the watch has stalled. See [`STALLED_AFTER`].
+    pub(super) fn is_stalled(&self, now: Mono, ttl: Duration) -> bool {
+        self.is_kept && self.awaited.is_some_and(|(_, since)| now.since(since) > scaled(STALLED_AFTER, ttl))
     }
 
     fn advance(&mut self, version: u64) {
-        self.told = self.told.max(version);
+        self.delivered = self.delivered.max(version);
         self.known = self.known.max(version);
-        if self.awaited.is_some_and(|(awaited, _)| awaited <= self.told) {
+        if self.awaited.is_some_and(|(awaited, _)| awaited <= self.delivered) {
             self.awaited = None;
         }
     }
@@ -108,7 +108,7 @@ impl Cache {
 pub(super) struct State {
     pub pods: Cache,
     pub objects: Cache,
-    pub news: Vec<News>,
+    pub unread: Vec<UnreadChange>,
     /// Why the last watch failed.
     pub trouble: Option<String>,
     /// The API is reachable again after an outage.
@@ -140,12 +140,12 @@ impl State {
     /// Applies the response to our own request, which does not count as an unread change.
     pub(super) fn answered(&mut self, resource: Resource, object: Object, now: Mono) {
         let version = object.version();
-        self.news.retain(|news| news.version != version);
+        self.unread.retain(|change| change.version != version);
         self.cache(resource).answered(object, now);
     }
 
     /// Applies a watch event that adds or modifies an object.
-    pub(super) fn told(&mut self, resource: Resource, object: Object) {
+    pub(super) fn on_event(&mut self, resource: Resource, object: Object) {
         let (version, after) = (object.version(), object.clone());
         let before = self.cache(resource).insert(object);
         self.cache(resource).advance(version);
@@ -155,7 +155,7 @@ impl State {
     }
 
     /// Applies a watch event that deletes an object.
-    pub(super) fn told_deleted(&mut self, resource: Resource, object: &Object) {
+    pub(super) fn on_deleted(&mut self, resource: Resource, object: &Object) {
         let cache = self.cache(resource);
         let known = cache.objects.get(&object.metadata.name).map(Object::version);
         let gone = if known.is_some_and(|known| known <= object.version()) {
@@ -170,7 +170,7 @@ impl State {
     }
 
     /// Applies a watch bookmark.
-    pub(super) fn told_version(&mut self, resource: Resource, version: u64) {
+    pub(super) fn on_bookmark(&mut self, resource: Resource, version: u64) {
         self.cache(resource).advance(version);
     }
 
@@ -185,7 +185,7 @@ impl State {
             self.note(resource, before.as_ref(), after.as_ref());
         }
         let cache = self.cache(resource);
-        (cache.told, cache.awaited) = (version, None);
+        (cache.delivered, cache.awaited) = (version, None);
     }
 
     /// Applies a list that the caller reads immediately, so it adds no unread changes.
@@ -193,7 +193,7 @@ impl State {
         let cache = self.cache(resource);
         cache.replace(list);
         let newest = cache.objects.values().map(Object::version).max().unwrap_or(0);
-        if newest > cache.told && cache.awaited.is_none() {
+        if newest > cache.delivered && cache.awaited.is_none() {
             cache.awaited = Some((newest, now));
         }
     }
@@ -209,7 +209,7 @@ impl State {
                 (Some(before), Some(after)) if before != after => Change::Modified,
                 _ => return,
             };
-            self.news.push(News { version, key, change });
+            self.unread.push(UnreadChange { version, key, change });
         };
         if resource == Resource::Pods {
             let status = |object: &Object| object.annotation("status").map(str::to_owned);

@@ -5,7 +5,7 @@ use super::objects::{Object, ObjectKind};
 use super::state::{Resource, State};
 use super::{KubernetesStore, record::Observed};
 use crate::dcs::failover::Retries;
-use crate::dcs::key_value::IsNews;
+use crate::dcs::key_value::ShouldWake;
 use crate::dcs::kubernetes::caller::{BODY_LIMIT, Caller};
 use crate::dcs::{DcsError, locked};
 use crate::net::full_text;
@@ -40,11 +40,11 @@ pub(super) struct Watch {
 #[derive(Default)]
 pub(super) struct Bells {
     /// The cache has changed.
-    pub told: Notify,
+    pub cache_changed: Notify,
     /// A working watch has broken.
     pub lost: Notify,
     /// The watches have stalled and must be restarted.
-    pub silent: Notify,
+    pub stalled: Notify,
 }
 
 /// How a watch ended.
@@ -126,15 +126,15 @@ impl Watch {
             state.is_back |= std::mem::take(is_broken);
             self.note_lock(&state);
         }
-        let from = locked(&self.state).cache(self.resource).told();
+        let from = locked(&self.state).cache(self.resource).delivered();
         let path = format!("{}&watch=true&allowWatchBookmarks=true&resourceVersion={from}", self.path);
         let mut events = Events { body: self.caller.open_watch(path, OPEN_TIMEOUT).await?, unread: Vec::new() };
         locked(&self.state).cache(self.resource).is_kept = true;
-        self.bells.told.notify_waiters();
+        self.bells.cache_changed.notify_waiters();
         loop {
             let event = tokio::select! {
                 event = events.next() => event?,
-                () = self.bells.silent.notified() => return Err("the watch has stalled".to_owned()),
+                () = self.bells.stalled.notified() => return Err("the watch has stalled".to_owned()),
             };
             match event {
                 None => return Ok(End::GoesOn),
@@ -148,16 +148,16 @@ impl Watch {
     fn take(&self, event: WatchEvent<Object>) {
         let mut state = locked(&self.state);
         match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => state.told(self.resource, object),
-            WatchEvent::Deleted(object) => state.told_deleted(self.resource, &object),
+            WatchEvent::Added(object) | WatchEvent::Modified(object) => state.on_event(self.resource, object),
+            WatchEvent::Deleted(object) => state.on_deleted(self.resource, &object),
             WatchEvent::Bookmark(bookmark) => {
                 let version = bookmark.metadata.resource_version.parse().unwrap_or(0);
-                return state.told_version(self.resource, version);
+                return state.on_bookmark(self.resource, version);
             }
             WatchEvent::Error(_) => return,
         }
         self.note_lock(&state);
-        self.bells.told.notify_waiters();
+        self.bells.cache_changed.notify_waiters();
     }
 
     fn note_lock(&self, state: &State) {
@@ -173,11 +173,11 @@ impl KubernetesStore {
         self.watch();
         let waiting = async {
             loop {
-                let told = self.bells.told.notified();
+                let cache_changed = self.bells.cache_changed.notified();
                 if self.is_kept() {
                     return;
                 }
-                told.await;
+                cache_changed.await;
             }
         };
         timeout(time_limit, waiting).await.map_err(|_| {
@@ -189,9 +189,9 @@ impl KubernetesStore {
     fn is_kept(&self) -> bool {
         let (now, ttl) = (self.caller.clock().mono(), *locked(&self.ttl));
         let mut state = locked(&self.state);
-        if state.pods.is_silent(now, ttl) || state.objects.is_silent(now, ttl) {
+        if state.pods.is_stalled(now, ttl) || state.objects.is_stalled(now, ttl) {
             (state.pods.is_kept, state.objects.is_kept) = (false, false);
-            self.bells.silent.notify_waiters();
+            self.bells.stalled.notify_waiters();
         }
         state.pods.is_kept && state.objects.is_kept
     }
@@ -200,40 +200,40 @@ impl KubernetesStore {
     pub(super) async fn sees_holder_within(&self, time: Duration) -> bool {
         let waiting = async {
             loop {
-                let told = self.bells.told.notified();
+                let cache_changed = self.bells.cache_changed.notified();
                 if locked(&self.observed).holder().is_some() {
                     return;
                 }
-                told.await;
+                cache_changed.await;
             }
         };
         self.is_kept() && timeout(time, waiting).await.is_ok()
     }
 
     /// Returns on a relevant unread change, or when the lock expires.
-    pub(super) async fn wait_for_news(&self, is_news: IsNews<'_>) {
+    pub(super) async fn wait_for_change(&self, should_wake: ShouldWake<'_>) {
         self.watch();
         let alarm = Alarm::new(self.caller.clock().clone());
         loop {
-            let told = self.bells.told.notified();
-            if self.has_news(is_news) {
+            let cache_changed = self.bells.cache_changed.notified();
+            if self.has_change(should_wake) {
                 return;
             }
-            let end = self.lock_end().filter(|_| !locked(&self.observed).end_is_told);
+            let end = self.lock_end().filter(|_| !locked(&self.observed).end_is_reported);
             tokio::select! {
-                () = told => {}
+                () = cache_changed => {}
                 () = async { alarm.until(end.unwrap_or_default()).await }, if end.is_some() => {}
             }
         }
     }
 
-    fn has_news(&self, is_news: IsNews<'_>) -> bool {
-        let (news, is_back) = {
+    fn has_change(&self, should_wake: ShouldWake<'_>) -> bool {
+        let (unread, is_back) = {
             let mut state = locked(&self.state);
-            (std::mem::take(&mut state.news), std::mem::take(&mut state.is_back))
+            (std::mem::take(&mut state.unread), std::mem::take(&mut state.is_back))
         };
         let has_ended = self.lock_end().is_some_and(|end| end <= self.caller.clock().mono());
-        let ends_now = has_ended && !std::mem::replace(&mut locked(&self.observed).end_is_told, true);
-        is_back || ends_now || news.iter().any(|news| is_news(&self.keys.key(&news.key), news.change))
+        let ends_now = has_ended && !std::mem::replace(&mut locked(&self.observed).end_is_reported, true);
+        is_back || ends_now || unread.iter().any(|unread| should_wake(&self.keys.key(&unread.key), unread.change))
     }
 }

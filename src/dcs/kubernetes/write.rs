@@ -24,14 +24,14 @@ impl KubernetesStore {
     ) -> Result<Option<Object>, DcsError> {
         let path = format!("{}/{}", self.objects_path(), locked(&self.state).name(place));
         let request = || Request::get(path.clone());
-        let answer = self.caller.ask(Effect::Read, Retries::UntilTimeout, time_limit, &[], &request).await?;
-        if answer.code == 404 {
+        let response = self.caller.ask(Effect::Read, Retries::UntilTimeout, time_limit, &[], &request).await?;
+        if response.code == 404 {
             if place == ObjectKind::Leader {
                 locked(&self.observed).note(None, self.caller.clock().mono());
             }
             return Ok(None);
         }
-        let object: Object = answer.read()?;
+        let object: Object = response.read()?;
         self.note_object(object.clone());
         Ok(Some(object))
     }
@@ -65,7 +65,7 @@ impl KubernetesStore {
             let is_basis =
                 |object: &&Object| !matches!(expect, Expect::Version(version) if version.0 != object.version());
             let rewrites =
-                place == ObjectKind::Config && history::make_room(&mut wanted, present.as_ref().filter(is_basis));
+                place == ObjectKind::Config && history::free_space(&mut wanted, present.as_ref().filter(is_basis));
             let stands = |object: &Object| wanted.iter().all(|(name, value)| object.annotation(name) == value.as_str());
             let over = match expect {
                 Expect::Version(version) => Some(version.0),
@@ -82,11 +82,11 @@ impl KubernetesStore {
                 self.make_config_service(left()).await;
             }
             let request = || self.write_request(place, wanted.clone(), over, None);
-            let answer = self.caller.ask(Effect::Write, retries, left(), &[], &request).await?;
-            if let Some(version) = self.take_answer(&answer)? {
+            let response = self.caller.ask(Effect::Write, retries, left(), &[], &request).await?;
+            if let Some(version) = self.take_response(&response)? {
                 return Ok(version);
             }
-            perhaps_done |= answer.perhaps_done_before;
+            perhaps_done |= response.perhaps_done_before;
             present = self.read_object(place, left()).await?;
             // An earlier attempt succeeded, but its response was lost. An empty value proves nothing, because all
             // members write it.
@@ -113,11 +113,11 @@ impl KubernetesStore {
         let nothing = annotations(name, None);
         let over = expect.map_or(ANY, |version| version.0);
         let request = || self.write_request(place, nothing.clone(), Some(over), None);
-        let answer = self.caller.ask(Effect::Write, Retries::OneRound, time_limit, &[], &request).await?;
-        if self.take_answer(&answer)?.is_some() || expect.is_none() && answer.code == 404 {
+        let response = self.caller.ask(Effect::Write, Retries::OneRound, time_limit, &[], &request).await?;
+        if self.take_response(&response)?.is_some() || expect.is_none() && response.code == 404 {
             return Ok(());
         }
-        if answer.perhaps_done_before {
+        if response.perhaps_done_before {
             return Err(DcsError::Unknown(format!("the response to the removal of {name} was lost")));
         }
         Err(changed_by_other(name))

@@ -90,7 +90,7 @@ impl MemoryStore {
         *locked(&self.shared.faults) = faults;
     }
 
-    /// Cuts or restores a member's connection. While it is cut, requests are lost and watches are silent. Restoring it
+    /// Cuts or restores a member's connection. While it is cut, requests are lost and watches stall. Restoring it
     /// counts as a change for the watch.
     pub fn cut(&self, name: &str, cut: bool) {
         let mut names = locked(&self.shared.cut);

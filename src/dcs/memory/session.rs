@@ -5,7 +5,9 @@ use super::{Effect, Fate, Loss, Shared};
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
 use crate::dcs::failover::Retries;
-use crate::dcs::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, held_by, not_acquired};
+use crate::dcs::key_value::{
+    Entry, Expect, KeyValueStore, Release, ShouldWake, changed_by_other, held_by, not_acquired,
+};
 use crate::dcs::{DcsError, Lease, locked};
 use crate::types::Mono;
 use async_trait::async_trait;
@@ -117,7 +119,7 @@ impl MemorySession {
     }
 
     /// Whether a change since the last check satisfies `is_news`.
-    fn has_news(&self, is_news: IsNews<'_>) -> bool {
+    fn has_change(&self, should_wake: ShouldWake<'_>) -> bool {
         let mut watch = locked(&self.watch);
         let state = self.shared.state();
         let next = *watch.next.get_or_insert(state.revision + 1);
@@ -127,7 +129,13 @@ impl MemorySession {
         let prefix = self.keys.prefix();
         let new = |l: &&Logged| l.by != self.number && l.key.starts_with(&prefix);
         forgotten
-            || state.log.iter().rev().take_while(|l| l.revision >= next).filter(new).any(|l| is_news(&l.key, l.change))
+            || state
+                .log
+                .iter()
+                .rev()
+                .take_while(|l| l.revision >= next)
+                .filter(new)
+                .any(|l| should_wake(&l.key, l.change))
     }
 }
 
@@ -255,13 +263,13 @@ impl KeyValueStore for MemorySession {
         self.send(Effect::Write, time_limit, Box::new(work)).await
     }
 
-    async fn changed(&self, is_news: IsNews<'_>) {
+    async fn changed(&self, should_wake: ShouldWake<'_>) {
         let mut bell = self.shared.bell.subscribe();
         loop {
             bell.mark_unchanged();
             if self.shared.is_cut(&self.name) {
                 locked(&self.watch).was_cut = true;
-            } else if std::mem::take(&mut locked(&self.watch).was_cut) || self.has_news(is_news) {
+            } else if std::mem::take(&mut locked(&self.watch).was_cut) || self.has_change(should_wake) {
                 return;
             }
             // The sender lives as long as the store, which `self` holds.

@@ -17,7 +17,7 @@ fn always(fate: Fate) -> Option<Faults> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_connection_is_surely_not_done_and_a_lost_answer_is_perhaps_done() {
+async fn a_refused_connection_is_surely_not_done_and_a_lost_response_is_perhaps_done() {
     let (store, keys) = store();
     let (a, b) = (store.session(&keys, "a", TTL), store.session(&keys, "b", TTL));
     store.set_faults(always(Fate { loss: Loss::Connection, ..Fate::default() }));
@@ -60,7 +60,7 @@ async fn the_lease_counts_from_before_the_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cut_watch_is_silent_and_counts_as_changed_when_restored() {
+async fn a_cut_watch_reports_nothing_and_counts_as_changed_when_restored() {
     let (store, keys) = store();
     let (a, b) = (store.session(&keys, "a", TTL), store.session(&keys, "b", TTL));
     a.load(TIME_LIMIT).await.unwrap();

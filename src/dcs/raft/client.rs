@@ -1,7 +1,7 @@
 //! The client of the embedded store. It tries the local node first, then the partners in turn.
 
 use super::join_or_create::NOT_JOINED;
-use super::protocol::{Answer, Change, Failure, Question, Request};
+use super::protocol::{Change, Envelope, Failure, Request, Response};
 use super::settings::RaftSettings;
 use super::{Service, Transport, TransportError};
 use crate::clock::Clock;
@@ -29,9 +29,9 @@ enum Target {
     Partner(String),
 }
 
-/// The result of a watch. See [`Answer::Changes`].
+/// The result of a watch. See [`Response::Changes`].
 #[derive(Clone, Debug)]
-pub struct News {
+pub struct WatchResult {
     /// The changes are complete up to this revision.
     pub revision: u64,
     /// `None` if the node no longer has all the changes.
@@ -93,8 +93,8 @@ impl Client {
     /// Returns whether it does.
     async fn notice_election(&self) -> bool {
         if self.is_in_doubt()
-            && let Ok(Answer::Status(status)) =
-                self.one_try(&Target::Own, Question::new(STATUS_TIMEOUT, Request::Status)).await
+            && let Ok(Response::Status(status)) =
+                self.one_try(&Target::Own, Envelope::new(STATUS_TIMEOUT, Request::Status)).await
             && status.leader.is_some()
             && self.trusted_term.fetch_max(status.term, Ordering::Relaxed) < status.term
         {
@@ -104,11 +104,11 @@ impl Client {
     }
 
     /// Like [`Self::one_try`], but changes from a partner to the local node when that has a new leader.
-    async fn try_until_election(&self, place: &Target, question: Question) -> Result<Answer, Failure> {
+    async fn try_until_election(&self, place: &Target, envelope: Envelope) -> Result<Response, Failure> {
         if *place == Target::Own || !self.is_in_doubt() {
-            return self.one_try(place, question).await;
+            return self.one_try(place, envelope).await;
         }
-        let (left, request) = (countdown(&self.clock, question.time_limit()), question.request.clone());
+        let (left, request) = (countdown(&self.clock, envelope.time_limit()), envelope.request.clone());
         let election = async {
             sleep(STATUS_TIMEOUT).await;
             while !self.notice_election().await {
@@ -117,11 +117,11 @@ impl Client {
         };
         tokio::select! {
             biased;
-            result = self.one_try(place, question) => return result,
+            result = self.one_try(place, envelope) => return result,
             () = election => {}
         }
         // The partner may have received the request.
-        let result = self.one_try(&Target::Own, Question::new(left(), request)).await;
+        let result = self.one_try(&Target::Own, Envelope::new(left(), request)).await;
         result.map_err(|failure| Failure::Unknown(failure.to_string()))
     }
 
@@ -141,7 +141,7 @@ impl Client {
     ///
     /// # Errors
     /// Never `Conflict`. `Unknown` only for requests that change something.
-    pub async fn ask(&self, request: Request, retries: Retries, time_limit: Duration) -> Result<Answer, DcsError> {
+    pub async fn ask(&self, request: Request, retries: Retries, time_limit: Duration) -> Result<Response, DcsError> {
         let started = self.clock.mono();
         self.notice_election().await;
         let places = self.places();
@@ -167,8 +167,8 @@ impl Client {
             let Some(place) = turns.next() else {
                 return Err(DcsError::Unreachable("raft: no node is known".to_owned()));
             };
-            let failure = match self.try_until_election(place, Question::new(time, request.clone())).await {
-                Ok(answer) => return Ok(answer),
+            let failure = match self.try_until_election(place, Envelope::new(time, request.clone())).await {
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             if first && *place == Target::Own && matches!(failure, Failure::NotDone(_)) {
@@ -191,12 +191,14 @@ impl Client {
     ///
     /// # Errors
     /// The request failed. The next call tries another node.
-    pub async fn watch(&self, prefix: &str, after: u64, brief: Option<Duration>) -> Result<News, String> {
+    pub async fn watch(&self, prefix: &str, after: u64, brief: Option<Duration>) -> Result<WatchResult, String> {
         let place = self.places().into_iter().next().ok_or_else(|| "no node is known".to_owned())?;
         let time = brief.unwrap_or(if place == Target::Own { OWN_WATCH } else { FAR_WATCH });
         let request = Request::Watch { prefix: prefix.to_owned(), after };
-        let failure = match self.one_try(&place, Question::new(time, request)).await {
-            Ok(Answer::Changes { revision, changes, regained }) => return Ok(News { revision, changes, regained }),
+        let failure = match self.one_try(&place, Envelope::new(time, request)).await {
+            Ok(Response::Changes { revision, changes, regained }) => {
+                return Ok(WatchResult { revision, changes, regained });
+            }
             Ok(_) => Failure::Unknown("unexpected response".to_owned()),
             Err(failure) => failure,
         };
@@ -204,19 +206,19 @@ impl Client {
         Err(failure.to_string())
     }
 
-    async fn one_try(&self, place: &Target, question: Question) -> Result<Answer, Failure> {
-        let answer = match (place, &self.own) {
+    async fn one_try(&self, place: &Target, envelope: Envelope) -> Result<Response, Failure> {
+        let response = match (place, &self.own) {
             (Target::Own, Some(own)) => {
-                let answer = timeout(question.time_limit(), own.serve(question)).await;
-                answer.map_err(|_| Failure::Unknown("the local node timed out".to_owned()))?
+                let response = timeout(envelope.time_limit(), own.serve(envelope)).await;
+                response.map_err(|_| Failure::Unknown("the local node timed out".to_owned()))?
             }
             (Target::Own, None) => return Err(Failure::NotDone("there is no local node".to_owned())),
-            (Target::Partner(address), _) => self.wire.ask(address, &question).await.map_err(|error| match error {
+            (Target::Partner(address), _) => self.wire.ask(address, &envelope).await.map_err(|error| match error {
                 TransportError::NotSent(text) => Failure::NotDone(text),
                 TransportError::Lost(text) => Failure::Unknown(text),
             })?,
         };
-        if let Answer::Failed(failure) = answer { Err(failure) } else { Ok(answer) }
+        if let Response::Failed(failure) = response { Err(failure) } else { Ok(response) }
     }
 
     /// Moves on to the next node. Only the first failure of a request is logged as an error.

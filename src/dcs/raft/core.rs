@@ -3,11 +3,11 @@
 use super::machine::{Machine, Replica};
 use super::network::Network;
 use super::options::NodeOptions;
-use super::protocol::{LogEnd, NodeId, NodeStatus, Question, Request, StoreMember};
+use super::protocol::{Envelope, LogEnd, NodeId, NodeStatus, Request, StoreMember};
 use super::storage::Storage;
 use super::touch::Touch;
 use super::types::Types;
-use super::{Transport, protocol::Answer};
+use super::{Transport, protocol::Response};
 use crate::clock::Clock;
 use openraft::{BasicNode, Config, LogId, Raft, ServerState, SnapshotPolicy, StoredMembership};
 use std::sync::Arc;
@@ -181,9 +181,9 @@ impl Core {
 
     /// Requests a node's status. Returns `None` on failure or timeout.
     pub async fn status_of(&self, address: &str, time_limit: Duration) -> Option<NodeStatus> {
-        let question = Question::new(time_limit, Request::Status);
-        match timeout(time_limit, self.transport.ask(address, &question)).await {
-            Ok(Ok(Answer::Status(status))) => Some(status),
+        let envelope = Envelope::new(time_limit, Request::Status);
+        match timeout(time_limit, self.transport.ask(address, &envelope)).await {
+            Ok(Ok(Response::Status(status))) => Some(status),
             _ => None,
         }
     }

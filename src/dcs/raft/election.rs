@@ -36,8 +36,8 @@ pub(super) async fn elections(core: &Core) -> Infallible {
         let is_end = loop {
             core.while_leader().await;
             let election_timeout = if soon > 0 { heartbeat() } else { election_timeout(core, share) };
-            let silence = core.clock.mono().since(core.touch.last().map_or(since, |last| last.max(since)));
-            let left = election_timeout.saturating_sub(silence);
+            let since_contact = core.clock.mono().since(core.touch.last().map_or(since, |last| last.max(since)));
+            let left = election_timeout.saturating_sub(since_contact);
             if left.is_zero() {
                 // The faster timeout ends before openraft would grant a vote, so it counts as an exit.
                 break soon == 0 && core.touch.is_fast();
@@ -81,7 +81,7 @@ async fn is_wanted(core: &Core, is_end: bool) -> bool {
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let mut willing = BTreeSet::from([core.node]);
     let others = membership.nodes().filter(|(id, _)| **id != core.node && voters.contains(*id));
-    let mut answers: FuturesUnordered<_> = others
+    let mut responses: FuturesUnordered<_> = others
         .map(|(id, node)| async {
             (*id, core.status_of(&core.network.locate(*id, &node.addr), core.options.heartbeat).await)
         })
@@ -92,7 +92,7 @@ async fn is_wanted(core: &Core, is_end: bool) -> bool {
         sets.iter().all(|set| set.intersection(willing).count() * 2 > set.len())
     };
     while !is_majority(&willing) {
-        match answers.next().await {
+        match responses.next().await {
             Some((id, Some(status))) => {
                 if status.node == id && status.leader.is_none() && (is_end || status.log <= core.log_end()) {
                     willing.insert(id);

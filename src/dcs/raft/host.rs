@@ -2,7 +2,7 @@
 //! recreated. It is closed cleanly when the process exits.
 
 use super::listener::Listener;
-use super::protocol::{Answer, Failure, Question};
+use super::protocol::{Envelope, Failure, Response};
 use super::security::Security;
 use super::settings::RaftSettings;
 use super::wire::Wire;
@@ -144,16 +144,16 @@ impl Host {
 
 #[async_trait]
 impl Service for Host {
-    async fn serve(&self, mut question: Question) -> Answer {
+    async fn serve(&self, mut envelope: Envelope) -> Response {
         let begun = self.clock.mono();
         let mut stand = self.stand.clone();
         let stand = stand.wait_for(|stand| !matches!(stand, Stand::Opening)).await.map(|stand| stand.clone());
         let waited = u64::try_from(self.clock.mono().since(begun).as_millis()).unwrap_or(u64::MAX);
-        question.budget_ms = question.budget_ms.saturating_sub(waited);
+        envelope.budget_ms = envelope.budget_ms.saturating_sub(waited);
         match stand {
-            Ok(Stand::Open(node)) => node.serve(question).await,
-            Ok(Stand::Closed(reason)) => Answer::Failed(Failure::NotDone(reason)),
-            Ok(Stand::Opening) | Err(_) => Answer::Failed(Failure::NotDone("the node is closed".to_owned())),
+            Ok(Stand::Open(node)) => node.serve(envelope).await,
+            Ok(Stand::Closed(reason)) => Response::Failed(Failure::NotDone(reason)),
+            Ok(Stand::Opening) | Err(_) => Response::Failed(Failure::NotDone("the node is closed".to_owned())),
         }
     }
 }
@@ -192,15 +192,15 @@ impl Work {
 
     async fn live(&self) {
         let mut stop = self.stop.clone();
-        let mut told = String::new();
+        let mut logged = String::new();
         loop {
             let reason = tokio::select! {
                 reason = self.keep() => reason,
                 _ = stop.wait_for(|stop| *stop) => return self.close().await,
             };
-            if reason != told {
+            if reason != logged {
                 tracing::error!("The Raft node {} cannot be opened, retrying: {reason}", self.address);
-                told.clone_from(&reason);
+                logged.clone_from(&reason);
             }
             self.stand.send_replace(Stand::Closed(reason));
             tokio::select! {

@@ -1,7 +1,7 @@
 //! A new node joins its partners' store, or forms a new store with them.
 
 use super::core::Core;
-use super::protocol::{Answer, NodeStatus, Question, Request, StoreMember};
+use super::protocol::{Envelope, NodeStatus, Request, Response, StoreMember};
 use futures_util::future::join_all;
 use openraft::BasicNode;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 /// The interval between polls of the partners, and their timeout.
 const ROUND: Duration = Duration::from_secs(1);
-/// Joining includes the transfer of the whole state.
+/// Joining includes the transfer of the entire state.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The response to clients while a node waits for [`super::NodeOptions::vote_after`]. They use its partners.
@@ -45,16 +45,16 @@ fn needs_new_voter(responses: &[bool]) -> bool {
 /// it runs does not rejoin.
 pub(super) async fn join_or_create(core: &Core) -> Infallible {
     let start = core.clock.mono();
-    let mut said = String::new();
+    let mut logged = String::new();
     while !(core.is_voter() && core.is_found() && core.touch.is_held()) {
         // A node that is already a voter first gives the others time to elect a leader.
         let is_early = core.is_voter() && core.clock.mono().since(start) < core.options.election.1 * 2;
         if !is_early
             && let Some(obstacle) = step(core).await
-            && obstacle != said
+            && obstacle != logged
         {
             tracing::info!("{obstacle}");
-            said = obstacle;
+            logged = obstacle;
         }
         sleep(ROUND.min(core.options.heartbeat)).await;
     }
@@ -65,16 +65,16 @@ pub(super) async fn join_or_create(core: &Core) -> Infallible {
 async fn step(core: &Core) -> Option<String> {
     if core.is_leader() && !core.is_found() {
         // The others would forward the request to this node's old address.
-        return match core.answer(joining(core)).await {
-            Answer::Failed(failure) => Some(format!("The store does not know this node's address yet: {failure}")),
+        return match core.respond(joining(core)).await {
+            Response::Failed(failure) => Some(format!("The store does not know this node's address yet: {failure}")),
             _ => None,
         };
     }
     let configured = core.options.configured();
     let partners = configured.iter().filter(|address| **address != core.options.address);
-    let answers = join_all(partners.map(async |address| (address, core.status_of(address, ROUND).await))).await;
+    let responses = join_all(partners.map(async |address| (address, core.status_of(address, ROUND).await))).await;
     let stores: Vec<(&String, &NodeStatus)> =
-        answers.iter().filter_map(|(address, status)| Some((*address, status.as_ref()?))).collect();
+        responses.iter().filter_map(|(address, status)| Some((*address, status.as_ref()?))).collect();
     stores.iter().for_each(|(_, status)| core.note_address(status.node, &status.address));
     if stores.iter().any(|(_, status)| status.initialized) {
         return join(core, stores.into_iter().filter(|(_, status)| status.initialized)).await;
@@ -82,7 +82,7 @@ async fn step(core: &Core) -> Option<String> {
     if core.is_initialized() {
         return None;
     }
-    let missing: Vec<&str> = answers.iter().filter(|(_, s)| s.is_none()).map(|(a, _)| a.as_str()).collect();
+    let missing: Vec<&str> = responses.iter().filter(|(_, s)| s.is_none()).map(|(a, _)| a.as_str()).collect();
     if !missing.is_empty() {
         return Some(format!("The store is not formed yet: waiting for {}", missing.join(", ")));
     }
@@ -106,8 +106,8 @@ async fn step(core: &Core) -> Option<String> {
     None
 }
 
-fn joining(core: &Core) -> Question {
-    Question::new(JOIN_TIMEOUT, Request::Join { node: core.node, address: core.options.address.clone() })
+fn joining(core: &Core) -> Envelope {
+    Envelope::new(JOIN_TIMEOUT, Request::Join { node: core.node, address: core.options.address.clone() })
 }
 
 /// Requests to join, through any node that responds.
@@ -127,12 +127,12 @@ async fn join(core: &Core, stores: impl Iterator<Item = (&String, &NodeStatus)>)
             return Some("This host gets its vote in the store after the first copy of the data".to_owned());
         }
         let reason = match core.transport.ask(address, &joining(core)).await {
-            Ok(Answer::Done) => {
+            Ok(Response::Done) => {
                 tracing::info!("Joined the store through {address}");
-                name_silent(core, &status.members).await;
+                log_unreachable(core, &status.members).await;
                 return None;
             }
-            Ok(Answer::Failed(failure)) => failure.to_string(),
+            Ok(Response::Failed(failure)) => failure.to_string(),
             Ok(_) => "unexpected response".to_owned(),
             Err(error) => error.to_string(),
         };
@@ -145,7 +145,7 @@ async fn join(core: &Core, stores: impl Iterator<Item = (&String, &NodeStatus)>)
 /// the old one still counts as a voter. After a second such move, the majority may be lost. The old node cannot be
 /// distinguished from a stopped one, not even by its file, because several nodes may share a directory. So the operator
 /// has to decide.
-async fn name_silent(core: &Core, members: &[StoreMember]) {
+async fn log_unreachable(core: &Core, members: &[StoreMember]) {
     for StoreMember { node, address, voter } in members {
         let is_other = *voter && *node != core.node && *address != core.options.address;
         if is_other && core.status_of(address, ROUND).await.is_none() {

@@ -1,7 +1,7 @@
 //! Accepts connections from partners and clients, and passes their requests to the node.
 
 use super::Service;
-use super::protocol::{Answer, Failure, Question};
+use super::protocol::{Envelope, Failure, Response};
 use super::security::{Frames, REMOVED, REVOKED, Security, Stranger, say};
 use crate::clock::Clock;
 use crate::dcs::locked;
@@ -93,8 +93,8 @@ impl Door {
         if let Err(error) = tcp.set_nodelay(true) {
             tracing::debug!("{from}: {error}");
         }
-        let silence = Stranger::Noise("authentication timed out".to_owned());
-        let end = match timeout(GREETING, self.security.accept(tcp)).await.unwrap_or(Err(silence)) {
+        let timed_out = Stranger::Noise("authentication timed out".to_owned());
+        let end = match timeout(GREETING, self.security.accept(tcp)).await.unwrap_or(Err(timed_out)) {
             Ok(frames) => converse(frames, service, &self.security).await,
             Err(Stranger::Noise(reason)) => reason,
             Err(Stranger::Unlike(reason)) if self.may_warn() => {
@@ -120,12 +120,12 @@ impl Door {
 async fn converse(mut frames: Frames, service: &dyn Service, security: &Security) -> String {
     let key = frames.get_ref().peer_key();
     loop {
-        let question: Question = match timeout(IDLE, frames.next()).await {
+        let envelope: Envelope = match timeout(IDLE, frames.next()).await {
             Err(_) => return "the connection is idle".to_owned(),
             Ok(None) => return "the client disconnected".to_owned(),
             Ok(Some(Err(error))) => return error.to_string(),
             Ok(Some(Ok(frame))) => match serde_json::from_slice(&frame) {
-                Ok(question) => question,
+                Ok(envelope) => envelope,
                 Err(error) => return format!("invalid request: {error}"),
             },
         };
@@ -135,14 +135,14 @@ async fn converse(mut frames: Frames, service: &dyn Service, security: &Security
         if security.is_removed() {
             return REMOVED.to_owned();
         }
-        let time_limit = question.time_limit();
-        let answer = tokio::select! {
-            answer = timeout(time_limit, service.serve(question)) => answer,
+        let time_limit = envelope.time_limit();
+        let response = tokio::select! {
+            response = timeout(time_limit, service.serve(envelope)) => response,
             // A client sends one request at a time, so any event now means that it has stopped waiting.
             _ = frames.next() => return "the client stopped waiting for the response".to_owned(),
         };
-        let answer = answer.unwrap_or_else(|_| Answer::Failed(Failure::Unknown("the node timed out".to_owned())));
-        let text = match serde_json::to_vec(&answer) {
+        let response = response.unwrap_or_else(|_| Response::Failed(Failure::Unknown("the node timed out".to_owned())));
+        let text = match serde_json::to_vec(&response) {
             Ok(text) => text,
             Err(error) => return error.to_string(),
         };

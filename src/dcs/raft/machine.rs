@@ -35,8 +35,8 @@ struct Held {
 
 #[derive(Clone, Copy)]
 struct Deadline {
-    /// [`super::state::SessionRecord::heard`].
-    heard: u64,
+    /// [`super::state::SessionRecord::renewal_index`].
+    renewal_index: u64,
     at: Mono,
 }
 
@@ -48,8 +48,8 @@ impl Held {
         let known = std::mem::take(&mut self.deadlines);
         for (id, record) in self.state.sessions() {
             let deadline = match known.get(&id) {
-                Some(deadline) if deadline.heard == record.heard => *deadline,
-                _ => Deadline { heard: record.heard, at: now + Duration::from_millis(record.ttl_ms) },
+                Some(deadline) if deadline.renewal_index == record.renewal_index => *deadline,
+                _ => Deadline { renewal_index: record.renewal_index, at: now + Duration::from_millis(record.ttl_ms) },
             };
             self.deadlines.insert(id, deadline);
         }
@@ -84,7 +84,7 @@ impl Replica {
     pub fn overdue(&self) -> Vec<(u64, u64)> {
         let now = self.clock.mono();
         let held = locked(&self.held);
-        held.deadlines.iter().filter(|(_, d)| d.at <= now).map(|(id, d)| (*id, d.heard)).collect()
+        held.deadlines.iter().filter(|(_, d)| d.at <= now).map(|(id, d)| (*id, d.renewal_index)).collect()
     }
 
     /// Replaces the state with a snapshot.

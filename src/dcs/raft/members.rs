@@ -1,6 +1,6 @@
 //! Lists and removes the nodes of the embedded store, for administration.
 
-use super::protocol::{Answer, NodeStatus, Question, Request, StoreMember};
+use super::protocol::{Envelope, NodeStatus, Request, Response, StoreMember};
 use super::quorum::Quorum;
 use super::settings::RaftSettings;
 use super::{Client, Security, Transport, Wire};
@@ -106,11 +106,11 @@ impl Nodes {
     }
 
     async fn ask(&self, addresses: Vec<String>, time_limit: Duration) -> BTreeMap<String, Result<NodeStatus, String>> {
-        let question = Question::new(time_limit, Request::Status);
+        let envelope = Envelope::new(time_limit, Request::Status);
         let asked = addresses.into_iter().map(async |address| {
-            let status = match self.wire.ask(&address, &question).await {
-                Ok(Answer::Status(status)) => Ok(status),
-                Ok(Answer::Failed(failure)) => Err(failure.to_string()),
+            let status = match self.wire.ask(&address, &envelope).await {
+                Ok(Response::Status(status)) => Ok(status),
+                Ok(Response::Failed(failure)) => Err(failure.to_string()),
                 Ok(_) => Err("unexpected response".to_owned()),
                 Err(error) => {
                     let reason = error.to_string();
@@ -130,7 +130,7 @@ impl Nodes {
         self.check_removal(address, STATUS_TIMEOUT).await.map_err(DcsError::Refused)?;
         let request = Request::Remove { address: address.to_owned() };
         match self.client.ask(request, Retries::UntilTimeout, time_limit).await? {
-            Answer::Done => Ok(()),
+            Response::Done => Ok(()),
             _ => Err(DcsError::Unknown("unexpected response from Raft".to_owned())),
         }
     }

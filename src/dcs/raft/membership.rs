@@ -1,7 +1,7 @@
 //! Membership changes, which the Raft leader performs.
 
 use super::core::Core;
-use super::protocol::{Answer, Failure, NodeId};
+use super::protocol::{Failure, NodeId, Response};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl Core {
     }
 
     /// Adds a node, replacing any others with its address. It is safe to repeat after an interruption.
-    pub async fn join(&self, node: NodeId, address: &str) -> Result<Answer, Failure> {
+    pub async fn join(&self, node: NodeId, address: &str) -> Result<Response, Failure> {
         let _turn = self.begin_change().await?;
         let known = self.membership().nodes().find(|(id, _)| **id == node).map(|(_, known)| known.addr.clone());
         if known.as_deref() != Some(address) {
@@ -58,7 +58,7 @@ impl Core {
     }
 
     /// Removes the nodes with this address. Succeeds if there are none.
-    pub async fn remove(&self, address: &str) -> Result<Answer, Failure> {
+    pub async fn remove(&self, address: &str) -> Result<Response, Failure> {
         let _turn = self.begin_change().await?;
         let membership = self.membership();
         let gone: BTreeSet<NodeId> =
@@ -76,13 +76,13 @@ impl Core {
     }
 
     /// Removes these nodes, which no longer vote, from the membership.
-    async fn forget(&self, nodes: &BTreeSet<NodeId>) -> Result<Answer, Failure> {
+    async fn forget(&self, nodes: &BTreeSet<NodeId>) -> Result<Response, Failure> {
         let left: BTreeSet<NodeId> =
             self.membership().nodes().map(|(id, _)| *id).filter(|id| nodes.contains(id)).collect();
         if !left.is_empty() {
             self.raft.change_membership(ChangeMembers::RemoveNodes(left), false).await.map_err(unclear)?;
         }
-        Ok(Answer::Done)
+        Ok(Response::Done)
     }
 
     /// Waits until a node has nearly caught up with the log, or this node is no longer the leader.
@@ -101,10 +101,10 @@ impl Core {
 /// As the leader, finishes a change that an earlier leader left in a joint configuration. Until then, both sets of
 /// voters must agree.
 pub(super) async fn membership_changes(core: &Core) -> Infallible {
-    let mut news = core.raft.server_metrics();
+    let mut updates = core.raft.server_metrics();
     let is_half = |core: &Core| core.is_leader() && core.membership().membership().get_joint_config().len() > 1;
     loop {
-        news.mark_unchanged();
+        updates.mark_unchanged();
         if is_half(core) {
             let _turn = core.membership_turn.lock().await;
             let voters = core.membership().membership().get_joint_config().last().cloned();
@@ -117,7 +117,7 @@ pub(super) async fn membership_changes(core: &Core) -> Infallible {
                 }
             }
             sleep(core.options.heartbeat).await;
-        } else if news.changed().await.is_err() {
+        } else if updates.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }

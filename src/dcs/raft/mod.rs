@@ -46,7 +46,7 @@ use super::{ClientRole, ConnectError, Scope};
 use crate::clock::Clock;
 use crate::config::Store;
 use async_trait::async_trait;
-use protocol::{Answer, Question};
+use protocol::{Envelope, Response};
 use std::sync::Arc;
 use store::RaftStore;
 
@@ -54,7 +54,7 @@ use store::RaftStore;
 #[async_trait]
 pub trait Service: Send + Sync {
     /// Responds within the request's timeout. May be called from any runtime.
-    async fn serve(&self, question: Question) -> Answer;
+    async fn serve(&self, envelope: Envelope) -> Response;
 }
 
 /// Why a request got no response.
@@ -72,7 +72,7 @@ pub enum TransportError {
 #[async_trait]
 pub trait Transport: Send + Sync {
     /// Sends a request to `address` (`host:port`), and waits for the response within the request's timeout.
-    async fn ask(&self, address: &str, question: &Question) -> Result<Answer, TransportError>;
+    async fn ask(&self, address: &str, envelope: &Envelope) -> Result<Response, TransportError>;
 }
 
 /// Creates the client. A member with `self_addr` also runs a node.

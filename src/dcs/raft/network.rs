@@ -1,6 +1,6 @@
 //! Sends openraft's RPCs over the [`Transport`].
 
-use super::protocol::{Answer, NodeId, Question, Request};
+use super::protocol::{Envelope, NodeId, Request, Response};
 use super::types::{Snapshot, Types};
 use super::{Transport, TransportError};
 use crate::clock::Clock;
@@ -22,11 +22,11 @@ use tokio::sync::Notify;
 pub(super) const APPEND: &str = "append";
 /// [`Request::Raft::call`]: a candidate requests a vote.
 pub(super) const VOTE: &str = "vote";
-/// [`Request::Raft::call`]: the whole state, for a node that is too far behind.
+/// [`Request::Raft::call`]: the entire state, for a node that is too far behind.
 pub(super) const SNAPSHOT: &str = "snapshot";
 
 /// A partner is reported after this many consecutive failures, so that one lost message is not logged.
-const SILENT: u32 = 3;
+const MAX_TIMEOUTS: u32 = 3;
 
 /// How long a node is looked for at an address that the membership does not have yet.
 const MOVE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -50,7 +50,7 @@ pub(super) struct Network {
     /// Also the interval between attempts to reach a failed node.
     heartbeat: Duration,
     /// The consecutive failures of each address.
-    silent: Arc<Mutex<BTreeMap<String, u32>>>,
+    timeouts: Arc<Mutex<BTreeMap<String, u32>>>,
     /// The duration of the last successful append to each address.
     delays: Arc<Mutex<BTreeMap<String, Duration>>>,
     moves: Arc<Mutex<BTreeMap<NodeId, Move>>>,
@@ -63,7 +63,7 @@ impl Network {
         Self {
             transport,
             heartbeat,
-            silent: Arc::default(),
+            timeouts: Arc::default(),
             delays: Arc::default(),
             moves: Arc::default(),
             faults: Arc::default(),
@@ -74,7 +74,7 @@ impl Network {
     /// A lost message must not delay the next heartbeats, but a partner that is always slow needs more time.
     fn append_timeout(&self, address: &str) -> Duration {
         let (least, most) = (self.heartbeat * 2 / 3, self.heartbeat * 2);
-        if locked(&self.silent).get(address).is_some_and(|times| *times >= SILENT) {
+        if locked(&self.timeouts).get(address).is_some_and(|times| *times >= MAX_TIMEOUTS) {
             return most;
         }
         locked(&self.delays).get(address).map_or(least, |delay| (*delay * 2).clamp(least, most))
@@ -99,17 +99,17 @@ impl Network {
 
     /// Logs once when a partner becomes unreachable, and once when it recovers.
     fn note(&self, address: &str, result: Result<(), &Fault>) {
-        let mut silent = locked(&self.silent);
+        let mut timeouts = locked(&self.timeouts);
         match result {
-            Ok(()) if silent.remove(address) >= Some(SILENT) => {
+            Ok(()) if timeouts.remove(address) >= Some(MAX_TIMEOUTS) => {
                 tracing::info!("The Raft partner {address} responds again")
             }
             Ok(()) => {}
             Err(fault) => {
                 self.faults.notify_one();
-                let times = silent.entry(address.to_owned()).or_default();
+                let times = timeouts.entry(address.to_owned()).or_default();
                 *times = times.saturating_add(1);
-                if *times == SILENT {
+                if *times == MAX_TIMEOUTS {
                     tracing::warn!("The Raft partner {address} does not respond: {fault}");
                 }
             }
@@ -137,7 +137,7 @@ enum Fault {
     #[error(transparent)]
     Transport(#[from] TransportError),
     #[error("{0}")]
-    Answer(String),
+    Response(String),
 }
 
 impl Line {
@@ -147,10 +147,10 @@ impl Line {
         content: &(impl Serialize + Sync),
         time_limit: Duration,
     ) -> Result<T, Unreachable> {
-        let answer = self.call(call, content, time_limit).await;
-        self.network.note(&self.address, answer.as_ref().map(|_| ()));
+        let response = self.call(call, content, time_limit).await;
+        self.network.note(&self.address, response.as_ref().map(|_| ()));
         // openraft handles all failures alike: it retries after a pause.
-        answer.map_err(|fault| Unreachable::new(&fault))
+        response.map_err(|fault| Unreachable::new(&fault))
     }
 
     async fn call<T: DeserializeOwned>(
@@ -159,14 +159,14 @@ impl Line {
         content: &(impl Serialize + Sync),
         time_limit: Duration,
     ) -> Result<T, Fault> {
-        let unfit = |error: serde_json::Error| Fault::Answer(error.to_string());
+        let unfit = |error: serde_json::Error| Fault::Response(error.to_string());
         let content = serde_json::value::to_raw_value(content).map_err(unfit)?;
-        let question = Question::new(time_limit, Request::Raft { target: self.target, call: call.to_owned(), content });
+        let envelope = Envelope::new(time_limit, Request::Raft { target: self.target, call: call.to_owned(), content });
         let address = self.network.locate(self.target, &self.address);
-        match self.network.transport.ask(&address, &question).await? {
-            Answer::Raft(content) => serde_json::from_str(content.get()).map_err(unfit),
-            Answer::Failed(failure) => Err(Fault::Answer(failure.to_string())),
-            _ => Err(Fault::Answer("unexpected response".to_owned())),
+        match self.network.transport.ask(&address, &envelope).await? {
+            Response::Raft(content) => serde_json::from_str(content.get()).map_err(unfit),
+            Response::Failed(failure) => Err(Fault::Response(failure.to_string())),
+            _ => Err(Fault::Response("unexpected response".to_owned())),
         }
     }
 }
@@ -180,9 +180,9 @@ impl RaftNetwork<Types> for Line {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
         let (network, sent) = (&self.network, self.network.clock.mono());
-        let answer = self.ask(APPEND, &rpc, network.append_timeout(&self.address)).await?;
+        let response = self.ask(APPEND, &rpc, network.append_timeout(&self.address)).await?;
         locked(&network.delays).insert(self.address.clone(), network.clock.mono().since(sent));
-        Ok(answer)
+        Ok(response)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<NodeId>, option: RPCOption) -> Result<VoteResponse<NodeId>, RpcError> {
@@ -200,7 +200,7 @@ impl RaftNetwork<Types> for Line {
         let content = SentSnapshot { vote, snapshot };
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = self.ask(SNAPSHOT, &content, option.hard_ttl()) => Ok(answer?),
+            response = self.ask(SNAPSHOT, &content, option.hard_ttl()) => Ok(response?),
         }
     }
 

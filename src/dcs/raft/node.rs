@@ -2,7 +2,7 @@
 
 use super::core::Core;
 use super::options::NodeOptions;
-use super::protocol::{Answer, Failure, Question};
+use super::protocol::{Envelope, Failure, Response};
 use super::quorum::Quorum;
 use super::storage::{Storage, node_file};
 use super::work::work;
@@ -175,27 +175,27 @@ impl Host {
 
 #[async_trait]
 impl Service for Host {
-    async fn serve(&self, question: Question) -> Answer {
+    async fn serve(&self, envelope: Envelope) -> Response {
         let core = locked(&self.core).clone();
         match core {
-            Ok(core) => core.answer(question).await,
-            Err(reason) => Answer::Failed(Failure::NotDone(format!("the Raft node is suspended: {reason}"))),
+            Ok(core) => core.respond(envelope).await,
+            Err(reason) => Response::Failed(Failure::NotDone(format!("the Raft node is suspended: {reason}"))),
         }
     }
 }
 
 #[async_trait]
 impl Service for Node {
-    async fn serve(&self, question: Question) -> Answer {
-        let time_limit = question.time_limit();
+    async fn serve(&self, envelope: Envelope) -> Response {
+        let time_limit = envelope.time_limit();
         let host = Arc::clone(&self.host);
         // Dropping this future aborts the task.
         let mut task = JoinSet::new();
-        task.spawn_on(async move { host.serve(question).await }, &self.runtime);
+        task.spawn_on(async move { host.serve(envelope).await }, &self.runtime);
         match timeout(time_limit, task.join_next()).await {
-            Ok(Some(Ok(answer))) => answer,
-            Ok(_) => Answer::Failed(Failure::Unknown("the Raft node has stopped".to_owned())),
-            Err(_) => Answer::Failed(Failure::Unknown("the Raft node timed out".to_owned())),
+            Ok(Some(Ok(response))) => response,
+            Ok(_) => Response::Failed(Failure::Unknown("the Raft node has stopped".to_owned())),
+            Err(_) => Response::Failed(Failure::Unknown("the Raft node timed out".to_owned())),
         }
     }
 }

@@ -12,7 +12,7 @@ pub type NodeId = u64;
 
 /// A session keeps the keys bound to it as long as it is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionLife {
+pub struct SessionLease {
     /// Chosen at random by its owner.
     pub id: u64,
     pub ttl_ms: u64,
@@ -36,7 +36,7 @@ pub struct Command {
     /// Identifies the client, so that its watch ignores its own writes. 0 for none.
     pub writer: u64,
     /// Renewed or created before the action is applied.
-    pub session: Option<SessionLife>,
+    pub session: Option<SessionLease>,
     pub action: Action,
 }
 
@@ -75,7 +75,7 @@ pub enum Action {
     EndSession {
         id: u64,
     },
-    /// Ends expired sessions, unless they were renewed since the given index ([`super::state::SessionRecord::heard`]).
+    /// Ends expired sessions, unless renewed since the given index ([`super::state::SessionRecord::renewal_index`]).
     /// Only the Raft leader proposes it.
     Expire {
         /// Session ID and log index of its last renewal.
@@ -128,7 +128,7 @@ pub struct Change {
 
 /// A request to a node, with its timeout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Question {
+pub struct Envelope {
     /// How long the sender waits. Work that has not started by then is dropped.
     pub budget_ms: u64,
     /// A forwarded request is not forwarded again.
@@ -137,7 +137,7 @@ pub struct Question {
     pub request: Request,
 }
 
-impl Question {
+impl Envelope {
     #[must_use]
     pub fn new(time_limit: Duration, request: Request) -> Self {
         Self { budget_ms: u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX), forwarded: false, request }
@@ -153,33 +153,33 @@ impl Question {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
-    /// A quorum read of all keys with this prefix. The response is [`Answer::Items`].
+    /// A quorum read of all keys with this prefix. The response is [`Response::Items`].
     Read { prefix: String },
-    /// The response is [`Answer::Applied`].
+    /// The response is [`Response::Applied`].
     Write(Command),
     /// Waits until this node applies changes after a revision to keys with this prefix. The response is
-    /// [`Answer::Changes`], sent shortly before the timeout ends at the latest.
+    /// [`Response::Changes`], sent shortly before the timeout ends at the latest.
     Watch {
         prefix: String,
         /// The last revision that the client knows.
         after: u64,
     },
-    /// The response is [`Answer::Status`].
+    /// The response is [`Response::Status`].
     Status,
-    /// Adds a node, replacing any with the same address. The response is [`Answer::Done`].
+    /// Adds a node, replacing any with the same address. The response is [`Response::Done`].
     Join {
         node: NodeId,
         /// The node's `self_addr`.
         address: String,
     },
     /// Removes the node with this address. If it is restarted, it joins again like any configured node. The response is
-    /// [`Answer::Done`].
+    /// [`Response::Done`].
     Remove {
         /// The node's `self_addr`.
         address: String,
     },
     /// An openraft RPC as JSON. Only `target` accepts it, not another node that has taken its address. The response is
-    /// [`Answer::Raft`].
+    /// [`Response::Raft`].
     Raft {
         target: NodeId,
         /// `append`, `vote` or `snapshot`.
@@ -191,7 +191,7 @@ pub enum Request {
 /// A node's response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum Response {
     Items {
         /// The store's revision.
         revision: u64,

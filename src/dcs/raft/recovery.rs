@@ -21,7 +21,7 @@ pub struct Contents {
     pub voters: Vec<String>,
 }
 
-/// Reads a copy of the file, so the node may be running. The whole log is applied, because any entry can have been
+/// Reads a copy of the file, so the node may be running. The entire log is applied, because any entry can have been
 /// committed.
 pub fn read(file: &Path) -> anyhow::Result<Contents> {
     if !file.try_exists()? {

@@ -3,7 +3,7 @@
 //! The password is never sent. On its own, it yields the pre-shared key for TLS. With certificates, both sides prove it
 //! with an HMAC over keying material that only the two ends of the connection know.
 
-use super::protocol::{Answer, Failure};
+use super::protocol::{Failure, Response};
 use super::settings::RaftSettings;
 use crate::config::settings::Secret;
 use crate::dcs::locked;
@@ -241,12 +241,12 @@ impl Security {
         let mut frames = framed(Box::new(stream));
         if let Some((ours, theirs)) = proofs {
             say(&mut frames, ours.to_vec()).await.map_err(|error| unlike(error.to_string()))?;
-            let heard = hear(&mut frames, &theirs).await;
-            let is_removed = heard.as_ref().is_err_and(|reason| reason == REMOVED);
+            let received = hear(&mut frames, &theirs).await;
+            let is_removed = received.as_ref().is_err_and(|reason| reason == REMOVED);
             if is_removed && let Some(key) = &means.own_key {
                 self.remember_removal(key).await;
             }
-            heard.map_err(|reason| if is_removed { reason } else { unlike(reason) })?;
+            received.map_err(|reason| if is_removed { reason } else { unlike(reason) })?;
         }
         Ok(frames)
     }
@@ -322,13 +322,13 @@ fn proof(key: &Key, shared: &[u8], side: Side) -> Result<Key, ErrorStack> {
 /// Receives and checks the peer's proof.
 async fn hear(frames: &mut Frames, proof: &Key) -> Result<(), String> {
     frames.codec_mut().set_max_frame_length(proof.len());
-    let told = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
+    let frame = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
     frames.codec_mut().set_max_frame_length(LONGEST_FRAME);
-    let told = told.map_err(|error| error.to_string())?;
-    if *told == *NO_PROOF {
+    let frame = frame.map_err(|error| error.to_string())?;
+    if *frame == *NO_PROOF {
         return Err(REMOVED.to_owned());
     }
-    let is_right: bool = told.ct_eq(proof).into();
+    let is_right: bool = frame.ct_eq(proof).into();
     is_right.then_some(()).ok_or_else(|| "the peer has a different password".to_owned())
 }
 
@@ -345,7 +345,7 @@ async fn dismiss(mut frames: Frames, wanted: &str) {
         return;
     }
     let reason = format!("the node has {wanted}, which is missing here");
-    if let Ok(text) = serde_json::to_vec(&Answer::Failed(Failure::Refused(reason)))
+    if let Ok(text) = serde_json::to_vec(&Response::Failed(Failure::Refused(reason)))
         && let Err(error) = say(&mut frames, text).await
     {
         tracing::debug!("{error}");
@@ -429,12 +429,12 @@ fn modern(client: &mut SslContextBuilder, server: &mut SslContextBuilder) -> Res
 }
 
 /// Copies the key and returns its length. Returns 0, which means no key, if it does not fit.
-fn give(key: &Key, room: &mut [u8]) -> usize {
-    if put(key, room) { key.len() } else { 0 }
+fn give(key: &Key, buffer: &mut [u8]) -> usize {
+    if put(key, buffer) { key.len() } else { 0 }
 }
 
-fn put(bytes: &[u8], room: &mut [u8]) -> bool {
-    let Some(room) = room.get_mut(..bytes.len()) else { return false };
-    room.copy_from_slice(bytes);
+fn put(bytes: &[u8], buffer: &mut [u8]) -> bool {
+    let Some(buffer) = buffer.get_mut(..bytes.len()) else { return false };
+    buffer.copy_from_slice(bytes);
     true
 }

@@ -4,7 +4,7 @@ use super::TransportError;
 use super::core::Core;
 use super::join_or_create::{NOT_JOINED, is_deferred};
 use super::network::{APPEND, SNAPSHOT, SentSnapshot, VOTE};
-use super::protocol::{Answer, Failure, NodeId, Question, Request};
+use super::protocol::{Envelope, Failure, NodeId, Request, Response};
 use super::types::Types;
 use crate::types::Mono;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -20,21 +20,23 @@ const WAY: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Core {
-    pub async fn answer(&self, question: Question) -> Answer {
-        let time_limit = question.time_limit();
+    pub async fn respond(&self, envelope: Envelope) -> Response {
+        let time_limit = envelope.time_limit();
         let deadline = self.clock.mono() + time_limit.saturating_sub(WAY.min(time_limit / WAY_PART));
-        if let Request::Join { node, address } = &question.request {
+        if let Request::Join { node, address } = &envelope.request {
             self.note_address(*node, address);
         }
-        match question.request {
-            Request::Status => Answer::Status(self.status()),
+        match envelope.request {
+            Request::Status => Response::Status(self.status()),
             Request::Raft { target, .. } if target != self.node => {
-                Answer::Failed(Failure::Refused(format!("node {target} was replaced by node {}", self.node)))
+                Response::Failed(Failure::Refused(format!("node {target} was replaced by node {}", self.node)))
             }
-            Request::Raft { call, content, .. } => self.raft(&call, content.get()).await.unwrap_or_else(Answer::Failed),
-            _ if is_deferred(self) => Answer::Failed(Failure::NotDone(NOT_JOINED.to_owned())),
+            Request::Raft { call, content, .. } => {
+                self.raft(&call, content.get()).await.unwrap_or_else(Response::Failed)
+            }
+            _ if is_deferred(self) => Response::Failed(Failure::NotDone(NOT_JOINED.to_owned())),
             Request::Watch { prefix, after } => self.watch(&prefix, after, deadline).await,
-            request => self.lead(request, question.forwarded, deadline).await.unwrap_or_else(Answer::Failed),
+            request => self.lead(request, envelope.forwarded, deadline).await.unwrap_or_else(Response::Failed),
         }
     }
 
@@ -43,7 +45,7 @@ impl Core {
     }
 
     /// Handles an RPC from openraft on another node.
-    async fn raft(&self, call: &str, content: &str) -> Result<Answer, Failure> {
+    async fn raft(&self, call: &str, content: &str) -> Result<Response, Failure> {
         let unfit = |error: serde_json::Error| Failure::Refused(format!("{call}: {error}"));
         match call {
             APPEND => {
@@ -54,11 +56,11 @@ impl Core {
                 {
                     return Err(Failure::Refused(format!("{call}: the entries are not consecutive")));
                 }
-                let answer = self.raft.append_entries(request).await;
-                if matches!(&answer, Ok(answer) if !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
+                let response = self.raft.append_entries(request).await;
+                if matches!(&response, Ok(response) if !matches!(response, AppendEntriesResponse::HigherVote(_))) {
                     self.touch.felt(self.clock.mono());
                 }
-                told(answer)
+                raft_response(response)
             }
             VOTE => {
                 let mut request: VoteRequest<NodeId> = serde_json::from_str(content).map_err(unfit)?;
@@ -67,36 +69,36 @@ impl Core {
                 if request.last_log_id >= self.required_entry(last) {
                     request.last_log_id = request.last_log_id.max(last);
                 }
-                told(self.raft.vote(request).await)
+                raft_response(self.raft.vote(request).await)
             }
             SNAPSHOT => {
                 let SentSnapshot { vote, snapshot } = serde_json::from_str(content).map_err(unfit)?;
                 self.storage.expect_snapshot(&snapshot).map_err(|error| Failure::NotDone(error.to_string()))?;
-                told(self.raft.install_full_snapshot(vote, snapshot.into()).await)
+                raft_response(self.raft.install_full_snapshot(vote, snapshot.into()).await)
             }
             _ => Err(Failure::Refused(format!("{call}: no such call"))),
         }
     }
 
     /// Waits until this node applies changes.
-    async fn watch(&self, prefix: &str, after: u64, deadline: Mono) -> Answer {
+    async fn watch(&self, prefix: &str, after: u64, deadline: Mono) -> Response {
         let (mut bell, mut touch) = (self.replica.bell(), self.touch.times());
         loop {
             bell.mark_unchanged();
             let (revision, changes) = self.replica.look(|state| (state.revision(), state.changes_after(after, prefix)));
             // This node may lag behind what the client has already seen.
             let revision = revision.max(after);
-            let is_news = changes.as_ref().is_none_or(|changes| !changes.is_empty());
+            let should_wake = changes.as_ref().is_none_or(|changes| !changes.is_empty());
             let left = self.left(deadline);
-            if is_news || left.is_zero() {
-                return Answer::Changes { revision, changes, regained: false };
+            if should_wake || left.is_zero() {
+                return Response::Changes { revision, changes, regained: false };
             }
             tokio::select! {
                 _ = bell.changed() => {}
-                _ = touch.changed() => return Answer::Changes { revision, changes, regained: true },
+                _ = touch.changed() => return Response::Changes { revision, changes, regained: true },
                 // This core applies nothing more. If the node resumes, it does so with a new core.
                 reason = self.end() => {
-                    return Answer::Failed(Failure::NotDone(format!("the Raft node has stopped: {reason}")));
+                    return Response::Failed(Failure::NotDone(format!("the Raft node has stopped: {reason}")));
                 }
                 () = sleep(left) => {}
             }
@@ -105,8 +107,8 @@ impl Core {
 
     /// Runs the request here or forwards it to the leader, and retries until it succeeds or the deadline passes. A
     /// retried command keeps its ID, so it is applied once.
-    async fn lead(&self, request: Request, forwarded: bool, deadline: Mono) -> Result<Answer, Failure> {
-        let mut news = self.raft.server_metrics();
+    async fn lead(&self, request: Request, forwarded: bool, deadline: Mono) -> Result<Response, Failure> {
+        let mut updates = self.raft.server_metrics();
         let mut reason = "the store has no leader".to_owned();
         let is_read = matches!(request, Request::Read { .. });
         let mut is_unclear = false;
@@ -114,7 +116,7 @@ impl Core {
             if is_unclear && !is_read { Failure::Unknown(reason) } else { Failure::NotDone(reason) }
         };
         while !self.left(deadline).is_zero() {
-            let leader = news.borrow_and_update().current_leader;
+            let leader = updates.borrow_and_update().current_leader;
             let result = match leader {
                 Some(leader) if leader == self.node => self.carry_out(&request, deadline).await,
                 // The forwarding node finds the new leader itself.
@@ -125,57 +127,57 @@ impl Core {
             match result {
                 Err(Failure::NotDone(why)) => reason = why,
                 Err(Failure::Unknown(why)) => (reason, is_unclear) = (why, true),
-                answer => return answer,
+                response => return response,
             }
             tokio::select! {
-                Ok(()) = news.changed() => {}
+                Ok(()) = updates.changed() => {}
                 () = sleep(PAUSE.min(self.left(deadline))) => {}
             }
         }
         Err(bad_end(is_unclear, reason))
     }
 
-    async fn pass_on(&self, request: &Request, leader: NodeId, deadline: Mono) -> Result<Answer, Failure> {
+    async fn pass_on(&self, request: &Request, leader: NodeId, deadline: Mono) -> Result<Response, Failure> {
         let Some(address) = self.address_of(leader) else {
             return Err(Failure::NotDone("the Raft leader's address is unknown".to_owned()));
         };
-        let question = Question { forwarded: true, ..Question::new(self.left(deadline), request.clone()) };
-        let mut news = self.raft.server_metrics();
-        let answer = tokio::select! {
-            answer = self.transport.ask(&address, &question) => answer,
-            _ = news.wait_for(|metrics| metrics.current_leader != Some(leader)) => {
+        let envelope = Envelope { forwarded: true, ..Envelope::new(self.left(deadline), request.clone()) };
+        let mut updates = self.raft.server_metrics();
+        let response = tokio::select! {
+            response = self.transport.ask(&address, &envelope) => response,
+            _ = updates.wait_for(|metrics| metrics.current_leader != Some(leader)) => {
                 Err(TransportError::Lost(format!("{address} is no longer the Raft leader")))
             }
         };
-        match answer {
-            Ok(Answer::Failed(failure)) => Err(failure),
-            Ok(answer) => Ok(answer),
+        match response {
+            Ok(Response::Failed(failure)) => Err(failure),
+            Ok(response) => Ok(response),
             Err(TransportError::NotSent(reason)) => Err(Failure::NotDone(reason)),
             Err(TransportError::Lost(reason)) => Err(Failure::Unknown(reason)),
         }
     }
 
     /// Runs the request as the leader.
-    async fn carry_out(&self, request: &Request, deadline: Mono) -> Result<Answer, Failure> {
+    async fn carry_out(&self, request: &Request, deadline: Mono) -> Result<Response, Failure> {
         let left = self.left(deadline);
-        let silent = || "the majority of the Raft nodes does not respond".to_owned();
+        let no_majority = || "the majority of the Raft nodes does not respond".to_owned();
         if let Request::Read { prefix } = request {
             return match timeout(left, self.raft.ensure_linearizable()).await {
                 Ok(Ok(_)) => Ok(self
                     .replica
-                    .look(|state| Answer::Items { revision: state.revision(), items: state.items(prefix) })),
+                    .look(|state| Response::Items { revision: state.revision(), items: state.items(prefix) })),
                 Ok(Err(error)) => Err(Failure::NotDone(error.to_string())),
-                Err(_) => Err(Failure::NotDone(silent())),
+                Err(_) => Err(Failure::NotDone(no_majority())),
             };
         }
         // A write that is started without a majority could be applied much later.
         if !self.touch.is_held() {
-            return Err(Failure::NotDone(silent()));
+            return Err(Failure::NotDone(no_majority()));
         }
         let work = async {
             match request {
                 Request::Write(command) => match self.raft.client_write(command.clone()).await {
-                    Ok(response) => Ok(Answer::Applied(response.data)),
+                    Ok(response) => Ok(Response::Applied(response.data)),
                     // Unknown even if another node is now the leader: the entry may have reached a future leader.
                     Err(error) => Err(Failure::Unknown(error.to_string())),
                 },
@@ -184,11 +186,11 @@ impl Core {
                 _ => Err(Failure::Refused("this request cannot be forwarded".to_owned())),
             }
         };
-        timeout(left, work).await.unwrap_or_else(|_| Err(Failure::Unknown(silent())))
+        timeout(left, work).await.unwrap_or_else(|_| Err(Failure::Unknown(no_majority())))
     }
 }
 
-fn told<T: Serialize, E: std::error::Error>(answer: Result<T, E>) -> Result<Answer, Failure> {
-    let answer = answer.map_err(|error| Failure::NotDone(error.to_string()))?;
-    serde_json::value::to_raw_value(&answer).map(Answer::Raft).map_err(|error| Failure::NotDone(error.to_string()))
+fn raft_response<T: Serialize, E: std::error::Error>(response: Result<T, E>) -> Result<Response, Failure> {
+    let response = response.map_err(|error| Failure::NotDone(error.to_string()))?;
+    serde_json::value::to_raw_value(&response).map(Response::Raft).map_err(|error| Failure::NotDone(error.to_string()))
 }

@@ -1,8 +1,8 @@
 //! The replicated state: versioned keys and sessions. Every node must reach the same state from the same commands, so
 //! this module uses no clock and no randomness.
 
-use super::protocol::{Action, Applied, Change, Command, Expect, Item, Kind, Refusal, SessionLife};
-use crate::types::lease::USUAL_MIN_TTL;
+use super::protocol::{Action, Applied, Change, Command, Expect, Item, Kind, Refusal, SessionLease};
+use crate::types::lease::REGULAR_MIN_TTL;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,7 +22,8 @@ struct Entry {
 pub struct SessionRecord {
     pub ttl_ms: u64,
     /// The log index of the last renewal.
-    pub heard: u64,
+    #[serde(rename = "heard")]
+    pub renewal_index: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,12 +43,12 @@ impl State {
         if let Some((_, outcome)) = self.outcomes.iter().find(|(id, _)| *id == command.id) {
             return outcome.clone();
         }
-        if let Some(SessionLife { id, ttl_ms }) = command.session {
+        if let Some(SessionLease { id, ttl_ms }) = command.session {
             // A late renewal of a short lease must not shorten the longer lease that followed it.
-            let is_short = u128::from(ttl_ms) < USUAL_MIN_TTL.as_millis();
+            let is_short = u128::from(ttl_ms) < REGULAR_MIN_TTL.as_millis();
             let before = self.sessions.get(&id).filter(|_| is_short);
             let ttl_ms = before.map_or(ttl_ms, |before| before.ttl_ms.max(ttl_ms));
-            self.sessions.insert(id, SessionRecord { ttl_ms, heard: index });
+            self.sessions.insert(id, SessionRecord { ttl_ms, renewal_index: index });
         }
         let outcome = self.act(command);
         if self.outcomes.len() == OUTCOMES_KEPT {
@@ -101,8 +102,8 @@ impl State {
             }
             Action::EndSession { id } => self.end_session(*id, writer),
             Action::Expire { sessions } => {
-                for (id, heard) in sessions {
-                    if self.sessions.get(id).is_some_and(|record| record.heard == *heard) {
+                for (id, renewal_index) in sessions {
+                    if self.sessions.get(id).is_some_and(|record| record.renewal_index == *renewal_index) {
                         self.end_session(*id, 0);
                     }
                 }
@@ -170,8 +171,8 @@ impl State {
     pub fn changes_after(&self, revision: u64, prefix: &str) -> Option<Vec<Change>> {
         // Revisions have no gaps.
         let missing = self.revision.saturating_sub(revision) > u64::try_from(self.changes.len()).unwrap_or(u64::MAX);
-        let news = self.changes.iter().filter(|c| c.revision > revision && c.key.starts_with(prefix));
-        (!missing).then(|| news.cloned().collect())
+        let newer = self.changes.iter().filter(|c| c.revision > revision && c.key.starts_with(prefix));
+        (!missing).then(|| newer.cloned().collect())
     }
 
     pub fn sessions(&self) -> impl Iterator<Item = (u64, SessionRecord)> + '_ {

@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 
 fn command(id: u64, session: Option<u64>, action: Action) -> Command {
-    Command { id, writer: session.unwrap_or(0), session: session.map(|id| SessionLife { id, ttl_ms: 30_000 }), action }
+    Command { id, writer: session.unwrap_or(0), session: session.map(|id| SessionLease { id, ttl_ms: 30_000 }), action }
 }
 
 fn put(key: &str, value: &str, expect: Expect, bound: bool) -> Action {
@@ -165,7 +165,7 @@ proptest! {
 fn a_late_renewal_of_a_short_lease_does_not_shorten_the_session() {
     let mut state = State::default();
     for (index, (ttl_ms, kept)) in (1..).zip([(3_000, 3_000), (30_000, 30_000), (3_000, 30_000), (20_000, 20_000)]) {
-        let session = Some(SessionLife { id: 7, ttl_ms });
+        let session = Some(SessionLease { id: 7, ttl_ms });
         state.apply(index, &Command { id: index, writer: 1, session, action: Action::KeepAlive }).unwrap();
         assert_eq!(state.sessions().next().unwrap().1.ttl_ms, kept, "renewal {index}");
     }

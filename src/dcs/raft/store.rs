@@ -1,7 +1,7 @@
 //! Implements [`KeyValueStore`] on the embedded store.
 
 use super::client::Client;
-use super::protocol::{self, Action, Answer, Applied, Command, Item, Refusal, Request, SessionLife};
+use super::protocol::{self, Action, Applied, Command, Item, Refusal, Request, Response, SessionLease};
 use super::security::{REMOVED, Security};
 use super::settings::RaftSettings;
 use super::watcher::Watcher;
@@ -9,10 +9,12 @@ use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
 use crate::dcs::failover::Retries;
-use crate::dcs::key_value::{Entry, Expect, IsNews, KeyValueStore, Release, changed_by_other, held_by, not_acquired};
+use crate::dcs::key_value::{
+    Entry, Expect, KeyValueStore, Release, ShouldWake, changed_by_other, held_by, not_acquired,
+};
 use crate::dcs::{DcsError, Lease, countdown, locked};
 use crate::types::Mono;
-use crate::types::lease::USUAL_MIN_TTL;
+use crate::types::lease::REGULAR_MIN_TTL;
 use async_trait::async_trait;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -86,7 +88,7 @@ impl RaftStore {
 
     /// After `patroni recover`, the lost hosts still accept each other. One rejection shows that the cluster has gone on
     /// without this host.
-    async fn ask(&self, request: Request, retries: Retries, time_limit: Duration) -> Result<Answer, DcsError> {
+    async fn ask(&self, request: Request, retries: Retries, time_limit: Duration) -> Result<Response, DcsError> {
         if self.security.is_removed() {
             return Err(DcsError::Refused(REMOVED.to_owned()));
         }
@@ -96,7 +98,7 @@ impl RaftStore {
     /// Reads the store's revision and the keys with this prefix.
     async fn read(&self, prefix: String, time_limit: Duration) -> Result<(u64, Vec<Item>), DcsError> {
         match self.ask(Request::Read { prefix }, Retries::UntilTimeout, time_limit).await? {
-            Answer::Items { revision, items } => Ok((revision, items)),
+            Response::Items { revision, items } => Ok((revision, items)),
             _ => Err(DcsError::Unreachable("unexpected response from Raft".to_owned())),
         }
     }
@@ -110,11 +112,11 @@ impl RaftStore {
         time_limit: Duration,
     ) -> Result<(Applied, Lease), DcsError> {
         let ttl_ms = self.ttl.load(Ordering::Acquire);
-        let session = (renewal == Renewal::Yes).then_some(SessionLife { id: self.session(), ttl_ms });
+        let session = (renewal == Renewal::Yes).then_some(SessionLease { id: self.session(), ttl_ms });
         let command = Command { id: fastrand::u64(1..), writer: self.writer, session, action };
         // Take the time before the first attempt: a retry may only return that attempt's result.
         let sent = self.clock.mono();
-        let Answer::Applied(applied) = self.ask(Request::Write(command), retries, time_limit).await? else {
+        let Response::Applied(applied) = self.ask(Request::Write(command), retries, time_limit).await? else {
             return Err(DcsError::Unknown("unexpected response from Raft".to_owned()));
         };
         if renewal == Renewal::Yes {
@@ -227,7 +229,7 @@ impl KeyValueStore for RaftStore {
 
     fn set_ttl(&self, ttl: Duration) {
         // The store does not reduce an existing session to a short lease, so use a new session.
-        if self.ttl.swap(milliseconds(ttl), Ordering::AcqRel) > milliseconds(ttl) && ttl < USUAL_MIN_TTL {
+        if self.ttl.swap(milliseconds(ttl), Ordering::AcqRel) > milliseconds(ttl) && ttl < REGULAR_MIN_TTL {
             self.session.store(fastrand::u64(1..), Ordering::Release);
         }
     }
@@ -262,8 +264,8 @@ impl KeyValueStore for RaftStore {
         Ok(if released?.0.is_ok() { Release::Done } else { Release::NotFound })
     }
 
-    async fn changed(&self, is_news: IsNews<'_>) {
-        self.watcher.changed(&self.client, is_news).await;
+    async fn changed(&self, should_wake: ShouldWake<'_>) {
+        self.watcher.changed(&self.client, should_wake).await;
     }
 
     async fn lost(&self) {

@@ -1,7 +1,7 @@
 use super::*;
 use crate::dcs::Dcs;
 use crate::dcs::key_value::KeyValueDcs;
-use crate::dcs::raft::protocol::{Failure, Question};
+use crate::dcs::raft::protocol::{Envelope, Failure};
 use crate::dcs::raft::state::State;
 use crate::dcs::raft::wire::Wire;
 use crate::dcs::raft::{RaftPace, RaftSettings};
@@ -24,20 +24,20 @@ impl Slow {
 
 #[async_trait]
 impl Service for Slow {
-    async fn serve(&self, question: Question) -> Answer {
-        match question.request {
+    async fn serve(&self, envelope: Envelope) -> Response {
+        match envelope.request {
             Request::Read { prefix } => {
                 let state = locked(&self.state);
-                Answer::Items { revision: state.revision(), items: state.items(&prefix) }
+                Response::Items { revision: state.revision(), items: state.items(&prefix) }
             }
             Request::Write(command)
                 if matches!(command.action, Action::Delete { .. }) && self.holds_back.load(Ordering::Relaxed) =>
             {
                 locked(&self.held_back).push(command);
-                Answer::Failed(Failure::Unknown("the response is lost".to_owned()))
+                Response::Failed(Failure::Unknown("the response is lost".to_owned()))
             }
-            Request::Write(command) => Answer::Applied(self.carry_out(&command)),
-            _ => Answer::Failed(Failure::Refused("unexpected request".to_owned())),
+            Request::Write(command) => Response::Applied(self.carry_out(&command)),
+            _ => Response::Failed(Failure::Refused("unexpected request".to_owned())),
         }
     }
 }

@@ -5,7 +5,7 @@ use super::options::NodeOptions;
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
-use crate::types::lease::USUAL_MIN_TTL;
+use crate::types::lease::REGULAR_MIN_TTL;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -46,7 +46,7 @@ impl Touch {
 
     /// Added to both the heartbeat interval and the timeout, so the tolerated delay stays the same.
     pub fn slack(&self) -> Duration {
-        if self.replica.shortest_lease() >= Some(USUAL_MIN_TTL) { self.slack } else { Duration::ZERO }
+        if self.replica.shortest_lease() >= Some(REGULAR_MIN_TTL) { self.slack } else { Duration::ZERO }
     }
 
     /// Whether a lease needs faster timers. Configured timers, which have no slack, never change.

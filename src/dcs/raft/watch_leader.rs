@@ -4,7 +4,7 @@
 //! when that request ends early.
 
 use super::core::Core;
-use super::protocol::{Answer, Question, Request};
+use super::protocol::{Envelope, Request, Response};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -13,15 +13,15 @@ use tokio::time::{sleep, timeout};
 const WATCH: Duration = Duration::from_secs(30);
 
 pub(super) async fn watch_leader(core: &Core) -> Infallible {
-    let mut news = core.raft.server_metrics();
+    let mut updates = core.raft.server_metrics();
     loop {
         let (leader, vote) = {
-            let metrics = news.borrow_and_update();
+            let metrics = updates.borrow_and_update();
             (metrics.current_leader.filter(|leader| *leader != core.node), metrics.vote)
         };
         let address = leader.and_then(|leader| core.address_of(leader));
         let next = async {
-            if news.wait_for(|metrics| metrics.vote != vote).await.is_err() {
+            if updates.wait_for(|metrics| metrics.vote != vote).await.is_err() {
                 // openraft has stopped, which `Core::end` detects.
                 std::future::pending::<()>().await;
             }
@@ -44,11 +44,11 @@ pub(super) async fn watch_leader(core: &Core) -> Infallible {
 /// Returns when a request to the node fails early and a status request then fails too.
 async fn end_of(core: &Core, address: &str) {
     loop {
-        // No key has this prefix, so the request blocks for its whole timeout.
-        let question = Question::new(WATCH, Request::Watch { prefix: "\0".to_owned(), after: u64::MAX });
+        // No key has this prefix, so the request blocks for its entire timeout.
+        let envelope = Envelope::new(WATCH, Request::Watch { prefix: "\0".to_owned(), after: u64::MAX });
         let begun = core.clock.mono();
-        let answer = timeout(WATCH, core.transport.ask(address, &question)).await;
-        let is_answered = matches!(answer, Ok(Ok(Answer::Changes { .. })));
+        let response = timeout(WATCH, core.transport.ask(address, &envelope)).await;
+        let is_answered = matches!(response, Ok(Ok(Response::Changes { .. })));
         // A request that times out is left to the election timeout.
         let is_cut_short = core.clock.mono().since(begun) < WATCH / 2;
         if !is_answered && is_cut_short && core.status_of(address, core.options.heartbeat).await.is_none() {

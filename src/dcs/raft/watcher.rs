@@ -1,9 +1,9 @@
 //! The watch on the keys of the cluster. It only wakes the agent, which then reads the keys.
 
 use super::client::Client;
-use super::protocol::{self, Answer, Kind, Request};
+use super::protocol::{self, Kind, Request, Response};
 use crate::dcs::failover::Retries;
-use crate::dcs::key_value::IsNews;
+use crate::dcs::key_value::ShouldWake;
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use std::sync::Mutex;
@@ -54,16 +54,16 @@ impl Watcher {
     }
 
     /// Returns on a relevant change. Dropping the future loses nothing: the next call resumes at the same revision.
-    pub(super) async fn changed(&self, client: &Client, is_news: IsNews<'_>) {
+    pub(super) async fn changed(&self, client: &Client, should_wake: ShouldWake<'_>) {
         let mut state = self.state.lock().await;
         loop {
             if state.broken {
                 sleep(state.pause).await;
             }
-            match self.listen(client, &mut state, is_news).await {
-                Ok(news) => {
+            match self.listen(client, &mut state, should_wake).await {
+                Ok(changed) => {
                     state.pause = Duration::ZERO;
-                    if std::mem::take(&mut state.broken) || news {
+                    if std::mem::take(&mut state.broken) || changed {
                         return;
                     }
                 }
@@ -78,30 +78,30 @@ impl Watcher {
         }
     }
 
-    async fn listen(&self, client: &Client, state: &mut State, is_news: IsNews<'_>) -> Result<bool, String> {
+    async fn listen(&self, client: &Client, state: &mut State, should_wake: ShouldWake<'_>) -> Result<bool, String> {
         let read = *locked(&self.read);
         let Some(read) = read else {
             // Watch from the current revision.
             let request = Request::Read { prefix: self.prefix.clone() };
-            let answer = client.ask(request, Retries::OneRound, READ).await.map_err(|error| error.to_string())?;
-            let Answer::Items { revision, .. } = answer else { return Err("unexpected response".to_owned()) };
+            let response = client.ask(request, Retries::OneRound, READ).await.map_err(|error| error.to_string())?;
+            let Response::Items { revision, .. } = response else { return Err("unexpected response".to_owned()) };
             self.read(revision);
             return Ok(false);
         };
         let after = state.after.max(read);
-        let news = client.watch(&self.prefix, after, state.broken.then_some(BRIEF)).await?;
-        state.after = after.max(news.revision);
+        let changed = client.watch(&self.prefix, after, state.broken.then_some(BRIEF)).await?;
+        state.after = after.max(changed.revision);
         // Changes that are no longer kept may have been relevant.
-        Ok(news.regained
-            || news.changes.is_none_or(|changes| changes.iter().any(|change| self.is_new(change, is_news))))
+        Ok(changed.regained
+            || changed.changes.is_none_or(|changes| changes.iter().any(|change| self.is_new(change, should_wake))))
     }
 
-    fn is_new(&self, change: &protocol::Change, is_news: IsNews<'_>) -> bool {
+    fn is_new(&self, change: &protocol::Change, should_wake: ShouldWake<'_>) -> bool {
         let kind = match change.kind {
             Kind::Created => Change::Created,
             Kind::Modified => Change::Modified,
             Kind::Deleted => Change::Deleted,
         };
-        change.writer != self.writer && Some(change.revision) > *locked(&self.read) && is_news(&change.key, kind)
+        change.writer != self.writer && Some(change.revision) > *locked(&self.read) && should_wake(&change.key, kind)
     }
 }

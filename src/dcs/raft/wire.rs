@@ -3,7 +3,7 @@
 //! A connection carries one request at a time and is then reused. A waiting watch has its own connection, so it delays
 //! no other request.
 
-use super::protocol::{Answer, Question, Request};
+use super::protocol::{Envelope, Request, Response};
 use super::security::{Frames, REMOVED, Security, say};
 use super::{Transport, TransportError};
 use crate::clock::Clock;
@@ -31,7 +31,7 @@ const LATE_RESPONSE: Duration = Duration::from_secs(5);
 /// The maximum number of idle connections per node.
 const KEPT: usize = 4;
 
-/// A [`Question`] that borrows its request.
+/// A [`Envelope`] that borrows its request.
 #[derive(Serialize)]
 struct Sent<'a> {
     budget_ms: u64,
@@ -149,8 +149,8 @@ impl Wire {
 
 #[async_trait]
 impl Transport for Wire {
-    async fn ask(&self, address: &str, question: &Question) -> Result<Answer, TransportError> {
-        let until = self.clock.mono() + question.time_limit();
+    async fn ask(&self, address: &str, envelope: &Envelope) -> Result<Response, TransportError> {
+        let until = self.clock.mono() + envelope.time_limit();
         let left = || until.since(self.clock.mono());
         let not_sent = |reason: String| TransportError::NotSent(format!("{address}: {reason}"));
         let lost = |reason: String| TransportError::Lost(format!("{address}: {reason}"));
@@ -170,21 +170,21 @@ impl Transport for Wire {
             },
         };
         let budget_ms = u64::try_from(left().as_millis()).unwrap_or(u64::MAX);
-        let Question { forwarded, request, .. } = question;
+        let Envelope { forwarded, request, .. } = envelope;
         let sent = serde_json::to_vec(&Sent { budget_ms, forwarded: *forwarded, request });
         let sent = sent.map_err(|error| not_sent(error.to_string()))?;
         let (wire, peer) = (self.clone(), address.to_owned());
         let mut talk = Box::pin(async move {
             let frames = &mut connection.frames;
             say(frames, sent).await.map_err(|error| error.to_string())?;
-            let answer = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
-            let answer = answer.map_err(|error| error.to_string())?;
-            let answer: Answer = serde_json::from_slice(&answer).map_err(|error| error.to_string())?;
+            let response = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
+            let response = response.map_err(|error| error.to_string())?;
+            let response: Response = serde_json::from_slice(&response).map_err(|error| error.to_string())?;
             wire.keep(&peer, connection);
-            Ok(answer)
+            Ok(response)
         });
-        if let Ok(answer) = timeout(left(), &mut talk).await {
-            return answer.map_err(lost);
+        if let Ok(response) = timeout(left(), &mut talk).await {
+            return response.map_err(lost);
         }
         // A new TLS handshake for each heartbeat would add to the load of a slow node. Other requests are cancelled by
         // closing their connection.

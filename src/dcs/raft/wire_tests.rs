@@ -1,6 +1,6 @@
 //! Tests of the transport and of authentication, over real sockets.
 
-use super::protocol::{Answer, Failure, LogEnd, NodeStatus, Question, Request};
+use super::protocol::{Envelope, Failure, LogEnd, NodeStatus, Request, Response};
 use super::security::{Stranger, say};
 use super::{Listener, Security, Service, Transport, TransportError, Wire};
 use crate::clock::Clock;
@@ -47,11 +47,11 @@ fn status(node: u64) -> NodeStatus {
 
 #[async_trait]
 impl Service for Clerk {
-    async fn serve(&self, question: Question) -> Answer {
+    async fn serve(&self, envelope: Envelope) -> Response {
         self.busy.fetch_add(1, Ordering::SeqCst);
         let _busy = Busy(Arc::clone(&self.busy));
-        match question.request {
-            Request::Status => Answer::Status(status(7)),
+        match envelope.request {
+            Request::Status => Response::Status(status(7)),
             _ => std::future::pending().await,
         }
     }
@@ -89,12 +89,12 @@ fn wire(raft: &RaftSettings) -> Wire {
     Wire::new(security(raft), Clock::system())
 }
 
-async fn ask(wire: &Wire, address: &str) -> Result<Answer, TransportError> {
-    wire.ask(address, &Question::new(TIME_LIMIT, Request::Status)).await
+async fn ask(wire: &Wire, address: &str) -> Result<Response, TransportError> {
+    wire.ask(address, &Envelope::new(TIME_LIMIT, Request::Status)).await
 }
 
 async fn is_answered(wire: &Wire, address: &str) -> bool {
-    matches!(ask(wire, address).await, Ok(Answer::Status(status)) if status.node == 7)
+    matches!(ask(wire, address).await, Ok(Response::Status(status)) if status.node == 7)
 }
 
 async fn until(what: impl Fn() -> bool) {
@@ -110,7 +110,7 @@ async fn until(what: impl Fn() -> bool) {
 async fn a_waiting_watch_blocks_no_request_and_ends_with_its_client() {
     let (address, busy, _door) = open(&raft(None, None)).await;
     let wire = Arc::new(wire(&raft(None, None)));
-    let watch = Question::new(TIME_LIMIT, Request::Watch { prefix: String::new(), after: 0 });
+    let watch = Envelope::new(TIME_LIMIT, Request::Watch { prefix: String::new(), after: 0 });
     let (asker, at) = (Arc::clone(&wire), address.clone());
     let watching = tokio::spawn(async move { asker.ask(&at, &watch).await });
     until(|| busy.load(Ordering::SeqCst) == 1).await;
@@ -137,12 +137,12 @@ async fn a_node_that_was_started_again_is_reached_at_once() {
 #[tokio::test]
 async fn errors_show_whether_a_request_may_have_been_received() {
     let wire = wire(&raft(None, None));
-    let brief = |request| Question::new(Duration::from_secs(1), request);
-    let heard = Request::Read { prefix: String::new() };
+    let brief = |request| Envelope::new(Duration::from_secs(1), request);
+    let read = Request::Read { prefix: String::new() };
     let (address, _, _door) = open(&raft(None, None)).await;
     // Either side may time out first.
-    let end = wire.ask(&address, &brief(heard)).await;
-    assert!(matches!(end, Err(TransportError::Lost(_)) | Ok(Answer::Failed(Failure::Unknown(_)))), "{end:?}");
+    let end = wire.ask(&address, &brief(read)).await;
+    assert!(matches!(end, Err(TransportError::Lost(_)) | Ok(Response::Failed(Failure::Unknown(_)))), "{end:?}");
     for nowhere in ["127.0.0.1:1", "no such host:1", "nowhere", "[::1"] {
         let end = wire.ask(nowhere, &brief(Request::Status)).await;
         assert!(matches!(&end, Err(TransportError::NotSent(text)) if text.starts_with(nowhere)), "{end:?}");
@@ -169,7 +169,7 @@ async fn a_handshake_that_outlasts_its_request_serves_a_later_one() {
             });
         }
     });
-    let (wire, heartbeat) = (wire(&settings), Question::new(Duration::from_millis(333), Request::Status));
+    let (wire, heartbeat) = (wire(&settings), Envelope::new(Duration::from_millis(333), Request::Status));
     let answered = async { while wire.ask(&address, &heartbeat).await.is_err() {} };
     tokio::time::timeout(TIME_LIMIT, answered).await.expect("no heartbeat arrives");
 }
@@ -178,7 +178,7 @@ async fn a_handshake_that_outlasts_its_request_serves_a_later_one() {
 async fn a_late_response_is_discarded_and_its_connection_serves_a_later_request() {
     let (settings, listener) = (raft(None, None), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (wire, address) = (wire(&settings), listener.local_addr().unwrap().to_string());
-    let read = Question::new(Duration::from_secs(1), Request::Read { prefix: String::new() });
+    let read = Envelope::new(Duration::from_secs(1), Request::Read { prefix: String::new() });
     assert!(matches!(wire.ask(&address, &read).await, Err(TransportError::Lost(_))));
     let mut frames = security(&settings).accept(listener.accept().await.unwrap().0).await.unwrap();
     // No other connection is possible.
@@ -186,12 +186,12 @@ async fn a_late_response_is_discarded_and_its_connection_serves_a_later_request(
     tokio::spawn(async move {
         for node in [1, 2] {
             frames.next().await.unwrap().unwrap();
-            say(&mut frames, serde_json::to_vec(&Answer::Status(status(node))).unwrap()).await.unwrap();
+            say(&mut frames, serde_json::to_vec(&Response::Status(status(node))).unwrap()).await.unwrap();
         }
     });
     let next = async {
         loop {
-            if let Ok(Answer::Status(status)) = ask(&wire, &address).await {
+            if let Ok(Response::Status(status)) = ask(&wire, &address).await {
                 break status.node;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -207,10 +207,10 @@ async fn invalid_input_does_not_affect_other_clients() {
         let mut stranger = TcpStream::connect(&address).await.unwrap();
         stranger.write_all(noise).await.unwrap();
         stranger.shutdown().await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // Closed, with or without a reset.
-        let end = tokio::time::timeout(TIME_LIMIT, stranger.read_to_end(&mut answer)).await.unwrap();
-        assert!(end.is_err() || answer.is_empty(), "{answer:?}");
+        let end = tokio::time::timeout(TIME_LIMIT, stranger.read_to_end(&mut response)).await.unwrap();
+        assert!(end.is_err() || response.is_empty(), "{response:?}");
     }
     assert!(is_answered(&wire(&raft(None, None)), &address).await);
 }
@@ -224,14 +224,14 @@ async fn meet(client: &RaftSettings, server: &RaftSettings) -> Result<(), (Strin
         let (tcp, _) = listener.accept().await.unwrap();
         let mut frames = security.accept(tcp).await?;
         frames.next().await.unwrap().unwrap();
-        say(&mut frames, serde_json::to_vec(&Answer::Status(status(7))).unwrap()).await.unwrap();
+        say(&mut frames, serde_json::to_vec(&Response::Status(status(7))).unwrap()).await.unwrap();
         Ok::<_, Stranger>(())
     };
     let wire = wire(client);
-    let (answer, served) = tokio::join!(ask(&wire, &address), serving);
-    match (answer, served) {
-        (Ok(Answer::Status(_)), Ok(())) => Ok(()),
-        (Ok(Answer::Failed(Failure::Refused(text))), Err(stranger)) => Err((text, stranger)),
+    let (response, served) = tokio::join!(ask(&wire, &address), serving);
+    match (response, served) {
+        (Ok(Response::Status(_)), Ok(())) => Ok(()),
+        (Ok(Response::Failed(Failure::Refused(text))), Err(stranger)) => Err((text, stranger)),
         (Err(error), Err(stranger)) => Err((error.to_string(), stranger)),
         other => panic!("{other:?}"),
     }
@@ -260,9 +260,9 @@ async fn only_members_are_let_in() {
         (&half, &both, "raft.password and raft.cacert"),
         (&certified, &both, "raft.password and raft.cacert"),
     ] {
-        let (told, stranger) = meet(client, server).await.unwrap_err();
+        let (message, stranger) = meet(client, server).await.unwrap_err();
         let Stranger::Unlike(seen) = stranger else { panic!("{stranger:?}") };
-        assert!(seen.contains(wanted) && told.contains("raft."), "{told}\n{seen}");
+        assert!(seen.contains(wanted) && message.contains("raft."), "{message}\n{seen}");
     }
 }
 
@@ -284,7 +284,7 @@ async fn accept_as(node: u64, listener: &TcpListener, raft: &RaftSettings) {
     let mut frames = security(raft).accept(listener.accept().await.unwrap().0).await.unwrap();
     tokio::spawn(async move {
         while let Some(Ok(_)) = frames.next().await {
-            say(&mut frames, serde_json::to_vec(&Answer::Status(status(node))).unwrap()).await.unwrap();
+            say(&mut frames, serde_json::to_vec(&Response::Status(status(node))).unwrap()).await.unwrap();
         }
     });
 }
@@ -300,7 +300,7 @@ async fn a_connection_from_before_a_reload_serves_until_its_replacement_is_open(
     assert!(is_answered(&wire, &address).await);
     let replaced = async {
         accept_as(8, &listener, &settings).await;
-        while !matches!(ask(&wire, &address).await, Ok(Answer::Status(status)) if status.node == 8) {}
+        while !matches!(ask(&wire, &address).await, Ok(Response::Status(status)) if status.node == 8) {}
     };
     tokio::time::timeout(TIME_LIMIT, replaced).await.expect("the new connection is not used");
 }
@@ -323,7 +323,7 @@ async fn a_connection_is_not_used_after_one_of_its_keys_is_revoked() {
 }
 
 #[tokio::test]
-async fn only_a_revoked_key_from_a_replaced_authority_is_told_of_its_removal() {
+async fn only_a_revoked_key_from_a_replaced_authority_learns_of_its_removal() {
     let (new, old, unknown) = (self_signed(), self_signed(), self_signed());
     let key = crate::membership::pki::digest_of(&std::fs::read_to_string(&old.cert).unwrap()).unwrap();
     let (address, _, _door) = open(&RaftSettings { revoked_keys: vec![key], ..raft(None, Some((&new, &new))) }).await;

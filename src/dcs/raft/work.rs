@@ -55,9 +55,9 @@ async fn feel_majority(core: &Core) -> Infallible {
     let mut metrics = core.raft.metrics();
     loop {
         core.until_leader().await;
-        let silence = metrics.borrow_and_update().millis_since_quorum_ack.map(Duration::from_millis);
-        if let Some(silence) = silence {
-            core.touch.felt(core.clock.mono() - silence);
+        let since_contact = metrics.borrow_and_update().millis_since_quorum_ack.map(Duration::from_millis);
+        if let Some(since_contact) = since_contact {
+            core.touch.felt(core.clock.mono() - since_contact);
         }
         if metrics.changed().await.is_err() {
             std::future::pending::<()>().await;

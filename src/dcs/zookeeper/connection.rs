@@ -65,7 +65,7 @@ pub(super) struct Identity {
 struct Waiting {
     number: i32,
     sent: Mono,
-    answer: oneshot::Sender<Reply>,
+    response: oneshot::Sender<Reply>,
 }
 
 struct State {
@@ -74,7 +74,7 @@ struct State {
     pings: VecDeque<Mono>,
     events: VecDeque<String>,
     /// The send times of requests that got a response, oldest first.
-    heard_from_us: VecDeque<Mono>,
+    last_contact: VecDeque<Mono>,
     /// Pings keep the session alive until this time.
     keep_until: Mono,
     broken: Option<String>,
@@ -126,7 +126,7 @@ impl Connection {
             waiting: VecDeque::new(),
             pings: VecDeque::new(),
             events: VecDeque::new(),
-            heard_from_us: VecDeque::new(),
+            last_contact: VecDeque::new(),
             keep_until: opened,
             broken: None,
         };
@@ -145,7 +145,7 @@ impl Connection {
     /// Pipelines the requests and waits for all responses. On `Err` the connection broke, and they may have been
     /// applied.
     pub async fn ask(&self, requests: &[Request]) -> Result<Vec<Reply>, String> {
-        let mut answers = Vec::with_capacity(requests.len());
+        let mut responses = Vec::with_capacity(requests.len());
         {
             let mut state = locked(&self.shared.state);
             if let Some(reason) = &state.broken {
@@ -153,18 +153,18 @@ impl Connection {
             }
             let sent = self.shared.clock.mono();
             for request in requests {
-                let (answer, answered) = oneshot::channel();
+                let (response, answered) = oneshot::channel();
                 state.last_number = state.last_number.checked_add(1).unwrap_or(1);
                 let number = state.last_number;
-                state.waiting.push_back(Waiting { number, sent, answer });
-                answers.push(answered);
+                state.waiting.push_back(Waiting { number, sent, response });
+                responses.push(answered);
                 // If the sending task has exited, it has left the reason in `broken`.
                 drop(self.frames.send(request.frame(number)));
             }
         }
-        let mut replies = Vec::with_capacity(answers.len());
-        for answer in answers {
-            replies.push(answer.await.map_err(|_| self.broken().unwrap_or_default())?);
+        let mut replies = Vec::with_capacity(responses.len());
+        for response in responses {
+            replies.push(response.await.map_err(|_| self.broken().unwrap_or_default())?);
         }
         Ok(replies)
     }
@@ -195,7 +195,7 @@ impl Connection {
     pub fn known_alive_at(&self) -> Mono {
         let state = locked(&self.shared.state);
         let now = self.shared.clock.mono();
-        let known = state.heard_from_us.iter().rev().find(|sent| now.since(**sent) >= REPORTED_AFTER);
+        let known = state.last_contact.iter().rev().find(|sent| now.since(**sent) >= REPORTED_AFTER);
         known.copied().unwrap_or(self.shared.opened)
     }
 
@@ -246,7 +246,7 @@ impl Shared {
                 let waiting = state.waiting.pop_front().filter(|waiting| waiting.number == number).ok_or(Malformed)?;
                 state.note(Some(waiting.sent));
                 // The caller may have stopped waiting.
-                drop(waiting.answer.send(reply));
+                drop(waiting.response.send(reply));
             }
         }
         Ok(())
@@ -257,12 +257,12 @@ impl State {
     /// Records that the request sent at this time got a response.
     fn note(&mut self, sent: Option<Mono>) {
         let Some(sent) = sent else { return };
-        if self.heard_from_us.back().is_none_or(|last| sent.since(*last) >= APART) {
-            self.heard_from_us.push_back(sent);
+        if self.last_contact.back().is_none_or(|last| sent.since(*last) >= APART) {
+            self.last_contact.push_back(sent);
         }
         // The second entry is old enough to have been reported, so the first is obsolete.
-        while self.heard_from_us.get(1).is_some_and(|second| sent.since(*second) >= REPORTED_AFTER) {
-            self.heard_from_us.pop_front();
+        while self.last_contact.get(1).is_some_and(|second| sent.since(*second) >= REPORTED_AFTER) {
+            self.last_contact.pop_front();
         }
     }
 }
@@ -288,7 +288,7 @@ async fn log_in(stream: &mut Stream, scheme: &str, credential: &str) -> Result<(
         Err(OpenError::Denied(_)) => return Err(OpenError::Denied(sasl::NOT_OFFERED.to_owned())),
         Err(error) => return Err(OpenError::Failed(format!("{error}; if this persists, {}", sasl::NOT_OFFERED))),
     };
-    let digest = sasl::Digest::answer(credential, &challenge).map_err(OpenError::Denied)?;
+    let digest = sasl::Digest::respond(credential, &challenge).map_err(OpenError::Denied)?;
     if exchange(protocol::sasl(&digest.response)).await?.token()? != digest.server_proof {
         return Err(OpenError::Denied(format!("the server does not confirm the credential for {scheme}")));
     }

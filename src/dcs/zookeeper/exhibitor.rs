@@ -91,8 +91,8 @@ impl Exhibitor {
                 break;
             }
             let url = format!("http://{}:{}{PATH}", bracketed(host), self.settings.port);
-            let answer = self.client.send(HttpRequest { method: Method::GET, url: &url, body: None, timeout }).await;
-            match answer.map(|answer| serde_json::from_slice(&answer.body)) {
+            let response = self.client.send(HttpRequest { method: Method::GET, url: &url, body: None, timeout }).await;
+            match response.map(|response| serde_json::from_slice(&response.body)) {
                 Ok(Ok(list)) => return Some(list),
                 Ok(Err(error)) => tracing::debug!("Request to {host} failed: {error}"),
                 Err(error) => tracing::debug!("Request to {host} failed: {error}"),

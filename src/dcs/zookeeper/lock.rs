@@ -2,7 +2,7 @@
 
 use super::protocol::{Refusal, Reply, Request};
 use super::renewal::Renewed;
-use super::session::{Answer, PINGS};
+use super::session::{PINGS, Response};
 use super::{ZooKeeperStore, of_refusal, revision};
 use crate::cluster::Revision;
 use crate::dcs::failover::{Effect, Retries};
@@ -36,14 +36,14 @@ impl ZooKeeperStore {
         }
         for _ in 0..TURNS {
             let requests = [Request::all(&self.lock(member)), Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Write, Retries::UntilTimeout, left(), &requests).await?;
-            match answer.first()?.transaction_refusal() {
-                None => return Ok(self.holds(&answer)),
+            let response = self.lease.ask(Effect::Write, Retries::UntilTimeout, left(), &requests).await?;
+            match response.first()?.transaction_refusal() {
+                None => return Ok(self.holds(&response)),
                 Some(Refusal::NoNode) => self.make_parents(&leader, left()).await?,
                 Some(Refusal::NodeExists) => {
-                    let owner = answer.replies.last().and_then(|reply| reply.data().ok()).map(|(_, stat)| stat.owner);
-                    if answer.perhaps_done_before && owner == Some(answer.held.identity.id) {
-                        return Ok(self.holds(&answer));
+                    let owner = response.replies.last().and_then(|reply| reply.data().ok()).map(|(_, stat)| stat.owner);
+                    if response.perhaps_done_before && owner == Some(response.held.identity.id) {
+                        return Ok(self.holds(&response));
                     }
                     return Err(not_acquired());
                 }
@@ -54,11 +54,11 @@ impl ZooKeeperStore {
     }
 
     /// Records that this response shows we hold the lock, and returns the lease.
-    fn holds(&self, answer: &Answer) -> Lease {
-        if let Some(Ok((_, stat))) = answer.replies.last().map(Reply::data) {
+    fn holds(&self, response: &Response) -> Lease {
+        if let Some(Ok((_, stat))) = response.replies.last().map(Reply::data) {
             self.watcher.note("leader", Some(stat.changed));
         }
-        let held = &answer.held;
+        let held = &response.held;
         held.connection.keep_until(self.clock.mono() + held.identity.timeout / KEPT_FOR);
         let lease = held.lease();
         self.renewals.note(Renewed::LeaderLock, lease.until, held.identity.timeout);
@@ -71,10 +71,10 @@ impl ZooKeeperStore {
         let (left, leader) = (countdown(&self.clock, time_limit), self.keys.key("leader"));
         for _ in 0..TURNS {
             let requests = [Request::all(&[Request::check(&leader, None)]), Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Read, Retries::UntilTimeout, left(), &requests).await?;
-            answer.held.check_timeout()?;
-            let is_there = answer.first()?.transaction_refusal().is_none();
-            let stat = match answer.replies.last().map(Reply::data) {
+            let response = self.lease.ask(Effect::Read, Retries::UntilTimeout, left(), &requests).await?;
+            response.held.check_timeout()?;
+            let is_there = response.first()?.transaction_refusal().is_none();
+            let stat = match response.replies.last().map(Reply::data) {
                 Some(Ok((name, _))) if name != member.as_bytes() => {
                     return Err(held_by(&String::from_utf8_lossy(&name)));
                 }
@@ -82,9 +82,9 @@ impl ZooKeeperStore {
                 Some(Err(Refusal::NoNode)) | None => return self.take_lock(member, left()).await,
                 Some(Err(refusal)) => return Err(of_refusal(refusal)),
             };
-            if stat.owner == answer.held.identity.id {
+            if stat.owner == response.held.identity.id {
                 if is_there {
-                    return Ok(self.holds(&answer));
+                    return Ok(self.holds(&response));
                 }
                 continue;
             }
@@ -93,9 +93,9 @@ impl ZooKeeperStore {
             let [create, mark] = self.lock(member);
             let replace = Request::all(&[Request::delete(&leader, Some(stat.version)), create, mark]);
             let requests = [replace, Request::get(&leader)];
-            let answer = self.lease.ask(Effect::Write, Retries::UntilTimeout, left(), &requests).await?;
-            if answer.first()?.transaction_refusal().is_none() {
-                return Ok(self.holds(&answer));
+            let response = self.lease.ask(Effect::Write, Retries::UntilTimeout, left(), &requests).await?;
+            if response.first()?.transaction_refusal().is_none() {
+                return Ok(self.holds(&response));
             }
         }
         Err(DcsError::Unknown("the leader key keeps changing".to_owned()))
@@ -111,20 +111,20 @@ impl ZooKeeperStore {
     ) -> Result<Release, DcsError> {
         let (left, leader, root) = (countdown(&self.clock, time_limit), self.keys.key("leader"), self.root());
         let requests = [Request::sync(&root), Request::exists(&root, false), Request::get(&leader)];
-        let answer = self.data.ask(Effect::Read, Retries::OneRound, left(), &requests).await?;
-        let folder = answer.replies.get(1).and_then(|reply| reply.stat().ok());
-        let node = answer.replies.last().and_then(|reply| reply.data().ok());
+        let response = self.data.ask(Effect::Read, Retries::OneRound, left(), &requests).await?;
+        let folder = response.replies.get(1).and_then(|reply| reply.stat().ok());
+        let node = response.replies.last().and_then(|reply| reply.data().ok());
         let node = node.filter(|(name, stat)| name == member.as_bytes() && revision(stat.changed) == version);
         let Some((folder, (_, stat))) = folder.zip(node) else { return Ok(Release::NotFound) };
         let _writing = self.watcher.writing("leader");
         let checks = [Request::check(&root, Some(folder.version)), Request::delete(&leader, Some(stat.version))];
-        let answer = self.data.ask(Effect::Write, Retries::OneRound, left(), &[Request::all(&checks)]).await?;
-        match answer.first()?.transaction_refusal() {
+        let response = self.data.ask(Effect::Write, Retries::OneRound, left(), &[Request::all(&checks)]).await?;
+        match response.first()?.transaction_refusal() {
             None => {
                 self.watcher.note("leader", None);
                 Ok(Release::Done)
             }
-            Some(Refusal::NoNode | Refusal::BadVersion) if answer.perhaps_done_before => Ok(Release::PerhapsDone),
+            Some(Refusal::NoNode | Refusal::BadVersion) if response.perhaps_done_before => Ok(Release::PerhapsDone),
             Some(Refusal::NoNode | Refusal::BadVersion) => Ok(Release::NotFound),
             Some(refusal) => Err(of_refusal(refusal)),
         }
@@ -141,12 +141,12 @@ impl ZooKeeperStore {
         let (left, path) = (countdown(&self.clock, time_limit), self.keys.member(member));
         let create = || Request::create(&path, value, &self.permissions, true);
         for _ in 0..TURNS {
-            let answer =
+            let response =
                 self.lease.ask(Effect::Read, Retries::UntilTimeout, left(), &[Request::exists(&path, false)]).await?;
-            let id = answer.held.identity.id;
+            let id = response.held.identity.id;
             let session = u64::from_ne_bytes(id.to_ne_bytes());
-            let touched = (session, answer.held.identity.timeout);
-            let change = match answer.first()?.stat() {
+            let touched = (session, response.held.identity.timeout);
+            let change = match response.first()?.stat() {
                 Ok(stat) if stat.owner == id && written_in == Some(session) => return Ok(touched),
                 Ok(stat) if stat.owner == id => Request::set(&path, value, None),
                 Ok(stat) => {
@@ -156,11 +156,11 @@ impl ZooKeeperStore {
                 Err(Refusal::NoNode) => create(),
                 Err(refusal) => return Err(of_refusal(refusal)),
             };
-            let answer = self.lease.ask(Effect::Write, Retries::OneRound, left(), &[change]).await?;
+            let response = self.lease.ask(Effect::Write, Retries::OneRound, left(), &[change]).await?;
             // This also works for a single change, whose response is not a list of results.
-            match answer.first()?.transaction_refusal() {
+            match response.first()?.transaction_refusal() {
                 // The session has been replaced in the meantime, and its key is deleted with it.
-                None if answer.held.identity.id != id => {}
+                None if response.held.identity.id != id => {}
                 None => return Ok(touched),
                 Some(Refusal::NoNode) => self.make_parents(&path, left()).await?,
                 Some(Refusal::NodeExists | Refusal::BadVersion) => {}

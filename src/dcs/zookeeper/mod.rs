@@ -16,7 +16,7 @@ mod session;
 mod tree;
 mod watch;
 
-use super::key_value::{Entry, Expect, IsNews, KeyValueStore, Release};
+use super::key_value::{Entry, Expect, KeyValueStore, Release, ShouldWake};
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
@@ -151,9 +151,9 @@ impl KeyValueStore for ZooKeeperStore {
         self.release_lock(member, version, time_limit).await
     }
 
-    async fn changed(&self, is_news: IsNews<'_>) {
+    async fn changed(&self, should_wake: ShouldWake<'_>) {
         tokio::select! {
-            () = self.watcher.changed(&self.data, is_news) => {}
+            () = self.watcher.changed(&self.data, should_wake) => {}
             () = self.renewals.until_due() => {}
         }
     }

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read() {
+    fn responses_are_read() {
         let expected = Stat { changed: 2, version: 5, owner: 8, children: 10 };
         assert_eq!(reply(0, stat()).stat(), Ok(expected));
         let data = reply(0, Writer::default().text("x").raw(&stat().bytes()));

@@ -20,7 +20,7 @@ pub(super) struct Digest {
 
 impl Digest {
     /// `Err` is a message for the operator.
-    pub fn answer(credential: &str, challenge: &str) -> Result<Self, String> {
+    pub fn respond(credential: &str, challenge: &str) -> Result<Self, String> {
         if directive(challenge, "nonce").is_none() {
             return Err(NOT_OFFERED.to_owned());
         }
@@ -71,6 +71,6 @@ mod tests {
         let digest = Digest::compute("chris:secret", challenge, "imap/elwood.innosoft.com", "OA6MHXh6VqTrRk").unwrap();
         assert_eq!(directive(&digest.response, "response"), Some("d388dad90d4bbd760a152321f2143af7"));
         assert_eq!(digest.server_proof, "rspauth=ea40f60335c427b5527b84dbabcdfffd");
-        assert!(Digest::answer("chris:secret", "").is_err_and(|text| text.contains("JAAS")));
+        assert!(Digest::respond("chris:secret", "").is_err_and(|text| text.contains("JAAS")));
     }
 }

@@ -63,14 +63,14 @@ impl Held {
 }
 
 /// The responses to pipelined requests.
-pub(super) struct Answer {
+pub(super) struct Response {
     pub replies: Vec<Reply>,
     pub held: Held,
     /// An earlier attempt got no response and may have been applied.
     pub perhaps_done_before: bool,
 }
 
-impl Answer {
+impl Response {
     pub fn first(&self) -> Result<&Reply, DcsError> {
         self.replies.first().ok_or_else(|| DcsError::Unknown("ZooKeeper sent no response".to_owned()))
     }
@@ -175,7 +175,7 @@ impl Session {
         retries: Retries,
         time_limit: Duration,
         requests: &[Request],
-    ) -> Result<Answer, DcsError> {
+    ) -> Result<Response, DcsError> {
         let servers = self.servers.rotation().len();
         let mut attempts = Attempts::new(self.clock.mono(), time_limit, servers, retries);
         let (mut perhaps_done, mut last) = (false, "no time left".to_owned());
@@ -185,7 +185,7 @@ impl Session {
                 Next::GiveUp => return Err(DcsError::Unreachable(last)),
                 Next::Pause(time) => sleep(time).await,
                 Next::Try(time) => match self.once(time, requests).await {
-                    Ok((replies, held)) => return Ok(Answer { replies, held, perhaps_done_before: perhaps_done }),
+                    Ok((replies, held)) => return Ok(Response { replies, held, perhaps_done_before: perhaps_done }),
                     Err(Failure::Denied(text)) => return Err(DcsError::Refused(text)),
                     Err(Failure::NotSent(text)) => last = text,
                     Err(Failure::Lost(text)) => {
@@ -239,10 +239,10 @@ impl Session {
         if self.id() == 0 {
             return Ok(());
         }
-        let answer = self.ask(Effect::Write, Retries::OneRound, time_limit, &[Request::close()]).await;
+        let response = self.ask(Effect::Write, Retries::OneRound, time_limit, &[Request::close()]).await;
         if let Ok(mut held) = self.held.try_lock() {
             self.forget(&mut held);
         }
-        answer.map(|_| ())
+        response.map(|_| ())
     }
 }

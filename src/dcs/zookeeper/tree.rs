@@ -1,7 +1,7 @@
 //! Reads, writes and deletes keys as ZooKeeper nodes.
 
 use super::protocol::{Refusal, Reply, Request, Stat};
-use super::session::Answer;
+use super::session::Response;
 use super::{ZooKeeperStore, of_refusal, revision};
 use crate::cluster::Revision;
 use crate::dcs::failover::{Effect, Retries};
@@ -32,8 +32,8 @@ impl ZooKeeperStore {
         let left = countdown(&self.clock, time_limit);
         let root = self.root();
         let list = [Request::sync(&root), Request::children(&root, false)];
-        let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &list).await?;
-        let mut folders = vec![(root.clone(), children(&answer, 1)?)];
+        let response = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &list).await?;
+        let mut folders = vec![(root.clone(), children(&response, 1)?)];
         let mut nodes = Vec::new();
         while !folders.is_empty() {
             let mut paths: Vec<String> = folders
@@ -46,9 +46,9 @@ impl ZooKeeperStore {
                 break;
             }
             let read: Vec<Request> = paths.iter().map(|path| Request::get(path)).collect();
-            let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &read).await?;
+            let response = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &read).await?;
             let mut parents = Vec::new();
-            for (path, reply) in paths.iter().zip(&answer.replies) {
+            for (path, reply) in paths.iter().zip(&response.replies) {
                 match reply.data() {
                     Ok((data, stat)) => {
                         if stat.children > 0 {
@@ -64,9 +64,9 @@ impl ZooKeeperStore {
             folders.clear();
             if !parents.is_empty() {
                 let list: Vec<Request> = parents.iter().map(|path| Request::children(path, false)).collect();
-                let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &list).await?;
+                let response = self.data.ask(Effect::Read, Retries::UntilTimeout, left(), &list).await?;
                 for (at, path) in parents.iter().enumerate() {
-                    folders.push((path.clone(), children(&answer, at)?));
+                    folders.push((path.clone(), children(&response, at)?));
                 }
             }
         }
@@ -108,11 +108,11 @@ impl ZooKeeperStore {
                     return refused_write(name, value, perhaps_done, present);
                 }
             };
-            let answer = self.data.ask(Effect::Write, retries, left(), &requests).await?;
-            perhaps_done |= answer.perhaps_done_before;
-            let refusal = answer.first()?.refusal();
+            let response = self.data.ask(Effect::Write, retries, left(), &requests).await?;
+            perhaps_done |= response.perhaps_done_before;
+            let refusal = response.first()?.refusal();
             // The version is in the response to `set`, or to the `exists` that follows `create`.
-            match refusal.map_or_else(|| answer.replies.last().map_or(Err(Refusal::NoNode), Reply::stat), Err) {
+            match refusal.map_or_else(|| response.replies.last().map_or(Err(Refusal::NoNode), Reply::stat), Err) {
                 Ok(stat) => return Ok(self.note(name, stat.changed)),
                 Err(Refusal::NoNode) if matches!(place, NodeState::Missing) => self.make_parents(&path, left()).await?,
                 Err(Refusal::NoNode | Refusal::NodeExists | Refusal::BadVersion) => {}
@@ -140,8 +140,8 @@ impl ZooKeeperStore {
     /// Reads a node as the ZooKeeper leader has it.
     pub(super) async fn read(&self, path: &str, time_limit: Duration) -> Result<Option<(Vec<u8>, Stat)>, DcsError> {
         let read = [Request::sync(path), Request::get(path)];
-        let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, time_limit, &read).await?;
-        match answer.replies.last().map(Reply::data) {
+        let response = self.data.ask(Effect::Read, Retries::UntilTimeout, time_limit, &read).await?;
+        match response.replies.last().map(Reply::data) {
             Some(Ok(node)) => Ok(Some(node)),
             Some(Err(Refusal::NoNode)) | None => Ok(None),
             Some(Err(refusal)) => Err(of_refusal(refusal)),
@@ -153,10 +153,11 @@ impl ZooKeeperStore {
         let ends = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0);
         let folders: Vec<&str> = ends.filter_map(|at| path.get(..at)).collect();
         let make = folders.iter().map(|folder| Request::create(folder, "", &self.permissions, false));
-        let answer = self.data.ask(Effect::Read, Retries::UntilTimeout, time_limit, &make.collect::<Vec<_>>()).await?;
+        let response =
+            self.data.ask(Effect::Read, Retries::UntilTimeout, time_limit, &make.collect::<Vec<_>>()).await?;
         // Creating an existing node may be denied too. The deepest node whose parent exists shows why the others are
         // missing.
-        match answer.replies.iter().map(Reply::refusal).rfind(|refusal| *refusal != Some(Refusal::NoNode)).flatten() {
+        match response.replies.iter().map(Reply::refusal).rfind(|refusal| *refusal != Some(Refusal::NoNode)).flatten() {
             None | Some(Refusal::NodeExists) => Ok(()),
             Some(refusal) => Err(of_refusal(refusal)),
         }
@@ -179,8 +180,8 @@ impl ZooKeeperStore {
         }
         let _writing = self.watcher.writing(name);
         let delete = [Request::delete(&path, None)];
-        let answer = self.data.ask(Effect::Write, Retries::UntilTimeout, left(), &delete).await?;
-        match answer.first()?.refusal() {
+        let response = self.data.ask(Effect::Write, Retries::UntilTimeout, left(), &delete).await?;
+        match response.first()?.refusal() {
             None | Some(Refusal::NoNode) => {
                 self.watcher.note(name, None);
                 Ok(())
@@ -198,8 +199,8 @@ impl ZooKeeperStore {
             paths.reverse();
             paths.push(self.root());
             let delete: Vec<Request> = paths.iter().map(|path| Request::delete(path, None)).collect();
-            let answer = self.data.ask(Effect::Write, Retries::UntilTimeout, left(), &delete).await?;
-            let mut refusals = answer.replies.iter().filter_map(Reply::refusal);
+            let response = self.data.ask(Effect::Write, Retries::UntilTimeout, left(), &delete).await?;
+            let mut refusals = response.replies.iter().filter_map(Reply::refusal);
             match refusals.rfind(|refusal| *refusal != Refusal::NoNode) {
                 None => return Ok(()),
                 // A member has just written its key again.
@@ -217,8 +218,8 @@ impl ZooKeeperStore {
 }
 
 /// The names of a node's children. Empty if the node is missing.
-fn children(answer: &Answer, at: usize) -> Result<Vec<String>, DcsError> {
-    match answer.replies.get(at).map(Reply::names) {
+fn children(response: &Response, at: usize) -> Result<Vec<String>, DcsError> {
+    match response.replies.get(at).map(Reply::names) {
         Some(Ok(names)) => Ok(names),
         Some(Err(Refusal::NoNode)) | None => Ok(Vec::new()),
         Some(Err(refusal)) => Err(of_refusal(refusal)),

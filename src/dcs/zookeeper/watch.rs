@@ -3,7 +3,7 @@
 use super::protocol::{Refusal, Reply, Request, Stat};
 use super::session::{Held, Session};
 use crate::cluster::Keys;
-use crate::dcs::key_value::IsNews;
+use crate::dcs::key_value::ShouldWake;
 use crate::dcs::locked;
 use crate::dcs::wake::{Change, WATCHED};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// The known versions of the nodes, from the last read and our own writes.
 #[derive(Default)]
-struct Seen {
+struct KnownVersions {
     /// The zxid of each node's last change. `None` before the first read.
     changed: Option<BTreeMap<String, i64>>,
     members: BTreeSet<String>,
@@ -47,7 +47,7 @@ pub(super) struct Watcher {
     keys: Keys,
     /// Without the chroot.
     known_as: Keys,
-    seen: std::sync::Mutex<Seen>,
+    seen: std::sync::Mutex<KnownVersions>,
     /// Notified when one of our writes has finished.
     settled: Notify,
     state: Mutex<State>,
@@ -115,7 +115,7 @@ impl Watcher {
     }
 
     /// Returns on a relevant change. Dropping the future loses nothing: nodes without a watch are checked again.
-    pub async fn changed(&self, data: &Session, is_news: IsNews<'_>) {
+    pub async fn changed(&self, data: &Session, should_wake: ShouldWake<'_>) {
         let mut state = self.state.lock().await;
         loop {
             let held = match data.open(OPEN_TIMEOUT).await {
@@ -134,7 +134,7 @@ impl Watcher {
                     return;
                 }
             }
-            match self.look(&mut state, &held, is_news).await {
+            match self.look(&mut state, &held, should_wake).await {
                 Ok(true) => return,
                 Ok(false) => state.pause = Duration::ZERO,
                 Err(reason) => {
@@ -156,9 +156,9 @@ impl Watcher {
     }
 
     /// Sets the missing watches, and returns whether there already is a relevant change.
-    async fn look(&self, state: &mut State, held: &Held, is_news: IsNews<'_>) -> Result<bool, String> {
+    async fn look(&self, state: &mut State, held: &Held, should_wake: ShouldWake<'_>) -> Result<bool, String> {
         // Keys that would not wake this member now need no watch.
-        let matters = |name: &str| is_news(&self.known_as.key(name), Change::Modified);
+        let matters = |name: &str| should_wake(&self.known_as.key(name), Change::Modified);
         let names: Vec<&'static str> =
             WATCHED.into_iter().filter(|name| !state.armed.contains(name) && matters(name)).collect();
         let members = !state.armed.contains(MEMBERS);
@@ -171,22 +171,22 @@ impl Watcher {
         if requests.is_empty() {
             return Ok(false);
         }
-        let answers = timeout(OPEN_TIMEOUT, held.connection.ask(&requests)).await;
-        let replies = answers.map_err(|_| "the server does not respond".to_owned())??;
-        let mut news = false;
+        let responses = timeout(OPEN_TIMEOUT, held.connection.ask(&requests)).await;
+        let replies = responses.map_err(|_| "the server does not respond".to_owned())??;
+        let mut changed = false;
         for (name, reply) in names.iter().zip(&replies) {
             state.armed.insert(*name);
-            news |= self.is_new(name, stat(reply)?, is_news).await;
+            changed |= self.is_new(name, stat(reply)?, should_wake).await;
         }
         if members {
             state.armed.insert(MEMBERS);
             let present = replies.get(names.len()).and_then(|reply| reply.names().ok()).unwrap_or_default();
-            news |= self.have_members_changed(present, is_news);
+            changed |= self.have_members_changed(present, should_wake);
         }
-        Ok(news)
+        Ok(changed)
     }
 
-    async fn is_new(&self, name: &str, present: Option<i64>, is_news: IsNews<'_>) -> bool {
+    async fn is_new(&self, name: &str, present: Option<i64>, should_wake: ShouldWake<'_>) -> bool {
         loop {
             let settled = self.settled.notified();
             if !locked(&self.seen).writing.iter().any(|written| written == name) {
@@ -207,10 +207,10 @@ impl Watcher {
             None => drop(known.remove(name)),
         }
         drop(seen);
-        is_news(&self.known_as.key(name), change)
+        should_wake(&self.known_as.key(name), change)
     }
 
-    fn have_members_changed(&self, present: Vec<String>, is_news: IsNews<'_>) -> bool {
+    fn have_members_changed(&self, present: Vec<String>, should_wake: ShouldWake<'_>) -> bool {
         let present: BTreeSet<String> = present.into_iter().collect();
         let mut seen = locked(&self.seen);
         if seen.changed.is_none() {
@@ -218,9 +218,9 @@ impl Watcher {
         }
         let before = std::mem::replace(&mut seen.members, present.clone());
         drop(seen);
-        let news = |name: &String, change| is_news(&self.known_as.member(name), change);
-        present.difference(&before).any(|name| news(name, Change::Created))
-            || before.difference(&present).any(|name| news(name, Change::Deleted))
+        let changed = |name: &String, change| should_wake(&self.known_as.member(name), change);
+        present.difference(&before).any(|name| changed(name, Change::Created))
+            || before.difference(&present).any(|name| changed(name, Change::Deleted))
     }
 }
 

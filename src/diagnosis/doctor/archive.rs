@@ -1,6 +1,6 @@
 //! Checks that WAL is archived, and that the archive has no gap.
 
-use super::{Check, ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Severity};
 use crate::cluster::ServerCheckup;
 use crate::cluster::archive::ArchiveGap;
 use crate::cluster::archive_gaps;
@@ -29,14 +29,16 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 
 fn archiver(member: &str, server: &ServerCheckup, out: &mut Findings) {
     let stall = server.archiver_stall_seconds.map(Duration::from_secs).filter(|stall| *stall >= STALL_CRITICAL);
-    let (grade, text) = match (&server.archiver_fails_at, stall) {
+    let (severity, text) = match (&server.archiver_fails_at, stall) {
         (None, None) => return,
-        (Some(file), None) => (Grade::Warning, format!("{file} cannot be archived")),
-        (Some(file), Some(stall)) => (Grade::Critical, format!("{file} cannot be archived, for {} now", span(stall))),
-        (None, Some(stall)) => (Grade::Critical, format!("WAL has waited {} for the archiver", span(stall))),
+        (Some(file), None) => (Severity::Warning, format!("{file} cannot be archived")),
+        (Some(file), Some(stall)) => {
+            (Severity::Critical, format!("{file} cannot be archived, for {} now", span(stall)))
+        }
+        (None, Some(stall)) => (Severity::Critical, format!("WAL has waited {} for the archiver", span(stall))),
     };
     out.add(
-        grade,
+        severity,
         Check::Archiving,
         Some(member),
         text,
@@ -52,7 +54,7 @@ fn interrupted(member: &str, files: &[String], out: &mut Findings) {
         format!("archive_command was terminated during {}: the archive can have a partial copy", files.join(", "));
     let advice = "Check the archived file. If it is truncated, replace it from a member's pg_wal or take a new base \
                   backup. Then remove pg_wal/patroni.interrupted on this member.";
-    out.add(Grade::Warning, Check::Archive, Some(member), text, advice);
+    out.add(Severity::Warning, Check::Archive, Some(member), text, advice);
 }
 
 /// Only a warning: `archive_command` also fails if the archive has the real file of that number.
@@ -64,7 +66,7 @@ fn placeholders(member: &str, files: &[String], out: &mut Findings) {
         format!("{} could not be archived: a restore can end before that timeline without an error", files.join(", "));
     let advice = "Copy the file from this member's pg_wal to the archive, unless the archive has one of that name. \
                   Then create pg_wal/archive_status/FILE.done.";
-    out.add(Grade::Warning, Check::Archive, Some(member), text, advice);
+    out.add(Severity::Warning, Check::Archive, Some(member), text, advice);
 }
 
 fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings) {
@@ -79,7 +81,7 @@ fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings
         format!("{names} of a former primary cannot be found in the archive: a restore can end there without an error");
     let advice = "Take a new base backup on the primary. To close the gap, check archive_command and restore_command \
                   in the agents' logs, or start the former primary.";
-    out.add(Grade::Critical, Check::Archive, None, text, advice);
+    out.add(Severity::Critical, Check::Archive, None, text, advice);
 }
 
 #[cfg(test)]
@@ -101,8 +103,11 @@ mod tests {
         for (is_superseded, is_overdue) in [(false, false), (true, true), (false, true)] {
             gap(&ArchiveGap { files, since: Wall::UNIX_EPOCH, is_superseded }, 16 << 20, is_overdue, &mut out);
         }
-        let grades: Vec<Grade> = out.0.iter().map(|finding| finding.grade).collect();
-        assert_eq!(grades, [Grade::Warning, Grade::Critical, Grade::Critical, Grade::Ok, Grade::Ok, Grade::Critical]);
+        let severities: Vec<Severity> = out.0.iter().map(|finding| finding.severity).collect();
+        assert_eq!(
+            severities,
+            [Severity::Warning, Severity::Critical, Severity::Critical, Severity::Ok, Severity::Ok, Severity::Critical]
+        );
         assert!(out.0[5].text.starts_with("000000010000000000000004 to 000000010000000000000005 "));
     }
 

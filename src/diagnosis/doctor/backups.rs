@@ -1,7 +1,7 @@
 //! Checks the backups, and a restore that is under way.
 
 use super::members::WAL_STREAMERS;
-use super::{Check, ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Severity};
 use crate::cluster::Operation;
 use crate::cluster::backup::{Job, utc};
 use crate::cluster::operation::RestoreStep;
@@ -20,11 +20,11 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             overrides(report, out);
         }
         (true, true) => out.ok(Check::Backup, None, "none is taken while this is a standby cluster"),
-        (false, false) if status.stopped => out.add(Grade::Critical, Check::Backup, None, STOPPED, STOPPED_ADVICE),
+        (false, false) if status.stopped => out.add(Severity::Critical, Check::Backup, None, STOPPED, STOPPED_ADVICE),
         (false, false) if keeps_no_wal(report) => {
             let advice = "Enable them with patronictl backup enable --repo URL. If you need no WAL archive, set \
                           archive_mode to off.";
-            out.add(Grade::Warning, Check::Backup, None, "this cluster has no backups", advice);
+            out.add(Severity::Warning, Check::Backup, None, "this cluster has no backups", advice);
         }
         (false, _) => {}
     }
@@ -33,7 +33,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 /// Whether archiving is prepared, as by `patroni init`, but no tool archives or streams the WAL. Without `archive_mode`,
 /// the operator may rely on dumps or snapshots, of which nothing is known.
 fn keeps_no_wal(report: &ClusterReport<'_>) -> bool {
-    let rows = report.members.iter().filter_map(|member| member.told("replication")?.as_array()).flatten();
+    let rows = report.members.iter().filter_map(|member| member.reported("replication")?.as_array()).flatten();
     let mut clients = rows.filter_map(|row| row.get("application_name")?.as_str());
     let known =
         || report.members.iter().filter_map(|it| Some((&it.member.name, it.checkup.as_ref()?.server.archives?)));
@@ -50,36 +50,36 @@ fn overrides(report: &ClusterReport<'_>, out: &mut Findings) {
         let is_altered = |name: &&str| server.host.as_ref().is_some_and(|host| host.altered.contains_key(*name));
         let Some(name) = ["archive_command", "archive_library"].into_iter().find(is_altered) else { continue };
         let loses_wal = server.archives == Some(false) && report.cluster.leader_name() == Some(&member.member.name);
-        let grade = if loses_wal { Grade::Critical } else { Grade::Warning };
+        let severity = if loses_wal { Severity::Critical } else { Severity::Warning };
         let text = format!("ALTER SYSTEM has set {name}, so WAL may not reach the backup repository");
         let advice = "Run ALTER SYSTEM RESET for it on that member, and reload. Then run `patronictl backup now`.";
-        out.add(grade, Check::Archiving, Some(member.name()), text, advice);
+        out.add(severity, Check::Archiving, Some(member.name()), text, advice);
     }
 }
 
 fn restore(operation: &Operation, out: &mut Findings) {
     let Some(restore) = operation.restore() else { return };
-    let (grade, advice) = match restore.step {
-        _ if operation.delay().is_some() => (Grade::Critical, "Run `patronictl operation` to see the remedy."),
+    let (severity, advice) = match restore.step {
+        _ if operation.delay().is_some() => (Severity::Critical, "Run `patronictl operation` to see the remedy."),
         RestoreStep::Confirm => (
-            Grade::Warning,
+            Severity::Warning,
             "Confirming discards all commits after the target. `patronictl operation --abort` cancels it.",
         ),
         RestoreStep::Wait => (
-            Grade::Warning,
+            Severity::Warning,
             "The commits after the target were discarded. Check the data; no backup expires meanwhile.",
         ),
-        _ => (Grade::Ok, ""),
+        _ => (Severity::Ok, ""),
     };
-    out.add(grade, Check::Restore, None, operation.summary(), advice);
+    out.add(severity, Check::Restore, None, operation.summary(), advice);
 }
 
 /// The webhook tells findings apart by their check and advice, so no advice has a variable part.
 fn enabled(status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
     for (member, problem) in &status.problems {
-        let grade = if Some(member.as_str()) == leader { Grade::Critical } else { Grade::Warning };
+        let severity = if Some(member.as_str()) == leader { Severity::Critical } else { Severity::Warning };
         let advice = "Repair its access to the repository. A leader without it takes no backups.";
-        out.add(grade, Check::Repository, Some(member.as_str()), problem.as_str(), advice);
+        out.add(severity, Check::Repository, Some(member.as_str()), problem.as_str(), advice);
     }
     backup(status, out);
     window(status, out);
@@ -90,29 +90,30 @@ fn enabled(status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
 fn lag(status: &BackupStatus, out: &mut Findings) {
     let repair = "Check the primary's log for errors of archive_command. If the repository is full, lower the retention. \
                   If the segment is lost, run `patronictl backup now`.";
-    let (grade, advice) = match status.archive_lag_seconds {
+    let (severity, advice) = match status.archive_lag_seconds {
         // The lag counts from the first backup.
         None if status.windows.is_empty() => return,
-        None => {
-            (Grade::Unknown, "It needs a running primary that can read the repository, with an agent of 0.3 or later.")
-        }
-        Some(CRITICAL_LAG_SECONDS..) => (Grade::Critical, repair),
-        Some(_) if status.archive_is_late() => (Grade::Warning, repair),
-        Some(_) => (Grade::Ok, ""),
+        None => (
+            Severity::Unknown,
+            "It needs a running primary that can read the repository, with an agent of 0.3 or later.",
+        ),
+        Some(CRITICAL_LAG_SECONDS..) => (Severity::Critical, repair),
+        Some(_) if status.archive_is_late() => (Severity::Warning, repair),
+        Some(_) => (Severity::Ok, ""),
     };
-    out.add(grade, Check::ArchiveLag, None, status.describe_lag(), advice);
+    out.add(severity, Check::ArchiveLag, None, status.describe_lag(), advice);
 }
 
 fn backup(status: &BackupStatus, out: &mut Findings) {
     if let Some(error) = &status.backup_error {
         let advice = "Remove the cause, and run `patronictl backup now`.";
-        out.add(Grade::Critical, Check::Backup, None, format!("the last attempt has failed: {error}"), advice);
+        out.add(Severity::Critical, Check::Backup, None, format!("the last attempt has failed: {error}"), advice);
     }
     let Some(last) = &status.last_backup else { return };
     let text = format!("{} ended at {}", last.label, utc(last.ended_at));
     if status.backup_overdue {
         let advice = "Run `patronictl backup now`, and check the log of the leader's agent.";
-        out.add(Grade::Critical, Check::Backup, None, format!("{text}, and the next one is overdue"), advice);
+        out.add(Severity::Critical, Check::Backup, None, format!("{text}, and the next one is overdue"), advice);
     } else {
         out.ok(Check::Backup, None, text);
     }
@@ -120,7 +121,7 @@ fn backup(status: &BackupStatus, out: &mut Findings) {
         let text = format!("{} has pages with a wrong checksum: the data that it copied is damaged", last.label);
         let advice = "Check the primary's storage, and switch over to an intact standby. Then run \
                       `patronictl backup now --full`; no backup expires meanwhile.";
-        out.add(Grade::Critical, Check::Backup, None, text, advice);
+        out.add(Severity::Critical, Check::Backup, None, text, advice);
     }
 }
 
@@ -137,7 +138,7 @@ fn window(status: &BackupStatus, out: &mut Findings) {
         }
         (None, _) => "no backup of this cluster can be restored".to_owned(),
     };
-    out.add(Grade::Critical, CHECK, None, text, "Run `patronictl backup now`.");
+    out.add(Severity::Critical, CHECK, None, text, "Run `patronictl backup now`.");
 }
 
 fn verification(status: &BackupStatus, out: &mut Findings) {
@@ -148,11 +149,11 @@ fn verification(status: &BackupStatus, out: &mut Findings) {
         Some((end, Some(error))) => {
             let text = format!("the test restore on {} at {} has failed: {error}", end.member, utc(end.at));
             let advice = "Remove the cause, or take a full backup. Then run `patronictl backup verify`.";
-            return out.add(Grade::Critical, CHECK, None, text, advice);
+            return out.add(Severity::Critical, CHECK, None, text, advice);
         }
     };
     if status.verification_overdue {
-        out.add(Grade::Critical, CHECK, None, format!("overdue: {text}"), "Run `patronictl backup verify`.");
+        out.add(Severity::Critical, CHECK, None, format!("overdue: {text}"), "Run `patronictl backup verify`.");
     } else {
         out.ok(CHECK, None, text);
     }
@@ -179,7 +180,11 @@ mod tests {
         change(&mut status);
         let mut out = Findings::default();
         enabled(&status, Some("a"), &mut out);
-        out.0.iter().filter(|it| it.grade != Grade::Ok).map(|it| format!("{} {}", it.grade.name(), it.check)).collect()
+        out.0
+            .iter()
+            .filter(|it| it.severity != Severity::Ok)
+            .map(|it| format!("{} {}", it.severity.name(), it.check))
+            .collect()
     }
 
     #[test]
@@ -236,7 +241,7 @@ mod tests {
     fn the_lack_of_a_verification_is_information() {
         let mut out = Findings::default();
         verification(&BackupStatus::default(), &mut out);
-        assert_eq!(out.0[0].grade, Grade::Ok);
+        assert_eq!(out.0[0].severity, Severity::Ok);
         assert!(out.0[0].text.ends_with("no backup is verified; run `patronictl backup verify`"));
     }
 }

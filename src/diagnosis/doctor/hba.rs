@@ -1,6 +1,6 @@
 //! Checks that the pg_hba rules also hold for clients of the proxy, and that no password is exposed.
 
-use super::{Check, ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Severity};
 use crate::config::hba::Gap;
 use crate::config::published;
 
@@ -13,8 +13,8 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in &report.members {
         let gaps = member.checkup.iter().flat_map(|checkup| &checkup.server.proxy_hba_gaps).flatten();
         for gap in gaps.filter(|gap| !gap.needs_tls || member.setting("ssl") != Some("off")) {
-            let grade = if gap.text.starts_with(Gap::INVALID_FILE) { Grade::Critical } else { Grade::Warning };
-            out.add(grade, Check::PgHba, Some(member.name()), &gap.text, gap.advice.as_deref().unwrap_or(ADVICE));
+            let severity = if gap.text.starts_with(Gap::INVALID_FILE) { Severity::Critical } else { Severity::Warning };
+            out.add(severity, Check::PgHba, Some(member.name()), &gap.text, gap.advice.as_deref().unwrap_or(ADVICE));
         }
     }
 }
@@ -25,10 +25,10 @@ fn published_secrets(report: &ClusterReport<'_>, out: &mut Findings) {
     }
     let section = |name| report.cluster.config.as_ref()?.data.get(name);
     for text in section("postgresql").map(published::secrets).unwrap_or_default() {
-        out.add(Grade::Warning, Check::Passwords, None, text, published::REMEDY);
+        out.add(Severity::Warning, Check::Passwords, None, text, published::REMEDY);
     }
     for text in section("standby_cluster").map(|it| published::secrets_in("standby_cluster", it)).unwrap_or_default() {
-        out.add(Grade::Warning, Check::Passwords, None, text, published::STANDBY_REMEDY);
+        out.add(Severity::Warning, Check::Passwords, None, text, published::STANDBY_REMEDY);
     }
 }
 
@@ -43,6 +43,6 @@ fn unused_grant(report: &ClusterReport<'_>, out: &mut Findings) {
         let text = format!("{role} may read pg_authid, which only a session port needs, and no member has one");
         let advice =
             format!("Run `REVOKE SELECT ON pg_catalog.pg_authid FROM {role}` in database {database} on the primary.");
-        out.add(Grade::Warning, Check::Passwords, None, text, &advice);
+        out.add(Severity::Warning, Check::Passwords, None, text, &advice);
     }
 }

@@ -1,6 +1,6 @@
 //! Checks whether each host can serve the databases as the leader's does, and runs the versions that are installed.
 
-use super::{Check, ClusterReport, Findings, Grade, MemberReport};
+use super::{Check, ClusterReport, Findings, MemberReport, Severity};
 use crate::cluster::{HostCheckup, HostProblemKind as Kind};
 use crate::diagnosis::units::server_version;
 use serde_json::Value;
@@ -23,7 +23,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 pub fn takeover_warnings(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>) -> Vec<String> {
     let mut found = Findings::default();
     compare(name, host, leader, &[], &mut found);
-    let problems = super::grouped(&found.0).into_iter().filter(|finding| finding.grade != Grade::Ok);
+    let problems = super::grouped(&found.0).into_iter().filter(|finding| finding.severity != Severity::Ok);
     problems.map(|finding| format!("WARNING: on {name}, {}. {}", finding.text, finding.advice)).collect()
 }
 
@@ -32,11 +32,11 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
     for problem in &host.problems {
         // What no host has is usually left over from an extension or a table that is no longer used.
         let is_everywhere = all.iter().all(|other| other.problems.contains(problem));
-        let if_needed = if is_everywhere { Grade::Warning } else { Grade::Critical };
-        let (grade, advice) = match problem.kind {
+        let if_needed = if is_everywhere { Severity::Warning } else { Severity::Critical };
+        let (severity, advice) = match problem.kind {
             Kind::Database => {
                 let install = "Install the locale or library on that host, and restart its PostgreSQL.";
-                (Grade::Critical, super::service::disk_advice(&problem.text).unwrap_or(install))
+                (Severity::Critical, super::service::disk_advice(&problem.text).unwrap_or(install))
             }
             Kind::Collation => (if_needed, "Install the locale on that host, and restart its PostgreSQL."),
             Kind::Library => (
@@ -45,16 +45,17 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
                  while shared_preload_libraries names a missing library.",
             ),
             Kind::CollationVersion => (
-                Grade::Warning,
+                Severity::Warning,
                 "Indexes on text can give wrong results there. Give all hosts the same C and ICU libraries. If the \
                  version is a new one, rebuild those indexes and refresh the collation's version.",
             ),
-            Kind::Localhost => {
-                (Grade::Warning, "Add localhost to postgresql.listen in its file, then reload and restart the member.")
-            }
-            Kind::Other => (Grade::Warning, "Run `patronictl doctor` on that host."),
+            Kind::Localhost => (
+                Severity::Warning,
+                "Add localhost to postgresql.listen in its file, then reload and restart the member.",
+            ),
+            Kind::Other => (Severity::Warning, "Run `patronictl doctor` on that host."),
         };
-        out.about(&problem.text, |out| out.add(grade, Check::Host, name, &problem.text, advice));
+        out.about(&problem.text, |out| out.add(severity, Check::Host, name, &problem.text, advice));
     }
     if let Some(leader) = leader.filter(|leader| leader.altered != host.altered) {
         let mut names: BTreeSet<&str> = host.altered.keys().chain(leader.altered.keys()).map(String::as_str).collect();
@@ -62,13 +63,13 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
         let text = format!("settings of ALTER SYSTEM differ from the leader's: {}", Vec::from_iter(names).join(", "));
         let advice = "They are not replicated. Set them with `patronictl edit-config`, and run ALTER SYSTEM RESET on \
                       each member.";
-        out.add(Grade::Warning, Check::Host, name, text, advice);
+        out.add(Severity::Warning, Check::Host, name, text, advice);
     }
     missing_secrets(name, host, all.iter().copied().chain(leader), out);
     if host.unchecked_databases > 0 {
         let text = format!("{} databases are not checked yet", host.unchecked_databases);
         out.add(
-            Grade::Unknown,
+            Severity::Unknown,
             Check::Host,
             name,
             text,
@@ -94,13 +95,13 @@ fn missing_secrets<'h>(
     for secret in held.into_iter().filter(|secret| !own.contains(*secret)) {
         let text = format!("the configuration lacks {secret}, which another member has");
         let advice = "Copy postgresql.pg_hba or the parameter from that member's configuration file, and reload.";
-        out.add(Grade::Warning, Check::Host, name, text, advice);
+        out.add(Severity::Warning, Check::Host, name, text, advice);
     }
 }
 
 fn installed(member: &MemberReport<'_>, out: &mut Findings) {
     let Some(versions) = member.checkup.as_ref().map(|checkup| &checkup.server.versions) else { return };
-    let running_server = member.told("server_version").and_then(Value::as_u64).map(server_version);
+    let running_server = member.reported("server_version").and_then(Value::as_u64).map(server_version);
     let installed_server = versions.installed_server.map(|version| server_version(version.0.into()));
     for (program, running, installed, advice) in [
         (
@@ -115,7 +116,7 @@ fn installed(member: &MemberReport<'_>, out: &mut Findings) {
             && running != installed
         {
             let text = format!("{program} {running} is running, and {installed} is installed");
-            out.add(Grade::Warning, Check::InstalledVersion, Some(member.name()), text, advice);
+            out.add(Severity::Warning, Check::InstalledVersion, Some(member.name()), text, advice);
         }
     }
 }

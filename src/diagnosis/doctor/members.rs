@@ -1,6 +1,6 @@
 //! Checks the leader, the members, replication, failover readiness and versions.
 
-use super::{Check, ClusterReport, Findings, Grade, MemberReport};
+use super::{Check, ClusterReport, Findings, MemberReport, Severity};
 use crate::cluster::{HistoryLine, ReplicationFault};
 use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::{bytes, server_version};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The default application names of programs that stream WAL into an archive.
 pub(super) const WAL_STREAMERS: [&str; 3] = ["pg_receivewal", "pg_receivexlog", "barman_receive_wal"];
-/// How long a skipped timeline number is reported: the usual interval between base backups.
+/// How long a skipped timeline number is reported: the normal interval between base backups.
 const GAP_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -35,7 +35,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
     match report.cluster.leader_name() {
         None => out.add(
-            Grade::Critical,
+            Severity::Critical,
             Check::Leader,
             None,
             "no member holds the leader lock",
@@ -44,7 +44,7 @@ fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
         Some(name) => match report.cluster.member(name.as_str()) {
             Some(_) => out.ok(Check::Leader, None, format!("{name} holds the leader lock")),
             None => out.add(
-                Grade::Critical,
+                Severity::Critical,
                 Check::Leader,
                 None,
                 format!("{name} holds the leader lock but has no member key"),
@@ -54,39 +54,39 @@ fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
     }
     if report.global.pause {
         let text = "the cluster is paused: automatic failover is disabled";
-        out.add(Grade::Warning, Check::Pause, None, text, "End maintenance mode with `patronictl resume`.");
+        out.add(Severity::Warning, Check::Pause, None, text, "End maintenance mode with `patronictl resume`.");
     }
 }
 
 fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
     let leads = report.cluster.leader_name() == Some(&member_report.member.name);
-    let grade = if leads { Grade::Critical } else { Grade::Warning };
+    let severity = if leads { Severity::Critical } else { Severity::Warning };
     if let Err(reason) = &member_report.status {
         let advice =
             "Check that the agent is running and that its REST API is reachable from here and from all members.";
-        return out.add(grade, Check::Member, name, format!("its REST API does not respond: {reason}"), advice);
+        return out.add(severity, Check::Member, name, format!("its REST API does not respond: {reason}"), advice);
     }
     if let Some(version) = report.cluster.kept_version(member_report.name()) {
         let text = format!("it stays stopped on PostgreSQL {version} for a rollback, and cannot take over");
         let advice = "Run `patronictl upgrade --finish` when the new version has been tested.";
-        return out.add(Grade::Warning, Check::Member, name, text, advice);
+        return out.add(Severity::Warning, Check::Member, name, text, advice);
     }
     let can_copy = !leads && report.cluster.leader_name().is_some();
     let is_rewinding = member_report.checkup.as_ref().is_some_and(|checkup| checkup.server.rewind_unfinished);
-    match member_report.told("state").and_then(Value::as_str) {
+    match member_report.reported("state").and_then(Value::as_str) {
         Some("start failed") if is_rewinding && can_copy => {
             let advice = format!(
                 "Unless its log shows that pg_rewind is running again, run `patronictl reinit CLUSTER {}`, which \
                  replaces its data.",
                 member_report.name()
             );
-            out.add(grade, Check::Member, name, "pg_rewind was interrupted, so PostgreSQL cannot start", &advice);
+            out.add(severity, Check::Member, name, "pg_rewind was interrupted, so PostgreSQL cannot start", &advice);
         }
         Some("running") => out.ok(Check::Member, name, "the agent responds and PostgreSQL is running"),
         Some("creating replica") => {
             out.add(
-                Grade::Warning,
+                Severity::Warning,
                 Check::Member,
                 name,
                 "its data directory is being cloned",
@@ -96,7 +96,7 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
         state => {
             let text = format!("its PostgreSQL is not ready (state: {})", state.unwrap_or("unknown"));
             out.add(
-                grade,
+                severity,
                 Check::Member,
                 name,
                 text,
@@ -110,20 +110,21 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
 fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
     if let Some((text, advice)) = replication_fault(report, member_report) {
-        return out.add(Grade::Critical, Check::Replication, name, text, advice);
+        return out.add(Severity::Critical, Check::Replication, name, text, advice);
     }
-    if member_report.told("state").and_then(Value::as_str) != Some("running") {
+    if member_report.reported("state").and_then(Value::as_str) != Some("running") {
         return;
     }
-    let state = member_report.told("replication_state").and_then(Value::as_str);
+    let state = member_report.reported("replication_state").and_then(Value::as_str);
     // Servers before 9.6 do not report it.
-    let tells = member_report.told("server_version").and_then(Value::as_u64).is_none_or(|version| version >= 90_600);
+    let tells =
+        member_report.reported("server_version").and_then(Value::as_u64).is_none_or(|version| version >= 90_600);
     if state.is_none() && tells {
         let text = "the standby is running but receives no WAL";
         let advice = "Check its PostgreSQL log for the cause. Its slot may be missing, or it may have diverged.";
-        return out.add(Grade::Critical, Check::Replication, name, text, advice);
+        return out.add(Severity::Critical, Check::Replication, name, text, advice);
     }
-    let position = |key: &str| member_report.told("xlog")?.get(key)?.as_u64();
+    let position = |key: &str| member_report.reported("xlog")?.get(key)?.as_u64();
     let leader = report.cluster.last_lsn().0;
     for (what, position) in [("received", position("received_location")), ("replayed", position("replayed_location"))] {
         let Some(position) = position else { continue };
@@ -131,12 +132,12 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         if behind > report.global.maximum_lag_on_failover {
             let text = format!("the standby has not {what} the last {} of WAL", bytes(behind));
             let advice = "Check for a slow network or disk, and for long queries that block replay.";
-            return out.add(Grade::Warning, Check::Replication, name, text, advice);
+            return out.add(Severity::Warning, Check::Replication, name, text, advice);
         }
     }
-    if member_report.told("xlog").and_then(|x| x.get("paused")) == Some(&Value::Bool(true)) {
+    if member_report.reported("xlog").and_then(|x| x.get("paused")) == Some(&Value::Bool(true)) {
         let advice = "Resume it with `SELECT pg_wal_replay_resume()`, or raise the parameters that its log names.";
-        return out.add(Grade::Warning, Check::Replication, name, "WAL replay is paused", advice);
+        return out.add(Severity::Warning, Check::Replication, name, "WAL replay is paused", advice);
     }
     out.ok(Check::Replication, name, format!("{}, no significant lag", state.unwrap_or_default()));
 }
@@ -170,25 +171,25 @@ fn replication_fault(
 }
 
 fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {
-    let names = primary.told("foreign_standby_names").and_then(Value::as_array);
+    let names = primary.reported("foreign_standby_names").and_then(Value::as_array);
     for name in names.into_iter().flatten().filter_map(Value::as_str) {
         let text =
             format!("another standby is connected to {} under its name, so it cannot be synchronous", primary.name());
         let advice =
             "Find the connection in pg_stat_replication and give that standby another name (application_name).";
-        out.add(Grade::Critical, Check::StandbyName, Some(name), text, advice);
+        out.add(Severity::Critical, Check::StandbyName, Some(name), text, advice);
     }
 }
 
 fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
-    if member_report.told("pending_restart") != Some(&Value::Bool(true)) {
+    if member_report.reported("pending_restart") != Some(&Value::Bool(true)) {
         return;
     }
-    let reasons = member_report.told("pending_restart_reason").and_then(Value::as_object);
+    let reasons = member_report.reported("pending_restart_reason").and_then(Value::as_object);
     let names: Vec<&str> = reasons.into_iter().flatten().map(|(name, _)| name.as_str()).collect();
     let text = format!("changed parameters require a restart: {}", names.join(", "));
     out.add(
-        Grade::Warning,
+        Severity::Warning,
         Check::PendingRestart,
         Some(member_report.name()),
         text,
@@ -207,20 +208,20 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
         }
         Some(Standstill::Alone) => {
             let text = "there is no other member: a failure of the leader causes an outage";
-            out.add(Grade::Warning, Check::Failover, None, text, "Add a member.");
+            out.add(Severity::Warning, Check::Failover, None, text, "Add a member.");
         }
         Some(Standstill::NoQuorum { votes, quorum }) => {
             let needed = u64::from(*quorum) + 1;
             let text = format!(
                 "no member can take over: the best candidate has {votes} of the {needed} required quorum votes"
             );
-            out.add(Grade::Critical, Check::Failover, None, text, "Start the missing synchronous members.");
+            out.add(Severity::Critical, Check::Failover, None, text, "Start the missing synchronous members.");
         }
         Some(Standstill::PrimaryAlive { member }) => {
             let text =
                 format!("no member can take over: PostgreSQL on {member} accepts writes without the leader lock");
             out.add(
-                Grade::Critical,
+                Severity::Critical,
                 Check::Failover,
                 None,
                 text,
@@ -229,23 +230,29 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
         }
         Some(Standstill::MemberStarting { member }) => {
             let text = format!("a failover would wait for {member}, which has a newer timeline and is starting");
-            out.add(Grade::Warning, Check::Failover, None, text, "Check its PostgreSQL log.");
+            out.add(Severity::Warning, Check::Failover, None, text, "Check its PostgreSQL log.");
         }
         Some(Standstill::DcsLosesMajority { left, total }) => {
             let text = format!(
                 "no member can take over if the leader's host is lost: {left} of {total} voters of the embedded store \
                  would be up"
             );
-            out.add(Grade::Warning, Check::Failover, None, text, "Start the voters that are down, or add a witness.");
+            out.add(
+                Severity::Warning,
+                Check::Failover,
+                None,
+                text,
+                "Start the voters that are down, or add a witness.",
+            );
         }
         Some(Standstill::NobodyFit) if are_all_being_cloned(report) => {
             let text = "no member can take over until a clone has finished";
-            out.add(Grade::Warning, Check::Failover, None, text, "Wait; `patronictl list` shows the progress.");
+            out.add(Severity::Warning, Check::Failover, None, text, "Wait; `patronictl list` shows the progress.");
         }
         Some(Standstill::NobodyFit) => {
             let why = found.candidates.iter().filter_map(|c| Some(format!("{}: {}", c.name, reason(c.obstacle?))));
             let text = format!("no member can take over ({})", why.collect::<Vec<_>>().join("; "));
-            out.add(Grade::Critical, Check::Failover, None, text, "Fix the listed cause on at least one member.");
+            out.add(Severity::Critical, Check::Failover, None, text, "Fix the listed cause on at least one member.");
         }
     }
 }
@@ -254,7 +261,7 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
 fn are_all_being_cloned(report: &ClusterReport<'_>) -> bool {
     let Some(leader) = report.cluster.leader_name() else { return false };
     let mut others = report.members.iter().filter(|it| it.member.name != *leader).peekable();
-    others.peek().is_some() && others.all(|it| it.told("state").and_then(Value::as_str) == Some("creating replica"))
+    others.peek().is_some() && others.all(|it| it.reported("state").and_then(Value::as_str) == Some("creating replica"))
 }
 
 /// `pg_receivewal` never gets the history file of a number that a promotion has skipped.
@@ -268,7 +275,7 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
     };
     let gaps = lines.iter().zip(next).filter(|(line, next)| line.timeline.0.saturating_add(1) < next.0);
     let Some((line, next)) = gaps.filter(|(line, _)| is_recent(line)).last() else { return };
-    let connections = report.members.iter().filter_map(|member| member.told("replication")?.as_array()).flatten();
+    let connections = report.members.iter().filter_map(|member| member.reported("replication")?.as_array()).flatten();
     let mut names = connections.filter_map(|connection| connection["application_name"].as_str());
     let Some(name) = names.find(|name| WAL_STREAMERS.iter().any(|streamer| name.contains(streamer))) else { return };
     let text = format!(
@@ -277,11 +284,11 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
         line.timeline
     );
     let advice = format!("Take a new backup, or restore with recovery_target_timeline = {current}.");
-    out.add(Grade::Warning, Check::Archive, None, text, &advice);
+    out.add(Severity::Warning, Check::Archive, None, text, &advice);
 }
 
 fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
-    let agent = |p: &MemberReport<'_>| Some(p.told("patroni")?.get("version")?.as_str()?.to_owned());
+    let agent = |p: &MemberReport<'_>| Some(p.reported("patroni")?.get("version")?.as_str()?.to_owned());
     let reported = |p: &MemberReport<'_>| p.checkup.as_ref()?.server.versions.running_agent.clone();
     let is_any_reported = report.members.iter().any(|member| reported(member).is_some());
     let build = |p: &MemberReport<'_>| {
@@ -289,7 +296,7 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
         let is_earlier = is_any_reported && p.checkup.as_ref()?.server.missing.is_empty();
         reported(p).or_else(|| is_earlier.then(|| "0.2.0 or earlier".to_owned()))
     };
-    let server = |p: &MemberReport<'_>| p.told("server_version")?.as_u64().map(server_version);
+    let server = |p: &MemberReport<'_>| p.reported("server_version")?.as_u64().map(server_version);
     for (what, check, of) in [
         ("agent", Check::AgentVersions, &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),
         ("agent", Check::AgentBuilds, &build),
@@ -307,7 +314,7 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
             _ => {
                 let lists = by_version.iter().map(|(version, names)| format!("{version} on {}", names.join(", ")));
                 let text = format!("{what} versions differ: {}", lists.collect::<Vec<_>>().join("; "));
-                out.add(Grade::Warning, check, None, text, "Finish the upgrade on all members.");
+                out.add(Severity::Warning, check, None, text, "Finish the upgrade on all members.");
             }
         }
     }

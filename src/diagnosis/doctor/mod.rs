@@ -23,7 +23,7 @@ pub use dcs::DcsReport;
 pub use host::takeover_warnings;
 pub use service::Commits;
 
-use super::answer::{Answer, by_date, exact};
+use super::response::{Response, by_date, exact};
 use crate::cluster::{Checkup, Cluster, Member};
 use crate::config::DynamicConfig;
 use crate::ha::forecast::Succession;
@@ -37,7 +37,7 @@ use std::time::Duration;
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Grade {
+pub enum Severity {
     Ok,
     /// The check could not be performed.
     Unknown,
@@ -47,7 +47,7 @@ pub enum Grade {
     Critical,
 }
 
-impl Grade {
+impl Severity {
     /// The exit code, following the convention of monitoring plugins.
     #[must_use]
     pub fn code(self) -> u8 {
@@ -73,11 +73,12 @@ impl Grade {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
     pub check: Check,
-    /// `None`: the finding concerns the whole cluster.
+    /// `None`: the finding concerns the entire cluster.
     pub member: Option<String>,
-    pub grade: Grade,
+    #[serde(rename = "grade")]
+    pub severity: Severity,
     pub text: String,
-    /// What to do; empty if the grade is `Ok`.
+    /// What to do; empty if the severity is `Ok`.
     pub advice: String,
     /// The slot, disk, certificate or parameter, if the check can have several critical findings for one member.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -88,11 +89,11 @@ pub struct Finding {
 pub struct Findings(Vec<Finding>);
 
 impl Findings {
-    fn add(&mut self, grade: Grade, check: Check, member: Option<&str>, text: impl Into<String>, advice: &str) {
+    fn add(&mut self, severity: Severity, check: Check, member: Option<&str>, text: impl Into<String>, advice: &str) {
         // Both can quote names that users of the database have chosen, and a line break would forge a finding.
         let text = text.into().replace(char::is_control, " ");
         let advice = advice.replace(char::is_control, " ");
-        self.0.push(Finding { check, member: member.map(str::to_owned), grade, text, advice, subject: None });
+        self.0.push(Finding { check, member: member.map(str::to_owned), severity, text, advice, subject: None });
     }
 
     /// Sets the subject of the findings that `check` adds.
@@ -103,7 +104,7 @@ impl Findings {
     }
 
     fn ok(&mut self, check: Check, member: Option<&str>, text: impl Into<String>) {
-        self.add(Grade::Ok, check, member, text, "");
+        self.add(Severity::Ok, check, member, text, "");
     }
 }
 
@@ -122,15 +123,18 @@ pub struct MemberReport<'a> {
 impl<'a> MemberReport<'a> {
     /// Parses the member's responses to GET /patroni and GET /doctor.
     #[must_use]
-    pub fn new(member: &'a Member, status: &Answer, doctor: Option<&Answer>) -> Self {
-        let checkup: Option<Checkup> = doctor.and_then(Answer::read);
+    pub fn new(member: &'a Member, status: &Response, doctor: Option<&Response>) -> Self {
+        let checkup: Option<Checkup> = doctor.and_then(Response::read);
         Self {
             member,
             status: match &status.result {
                 Ok(_) => status.read().ok_or_else(|| "the response is not a valid status".to_owned()),
                 Err(reason) => Err(reason.clone()),
             },
-            clock: doctor.zip(checkup.as_ref()).map(|(answer, c)| exact(answer, c.time)).or_else(|| by_date(status)),
+            clock: doctor
+                .zip(checkup.as_ref())
+                .map(|(response, c)| exact(response, c.time))
+                .or_else(|| by_date(status)),
             shown: checkup.as_ref().and_then(|checkup| checkup.server.shown_certificate.clone()),
             checkup,
         }
@@ -141,7 +145,7 @@ impl<'a> MemberReport<'a> {
     }
 
     /// A field of its status.
-    fn told(&self, key: &str) -> Option<&Value> {
+    fn reported(&self, key: &str) -> Option<&Value> {
         self.status.as_ref().ok()?.get(key)
     }
 
@@ -192,27 +196,27 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     vip::examine(report, &mut findings);
     settings::examine(report, &mut findings);
     let mut all = findings.0;
-    all.sort_by_key(|finding| std::cmp::Reverse(finding.grade));
+    all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     all
 }
 
 #[must_use]
-pub fn worst<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> Grade {
-    findings.into_iter().map(|f| f.grade).max().unwrap_or(Grade::Unknown)
+pub fn worst<'f>(findings: impl IntoIterator<Item = &'f Finding>) -> Severity {
+    findings.into_iter().map(|f| f.severity).max().unwrap_or(Severity::Unknown)
 }
 
-/// Replaces each long series of findings with the same grade, check and advice by its first few and a count.
+/// Replaces each long series of findings with the same severity, check and advice by its first few and a count.
 #[must_use]
 pub fn grouped(findings: &[Finding]) -> Vec<Finding> {
     const LONG: usize = 12;
     const EXAMPLES: usize = 3;
     let mut series: IndexMap<_, Vec<&Finding>> = IndexMap::new();
     for finding in findings {
-        series.entry((finding.grade.code(), finding.check, &finding.advice)).or_default().push(finding);
+        series.entry((finding.severity.code(), finding.check, &finding.advice)).or_default().push(finding);
     }
     let (mut out, mut seen) = (Vec::new(), IndexSet::new());
     for finding in findings {
-        let key = (finding.grade.code(), finding.check, &finding.advice);
+        let key = (finding.severity.code(), finding.check, &finding.advice);
         let Some(like) = series.get(&key).filter(|like| like.len() > LONG) else {
             out.push(finding.clone());
             continue;
@@ -237,21 +241,21 @@ pub fn grouped(findings: &[Finding]) -> Vec<Finding> {
 #[must_use]
 pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
     let all = || parts.iter().flat_map(|(_, findings)| findings);
-    let count = |grade| all().filter(|f| f.grade == grade).count();
+    let count = |severity| all().filter(|f| f.severity == severity).count();
     let mut out = format!(
         "{}: cluster {cluster}: {} checks, {} critical, {} warning, {} unknown\n",
         worst(all()).name(),
         all().count(),
-        count(Grade::Critical),
-        count(Grade::Warning),
-        count(Grade::Unknown)
+        count(Severity::Critical),
+        count(Severity::Warning),
+        count(Severity::Unknown)
     );
     for (heading, findings) in parts {
         out += heading;
-        for Finding { check, member, grade, text, advice, .. } in &grouped(findings) {
+        for Finding { check, member, severity, text, advice, .. } in &grouped(findings) {
             let subject = member.as_ref().map_or_else(|| check.to_string(), |name| format!("{check} of {name}"));
             let advice = if advice.is_empty() { String::new() } else { format!("\n{:9} {advice}", "") };
-            out += &format!("{:<9} {subject}: {text}{advice}\n", grade.name());
+            out += &format!("{:<9} {subject}: {text}{advice}\n", severity.name());
         }
     }
     out
@@ -260,16 +264,16 @@ pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
 /// The JSON report.
 #[must_use]
 pub fn report(cluster: &str, findings: &[Finding]) -> Value {
-    let grade = worst(findings);
-    json!({"cluster": cluster, "grade": grade, "code": grade.code(), "checks": findings})
+    let severity = worst(findings);
+    json!({"cluster": cluster, "grade": severity, "code": severity.code(), "checks": findings})
 }
 
 /// The JSON report for a cluster that could not be examined.
 #[must_use]
 pub fn no_report(cluster: Option<&str>, reason: &str) -> Value {
     let mut findings = Findings::default();
-    findings.add(Grade::Unknown, Check::Examination, None, reason, "");
-    json!({"cluster": cluster, "grade": Grade::Unknown, "code": Grade::Unknown.code(), "checks": findings.0})
+    findings.add(Severity::Unknown, Check::Examination, None, reason, "");
+    json!({"cluster": cluster, "grade": Severity::Unknown, "code": Severity::Unknown.code(), "checks": findings.0})
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Checks whether applications can log in and commit.
 
-use super::{Check, ClusterReport, Findings, Grade, MemberReport};
+use super::{Check, ClusterReport, Findings, MemberReport, Severity};
 use crate::ha::sync::names;
 use serde::Serialize;
 use serde_json::Value;
@@ -14,7 +14,8 @@ const HUNG_AFTER_SECONDS: u64 = 10;
 /// What commits wait for, according to the primary's PostgreSQL. The `sync` key may differ during a change.
 #[derive(Debug, Serialize)]
 pub struct Commits {
-    grade: Grade,
+    #[serde(rename = "grade")]
+    severity: Severity,
     title: &'static str,
     text: String,
 }
@@ -23,13 +24,13 @@ impl Commits {
     /// Takes the leader's status, and its `synchronous_standby_names` and `synchronous_commit` if they are known.
     #[must_use]
     pub fn of(leader: &Value, standby_names: Option<&str>, level: Option<&str>) -> Self {
-        let verdict = |grade, title, text: &str| Self { grade, title, text: text.to_owned() };
+        let verdict = |severity, title, text: &str| Self { severity, title, text: text.to_owned() };
         if leader["role"] == "standby_leader" {
-            return verdict(Grade::Ok, "Read-only", "This is a standby cluster.");
+            return verdict(Severity::Ok, "Read-only", "This is a standby cluster.");
         }
         if leader["xlog"]["location"].is_null() {
             return verdict(
-                Grade::Critical,
+                Severity::Critical,
                 "No primary responds",
                 "No member with the leader key responds as a primary.",
             );
@@ -40,23 +41,23 @@ impl Commits {
         let (present, list) = (synchronous.len(), synchronous.join(", "));
         let listed = standby_names.and_then(|text| names::parse(text).ok());
         match (listed.map(|listed| listed.num), level.filter(|level| matches!(*level, "off" | "local"))) {
-            (Some(0), _) => verdict(Grade::Ok, "Asynchronous", "Commits wait for no standby."),
+            (Some(0), _) => verdict(Severity::Ok, "Asynchronous", "Commits wait for no standby."),
             (_, Some(level)) => verdict(
-                Grade::Warning,
+                Severity::Warning,
                 "Asynchronous",
                 &format!("Commits wait for no standby: synchronous_commit is {level}."),
             ),
             (Some(needed), _) if present < needed => {
                 let text = format!("Commits hang. Synchronous standbys connected: {present} of {needed}.");
-                verdict(Grade::Critical, "Commits are blocked", &text)
+                verdict(Severity::Critical, "Commits are blocked", &text)
             }
             (Some(needed), _) if present > needed => {
-                verdict(Grade::Ok, "Quorum", &format!("Commits wait for any {needed} of {list}."))
+                verdict(Severity::Ok, "Quorum", &format!("Commits wait for any {needed} of {list}."))
             }
-            (Some(_), _) => verdict(Grade::Ok, "Synchronous", &format!("Commits wait for {list}.")),
-            (None, _) if present > 0 => verdict(Grade::Ok, "Synchronous", &format!("Synchronous standbys: {list}.")),
+            (Some(_), _) => verdict(Severity::Ok, "Synchronous", &format!("Commits wait for {list}.")),
+            (None, _) if present > 0 => verdict(Severity::Ok, "Synchronous", &format!("Synchronous standbys: {list}.")),
             (None, _) => verdict(
-                Grade::Unknown,
+                Severity::Unknown,
                 "No synchronous standby",
                 "The leader's agent does not report if one is needed.",
             ),
@@ -66,7 +67,9 @@ impl Commits {
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     // The check `member` reports the others.
-    for member in report.members.iter().filter(|member| member.told("state").is_some_and(|state| state == "running")) {
+    for member in
+        report.members.iter().filter(|member| member.reported("state").is_some_and(|state| state == "running"))
+    {
         let leads = report.cluster.leader_name() == Some(&member.member.name);
         logins(report, member, leads, out);
         if leads {
@@ -99,9 +102,9 @@ fn logins(report: &ClusterReport<'_>, member: &MemberReport<'_>, leads: bool, ou
         out.ok(Check::Logins, name, format!("{limited} has reached its CONNECTION LIMIT"));
     }
     let before = out.0.len();
-    let (grade, effect) = if leads { (Grade::Critical, "") } else { (Grade::Warning, BLOCKS_DIRECT_CLIENTS) };
+    let (severity, effect) = if leads { (Severity::Critical, "") } else { (Severity::Warning, BLOCKS_DIRECT_CLIENTS) };
     let mut refuses =
-        |cause: &str, advice: &str| out.add(grade, Check::Logins, name, format!("{cause}{effect}"), advice);
+        |cause: &str, advice: &str| out.add(severity, Check::Logins, name, format!("{cause}{effect}"), advice);
     if leads && service.connection_wait_seconds >= HUNG_AFTER_SECONDS {
         let seconds = service.connection_wait_seconds;
         let advice = if report.global.pause {
@@ -153,7 +156,7 @@ fn passwords(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Fi
                 "Run `\\password ROLE` in psql on the primary, and enter postgresql.authentication.{key}.password."
             ),
         };
-        out.add(Grade::Warning, Check::Passwords, Some(leader.name()), text, &advice);
+        out.add(Severity::Warning, Check::Passwords, Some(leader.name()), text, &advice);
     }
 }
 
@@ -171,15 +174,15 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
     } else {
         "Start or repair the synchronous standbys. `patronictl explain` shows why the leader still waits for them."
     };
-    match commits.grade {
-        Grade::Critical => out.add(Grade::Critical, Check::Commits, None, commits.text, advice),
+    match commits.severity {
+        Severity::Critical => out.add(Severity::Critical, Check::Commits, None, commits.text, advice),
         _ if leader.checkup.as_ref().is_some_and(|checkup| checkup.server.service.commits_stall) => {
             let text = "Commits hang. The synchronous standbys are connected, but confirm nothing.";
-            out.add(Grade::Critical, Check::Commits, None, text, advice);
+            out.add(Severity::Critical, Check::Commits, None, text, advice);
         }
-        Grade::Ok => out.ok(Check::Commits, None, commits.text),
+        Severity::Ok => out.ok(Check::Commits, None, commits.text),
         // The checks `settings` and `machine` report these.
-        Grade::Warning | Grade::Unknown => {}
+        Severity::Warning | Severity::Unknown => {}
     }
 }
 

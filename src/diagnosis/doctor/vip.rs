@@ -1,6 +1,6 @@
 //! The virtual IP address: one member has it, and another can take it.
 
-use super::{Check, ClusterReport, Findings, Grade};
+use super::{Check, ClusterReport, Findings, Severity};
 use crate::cluster::VipCheckup;
 
 const CHECK: Check = Check::VirtualIp;
@@ -15,27 +15,27 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for (name, vip) in &hosts {
         if vip.address != *address {
             let text = format!("vip.address is {}, but {address} on {first}", vip.address);
-            out.add(Grade::Warning, CHECK, Some(name), text, "Give all members the same address.");
+            out.add(Severity::Warning, CHECK, Some(name), text, "Give all members the same address.");
         }
         if !vip.managed {
             let advice = "Run `systemctl enable --now patroni-vip` there.";
-            out.add(Grade::Warning, CHECK, Some(name), "`patroni vip` is not running", advice);
+            out.add(Severity::Warning, CHECK, Some(name), "`patroni vip` is not running", advice);
         }
     }
     let all_responded = report.members.iter().all(|member| member.checkup.is_some());
     if hosts.len() == 1 && report.members.len() > 1 && all_responded {
         let advice = format!("Run `patroni set-vip {address}` on the other members, or add the section vip there.");
-        out.add(Grade::Warning, CHECK, None, format!("only {first} can have {address}"), &advice);
+        out.add(Severity::Warning, CHECK, None, format!("only {first} can have {address}"), &advice);
     }
     let advice = "Read `journalctl -u patroni-vip` on the members, and stop other programs that manage the address.";
     match hosts.iter().filter(|(_, vip)| vip.held).collect::<Vec<_>>().as_slice() {
         [(name, vip)] => out.ok(CHECK, None, format!("{name} has {}", vip.address)),
         [] => {
-            let grade = if all_responded { Grade::Critical } else { Grade::Unknown };
-            out.add(grade, CHECK, None, format!("no member that responds has {address}"), advice);
+            let severity = if all_responded { Severity::Critical } else { Severity::Unknown };
+            out.add(severity, CHECK, None, format!("no member that responds has {address}"), advice);
         }
         [(one, _), (other, _), ..] => {
-            out.add(Grade::Critical, CHECK, None, format!("both {one} and {other} have the address"), advice);
+            out.add(Severity::Critical, CHECK, None, format!("both {one} and {other} have the address"), advice);
         }
     }
 }
@@ -57,14 +57,18 @@ mod tests {
         };
         let (holder, candidate) = ((9, true, true), (9, false, true));
         assert!(problems(&[holder, candidate]).is_empty());
-        for (hosts, grade) in [
+        for (hosts, severity) in [
             (&[holder, holder][..], "CRITICAL"),
             (&[candidate, candidate], "CRITICAL"),
             (&[holder], "WARNING"),
             (&[holder, (8, false, true)], "WARNING"),
             (&[holder, (9, false, false)], "WARNING"),
         ] {
-            assert!(matches!(problems(hosts).as_slice(), [only] if only.starts_with(grade)), "{:?}", problems(hosts));
+            assert!(
+                matches!(problems(hosts).as_slice(), [only] if only.starts_with(severity)),
+                "{:?}",
+                problems(hosts)
+            );
         }
     }
 }

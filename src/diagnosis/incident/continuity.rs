@@ -77,7 +77,7 @@ impl Continuity {
         (!last_gaps.any(|note| matches!(&note.fact, Fact::Gap(known) if *known == gap))).then_some(gap)
     }
 
-    /// Whether the last cycle read the DCS, but a whole `ttl` ago.
+    /// Whether the last cycle read the DCS, but a full `ttl` ago.
     pub fn was_stalled(&self, view: &View) -> bool {
         self.last_read.is_some_and(|(at, _)| view.now.since(at) >= view.global.ttl)
     }

@@ -8,7 +8,7 @@ use crate::types::Wall;
 use jiff::SignedDuration;
 use std::collections::BTreeSet;
 
-/// The findings that one note has room for.
+/// The findings that one note can hold.
 const MAX_FINDINGS: usize = 300;
 /// A receiver that is down takes a minute for each.
 const MAX_FINDINGS_PER_RUN: usize = 10;
@@ -40,7 +40,7 @@ impl FindingReports {
         let Some(before) = self.last_run.replace(found.clone()) else { return BTreeSet::new() };
         if is_complete {
             let holds = |id: &u32| found.contains(id) || before.contains(id);
-            // The receiver may have been told of its end, so a finding that returns is a new one.
+            // The receiver may have been notified of its end, so a finding that returns is a new one.
             self.accepted.retain(|id| !(self.ended.contains(id) && found.contains(id) && before.contains(id)));
             self.ended.retain(|id| self.accepted.contains(id));
             self.ended.extend(self.accepted.iter().filter(|id| !holds(id)));

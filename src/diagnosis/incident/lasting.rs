@@ -1,7 +1,7 @@
 //! The conditions that the webhook gets only once they have lasted. No I/O.
 
 use crate::cluster::Cluster;
-use crate::diagnosis::doctor::{Check, Finding, Grade};
+use crate::diagnosis::doctor::{Check, Finding, Severity};
 use crate::types::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const ABSENT_FOR: Duration = Duration::from_mins(15);
 
 fn critical(check: Check, member: &str, text: &str, advice: &str) -> Finding {
     let (member, text, advice) = (Some(member.to_owned()), text.to_owned(), advice.to_owned());
-    Finding { check, member, grade: Grade::Critical, text, advice, subject: None }
+    Finding { check, member, severity: Severity::Critical, text, advice, subject: None }
 }
 
 /// Since when this member has reached neither the DCS nor a primary.

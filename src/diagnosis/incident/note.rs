@@ -182,7 +182,7 @@ pub(super) fn open_stop<'n>(member: &str, sorted: impl DoubleEndedIterator<Item 
     recent.find(|note| note.member == member && matches!(note.fact, Fact::Stopped { .. } | Fact::Unmanaged { .. }))
 }
 
-/// Matches every timeline. That of a standby leader says nothing about the order of the leaders.
+/// Matches every timeline. That of a standby leader proves nothing about the order of the leaders.
 pub(super) const ANY_TIMELINE: Timeline = Timeline(0);
 
 /// The leader that a note is about.

@@ -12,7 +12,7 @@ use crate::types::{Lsn, Mono, Timeline, Wall};
 
 /// In a large cluster only this many standbys note a vacancy, besides the winner.
 const MAX_OBSERVERS: usize = 3;
-/// The members whose verdicts a note has room for.
+/// The members whose verdicts a note can hold.
 const MAX_OTHERS: usize = 12;
 
 /// The time in which this member's server leads.
@@ -28,7 +28,7 @@ pub struct Observer {
     term: Option<Term>,
     /// A primary that cannot commit yet, or has no lease.
     pending: Option<Term>,
-    /// A note says that this member leads, and it has kept the lock since.
+    /// A note reports that this member leads, and it has kept the lock since.
     is_announced: bool,
     continuity: Continuity,
     /// When the term's checkpointer started.
@@ -189,8 +189,8 @@ impl Observer {
             let others = cluster.members.iter().filter(|member| member.name != leader.as_str());
             let is_observer = has_won || is_first || others.take(MAX_OBSERVERS).any(|member| member.name == me);
             // Under a new leader, the positions and times may already be that one's.
-            let evidence = if holder.is_none() { self.evidence(view, cluster) } else { Vacancy::default() };
-            is_observer.then_some(Fact::Vacancy(Vacancy { leader, timeline, ..evidence }))
+            let last_known = if holder.is_none() { self.vacancy(view, cluster) } else { Vacancy::default() };
+            is_observer.then_some(Fact::Vacancy(Vacancy { leader, timeline, ..last_known }))
         });
         *self.awaits_leader.get_or_insert(is_first) |= vacancy.is_some();
         let Some((member, timeline)) = running_leader(cluster).filter(|(leader, _)| leader.name != me) else {
@@ -201,7 +201,7 @@ impl Observer {
         [vacancy, (self.awaits_leader.replace(false) == Some(true)).then_some(Fact::Observed { leader, timeline })]
     }
 
-    fn evidence(&self, view: &View, cluster: &Cluster) -> Vacancy {
+    fn vacancy(&self, view: &View, cluster: &Cluster) -> Vacancy {
         let (status, global) = (view.status.as_ref(), &view.global);
         let before = |length| view.wall.checked_sub(length).ok();
         let commit = status.and_then(|status| status.replayed_timestamp.as_ref()?.parse::<Wall>().ok());
@@ -328,7 +328,7 @@ fn requester(operation: &Operation) -> String {
 }
 
 pub(super) fn of_victory(victory: Victory, me: &str, promoted_from: Option<(Timeline, Lsn)>) -> Resumed {
-    // An LSN on another history says nothing about the old leader's WAL, even if the timeline numbers are equal.
+    // An LSN on another history proves nothing about the old leader's WAL, even if the timeline numbers are equal.
     let promoted_from = promoted_from.filter(|_| victory.result.candidate(me).is_some_and(|own| own.shared.is_some()));
     let cause = victory.cause;
     let reason = |name: &String, found: &Verdict| match found {

@@ -1,6 +1,6 @@
 //! The agent's side of the connection to the guard. Changes are sent immediately, without blocking.
 
-use super::message::{ANSWER_SIZE, Order};
+use super::message::{Order, RESPONSE_SIZE};
 use super::spec::GuardSpec;
 use crate::clock::Clock;
 use crate::cluster::{GuardState, Postmaster, Revision};
@@ -236,9 +236,9 @@ pub struct Listener {
 
 /// An event on the connection to a guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum GuardEvent {
     /// The guard acknowledged an order.
-    Answer {
+    Response {
         /// The guard has the complete state for the first time, so guards of other agents can be stopped.
         takes_over: bool,
     },
@@ -253,14 +253,14 @@ impl Listener {
     }
 
     /// Waits for the next event. Must be called within the runtime.
-    pub async fn next(&mut self) -> Heard {
+    pub async fn next(&mut self) -> GuardEvent {
         let Some(sequence) = self.read().await else {
             self.line.with(|_, facts| {
                 if facts.connection.as_ref().is_some_and(|c| Arc::ptr_eq(&c.socket, &self.socket)) {
                     facts.hang_up();
                 }
             });
-            return Heard::Gone;
+            return GuardEvent::Gone;
         };
         let settled = self.line.with(|_, facts| {
             let known = facts.seen && (!facts.order.armed || facts.order.deadline != 0);
@@ -272,7 +272,7 @@ impl Listener {
             known && connection.waits_since.is_none()
         });
         let takes_over = settled == Some(true) && !std::mem::replace(&mut self.took_over, settled == Some(true));
-        Heard::Answer { takes_over }
+        GuardEvent::Response { takes_over }
     }
 
     /// The sequence number of the next acknowledgement; `None` if the connection is closed.
@@ -283,9 +283,9 @@ impl Listener {
         };
         loop {
             let mut may_read = ready.readable().await.ok()?;
-            let mut bytes = [0_u8; ANSWER_SIZE];
+            let mut bytes = [0_u8; RESPONSE_SIZE];
             match recv(&self.socket, bytes.as_mut_slice(), RecvFlags::DONTWAIT) {
-                Ok((_, ANSWER_SIZE)) => {
+                Ok((_, RESPONSE_SIZE)) => {
                     drop(may_read);
                     self.ready = Some(ready);
                     return Some(u64::from_ne_bytes(bytes));
@@ -322,7 +322,7 @@ impl<F: Fencing> Fencing for Guarded<F> {
         self.line.server(may_write, postmaster);
     }
 
-    /// The guard is not told: it would replace an earlier guard, which knows the real lease.
+    /// The guard is not notified: it would replace an earlier guard, which knows the real lease.
     fn unleased(&self, until: Mono, ttl: Duration) {
         self.fence.unleased(until, ttl);
     }

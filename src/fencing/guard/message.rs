@@ -23,7 +23,7 @@ pub(super) struct Order {
 
 pub(super) const ORDER_SIZE: usize = 64;
 /// An acknowledgement consists of the order's sequence number.
-pub(super) const ANSWER_SIZE: usize = 8;
+pub(super) const RESPONSE_SIZE: usize = 8;
 
 impl Order {
     pub fn to_bytes(self) -> [u8; ORDER_SIZE] {

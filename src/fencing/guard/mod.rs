@@ -2,7 +2,7 @@
 //! stops PostgreSQL if the agent is frozen or has exited when the deadline passes.
 //!
 //! The guard is the `patroni-guard` binary in the agent's directory. If that is missing, the agent's own binary is
-//! used, which is too large to be locked in memory under the usual limit. Agent and guard communicate over a socket
+//! used, which is too large to be locked in memory under the default limit. Agent and guard communicate over a socket
 //! pair.
 
 mod line;
@@ -11,7 +11,7 @@ mod plan;
 mod process;
 mod spec;
 
-pub use line::{GuardLine, Guarded, Heard, Listener};
+pub use line::{GuardEvent, GuardLine, Guarded, Listener};
 pub use process::{run, stop_others};
 pub use spec::{GuardProgram, GuardSpec};
 

@@ -4,7 +4,7 @@ use super::message::Order;
 
 /// The state of a watched process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum ProcessState {
     Runs,
     Gone,
     Unknown,
@@ -19,7 +19,7 @@ pub(super) struct View {
     pub agent_gone: bool,
     /// No more orders will arrive: the agent has exited or has disconnected this guard.
     pub line_closed: bool,
-    pub postmaster: Seen,
+    pub postmaster: ProcessState,
     /// Another guard for this server has been started, so another agent is running.
     pub replaced: bool,
 }
@@ -41,7 +41,7 @@ pub(super) fn next(view: &View) -> Step {
     if !has_lease {
         return if view.line_closed { Step::End } else { Step::Wait(None) };
     }
-    if view.agent_gone && view.postmaster != Seen::Runs {
+    if view.agent_gone && view.postmaster != ProcessState::Runs {
         // If there is a new agent, it handles the server and the key.
         return if view.replaced { Step::End } else { Step::CleanUp };
     }
@@ -60,7 +60,7 @@ mod tests {
         let armed = Order { armed: true, deadline: 100, lease_end: 120, pid: 7, ..Order::default() };
         let idle = Order { armed: false, ..armed };
         let leaseless = Order { deadline: 0, ..armed };
-        let (runs, gone, unknown) = (Seen::Runs, Seen::Gone, Seen::Unknown);
+        let (runs, gone, unknown) = (ProcessState::Runs, ProcessState::Gone, ProcessState::Unknown);
         // Agent: `t` running, `f` exited, `-` running but disconnected.
         for (what, order, now, agent, postmaster, replaced, expected) in [
             ("in time", armed, 50, 't', runs, false, Step::Wait(Some(100))),

@@ -2,7 +2,7 @@
 //! agent or the postmaster exits.
 
 use super::message::{ORDER_SIZE, Order};
-use super::plan::{Seen, Step, View, next};
+use super::plan::{ProcessState, Step, View, next};
 use super::{
     AGENT_CONFIG, AGENT_PROGRAM, FORMER_TITLE, GUARD_COMMAND, HAS_EVENTS, RELEASE_COMMAND, REPORT_COMMAND, TITLE,
 };
@@ -145,7 +145,7 @@ impl Guard {
                         self.release();
                     }
                     // The agent reports a stop by its own fence.
-                    if view.postmaster == Seen::Runs && std::env::var_os(HAS_EVENTS).is_some() {
+                    if view.postmaster == ProcessState::Runs && std::env::var_os(HAS_EVENTS).is_some() {
                         self.reporter = run_agent(&[REPORT_COMMAND]);
                     }
                 }
@@ -164,14 +164,14 @@ impl Guard {
 
     fn view(&self) -> View {
         let postmaster = match &self.server {
-            Some(server) if server.is_gone() => Seen::Gone,
-            Some(_) => Seen::Runs,
-            None if self.server_gone => Seen::Gone,
-            None => Seen::Unknown,
+            Some(server) if server.is_gone() => ProcessState::Gone,
+            Some(_) => ProcessState::Runs,
+            None if self.server_gone => ProcessState::Gone,
+            None => ProcessState::Unknown,
         };
         let agent_gone = self.agent_gone();
         // This scans all processes, so do it only when the result matters.
-        let replaced = agent_gone && postmaster != Seen::Runs && self.order.armed && self.replaced();
+        let replaced = agent_gone && postmaster != ProcessState::Runs && self.order.armed && self.replaced();
         View {
             now: nanos(self.clock.mono()),
             order: self.order,
@@ -193,7 +193,7 @@ impl Guard {
 
     /// Reads all pending orders, acknowledges the last one, and detects a closed connection.
     fn take_orders(&mut self) {
-        let mut answer = None;
+        let mut response = None;
         while let Some(line) = &self.line {
             let mut bytes = [0_u8; ORDER_SIZE];
             match recv(line, bytes.as_mut_slice(), RecvFlags::DONTWAIT) {
@@ -201,7 +201,7 @@ impl Guard {
                 Ok((_, size)) => {
                     if let Some(order) = bytes.get(..size).and_then(Order::from_bytes) {
                         self.obey(order);
-                        answer = Some(order.sequence);
+                        response = Some(order.sequence);
                     }
                 }
                 Err(Errno::AGAIN) => break,
@@ -209,7 +209,7 @@ impl Guard {
                 Err(_) => self.line = None,
             }
         }
-        if let (Some(line), Some(sequence)) = (&self.line, answer)
+        if let (Some(line), Some(sequence)) = (&self.line, response)
             && send(line, &sequence.to_ne_bytes(), SendFlags::DONTWAIT | SendFlags::NOSIGNAL).is_err()
         {
             // Nothing to do: the next wait detects an agent that exited, and one that does not read is frozen.

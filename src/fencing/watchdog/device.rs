@@ -11,7 +11,7 @@ use std::time::Duration;
 pub const TESTING_DRIVER: &str = "testing";
 
 /// The kernel's default watchdog.
-const USUAL_DEVICE: &str = "/dev/watchdog";
+const DEFAULT_DEVICE: &str = "/dev/watchdog";
 /// The kernel's upper limit.
 const LONGEST_TIMEOUT: i64 = 0xFFFF;
 /// The timeout, if accepted, for a device that cannot be disarmed while this member is not the leader. It is long
@@ -171,7 +171,7 @@ impl Device {
     /// The display name.
     pub fn describe(&mut self) -> String {
         let place = self.path.display().to_string();
-        let place = if place == USUAL_DEVICE { String::new() } else { format!(" at {place}") };
+        let place = if place == DEFAULT_DEVICE { String::new() } else { format!(" at {place}") };
         match self.file.is_some().then(|| self.support()) {
             Some(Ok(WatchdogSupport { identity, firmware, .. })) => {
                 let firmware = if firmware > 0 { format!(" (firmware {firmware})") } else { String::new() };

@@ -113,7 +113,7 @@ fn plan(mode: WatchdogMode, ttl: u64, loop_wait: u64, safety_margin: i64) -> Wat
     }))
 }
 
-fn usual(mode: WatchdogMode) -> WatchdogPlan {
+fn default_plan(mode: WatchdogMode) -> WatchdogPlan {
     plan(mode, 30, 10, 5)
 }
 
@@ -161,7 +161,7 @@ use WatchdogMode::{Automatic, Off, Required};
 #[test]
 fn a_device_is_opened_set_fed_and_closed_with_the_magic_character() {
     for mode in [Automatic, Required] {
-        let mut feeder = feeder(usual(mode), |_| {});
+        let mut feeder = feeder(default_plan(mode), |_| {});
         assert!(seen().is_empty() && feeder.state().wanted && !feeder.state().active, "nothing is opened yet");
         feeder.keepalive();
         feeder.disable();
@@ -181,7 +181,7 @@ fn a_device_is_opened_set_fed_and_closed_with_the_magic_character() {
 
 #[test]
 fn without_the_magic_character_it_stays_armed() {
-    let mut armed = feeder(usual(Required), |_| {});
+    let mut armed = feeder(default_plan(Required), |_| {});
     armed.activate();
     seen();
     drop(armed);
@@ -199,9 +199,9 @@ fn the_timeout_is_the_lease_less_the_margin() {
     // The cycle itself takes time, so a timeout equal to loop_wait would reset a healthy primary.
     for (ttl, led) in [(20, false), (22, false), (24, true)] {
         let mut equal = feeder(plan(Required, ttl, 10, -1), |_| {});
-        let told = lines(|| assert_eq!((equal.state().healthy, equal.activate()), (led, led), "{ttl}"));
+        let logged = lines(|| assert_eq!((equal.state().healthy, equal.activate()), (led, led), "{ttl}"));
         let reason = format!("WARN: loop_wait of 10 seconds is too long for watchdog {} second timeout", ttl / 2);
-        assert!(led || told[0] == reason, "{told:?}");
+        assert!(led || logged[0] == reason, "{logged:?}");
     }
     seen();
     let mut tight = feeder(plan(Required, 20, 10, 15), |_| {});
@@ -214,26 +214,26 @@ fn the_timeout_is_the_lease_less_the_margin() {
 #[test]
 fn a_timeout_that_cannot_be_made_safe() {
     // The timeout exceeds the lease. If the watchdog is required, activation must fail and disarm the device.
-    let mut long = feeder(usual(Required), |s| s.fixed = Some(60));
+    let mut long = feeder(default_plan(Required), |s| s.fixed = Some(60));
     let refused = lines(|| assert!(!long.activate()));
     let reason = "ERROR: Configuration requires watchdog, but a safe watchdog timeout 25 could not be configured. \
                   Watchdog timeout is 60.";
     assert_eq!(refused.last().unwrap(), reason);
     assert_eq!(seen(), ["open", "1", "V", "closed"]);
     assert!(!long.state().healthy, "the member does not join the leader race");
-    let mut long = feeder(usual(Automatic), |s| s.fixed = Some(60));
+    let mut long = feeder(default_plan(Automatic), |s| s.fixed = Some(60));
     assert!(long.activate() && long.state().active, "better than nothing");
     // The timeout is shorter than a cycle, so it would reset a healthy primary.
     for (mode, led) in [(Required, false), (Automatic, true)] {
         for fixed in [9, 10, 11] {
-            let mut short = feeder(usual(mode), |s| s.fixed = Some(fixed));
+            let mut short = feeder(default_plan(mode), |s| s.fixed = Some(fixed));
             assert_eq!(short.activate(), led);
             assert_eq!(seen(), ["open", "1", "V", "closed"]);
             assert!(!short.state().active);
         }
     }
     // The timeout is fixed and suitable.
-    let mut fixed = feeder(usual(Required), |s| s.fixed = Some(15));
+    let mut fixed = feeder(default_plan(Required), |s| s.fixed = Some(15));
     assert!(fixed.activate());
     assert_eq!(seen(), ["open", "1"]);
 }
@@ -241,9 +241,9 @@ fn a_timeout_that_cannot_be_made_safe() {
 /// The IPMI driver advertises no capabilities but supports everything.
 #[test]
 fn capabilities_are_probed_and_not_read_from_the_flags() {
-    let mut modest = feeder(usual(Required), |s| s.options = 0);
-    let told = lines(|| assert!(modest.activate() && modest.state().active));
-    assert!(told[0].starts_with("INFO: The watchdog may be disabled if this agent dies"), "{told:?}");
+    let mut modest = feeder(default_plan(Required), |s| s.options = 0);
+    let logged = lines(|| assert!(modest.activate() && modest.state().active));
+    assert!(logged[0].starts_with("INFO: The watchdog may be disabled if this agent dies"), "{logged:?}");
     assert_eq!(lines(|| modest.disable()), Vec::<String>::new());
     assert_eq!(seen(), ["open", "set 25", "1", "V", "closed"]);
     assert!(!modest.state().active);
@@ -252,15 +252,15 @@ fn capabilities_are_probed_and_not_read_from_the_flags() {
 #[test]
 fn a_device_that_fails_is_given_up_until_the_settings_change() {
     for (mode, led) in [(Required, false), (Automatic, true)] {
-        let mut broken = feeder(usual(mode), |s| s.cannot_open = true);
+        let mut broken = feeder(default_plan(mode), |s| s.cannot_open = true);
         assert!(broken.state().healthy, "not known yet");
-        let told = lines(|| assert_eq!(broken.activate(), led));
+        let logged = lines(|| assert_eq!(broken.activate(), led));
         let failed = "Could not activate Linux watchdog device at /dev/null: Can't open watchdog device: \
                       Device or resource busy (os error 16): '/dev/null'";
         let error = "ERROR: Configuration requires watchdog, but watchdog could not be configured.";
         let wanted =
             if led { vec![format!("DEBUG: {failed}")] } else { vec![format!("WARN: {failed}"), error.to_owned()] };
-        assert_eq!(told, wanted);
+        assert_eq!(logged, wanted);
         assert_eq!((broken.state().healthy, broken.state().wanted), (led, !led));
         machine(|m| m.script.cannot_open = false);
         assert_eq!(broken.activate(), led);
@@ -269,7 +269,7 @@ fn a_device_that_fails_is_given_up_until_the_settings_change() {
         assert!(broken.state().healthy && broken.activate() && broken.state().active);
         assert_eq!(seen(), ["open", "set 35", "1"]);
     }
-    let mut mute = feeder(usual(Required), |s| s.mute = true);
+    let mut mute = feeder(default_plan(Required), |s| s.mute = true);
     assert!(!mute.activate());
     assert_eq!(seen(), ["open", "V", "closed"], "it is not left armed");
     let missing = WatchdogPlan::new(&settings(|s| {
@@ -281,7 +281,7 @@ fn a_device_that_fails_is_given_up_until_the_settings_change() {
 
 #[test]
 fn a_device_that_cannot_be_disabled_is_also_fed_by_a_non_leader() {
-    let mut stubborn = feeder(usual(Required), |s| s.unstoppable = true);
+    let mut stubborn = feeder(default_plan(Required), |s| s.unstoppable = true);
     assert_eq!(stubborn.feed_at_rest(), None);
     let activated = lines(|| assert!(stubborn.activate()));
     let warning = "WARN: Watchdog implementation can't be disabled. When this agent exits, the system will reboot unless \
@@ -302,17 +302,18 @@ fn a_device_that_cannot_be_disabled_is_also_fed_by_a_non_leader() {
     assert!(stubborn.activate() && stubborn.state().active);
     assert_eq!((seen(), stubborn.feed_at_rest()), (vec!["set 25".to_owned(), "1".to_owned()], None));
     // Switching the watchdog off does not close it either.
-    stubborn.adopt(usual(Off));
+    stubborn.adopt(default_plan(Off));
     assert_eq!(
         (seen(), stubborn.feed_at_rest()),
         (vec!["set 600".to_owned(), "V".to_owned()], Some(Duration::from_secs(200)))
     );
-    stubborn.adopt(usual(Automatic));
+    stubborn.adopt(default_plan(Automatic));
     assert!(stubborn.activate());
     assert_eq!(seen(), ["V", "set 25", "1"]);
     // The device rejects long timeouts, or has one that is too short for a leader.
     for (fixed, longest, interval) in [(Some(9), None, 3), (None, Some(100), 25)] {
-        let mut short = feeder(usual(Automatic), |s| (s.unstoppable, s.fixed, s.longest) = (true, fixed, longest));
+        let mut short =
+            feeder(default_plan(Automatic), |s| (s.unstoppable, s.fixed, s.longest) = (true, fixed, longest));
         short.activate();
         short.disable();
         assert_eq!((short.state().active, short.feed_at_rest()), (false, Some(Duration::from_secs(interval))));
@@ -322,24 +323,24 @@ fn a_device_that_cannot_be_disabled_is_also_fed_by_a_non_leader() {
 
 #[test]
 fn a_device_left_armed_by_an_earlier_process_is_taken_over() {
-    let mut child_kind = feeder(usual(Automatic), |_| {});
+    let mut child_kind = feeder(default_plan(Automatic), |_| {});
     child_kind.take_over();
     assert_eq!(seen(), ["open"], "its timer keeps running until it is fed or disarmed");
     assert!(child_kind.state().active);
     child_kind.keepalive();
     assert_eq!(seen(), ["1", "set 25", "1"]);
-    let mut child_kind = feeder(usual(Required), |_| {});
+    let mut child_kind = feeder(default_plan(Required), |_| {});
     child_kind.take_over();
     child_kind.disable();
     assert_eq!(seen(), ["open", "V", "closed"]);
-    let mut busy = feeder(usual(Required), |s| s.cannot_open = true);
+    let mut busy = feeder(default_plan(Required), |s| s.cannot_open = true);
     busy.take_over();
     assert!(!busy.state().active && busy.state().healthy);
 }
 
 #[test]
 fn other_settings_take_effect_with_the_next_renewal() {
-    let mut armed = feeder(usual(Automatic), |_| {});
+    let mut armed = feeder(default_plan(Automatic), |_| {});
     armed.activate();
     seen();
     armed.adopt(plan(Automatic, 40, 10, 5));
@@ -362,21 +363,21 @@ fn other_settings_take_effect_with_the_next_renewal() {
 
 #[test]
 fn one_that_is_switched_off_is_disabled_at_once_and_one_that_is_switched_on_is_wanted() {
-    let mut feeder = feeder(usual(Required), |_| {});
+    let mut feeder = feeder(default_plan(Required), |_| {});
     feeder.activate();
     seen();
-    feeder.adopt(usual(Off));
+    feeder.adopt(default_plan(Off));
     assert_eq!(seen(), ["V", "closed"]);
     assert_eq!(feeder.state(), WatchdogState { healthy: true, ..WatchdogState::default() });
     assert!(feeder.activate() && seen().is_empty());
-    feeder.adopt(usual(Automatic));
+    feeder.adopt(default_plan(Automatic));
     assert!(feeder.state().wanted && feeder.activate());
     assert_eq!(seen(), ["open", "set 25", "1"]);
 }
 
 #[test]
 fn another_device_takes_the_place_of_an_armed_one() {
-    let mut armed = feeder(usual(Automatic), |_| {});
+    let mut armed = feeder(default_plan(Automatic), |_| {});
     armed.activate();
     seen();
     let other = WatchdogPlan::new(&settings(|s| {
@@ -404,7 +405,7 @@ fn a_required_watchdog_needs_a_driver() {
 
 #[test]
 fn a_device_that_takes_no_writes_is_reported_and_kept() {
-    let mut armed = feeder(usual(Required), |_| {});
+    let mut armed = feeder(default_plan(Required), |_| {});
     armed.activate();
     machine(|m| m.script.cannot_write = true);
     armed.keepalive();

@@ -32,13 +32,13 @@ pub enum WatchdogOrder {
 
 /// The result of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WatchdogAnswer {
+pub struct WatchdogResponse {
     /// The order succeeded. For [`WatchdogOrder::Activate`], this member may become the leader.
     pub done: bool,
     pub state: WatchdogState,
 }
 
-type Waiting = (WatchdogOrder, oneshot::Sender<WatchdogAnswer>);
+type Waiting = (WatchdogOrder, oneshot::Sender<WatchdogResponse>);
 
 /// A handle to the feeder. Orders are executed sequentially.
 #[derive(Clone)]
@@ -77,13 +77,13 @@ impl WatchdogLine {
 
     /// Submits an order. `None` if the queue is full.
     #[must_use]
-    pub fn order(&self, order: WatchdogOrder) -> Option<oneshot::Receiver<WatchdogAnswer>> {
-        let (answer, answered) = oneshot::channel();
+    pub fn order(&self, order: WatchdogOrder) -> Option<oneshot::Receiver<WatchdogResponse>> {
+        let (response, answered) = oneshot::channel();
         match &self.0 {
-            Way::Thread(sender) => sender.try_send((order, answer)).ok()?,
+            Way::Thread(sender) => sender.try_send((order, response)).ok()?,
             Way::Inline(feeder, clock) => {
                 let done = carry_out(&mut *feeder.lock().ok()?, order, clock);
-                answer.send(done).ok()?;
+                response.send(done).ok()?;
             }
         }
         Some(answered)
@@ -99,20 +99,20 @@ fn work(mut feeder: Feeder, left_counting: bool, orders: &Receiver<Waiting>, clo
             Some(pause) => orders.recv_timeout(pause),
             None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
-        let (order, answer) = match next {
+        let (order, response) = match next {
             Ok(waiting) => waiting,
             Err(RecvTimeoutError::Timeout) => continue,
             // The owner did not disarm the device, so it is closed without the magic character and keeps running.
             Err(RecvTimeoutError::Disconnected) => return,
         };
         let done = carry_out(&mut feeder, order, clock);
-        if answer.send(done).is_err() {
+        if response.send(done).is_err() {
             tracing::debug!("the caller is no longer waiting for the watchdog's response");
         }
     }
 }
 
-fn carry_out(feeder: &mut Feeder, order: WatchdogOrder, clock: &Clock) -> WatchdogAnswer {
+fn carry_out(feeder: &mut Feeder, order: WatchdogOrder, clock: &Clock) -> WatchdogResponse {
     let mut done = true;
     match order {
         WatchdogOrder::Activate { until } => {
@@ -130,7 +130,7 @@ fn carry_out(feeder: &mut Feeder, order: WatchdogOrder, clock: &Clock) -> Watchd
         WatchdogOrder::Adopt(plan) => feeder.adopt(*plan),
         WatchdogOrder::Look => {}
     }
-    WatchdogAnswer { done, state: feeder.state() }
+    WatchdogResponse { done, state: feeder.state() }
 }
 
 #[cfg(test)]

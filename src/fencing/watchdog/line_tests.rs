@@ -24,7 +24,7 @@ fn soon() -> Mono {
     Clock::system().mono() + Duration::from_secs(60)
 }
 
-async fn done(line: &WatchdogLine, order: WatchdogOrder) -> WatchdogAnswer {
+async fn done(line: &WatchdogLine, order: WatchdogOrder) -> WatchdogResponse {
     tokio::time::timeout(Duration::from_secs(60), line.order(order).unwrap()).await.unwrap().unwrap()
 }
 
@@ -41,9 +41,9 @@ async fn the_testing_driver_writes_to_a_pipe_at_once() {
     let path = pipe(dir.path());
     let line = line(&path);
     let reader = std::thread::spawn(move || std::fs::File::open(path).unwrap());
-    let answer = done(&line, WatchdogOrder::Activate { until: soon() }).await;
+    let response = done(&line, WatchdogOrder::Activate { until: soon() }).await;
     let mut pipe = reader.join().unwrap();
-    assert!(answer.done && answer.state.active && answer.state.healthy);
+    assert!(response.done && response.state.active && response.state.healthy);
     assert_eq!(read(&mut pipe, 13), "Ctimeout=25\n1");
     done(&line, WatchdogOrder::Feed { until: soon() }).await;
     assert_eq!(read(&mut pipe, 1), "1");
@@ -69,8 +69,8 @@ async fn a_hung_device_blocks_no_caller_and_is_disarmed_if_it_responds_too_late(
         std::fs::File::open(path).unwrap().read_to_string(&mut text).unwrap();
         text
     });
-    let answer = tokio::time::timeout(Duration::from_secs(60), activated).await.unwrap().unwrap();
-    assert!(!answer.done && !answer.state.active);
+    let response = tokio::time::timeout(Duration::from_secs(60), activated).await.unwrap().unwrap();
+    assert!(!response.done && !response.state.active);
     assert_eq!(reader.join().unwrap(), "Ctimeout=25\n1V");
     for waiting in waiting {
         assert!(waiting.await.unwrap().done);

@@ -6,4 +6,4 @@ mod line;
 
 pub use device::{OpenDevice, TESTING_DRIVER, driver};
 pub use feeder::{Feeder, GUARD_DRIVER, WatchdogPlan, WatchdogState};
-pub use line::{WatchdogAnswer, WatchdogLine, WatchdogOrder};
+pub use line::{WatchdogLine, WatchdogOrder, WatchdogResponse};

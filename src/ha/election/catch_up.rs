@@ -36,8 +36,8 @@ impl Election<'_> {
         if !self.needs_more_winners(result) {
             return;
         }
-        let answers: Vec<PeerStatus> = self.answers.iter().map(|peer| self.caught_up(peer, result)).collect();
-        let later = Election { answers: &answers, ..*self }.by_present_positions();
+        let responses: Vec<PeerStatus> = self.responses.iter().map(|peer| self.caught_up(peer, result)).collect();
+        let later = Election { responses: &responses, ..*self }.by_present_positions();
         let present = result.winners().to_vec();
         let mut winners = Vec::new();
         for (candidate, caught_up) in result.candidates.iter_mut().zip(&later.candidates) {
@@ -57,17 +57,17 @@ impl Election<'_> {
         if self.global.pause || self.global.standby_cluster.is_some() {
             return false;
         }
-        if matches!(result.choice, Choice::Wait { .. }) || self.answers.iter().any(PeerStatus::is_primary) {
+        if matches!(result.choice, Choice::Wait { .. }) || self.responses.iter().any(PeerStatus::is_primary) {
             return false;
         }
         let lacks_sync_candidate = result.choice == Choice::Nobody && self.mode() != SynchronousMode::Off;
         elapsed >= self.global.loop_wait || lacks_sync_candidate
     }
 
-    /// The answer of this member once it has the WAL of its source.
+    /// The response of this member once it has the WAL of its source.
     fn caught_up(&self, peer: &PeerStatus, result: &ElectionResult) -> PeerStatus {
         let name = result.candidate(&peer.name).and_then(|candidate| candidate.source.as_ref());
-        let source = self.answers.iter().find(|other| Some(&other.name) == name);
+        let source = self.responses.iter().find(|other| Some(&other.name) == name);
         if peer.tags.nostream() {
             return peer.clone();
         }

@@ -131,7 +131,7 @@ impl Election<'_> {
         refuse(applies && !self.cluster.sync.matches(&entry.peer.name, true), Obstacle::NotSynchronous)
     }
 
-    /// The `sync` key says nothing about a member that was restored from a snapshot, so its position is checked too.
+    /// The `sync` key proves nothing about a member that was restored from a snapshot, so its position is checked too.
     fn has_confirmed_wal(&self, entry: &Entry<'_>, all: &[Entry<'_>], confirmed: Option<Lsn>) -> Check {
         self.has_reached(entry, confirmed)?;
         let behind = self.lost_own_wal(entry, all);

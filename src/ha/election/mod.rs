@@ -85,14 +85,14 @@ pub struct Election<'a> {
     pub cluster: &'a Cluster,
     /// The dynamic configuration.
     pub global: &'a DynamicConfig,
-    /// One answer for each member that takes part, also for those that are unreachable.
-    pub answers: &'a [PeerStatus],
+    /// One response for each member that takes part, also for those that are unreachable.
+    pub responses: &'a [PeerStatus],
     /// The request that is due.
     pub request: Option<Request<'a>>,
     pub occasion: Occasion<'a>,
 }
 
-/// An answer with its position. That is `None` if the server does not answer or has diverged.
+/// A response with its position. That is `None` if the server does not respond or has diverged.
 struct Entry<'a> {
     peer: &'a PeerStatus,
     position: Option<WalPosition>,
@@ -128,7 +128,7 @@ impl Entry<'_> {
     }
 }
 
-/// Gives a verdict for each answer, and the result. All members come to the same result from the same answers.
+/// Gives a verdict for each response, and the result. All members come to the same result from the same responses.
 #[must_use]
 pub fn elect(election: &Election<'_>) -> ElectionResult {
     let mut result = election.by_present_positions();
@@ -197,7 +197,7 @@ impl<'a> Election<'a> {
             None => lineage.locate_member(peer),
         };
         let entry = |peer| Entry { peer, position: locate(peer) };
-        let mut entries: Vec<Entry<'a>> = self.answers.iter().map(entry).collect();
+        let mut entries: Vec<Entry<'a>> = self.responses.iter().map(entry).collect();
         let known = entries.iter().filter_map(|entry| entry.position).filter(|at| at.branch != Branch::Unknown);
         let best = known.max_by(|a, b| a.compare(*b)).map_or(Branch::Published, |at| at.branch);
         let incomplete: Vec<_> = entries.iter().filter_map(|entry| entry.position.zip(entry.peer.received)).collect();
@@ -219,7 +219,7 @@ impl<'a> Election<'a> {
     fn choose(&self, entries: &[Entry<'_>], verdicts: &mut [Verdict]) -> Choice {
         let wait = |member: &str, reason| Choice::Wait { member: member.to_owned(), reason };
         // A member with a full disk will probably crash in its promotion, so others get time to catch up from it.
-        let has_time = self.left_of(self.global.usual_ttl()).is_some();
+        let has_time = self.left_of(self.global.regular_ttl()).is_some();
         let awaits_other = has_time && verdicts.iter().any(Verdict::lacks_only_wal);
         let rank = |(entry, verdict): (&Entry<'_>, &Verdict)| {
             self.rank(entry, verdict).filter(|rank| *rank != Rank::DiskFull || !awaits_other)
@@ -231,7 +231,7 @@ impl<'a> Election<'a> {
                 return wait(&primary.peer.name, WaitReason::StillPrimary);
             }
             // The report of a member whose key has expired may be old.
-            let mut reports = self.answers.iter().filter(|peer| self.cluster.member(&peer.name).is_some());
+            let mut reports = self.responses.iter().filter(|peer| self.cluster.member(&peer.name).is_some());
             if let Some(primary) = reports.find_map(|peer| peer.unfenced_primary.as_deref()) {
                 return wait(primary, WaitReason::Unfenced);
             }
@@ -256,7 +256,7 @@ impl<'a> Election<'a> {
                 .iter()
                 .any(|it| self.may_have_led_unrecorded(other, it) || self.may_be_ahead_in_empty_dcs(other, it))
         };
-        if let Some((other, left)) = entries.iter().find(is_awaited).zip(self.left_of(self.global.usual_ttl()))
+        if let Some((other, left)) = entries.iter().find(is_awaited).zip(self.left_of(self.global.regular_ttl()))
             && best > Some(Rank::Requested)
         {
             return wait(&other.peer.name, WaitReason::Starting { left });
@@ -264,7 +264,7 @@ impl<'a> Election<'a> {
         // A member that is only slow to query its server may have more WAL or a higher priority.
         let is_busy =
             |peer: &&PeerStatus| peer.is_busy && !peer.tags.nofailover() && !self.is_former_leader(&peer.name);
-        if let Some((other, left)) = self.answers.iter().find(is_busy).zip(self.left_of(self.global.loop_wait))
+        if let Some((other, left)) = self.responses.iter().find(is_busy).zip(self.left_of(self.global.loop_wait))
             && best > Some(Rank::Requested)
         {
             return wait(&other.name, WaitReason::Busy { left });
@@ -280,7 +280,7 @@ impl<'a> Election<'a> {
         let is_selective_handover = !is_vacancy && is_selective;
         let only_requested = self.global.pause || is_selective_handover;
         // The member that a request prefers may answer its peers and still be unable to reach the DCS.
-        let is_overdue = is_vacancy && self.left_of(self.global.usual_ttl()).is_none();
+        let is_overdue = is_vacancy && self.left_of(self.global.regular_ttl()).is_none();
         let is_absent = is_overdue && self.cluster.member(&entry.peer.name).is_none();
         let has_stepped_down = self.request.is_some_and(|r| r.leader == Some(&entry.peer.name));
         match verdict {
@@ -298,7 +298,7 @@ impl<'a> Election<'a> {
     fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>) -> Option<Verdict> {
         let (member, is_former) = (rival.peer.name.clone(), self.is_former_leader(&rival.peer.name));
         // Python Patroni and earlier agents go on deferring to a stalled member, so it must not defer to them forever.
-        let avoids_stalled_disks = self.left_of(self.global.usual_ttl()).is_some();
+        let avoids_stalled_disks = self.left_of(self.global.regular_ttl()).is_some();
         let preference = |Entry { peer, .. }: &Entry<'_>| {
             let is_stalled = peer.disk_stalled && avoids_stalled_disks;
             (!is_stalled, self.is_in_preferred_site(peer), peer.tags.failover_priority(), peer.replayed)
@@ -333,7 +333,7 @@ impl<'a> Election<'a> {
     /// Whether `other` may be restarting as a standby after it was the primary of a timeline that the DCS does not
     /// know. A restored DCS demotes the real primary in this way.
     fn may_have_led_unrecorded(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
-        let (peer, theirs) = (other.peer, other.peer.evidence());
+        let (peer, theirs) = (other.peer, other.peer.highest_timeline());
         let is_unrecorded = theirs > Some(self.cluster.lineage().highest()) && self.global.standby_cluster.is_none();
         let was_followed = winner.is_on_unproven_timeline() && winner.peer.wal_end().timeline() == theirs;
         let still_replays = peer.replays_own_wal && peer.name != winner.peer.name;
@@ -347,7 +347,8 @@ impl<'a> Election<'a> {
         if !self.cluster.is_without_past() || self.global.standby_cluster.is_some() || peer.name == winner.peer.name {
             return false;
         }
-        let has_same_timeline = peer.evidence().is_some() && peer.evidence() == winner.peer.evidence();
+        let has_same_timeline =
+            peer.highest_timeline().is_some() && peer.highest_timeline() == winner.peer.highest_timeline();
         has_same_timeline && (!peer.reachable || peer.replays_own_wal)
     }
 
@@ -355,7 +356,9 @@ impl<'a> Election<'a> {
     /// `winner` is on an earlier one.
     fn may_have_more(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
         let (peer, lineage) = (other.peer, self.cluster.lineage());
-        let (Some(theirs), Some(own)) = (peer.evidence(), winner.peer.wal_end().timeline()) else { return false };
+        let (Some(theirs), Some(own)) = (peer.highest_timeline(), winner.peer.wal_end().timeline()) else {
+            return false;
+        };
         let is_proven = theirs == lineage.timeline() || lineage.reservation().is_some_and(|it| it.0 == theirs);
         // An empty DCS proves no timeline, and rules out none.
         let may_be_real = is_proven || self.cluster.is_without_past();
@@ -366,7 +369,7 @@ impl<'a> Election<'a> {
             return peer.replays_own_wal && peer.name != winner.peer.name;
         }
         // The former leader has had `primary_start_timeout` already.
-        !self.is_former_leader(&peer.name) || winner.peer.evidence() < peer.evidence()
+        !self.is_former_leader(&peer.name) || winner.peer.highest_timeline() < peer.highest_timeline()
     }
 }
 

@@ -33,7 +33,8 @@ impl Election<'_> {
         if entry.position.is_none() {
             return Some(Verdict::Ineligible(Obstacle::Diverged));
         }
-        let on_disks = self.witnesses(entry, all).filter_map(|peer| Some((peer.evidence()?, peer.name.as_str())));
+        let on_disks =
+            self.witnesses(entry, all).filter_map(|peer| Some((peer.highest_timeline()?, peer.name.as_str())));
         let (newer, member) = on_disks.chain(lineage.reservation()).find(|(timeline, _)| *timeline > own)?;
         Some(Verdict::Superseded { member: member.to_owned(), own, newer })
     }
@@ -57,14 +58,14 @@ impl Election<'_> {
 
     /// The newest timeline of the member that wrote the `sync` key, if it reports one.
     fn writer_timeline(&self, all: &[Entry<'_>]) -> Option<crate::types::Timeline> {
-        all.iter().find(|other| self.cluster.sync.leader_matches(&other.peer.name))?.peer.evidence()
+        all.iter().find(|other| self.cluster.sync.leader_matches(&other.peer.name))?.peer.highest_timeline()
     }
 
     /// The missing responses that can change the result of `check`.
     fn awaited(&self, entry: &Entry<'_>, all: &[Entry<'_>], check: Check) -> Option<Awaited> {
         match check {
             Ok(()) => {
-                let undecided = self.witnesses(entry, all).find(|peer| peer.evidence().is_none())?;
+                let undecided = self.witnesses(entry, all).find(|peer| peer.highest_timeline().is_none())?;
                 Some(Awaited::Member(undecided.name.clone()))
             }
             Err(Obstacle::NotSynchronous) if self.writer_timeline(all).is_none() => {

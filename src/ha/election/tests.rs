@@ -46,7 +46,7 @@ const STATES: [State; 14] = [
 ];
 
 impl State {
-    fn answer(self, name: &str) -> PeerStatus {
+    fn response(self, name: &str) -> PeerStatus {
         let on = |timeline: u32, crc, lsn| {
             let timeline_start = (timeline > 1).then_some(TimelineStart { timeline: Timeline(timeline), crc });
             PeerStatus { timeline: Some(Timeline(timeline)), timeline_start, ..peer(name, lsn) }
@@ -141,11 +141,11 @@ fn check(states: [State; 3], election: &Election<'_>) {
     };
     let winners: Vec<usize> = (0..3).filter(|at| result.winners().iter().any(|name| name == NAMES[*at])).collect();
 
-    // Each member puts its own answer last.
+    // Each member puts its own response last.
     for shift in [1, 2] {
-        let mut answers = election.answers.to_vec();
-        answers.rotate_left(shift);
-        let mut names = elect(&Election { answers: &answers, ..*election }).winners().to_vec();
+        let mut responses = election.responses.to_vec();
+        responses.rotate_left(shift);
+        let mut names = elect(&Election { responses: &responses, ..*election }).winners().to_vec();
         names.sort();
         assert_eq!(names, elect(election).winners(), "{}", case());
     }
@@ -203,11 +203,14 @@ fn the_best_fit_member_wins_whenever_there_is_one() {
             let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(elapsed) };
             for number in 0..STATES.len().pow(3) {
                 let states = [0, 1, 2].map(|at| STATES[number / STATES.len().pow(at) % STATES.len()]);
-                let answers = [0, 1, 2].map(|at| states[at].answer(NAMES[at]));
+                let responses = [0, 1, 2].map(|at| states[at].response(NAMES[at]));
                 let is_reserved = states.contains(&State::Unpublished);
                 cluster.timeline_state.reserved = Timeline(if is_reserved { 3 } else { 2 });
                 cluster.timeline_state.reserved_by = is_reserved.then(|| "d".to_owned());
-                check(states, &Election { cluster: &cluster, global: &global, answers: &answers, request, occasion });
+                check(
+                    states,
+                    &Election { cluster: &cluster, global: &global, responses: &responses, request, occasion },
+                );
             }
         }
     }
@@ -217,15 +220,20 @@ fn the_best_fit_member_wins_whenever_there_is_one() {
 fn a_request_waits_one_ttl_for_a_member_without_a_key() {
     let (mut cluster, global) = (cluster(None), DynamicConfig::default());
     cluster.members.retain(|member| member.name != "b");
-    let answers = ["a", "b"].map(|name| State::At(OPTIME).answer(name));
+    let responses = ["a", "b"].map(|name| State::At(OPTIME).response(name));
     for request in [
         Request { leader: Some("a"), candidate: None, site: None },
         Request { leader: Some("c"), candidate: Some("b"), site: None },
     ] {
-        for (elapsed, may_lead) in [(Duration::ZERO, false), (global.usual_ttl(), true)] {
+        for (elapsed, may_lead) in [(Duration::ZERO, false), (global.regular_ttl(), true)] {
             let occasion = Occasion::Vacancy { former_leader: request.leader, elapsed };
-            let election =
-                Election { cluster: &cluster, global: &global, answers: &answers, request: Some(request), occasion };
+            let election = Election {
+                cluster: &cluster,
+                global: &global,
+                responses: &responses,
+                request: Some(request),
+                occasion,
+            };
             assert_eq!(elect(&election).winners().contains(&"a".to_owned()), may_lead, "{request:?} {elapsed:?}");
         }
     }
@@ -235,12 +243,12 @@ fn a_request_waits_one_ttl_for_a_member_without_a_key() {
 fn a_member_with_a_full_disk_waits_one_ttl_for_another_to_catch_up() {
     let cluster = cluster(Some((&["b", "c"], 1)));
     let global = DynamicConfig { synchronous_mode: SynchronousMode::Quorum, ..DynamicConfig::default() };
-    let full = PeerStatus { disk_full: true, ..State::At(OPTIME).answer("b") };
+    let full = PeerStatus { disk_full: true, ..State::At(OPTIME).response("b") };
     for (lsn, elapsed, winners) in [(CONFIRMED, 0, &["c"][..]), (OPTIME, 0, &["c"]), (CONFIRMED, 30, &["b", "c"])] {
-        let answers = [State::Unreachable.answer("a"), full.clone(), State::At(lsn).answer("c")];
+        let responses = [State::Unreachable.response("a"), full.clone(), State::At(lsn).response("c")];
         let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(elapsed) };
         let result =
-            elect(&Election { cluster: &cluster, global: &global, answers: &answers, request: None, occasion });
+            elect(&Election { cluster: &cluster, global: &global, responses: &responses, request: None, occasion });
         assert_eq!(result.winners(), winners, "{result:#?}");
         assert_eq!(result.candidate("c").unwrap().source.as_deref(), (lsn < OPTIME).then_some("b"));
     }
@@ -257,9 +265,9 @@ fn after_reservation(
     cluster.timeline_state.reserved = Timeline(3);
     cluster.timeline_state.reserved_by = Some(reserved_by.to_owned());
     let global = DynamicConfig { synchronous_mode: mode, ..DynamicConfig::default() };
-    let answers: Vec<_> = states.iter().zip(NAMES).map(|(state, name)| state.answer(name)).collect();
+    let responses: Vec<_> = states.iter().zip(NAMES).map(|(state, name)| state.response(name)).collect();
     let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: Duration::ZERO };
-    elect(&Election { cluster: &cluster, global: &global, answers: &answers, request: None, occasion })
+    elect(&Election { cluster: &cluster, global: &global, responses: &responses, request: None, occasion })
 }
 
 #[test]

@@ -9,9 +9,9 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
-    /// The member's REST API does not answer.
+    /// The member's REST API does not respond.
     NotReachable,
-    /// The member's agent answers, but its PostgreSQL does not.
+    /// The member's agent responds, but its PostgreSQL does not.
     NoServer,
     /// The member's tags forbid a failover.
     NoFailover,
@@ -41,7 +41,7 @@ pub enum Obstacle {
     NoQuorum { votes: u32, quorum: u32 },
 }
 
-/// What the election says about one member.
+/// What the election reports about one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It can take over, and no member of its rank comes before it.
@@ -153,7 +153,7 @@ pub enum WaitReason {
 /// The output of [`super::elect`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ElectionResult {
-    /// One for each answer, in the same order.
+    /// One for each response, in the same order.
     pub candidates: Vec<Candidate>,
     pub choice: Choice,
 }

@@ -37,7 +37,7 @@ impl Election<'_> {
         let reserved_by = self.cluster.lineage().reservation().map(|(_, member)| member);
         let is_superseded = reserved_by.is_some_and(|member| member != name && member != entry.peer.name);
         let is_on_its_timeline = matches!(entry.branch(), Some(Branch::Published | Branch::Reserved(_)))
-            && entry.peer.wal_end().timeline() == leader.evidence();
+            && entry.peer.wal_end().timeline() == leader.highest_timeline();
         !is_superseded && is_on_its_timeline && leader.shutdown_checkpoint.is_some_and(|at| entry.peer.position >= at)
     }
 
@@ -104,7 +104,7 @@ impl Election<'_> {
 
     /// Without the identity of its timeline, a member that has a newer history file may already be on that timeline.
     fn may_be_on_newer_timeline(&self, voter: &Entry<'_>, entry: &Entry<'_>) -> bool {
-        let known = entry.peer.evidence().max(Some(self.cluster.lineage().highest()));
-        voter.peer.timeline_start.is_none() && voter.peer.evidence() > known
+        let known = entry.peer.highest_timeline().max(Some(self.cluster.lineage().highest()));
+        voter.peer.timeline_start.is_none() && voter.peer.highest_timeline() > known
     }
 }

@@ -70,7 +70,7 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
         return Some(end);
     }
     let Some(own) = membership.members.get(&me.host.name) else { return removal::leave(cluster, membership, me) };
-    if removal::is_told_to_stop(cluster, me) {
+    if removal::must_stop(cluster, me) {
         return Some(Task::Run(HostWork::Leave));
     }
     let step = operation(cluster).and_then(|operation| match &operation.kind {
@@ -102,7 +102,7 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
 
 /// Longer than a failover followed by the expiry of the failsafe entries.
 fn step_timeout(cluster: &Cluster) -> Duration {
-    global(cluster).usual_ttl() * 4 + Duration::from_secs(60)
+    global(cluster).regular_ttl() * 4 + Duration::from_secs(60)
 }
 
 /// The key with this member's entry brought up to date, if that changes it.

@@ -56,7 +56,7 @@ pub(super) fn end_outdated(cluster: &Cluster, membership: &Membership) -> Option
     Some(Task::Record(Box::new(Operation { state: OperationState::Aborted, error, ..operation.clone() })))
 }
 
-pub(super) fn is_told_to_stop(cluster: &Cluster, me: &Me) -> bool {
+pub(super) fn must_stop(cluster: &Cluster, me: &Me) -> bool {
     let is_mine = |removal: &Removal| removal.member == me.host.name && removal.step >= RemovalStep::Stop;
     !me.leads && super::operation(cluster).and_then(Operation::removal).is_some_and(is_mine)
 }
@@ -64,7 +64,7 @@ pub(super) fn is_told_to_stop(cluster: &Cluster, me: &Me) -> bool {
 /// For a member without an entry. Only a revocation proves a removal: the key may have been restored from a backup that
 /// is older than this member.
 pub(super) fn leave(cluster: &Cluster, membership: &Membership, me: &Me) -> Option<Task> {
-    let is_removed = membership.revoked.contains_key(&me.host.key) || is_told_to_stop(cluster, me);
+    let is_removed = membership.revoked.contains_key(&me.host.key) || must_stop(cluster, me);
     is_removed.then_some(Task::Run(HostWork::Leave))
 }
 
@@ -97,9 +97,9 @@ pub(super) fn step(
         (RemovalStep::Vote, _) => Ok(without_vote(at(RemovalStep::Stop))),
         (RemovalStep::Stop, _) => {
             let limit = match cluster.member(name) {
-                Some(member) if member.data.state != Some(PgState::Stopped) => global(cluster).usual_ttl() * 2,
+                Some(member) if member.data.state != Some(PgState::Stopped) => global(cluster).regular_ttl() * 2,
                 // A witness has no member key that shows whether it has stopped.
-                _ if entry.is_some_and(|entry| entry.is_witness()) => global(cluster).usual_ttl(),
+                _ if entry.is_some_and(|entry| entry.is_witness()) => global(cluster).regular_ttl(),
                 _ => Duration::ZERO,
             };
             let next = Task::Record(Box::new(at(RemovalStep::Revoke)));

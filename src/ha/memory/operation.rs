@@ -15,7 +15,7 @@ pub struct OperationMemory {
     pub absent_since: Option<Mono>,
     /// The replay position of a standby that is about to stop.
     pub replay: Option<UnchangedLsn>,
-    /// The bytes of the parcel that all standbys have reported, and when this member saw that sum change.
+    /// The bytes of the catalog archive that all standbys have reported, and when this member saw that sum change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<(u64, Mono)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

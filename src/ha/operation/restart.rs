@@ -21,7 +21,7 @@ pub(super) fn plan(
     timeout: Option<Duration>,
 ) -> RollingRestart {
     let Situation { cluster, global, .. } = *situation;
-    let timeout = timeout.unwrap_or(global.primary_start_timeout.max(global.usual_ttl())).as_secs();
+    let timeout = timeout.unwrap_or(global.primary_start_timeout.max(global.regular_ttl())).as_secs();
     let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
     let turns = turns(cluster, &names, leader, &leader.data.pending_restart_reason.clone().unwrap_or_default());
     RollingRestart {

@@ -96,7 +96,7 @@ fn check_slot(cluster: &Cluster, global: &DynamicConfig, side: Side, slot: &str)
 
 /// What the leader has found on its own server and on those of the other cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Evidence<'a> {
+pub struct SwitchFacts<'a> {
     pub system_id: Option<&'a str>,
     pub status: Option<&'a NodeStatus>,
     pub probes: &'a [ServerProbe],
@@ -106,18 +106,18 @@ pub struct Evidence<'a> {
 
 /// The reasons against the switch, each with its remedy.
 #[must_use]
-pub fn obstacles(side: Side, evidence: Evidence<'_>) -> Vec<String> {
+pub fn obstacles(side: Side, switch_facts: SwitchFacts<'_>) -> Vec<String> {
     let of_server = |probe: &ServerProbe| {
         let (address, error) = (probe.address(), probe.error.as_deref().unwrap_or_default());
         let advice = "check the network, pg_hba.conf and the password";
         match &probe.identity {
             None => Some(format!("the replication user cannot log in to {address} ({error}); {advice}")),
-            Some(found) if Some(found.system_id.as_str()) != evidence.system_id => Some(format!(
+            Some(found) if Some(found.system_id.as_str()) != switch_facts.system_id => Some(format!(
                 "{address} has the system identifier {}, not {}, so it is no copy of this cluster",
                 found.system_id,
-                evidence.system_id.unwrap_or("none")
+                switch_facts.system_id.unwrap_or("none")
             )),
-            _ if probe.state.is_none() && evidence.checks_divergence => {
+            _ if probe.state.is_none() && switch_facts.checks_divergence => {
                 Some(format!("the rewind user cannot log in to {address} ({error}); {advice}"))
             }
             _ if side == Side::Source && probe.accepts_writes() => {
@@ -126,12 +126,12 @@ pub fn obstacles(side: Side, evidence: Evidence<'_>) -> Vec<String> {
             _ => None,
         }
     };
-    let found: Vec<String> = evidence.probes.iter().filter_map(of_server).collect();
-    if found.is_empty() { of_own_server(side, evidence).into_iter().collect() } else { found }
+    let found: Vec<String> = switch_facts.probes.iter().filter_map(of_server).collect();
+    if found.is_empty() { of_own_server(side, switch_facts).into_iter().collect() } else { found }
 }
 
-fn of_own_server(side: Side, evidence: Evidence<'_>) -> Option<String> {
-    let Some(status) = evidence.status else {
+fn of_own_server(side: Side, switch_facts: SwitchFacts<'_>) -> Option<String> {
+    let Some(status) = switch_facts.status else {
         return Some(
             "PostgreSQL on its leader did not respond in time; try again, or see patronictl explain".to_owned(),
         );
@@ -139,7 +139,7 @@ fn of_own_server(side: Side, evidence: Evidence<'_>) -> Option<String> {
     if status.in_recovery != (side == Side::Target) {
         return Some("its leader does not run in its role; see patronictl explain".to_owned());
     }
-    let newest = evidence.probes.iter().filter_map(|probe| Some(probe.identity.as_ref()?.lsn)).max();
+    let newest = switch_facts.probes.iter().filter_map(|probe| Some(probe.identity.as_ref()?.lsn)).max();
     let lag = newest.unwrap_or_default().ahead_of(status.replay_lsn.unwrap_or_default());
     if side == Side::Source {
         None

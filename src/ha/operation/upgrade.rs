@@ -10,7 +10,7 @@ use crate::ha::refusal::UpgradeRefusal;
 const OLDEST_SOURCE: u32 = 13;
 const OLDEST_TARGET: u32 = 15;
 /// A standby with more WAL to replay is not up to date.
-const USUAL_BACKLOG: u64 = 16 << 20;
+const NORMAL_BACKLOG: u64 = 16 << 20;
 
 pub(super) fn plan(
     situation: &Situation<'_>,
@@ -80,7 +80,7 @@ fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Res
         let is_upstream = all.iter().any(|other| other.data.tags.replicatefrom() == Some(name));
         // Both positions are from the same moment, which those of different members are not.
         let positions = member.data.receive_lsn.zip(member.data.replay_lsn);
-        let is_behind = positions.is_some_and(|(received, replayed)| received.ahead_of(replayed) > USUAL_BACKLOG);
+        let is_behind = positions.is_some_and(|(received, replayed)| received.ahead_of(replayed) > NORMAL_BACKLOG);
         (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover(), is_behind)
     };
     let possible = all.iter().rev().filter(|member| can_commit_without(situation, &all, member.name.as_str()));

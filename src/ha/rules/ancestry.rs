@@ -38,17 +38,17 @@ pub(super) enum Doubt {
 
 /// What the leader's server has shown in this cycle.
 #[derive(Clone, Copy)]
-pub(super) enum Evidence<'a> {
+pub(super) enum LeaderWal<'a> {
     Histories(LocalPoint, LeaderHistory<'a>),
     /// `ProbeWal` has found that its history file and its position continue the local ones.
     Continues,
 }
 
 /// `None`: the leader's history is not available yet.
-pub(super) fn compare(cycle: &mut Cycle<'_>, evidence: Evidence<'_>) -> Result<Option<Relation>, EarlyExit> {
-    let (by_files, timeline) = match evidence {
-        Evidence::Histories(local, leader) => (by_files(cycle, local, leader)?, Some(local.timeline)),
-        Evidence::Continues => (Some(Relation::Contained), own_timeline(cycle)),
+pub(super) fn compare(cycle: &mut Cycle<'_>, leader_wal: LeaderWal<'_>) -> Result<Option<Relation>, EarlyExit> {
+    let (by_files, timeline) = match leader_wal {
+        LeaderWal::Histories(local, leader) => (by_files(cycle, local, leader)?, Some(local.timeline)),
+        LeaderWal::Continues => (Some(Relation::Contained), own_timeline(cycle)),
     };
     let led = timeline.filter(|own| former_primary::was_on(cycle, *own));
     let has_other_name = led.is_some_and(|own| cycle.cluster.lineage().is_begun_by_other(own, cycle.me()));
@@ -111,8 +111,8 @@ pub(super) fn ancestors(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Opt
 pub(super) fn origin(cycle: &mut Cycle<'_>) -> Result<TimelineOrigin, EarlyExit> {
     let lineage = cycle.cluster.lineage();
     let has_identities = lineage.published().is_some_and(|current| !current.starts.is_empty());
-    let lacks_evidence = !has_identities && lineage.promoted_by_hand(cycle.me()).is_none();
-    if lacks_evidence || cycle.in_standby_cluster() {
+    let is_unproven = !has_identities && lineage.promoted_by_hand(cycle.me()).is_none();
+    if is_unproven || cycle.in_standby_cluster() {
         return Ok(TimelineOrigin::Unknown);
     }
     let own = identity(cycle)?;

@@ -68,7 +68,7 @@ pub(super) fn is_fetching(cycle: &Cycle<'_>) -> bool {
 fn has_streamed_until(cycle: &Cycle<'_>, moment: Mono) -> bool {
     let global = &cycle.view.global;
     // The lock of a lost leader lasts for up to `ttl`, and both times are read once per cycle.
-    cycle.memory.archive.streamed_at.is_some_and(|at| moment.since(at) <= global.usual_ttl() + global.loop_wait * 2)
+    cycle.memory.archive.streamed_at.is_some_and(|at| moment.since(at) <= global.regular_ttl() + global.loop_wait * 2)
 }
 
 /// How long the promotion waits for one fetch that makes no progress. The less is known about the WAL that the standby

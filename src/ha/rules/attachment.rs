@@ -126,7 +126,7 @@ fn detach(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
 /// The pauses grow with the wait. After two `ttl` the regular cycles suffice.
 fn check_again(cycle: &mut Cycle<'_>, since: Mono) {
     let waited = cycle.view.now.since(since);
-    if waited < cycle.view.global.usual_ttl() * 2 {
+    if waited < cycle.view.global.regular_ttl() * 2 {
         cycle.wake_within((waited / 4).clamp(MIN_PAUSE, MAX_PAUSE));
     }
 }

@@ -110,7 +110,7 @@ pub(super) fn progress(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(Some(Decision::BootstrapFailed));
     }
     if cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed && !cycle.facts.running {
-        // The bootstrap is complete but not yet published, so the stopped server is recovered as usual.
+        // The bootstrap is complete but not yet published, so the stopped server is recovered normally.
         cycle.memory.bootstrap.is_running = false;
         return Ok(None);
     }
@@ -151,7 +151,7 @@ pub(super) fn release_interrupted(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit
     if is_left && !cycle.memory.bootstrap.has_failed {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         if cycle.ask(call::cancel_initialize())?.is_err_and(|failure| failure.is_unconfirmed()) {
-            return Err(EarlyExit::Silent);
+            return Err(EarlyExit::DcsUnreachable);
         }
         cycle.wake_within(Duration::ZERO);
     }
@@ -186,7 +186,7 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     let config = call::write_config((*cycle.view.me.dynamic_config).clone(), None);
     let results = cycle.ask(vec![call::initialize(Some(system_id), create_only), config])?;
     if results.into_iter().filter_map(Result::err).any(|failure| failure.is_unconfirmed()) {
-        return Err(EarlyExit::Silent);
+        return Err(EarlyExit::DcsUnreachable);
     }
     if cycle.acquire()?.is_none() {
         cycle.log(Level::Error, "another member holds the leader key of the cluster that was just bootstrapped");

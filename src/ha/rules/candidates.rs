@@ -19,7 +19,7 @@ pub(super) fn exists(cycle: &mut Cycle<'_>, reached: Option<Lsn>) -> Result<bool
 
 /// The responses of the members, or of the requested candidate.
 pub(super) struct Survey {
-    pub answers: Vec<PeerStatus>,
+    pub responses: Vec<PeerStatus>,
     /// Those that would win the election.
     pub successors: Vec<PeerStatus>,
     /// Those that could take over, even if another comes first.
@@ -38,21 +38,21 @@ pub(super) fn survey_among(
     let (cluster, global) = (Arc::clone(&cycle.cluster), &cycle.view.global);
     let request = Request::due(&cluster, global, cycle.view.wall);
     members.retain(|member| request.and_then(|request| request.candidate).is_none_or(|name| member.name == name));
-    let answers = poll::ask(cycle, &members)?;
+    let responses = poll::ask(cycle, &members)?;
     let occasion = Occasion::Handover { reached };
-    let election = Election { cluster: &cluster, global, answers: &answers, request, occasion };
+    let election = Election { cluster: &cluster, global, responses: &responses, request, occasion };
     let result = elect(&election);
     election_log::handover(cycle, &election, &result);
-    let successors = answers.iter().filter(|peer| result.winners().contains(&peer.name)).cloned().collect();
+    let successors = responses.iter().filter(|peer| result.winners().contains(&peer.name)).cloned().collect();
     let is_eligible = |peer: &&PeerStatus| result.candidate(&peer.name).is_some_and(|it| it.verdict.can_take_over());
-    let eligible = answers.iter().filter(is_eligible).cloned().collect();
-    Ok(Survey { answers, successors, eligible })
+    let eligible = responses.iter().filter(is_eligible).cloned().collect();
+    Ok(Survey { responses, successors, eligible })
 }
 
 /// Whether this member could take over if the request named it.
 pub(super) fn may_be_named(cycle: &Cycle<'_>, key: &Failover, peer: &PeerStatus, reached: Option<Lsn>) -> bool {
     let request = Some(Request { candidate: Some(&peer.name), ..Request::of(key) });
-    let (answers, occasion) = (std::slice::from_ref(peer), Occasion::Handover { reached });
-    let election = Election { cluster: &cycle.cluster, global: &cycle.view.global, answers, request, occasion };
+    let (responses, occasion) = (std::slice::from_ref(peer), Occasion::Handover { reached });
+    let election = Election { cluster: &cycle.cluster, global: &cycle.view.global, responses, request, occasion };
     (key.site.is_none() || key.site == peer.site) && !elect(&election).winners().is_empty()
 }

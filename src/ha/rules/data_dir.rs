@@ -105,7 +105,7 @@ fn may_join(cycle: &mut Cycle<'_>) -> StageResult {
     // After pg_upgrade `initialize` is removed, but `history` may remain. Timelines restart with the new data.
     if cycle.cluster.history.as_ref().is_some_and(|history| history.ended_before(mine)) {
         if cycle.ask(call::write_history(History::default()))?.is_err() {
-            return Err(EarlyExit::Silent);
+            return Err(EarlyExit::DcsUnreachable);
         }
         cycle.info("Cleared the history key in the DCS, because it predates this data directory");
         Arc::make_mut(&mut cycle.cluster).history = Some(Arc::default());
@@ -115,7 +115,7 @@ fn may_join(cycle: &mut Cycle<'_>) -> StageResult {
     match cycle.ask(call::initialize(Some(mine), create_only))? {
         Ok(()) => Ok(None),
         Err(Failure::Conflict) => Ok(Some(Decision::InitializeLost)),
-        _ => Err(EarlyExit::Silent),
+        _ => Err(EarlyExit::DcsUnreachable),
     }
 }
 

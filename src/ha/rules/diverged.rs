@@ -1,7 +1,7 @@
 //! Repairs a diverged data directory. A repair discards the WAL that the leader lacks, so it begins only after
 //! `ancestry.rs` has compared the histories and `last_copy.rs` has allowed it.
 
-use super::ancestry::{self, Doubt, Evidence, Relation, is_off_lineage};
+use super::ancestry::{self, Doubt, LeaderWal, Relation, is_off_lineage};
 use super::last_copy;
 use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream};
 use crate::ha::call;
@@ -136,11 +136,11 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
         },
     };
     cycle.info(format!("primary_timeline={timeline}"));
-    let evidence = Evidence::Histories(local, LeaderHistory { timeline, lines: &history });
-    let Some(relation) = ancestry::compare(cycle, evidence)? else { return Ok(()) };
+    let leader_wal = LeaderWal::Histories(local, LeaderHistory { timeline, lines: &history });
+    let Some(relation) = ancestry::compare(cycle, leader_wal)? else { return Ok(()) };
     cycle.memory.rewind = match relation {
         Relation::Contained | Relation::Unknown(Doubt::SeemsContained) => RewindState::NotNeed,
-        _ if !last_copy::may_discard(cycle, &to_leader.name, relation, evidence)? => RewindState::Kept,
+        _ if !last_copy::may_discard(cycle, &to_leader.name, relation, leader_wal)? => RewindState::Kept,
         Relation::Twin { difference } => {
             let own = local.timeline;
             cycle.log(Level::Error, format!("Timeline {own} {difference} This member must be reinitialized"));

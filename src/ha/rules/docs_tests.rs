@@ -20,8 +20,8 @@ fn rules_page_shows_the_order_of_the_stages() {
 
 fn diagram() -> String {
     let mut text = String::from("```mermaid\nflowchart TD\n");
-    for (at, (name, says)) in super::precedence().enumerate() {
-        text.push_str(&format!("    s{at}[\"{name}: {says}\"]\n"));
+    for (at, (name, description)) in super::precedence().enumerate() {
+        text.push_str(&format!("    s{at}[\"{name}: {description}\"]\n"));
         if at > 0 {
             text.push_str(&format!("    s{} -- nothing to do --> s{at}\n", at - 1));
         }

@@ -7,21 +7,23 @@ use crate::ha::election::{Candidate, Choice, Election, ElectionResult, Obstacle,
 /// For a member in the leader race.
 pub(super) fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &ElectionResult) {
     let me = cycle.me();
-    let Some((own, answer)) = result.candidate(me).zip(election.answers.iter().find(|p| p.name == me)) else { return };
-    for (other, peer) in result.candidates.iter().zip(election.answers).filter(|(other, _)| other.name != me) {
-        rival(cycle, election, (other, peer), (own, answer));
+    let Some((own, response)) = result.candidate(me).zip(election.responses.iter().find(|p| p.name == me)) else {
+        return;
+    };
+    for (other, peer) in result.candidates.iter().zip(election.responses).filter(|(other, _)| other.name != me) {
+        rival(cycle, election, (other, peer), (own, response));
     }
     for voter in own.votes.iter().filter(|voter| *voter != me) {
         cycle.info(format!("Got quorum vote from {voter}"));
     }
-    own_verdict(cycle, election, &own.verdict, answer);
-    let is_primary = |name: &str| election.answers.iter().any(|p| p.name == name && p.in_recovery == Some(false));
+    own_verdict(cycle, election, &own.verdict, response);
+    let is_primary = |name: &str| election.responses.iter().any(|p| p.name == name && p.in_recovery == Some(false));
     match (&result.choice, election.request) {
         (Choice::One(name), Some(request)) if name != me && request.candidate == Some(name) => {
             cycle.info(format!("{}: to {name}, i am {me}", request.action()));
         }
         (Choice::One(_) | Choice::Tie(_), Some(request @ Request { site: Some(site), .. }))
-            if !request.selects(answer) && !result.winners().iter().any(|name| name == me) =>
+            if !request.selects(response) && !result.winners().iter().any(|name| name == me) =>
         {
             cycle.info(format!("{}: to site {site}, i am {me}", request.action()));
         }
@@ -84,20 +86,20 @@ fn rival(
     }
 }
 
-fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict, answer: &PeerStatus) {
-    let (own, cluster) = (answer.wal_end().timeline().unwrap_or_default(), election.cluster.timeline());
+fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict, response: &PeerStatus) {
+    let (own, cluster) = (response.wal_end().timeline().unwrap_or_default(), election.cluster.timeline());
     match verdict {
         Verdict::Eligible => {}
         Verdict::Behind { member, .. } | Verdict::OnOlderTimeline { member } => {
             cycle.info(format!("Wal position of {member} is ahead of my wal position"));
         }
         Verdict::Outranked { member } => {
-            let mine = answer.tags.failover_priority();
-            let rival = election.answers.iter().find(|p| p.name == *member).unwrap_or(answer);
+            let mine = response.tags.failover_priority();
+            let rival = election.responses.iter().find(|p| p.name == *member).unwrap_or(response);
             let theirs = rival.tags.failover_priority();
             cycle.info(match theirs > mine {
-_ if answer.disk_stalled && !rival.disk_stalled => format!("{member} has the same WAL position, and the local disk of pg_wal does not respond"),
-                _ if election.is_in_preferred_site(rival) && !election.is_in_preferred_site(answer) => {
+_ if response.disk_stalled && !rival.disk_stalled => format!("{member} has the same WAL position, and the local disk of pg_wal does not respond"),
+                _ if election.is_in_preferred_site(rival) && !election.is_in_preferred_site(response) => {
                     format!("{member} has the same WAL position and is in the preferred site")
                 }
                 true => format!(

@@ -126,7 +126,7 @@ fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>)
         return Ok(None);
     }
     let may_be_named = |peer: &&PeerStatus| candidates::may_be_named(cycle, key, peer, reached);
-    let eligible: Vec<_> = survey.answers.iter().filter(may_be_named).collect();
+    let eligible: Vec<_> = survey.responses.iter().filter(may_be_named).collect();
     // A manual failover accepts the loss of what its candidate lacks.
     let links = if key.leader.is_some() { link_check::check(cycle, &eligible) } else { Links::Usable };
     match links {

@@ -8,7 +8,7 @@ use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
 use crate::ha::{Cause, Command, Decision, JobKind, Level, Outcome};
-use crate::types::lease::USUAL_MIN_TTL;
+use crate::types::lease::REGULAR_MIN_TTL;
 use indexmap::IndexMap;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) fn remember(cycle: &mut Cycle<'_>) {
     let Ok(cluster) = &cycle.view.cluster else { return };
     cycle.memory.failsafe.members.clone_from(&cluster.failsafe);
     if cycle.memory.failsafe.promised_until.is_none() {
-        cycle.memory.failsafe.promised_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+        cycle.memory.failsafe.promised_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
     }
 }
 
@@ -83,10 +83,10 @@ fn resolve_names(cycle: &mut Cycle<'_>, map: &IndexMap<String, String>) {
     }
 }
 
-/// Only members in the map may take over. A member whose key has expired stays in it for three times the usual `ttl`
+/// Only members in the map may take over. A member whose key has expired stays in it for three times the regular `ttl`
 /// while its server streams from this primary, because its agent may only be slow.
 fn keep_streaming_members(cycle: &mut Cycle<'_>, map: &mut IndexMap<String, String>) {
-    let (now, timeout) = (cycle.view.now, cycle.view.global.usual_ttl() * 3);
+    let (now, timeout) = (cycle.view.now, cycle.view.global.regular_ttl() * 3);
     let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
     let rows = cycle.view.status.iter().flat_map(|status| &status.replication);
     let streaming: Vec<&str> = rows.map(|row| renamed.member(&row.application_name)).collect();
@@ -139,8 +139,10 @@ pub(super) fn round(cycle: &mut Cycle<'_>) -> StageResult {
     if renewal == Some(Err(Failure::Conflict)) {
         return after_renewal(cycle, renewal);
     }
-    let Ok(outcome @ Outcome::Failsafe { answers, .. }) = &round else { return after_renewal(cycle, renewal) };
-    if answers.iter().any(|answer| answer.refused) {
+    let Ok(outcome @ Outcome::Failsafe { answers: responses, .. }) = &round else {
+        return after_renewal(cycle, renewal);
+    };
+    if responses.iter().any(|response| response.refused) {
         return Ok(None);
     }
     let renewed = after_renewal(cycle, renewal)?;
@@ -148,7 +150,7 @@ pub(super) fn round(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(renewed);
     }
     cycle.right_renewed(outcome);
-    cycle.memory.failsafe.positions = answers.iter().filter_map(|a| Some((a.name.clone(), a.position?))).collect();
+    cycle.memory.failsafe.positions = responses.iter().filter_map(|a| Some((a.name.clone(), a.position?))).collect();
     slots::without_store(cycle)?;
     Ok(Some(Decision::FailsafeLeader))
 }
@@ -156,7 +158,7 @@ pub(super) fn round(cycle: &mut Cycle<'_>) -> StageResult {
 /// The read of a short lease can time out during an election in the DCS, whose leader may have been on the host of a
 /// member that does not respond. So the renewal is retried beside the round.
 fn may_renew(cycle: &Cycle<'_>) -> bool {
-    cycle.view.global.ttl < USUAL_MIN_TTL && cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now)
+    cycle.view.global.ttl < REGULAR_MIN_TTL && cycle.memory.lease_until.is_some_and(|until| until > cycle.view.now)
 }
 
 fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>>) -> StageResult {
@@ -176,14 +178,14 @@ fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>
 
 /// Whether this standby may take the lock, because no primary can be relying on consent from an earlier agent process
 /// of this member.
-pub(super) fn may_race(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> bool {
+pub(super) fn may_race(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> bool {
     if !cycle.view.global.failsafe_mode {
         return true;
     }
     let Some(map) = cycle.cluster.failsafe.as_ref() else { return true };
     let Some(until) = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now) else { return true };
     let is_suspect = |peer: &&PeerStatus| map.contains_key(&peer.name) && may_be_primary(&cycle.cluster, &peer.name);
-    let Some(peer) = answers.iter().filter(is_suspect).find(|peer| !peer.reachable) else { return true };
+    let Some(peer) = responses.iter().filter(is_suspect).find(|peer| !peer.reachable) else { return true };
     cycle.info(format!(
         "{} may rely on a failsafe consent from before this agent's restart: waiting until it expires",
         peer.name

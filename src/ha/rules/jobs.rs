@@ -8,14 +8,14 @@ use crate::cluster::{CallbackEvent, PgState, Readiness, Role, Upstream};
 use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::RewindState;
-use crate::ha::{AnswerKind, Job, JobEnd, JobKind, JobPhase, JobResult, Level};
+use crate::ha::{Job, JobEnd, JobKind, JobPhase, JobResult, Level, ResponseKind};
 use std::time::Duration;
 
 /// First stage: never ends the cycle.
 pub(super) fn settle(cycle: &mut Cycle<'_>) -> StageResult {
     for end in &cycle.view.server.ended {
         remember(cycle, end);
-        answer(cycle, end);
+        respond(cycle, end);
         if cycle.memory.jobs.action.as_ref().is_some_and(|(id, _)| *id == end.id) {
             cycle.memory.jobs.action = None;
         }
@@ -217,16 +217,16 @@ fn postpone_start(cycle: &mut Cycle<'_>) {
     cycle.memory.start.not_before = Some(cycle.view.now + pause);
 }
 
-fn answer(cycle: &mut Cycle<'_>, end: &JobEnd) {
+fn respond(cycle: &mut Cycle<'_>, end: &JobEnd) {
     let (kind, text) = match end.result {
-        JobResult::Done => (AnswerKind::Done, "restarted successfully"),
-        JobResult::StillStarting => (AnswerKind::NotDone, "postgres is still starting"),
-        _ => (AnswerKind::NotDone, "restart failed"),
+        JobResult::Done => (ResponseKind::Done, "restarted successfully"),
+        JobResult::StillStarting => (ResponseKind::NotDone, "postgres is still starting"),
+        _ => (ResponseKind::NotDone, "restart failed"),
     };
     let (now, later) = cycle.memory.jobs.waiting.drain(..).partition::<Vec<_>, _>(|(job, _)| *job == end.id);
     cycle.memory.jobs.waiting = later;
     for (_, request) in now {
-        cycle.answer(request, kind, text);
+        cycle.respond(request, kind, text);
     }
 }
 

@@ -4,7 +4,7 @@
 //! A divergence is repaired automatically because an election has accepted the loss. That is not so if the election
 //! used a DCS that was empty or out of date, or if the member was promoted outside an election.
 
-use super::ancestry::{self, Doubt, Evidence, Relation};
+use super::ancestry::{self, Doubt, LeaderWal, Relation};
 use super::{by_hand, former_primary};
 use crate::ha::Level;
 use crate::ha::cycle::{Cycle, EarlyExit};
@@ -32,18 +32,18 @@ impl Reason {
 
 type Check = Result<(), Reason>;
 
-/// Every automatic rewind or removal of a member's data passes here. If the data must be kept, the operator is told.
+/// Every automatic rewind or removal of a member's data passes here. The operator is notified if it must be kept.
 pub(super) fn may_discard(
     cycle: &mut Cycle<'_>,
     leader: &str,
     relation: Relation,
-    evidence: Evidence<'_>,
+    leader_wal: LeaderWal<'_>,
 ) -> Result<bool, EarlyExit> {
-    let check = match (relation, evidence) {
+    let check = match (relation, leader_wal) {
         _ if cycle.in_standby_cluster() => Ok(()),
         (Relation::Contained, _) => Ok(()),
-        (Relation::Unknown(Doubt::Suspect), _) | (_, Evidence::Continues) => Err(Reason::UnknownOrigin),
-        (_, Evidence::Histories(local, history)) => is_loss_accepted(cycle, relation, local, history)?,
+        (Relation::Unknown(Doubt::Suspect), _) | (_, LeaderWal::Continues) => Err(Reason::UnknownOrigin),
+        (_, LeaderWal::Histories(local, history)) => is_loss_accepted(cycle, relation, local, history)?,
     };
     let Err(reason) = check else { return Ok(true) };
     let finding = match reason {

@@ -97,7 +97,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
         if cycle.memory.promotion.pre_promote_failed {
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.promotion.pre_promote_failed = false;
-            cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+            cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
             cycle.release(None)?;
             return Ok(Decision::PromotionCancelled);
         }

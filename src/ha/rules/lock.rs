@@ -56,7 +56,8 @@ fn is_left_to_operator(cycle: &Cycle<'_>) -> bool {
 /// A server that refuses only the agent's login still serves other clients.
 fn serves(cycle: &Cycle<'_>) -> bool {
     let view = cycle.view;
-    let sends_errors = view.server.status_error.is_some_and(|error| view.now.since(error.at) < view.global.usual_ttl());
+    let sends_errors =
+        view.server.status_error.is_some_and(|error| view.now.since(error.at) < view.global.regular_ttl());
     let responds = view.status.is_some() || sends_errors || view.server.readiness == Readiness::Accepting;
     cycle.facts.running && responds && (cycle.facts.is_primary || cycle.in_standby_cluster())
 }
@@ -102,7 +103,7 @@ fn has_waited_too_long(cycle: &Cycle<'_>) -> bool {
     let start = global.primary_start_timeout.max(cycle.memory.start.timeout.unwrap_or_default());
     let start = if cycle.is_promoting() { start.max(promotion::MIN_TIMEOUT) } else { start };
     let fetch = if cycle.view.me.has_restore_command { archive::LONG_TIMEOUT } else { Duration::ZERO };
-    let limit = start.saturating_add(global.usual_ttl() * WAITS_BEFORE_PROMOTION + fetch);
+    let limit = start.saturating_add(global.regular_ttl() * WAITS_BEFORE_PROMOTION + fetch);
     let memory = &cycle.memory.lock;
     !serves(cycle) && !has_progress(cycle, memory) && memory.waited_at(cycle.view.now) >= limit
 }

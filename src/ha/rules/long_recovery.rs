@@ -31,14 +31,14 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         && !cycle.in_standby_cluster();
     let limit = if is_synchronous { global.maximum_wal_on_crash_recovery } else { None };
     let Some((own, limit)) = own_backlog(cycle).zip(limit).filter(|(own, limit)| own > limit) else { return Ok(None) };
-    let candidates::Survey { answers, successors, .. } = candidates::survey(cycle, None)?;
+    let candidates::Survey { responses, successors, .. } = candidates::survey(cycle, None)?;
     if successors.is_empty() {
         return Ok(None);
     }
     let end = cycle.cluster.status.optime.unwrap_or_default();
     // Any of them may win, and the election may need the votes of all.
     let is_faster = |name: &String| {
-        let standby = answers.iter().find(|peer| peer.name.eq_ignore_ascii_case(name) && peer.replayed.0 > 0);
+        let standby = responses.iter().find(|peer| peer.name.eq_ignore_ascii_case(name) && peer.replayed.0 > 0);
         standby.is_some_and(|peer| end.0.saturating_sub(peer.replayed.0) < own - limit)
     };
     if !cycle.cluster.sync.sync_standby.iter().all(is_faster) {

@@ -1,6 +1,6 @@
 //! A standby whose next WAL segment has been removed from its upstream server.
 
-use super::ancestry::{self, Evidence};
+use super::ancestry::{self, LeaderWal};
 use super::{archive, diverged, last_copy};
 use crate::cluster::{DataDir, PgState, ReplicationFault, Role, Upstream};
 use crate::ha::call;
@@ -126,8 +126,8 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageRes
     if !is_primary || asked.name != to_leader.name && probe(cycle, &to_leader, position)?.is_none() {
         return Ok(None);
     }
-    let Some(relation) = ancestry::compare(cycle, Evidence::Continues)? else { return Ok(None) };
-    if !last_copy::may_discard(cycle, &to_leader.name, relation, Evidence::Continues)? {
+    let Some(relation) = ancestry::compare(cycle, LeaderWal::Continues)? else { return Ok(None) };
+    if !last_copy::may_discard(cycle, &to_leader.name, relation, LeaderWal::Continues)? {
         return Ok(None);
     }
     let Some((_, source)) = upstream::to_clone(view, &cluster, false) else { return Ok(None) };

@@ -9,6 +9,7 @@ mod by_hand;
 mod candidates;
 mod cut_off;
 mod data_dir;
+mod dcs_unreachable;
 mod demote;
 mod diverged;
 mod election_log;
@@ -39,7 +40,6 @@ mod restart;
 mod restored;
 mod retention;
 mod senders;
-mod silent;
 mod slots;
 mod starting;
 mod stop;
@@ -62,7 +62,7 @@ struct Stage {
     /// The stage's name in the diagram.
     name: &'static str,
     /// The stage's description in the diagram.
-    says: &'static str,
+    description: &'static str,
     run: fn(&mut Cycle<'_>) -> StageResult,
 }
 
@@ -70,68 +70,76 @@ struct Stage {
 const STAGES: [Stage; 20] = [
     Stage {
         name: "ended jobs",
-        says: "process finished jobs and requests that do not need the DCS",
+        description: "process finished jobs and requests that do not need the DCS",
         run: jobs::settle,
     },
     Stage {
         name: "process end",
-        says: "on SIGTERM or a fatal error, stop PostgreSQL, release the lock, exit",
+        description: "on SIGTERM or a fatal error, stop PostgreSQL, release the lock, exit",
         run: stop::rule,
     },
     Stage {
         name: "store silent",
-        says: "the DCS is unreachable; demote a primary unless its lease or failsafe mode covers it",
-        run: silent::rule,
+        description: "the DCS is unreachable; demote a primary unless its lease or failsafe mode covers it",
+        run: dcs_unreachable::rule,
     },
-    Stage { name: "pause", says: "handle entering and leaving maintenance mode", run: pause::bookkeeping },
+    Stage { name: "pause", description: "handle entering and leaving maintenance mode", run: pause::bookkeeping },
     Stage {
         name: "members",
-        says: "a newly started agent that sees no other member delays the leader race",
+        description: "a newly started agent that sees no other member delays the leader race",
         run: race::await_members,
     },
-    Stage { name: "archive", says: "set which files restore_command may fetch", run: archive::limit },
+    Stage { name: "archive", description: "set which files restore_command may fetch", run: archive::limit },
     Stage {
         name: "lock deadline",
-        says: "give up a lock whose holder neither serves clients nor makes progress",
+        description: "give up a lock whose holder neither serves clients nor makes progress",
         run: lock::enforce,
     },
-    Stage { name: "operation", says: "do this member's part of a stored operation", run: operation::rule },
-    Stage { name: "demotion", says: "continue a demotion (stop, release the lock, wait, follow)", run: demote::rule },
+    Stage { name: "operation", description: "do this member's part of a stored operation", run: operation::rule },
+    Stage {
+        name: "demotion",
+        description: "continue a demotion (stop, release the lock, wait, follow)",
+        run: demote::rule,
+    },
     Stage {
         name: "job in progress",
-        says: "renew the lock, or stop a job that is unsafe without it",
+        description: "renew the lock, or stop a job that is unsafe without it",
         run: long_action::rule,
     },
     Stage {
         name: "starting",
-        says: "wait for the leader's PostgreSQL to start, up to the timeout",
+        description: "wait for the leader's PostgreSQL to start, up to the timeout",
         run: starting::rule,
     },
     Stage {
         name: "bootstrap in progress",
-        says: "run post_bootstrap, then write the cluster's keys",
+        description: "run post_bootstrap, then write the cluster's keys",
         run: bootstrap::progress,
     },
-    Stage { name: "after a start", says: "check whether a start after a failure succeeded", run: recover::look_back },
+    Stage {
+        name: "after a start",
+        description: "check whether a start after a failure succeeded",
+        run: recover::look_back,
+    },
     Stage {
         name: "data directory",
-        says: "bootstrap or clone if it is empty; exit if it belongs to another cluster",
+        description: "bootstrap or clone if it is empty; exit if it belongs to another cluster",
         run: data_dir::rule,
     },
     Stage {
         name: "recovery target",
-        says: "leave a restored data directory alone until its recovery has ended",
+        description: "leave a restored data directory alone until its recovery has ended",
         run: restored::pending_target,
     },
-    Stage { name: "stopped, paused", says: "leave PostgreSQL stopped, release the lock", run: pause::stopped },
-    Stage { name: "stopped", says: "run crash recovery or pg_rewind, start PostgreSQL", run: recover::rule },
-    Stage { name: "no leader", says: "run the leader race, promote the winner", run: race::rule },
+    Stage { name: "stopped, paused", description: "leave PostgreSQL stopped, release the lock", run: pause::stopped },
+    Stage { name: "stopped", description: "run crash recovery or pg_rewind, start PostgreSQL", run: recover::rule },
+    Stage { name: "no leader", description: "run the leader race, promote the winner", run: race::rule },
     Stage {
         name: "my lock",
-        says: "renew the lock, handle a switchover, promote, update the history",
+        description: "renew the lock, handle a switchover, promote, update the history",
         run: leader::rule,
     },
-    Stage { name: "another's lock", says: "follow the leader, demote a primary", run: replica::rule },
+    Stage { name: "another's lock", description: "follow the leader, demote a primary", run: replica::rule },
 ];
 
 /// Runs one pass through the stages.
@@ -139,7 +147,7 @@ pub(super) fn walk(view: &View) -> Round {
     let mut cycle = Cycle::new(view);
     jobs::forget_standby_timeline(&mut cycle);
     let step = match stages(&mut cycle) {
-        Err(EarlyExit::Silent) => silent::step_down(&mut cycle),
+        Err(EarlyExit::DcsUnreachable) => dcs_unreachable::step_down(&mut cycle),
         other => other,
     };
     let rule = match step {
@@ -147,7 +155,7 @@ pub(super) fn walk(view: &View) -> Round {
         Err(EarlyExit::Need(commands)) => return cycle.into_need(commands),
         Err(EarlyExit::End(rule)) => *rule,
         // A second DCS failure in this cycle needs no further action.
-        Err(EarlyExit::Silent) => Decision::StoreSilent,
+        Err(EarlyExit::DcsUnreachable) => Decision::StoreSilent,
         Err(EarlyExit::Bug(text)) => {
             cycle.log(Level::Error, text);
             Decision::Bug
@@ -170,7 +178,7 @@ fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Decision {
         cycle.forget_lease();
         cycle.disable_watchdog();
         cycle.memory.takeover = None;
-        cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+        cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
     }
     cycle.refused = Some(violation);
     Decision::Bug
@@ -217,7 +225,7 @@ fn first(cycle: &mut Cycle<'_>) -> Step {
 
 /// The name and description of each stage, in order.
 pub(super) fn precedence() -> impl Iterator<Item = (&'static str, &'static str)> {
-    STAGES.iter().map(|stage| (stage.name, stage.says))
+    STAGES.iter().map(|stage| (stage.name, stage.description))
 }
 
 #[cfg(test)]

@@ -7,13 +7,13 @@ use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::types::Timeline;
 use indexmap::IndexMap;
 
-/// A slow DCS lets the short leases of running members expire. They are asked until a usual lease would have expired
+/// A slow DCS lets the short leases of running members expire. They are asked until a regular lease would have expired
 /// too and a primary runs without them.
 pub(super) fn remember_expired(cycle: &mut Cycle<'_>, cluster: &Cluster) {
     let (view, memory) = (cycle.view, &mut cycle.memory);
     let is_gone = |member: &Member| view.global.has_short_lease() && cluster.member(member.name.as_str()).is_none();
     let has_primary = cluster.leader_member().is_some_and(Member::is_primary);
-    let is_over = |since| has_primary && view.now.since(since) >= view.global.usual_ttl();
+    let is_over = |since| has_primary && view.now.since(since) >= view.global.regular_ttl();
     memory.expired_members.retain(|(member, since)| is_gone(member) && !is_over(*since));
     let gone = memory.last_led.iter().flat_map(|led| &led.members).filter(|member| is_gone(member));
     memory.expired_members.extend(gone.map(|member| (member.clone(), view.now)));
@@ -75,7 +75,7 @@ fn is_lost(cycle: &Cycle<'_>, former: &Member) -> bool {
     present.data == former.data && !is_requested
 }
 
-/// Asks the members for their status. The answers come in the same order.
+/// Asks the members for their status. The responses come in the same order.
 pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerStatus>, EarlyExit> {
     if members.is_empty() {
         return Ok(Vec::new());
@@ -87,12 +87,13 @@ pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerS
         Some(at) => call::poll_peers_and_lost(asked.remove(at), asked),
         None => call::poll_peers(asked),
     };
-    let answers = cycle.ask(command)?.unwrap_or_default();
-    let answer = |name: &str| answers.iter().find(|p| p.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
-    Ok(members.iter().map(|member| without_foreign_data(&cycle.cluster, answer(member.name.as_str()))).collect())
+    let responses = cycle.ask(command)?.unwrap_or_default();
+    let response =
+        |name: &str| responses.iter().find(|p| p.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
+    Ok(members.iter().map(|member| without_foreign_data(&cycle.cluster, response(member.name.as_str()))).collect())
 }
 
-/// The WAL of another system identifier, as around an upgrade, says nothing about this cluster's.
+/// The WAL of another system identifier, as around an upgrade, proves nothing about this cluster's.
 fn without_foreign_data(cluster: &Cluster, peer: PeerStatus) -> PeerStatus {
     let is_foreign = peer.system_id.zip(cluster.system_id()).is_some_and(|(theirs, ours)| theirs != ours);
     if !is_foreign || peer.is_primary() {
@@ -101,18 +102,18 @@ fn without_foreign_data(cluster: &Cluster, peer: PeerStatus) -> PeerStatus {
     PeerStatus { answered: true, newest_timeline: Some(Timeline(0)), ..PeerStatus::unreachable(&peer.name) }
 }
 
-/// The answers of these members, and then this member's own.
-pub(super) fn all_answers(
+/// The responses of these members, and then this member's own.
+pub(super) fn all_responses(
     cycle: &mut Cycle<'_>,
     members: &[Member],
     status: &NodeStatus,
 ) -> Result<Vec<PeerStatus>, EarlyExit> {
-    let mut answers = ask(cycle, members)?;
+    let mut responses = ask(cycle, members)?;
     let current = status_on_earlier_timeline(cycle, status)?;
-    let own = own_answer(cycle, current.as_deref().unwrap_or(status), &answers)?;
-    answers.push(own);
-    cycle.memory.race.newest_seen = answers.iter().filter_map(PeerStatus::evidence).max();
-    Ok(answers)
+    let own = own_response(cycle, current.as_deref().unwrap_or(status), &responses)?;
+    responses.push(own);
+    cycle.memory.race.newest_seen = responses.iter().filter_map(PeerStatus::highest_timeline).max();
+    Ok(responses)
 }
 
 /// Reads the status of a standby on an earlier timeline again. The cycle can have taken seconds, in which a former
@@ -135,7 +136,7 @@ pub(super) fn checkpoint_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
 }
 
 /// A primary has written on since its status was read, so its standbys can seem to be ahead of it. Only a position that
-/// is read after their answers shows whether they are.
+/// is read after their responses shows whether they are.
 fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<WalEnd, EarlyExit> {
     let end = status.wal_end();
     if status.in_recovery || peers.iter().all(|peer| peer.position <= end.received) {
@@ -149,17 +150,17 @@ fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus])
 
 /// The status that this member's REST API would return. A standby queries its server for the timeline if the known one
 /// may be out of date.
-fn own_answer(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, EarlyExit> {
+fn own_response(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, EarlyExit> {
     let (view, end) = (cycle.view, own_wal_end(cycle, status, peers)?);
     let newest_timeline = view.server.facts.newest_timeline;
-    let seen = peers.iter().filter_map(PeerStatus::evidence).max().max(Some(cycle.facts.cluster_timeline));
+    let seen = peers.iter().filter_map(PeerStatus::highest_timeline).max().max(Some(cycle.facts.cluster_timeline));
     let remembered = cycle.memory.last_timeline.filter(|timeline| Some(*timeline) >= newest_timeline);
     let mut timeline = end.timeline().or(remembered);
     let is_required = timeline.is_none() && view.global.check_timeline;
     let is_in_doubt = timeline < seen.filter(|seen| seen.0 > 1) || is_required;
     if status.in_recovery && is_in_doubt && !cycle.in_standby_cluster() {
         match cycle.ask(call::query_own_timeline())? {
-            Ok(told) if told.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(told), Some(told)),
+            Ok(reported) if reported.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(reported), Some(reported)),
             _ if timeline.is_none() && checkpoint_timeline(cycle).is_some() => timeline = checkpoint_timeline(cycle),
             _ if timeline.is_none() => cycle.info("Can not figure out my timeline"),
             _ => {}

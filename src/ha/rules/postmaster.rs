@@ -7,7 +7,7 @@ use crate::ha::cycle::{Cycle, EarlyExit};
 /// Whether the postmaster has accepted no connection for `ttl`. An overloaded one is not replaced sooner than after
 /// 20 s, even with a short lease.
 pub(super) fn accepts_no_connection(cycle: &Cycle<'_>) -> bool {
-    cycle.view.server.connection_wait >= cycle.view.global.usual_ttl()
+    cycle.view.server.connection_wait >= cycle.view.global.regular_ttl()
 }
 
 /// For a planned stop. After the shutdown checkpoint, a healthy postmaster accepts no connections.

@@ -109,7 +109,7 @@ fn give_up(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     cycle.memory.promotion.attempts = 0;
-    cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+    cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
     cycle.release(None)?;
     Ok(Some(Decision::NotPromotedAfterFailures))
 }
@@ -129,12 +129,12 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> StageResult {
     if standstill >= CONFLICT_TIMEOUT {
         cycle.defer(Command::EndRecoveryConflicts);
     }
-    let timeout = view.global.primary_start_timeout.max(view.global.usual_ttl()).max(MIN_TIMEOUT);
+    let timeout = view.global.primary_start_timeout.max(view.global.regular_ttl()).max(MIN_TIMEOUT);
     if standstill < timeout || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
     // Its end-of-recovery record would make it win again.
-    cycle.memory.candidacy.no_race_until = Some(view.now + view.global.usual_ttl());
+    cycle.memory.candidacy.no_race_until = Some(view.now + view.global.regular_ttl());
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
     Ok(Some(Decision::PromotionTimedOut))
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Members are polled again before a promotion if their responses are older than this.
-const ANSWERS_HOLD: Duration = Duration::from_secs(3);
+const RESPONSES_HOLD: Duration = Duration::from_secs(3);
 /// How soon an election without a new leader is repeated. Positions change while standbys replay.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return replica::follow(cycle, Decision::LostRaceDemoted, Decision::LostRaceFollowing).map(Some);
     };
     // Another member can have led while a slow DCS was granting the lock.
-    let max_age = scaled(ANSWERS_HOLD, cycle.view.global.ttl);
+    let max_age = scaled(RESPONSES_HOLD, cycle.view.global.ttl);
     if lease.took > max_age && !cycle.facts.is_primary {
         // The age includes the probe, whose own timeout is no reason to repeat it.
         cycle.has_probe_timed_out &= lease.took <= max_age + Command::PROBE_TIMEOUT;
@@ -123,14 +123,14 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     let (view, me) = (cycle.view, cycle.me());
     let Some(status) = &view.status else { return Err(EarlyExit::End(Box::new(Decision::ServerSilent))) };
     let members = poll::members(cycle);
-    let answers = poll::all_answers(cycle, &members, status)?;
+    let responses = poll::all_responses(cycle, &members, status)?;
 
     let (cluster, last_led) = (Arc::clone(&cycle.cluster), cycle.memory.last_led.clone());
     let former_leader = last_led.as_ref().and_then(|led| led.leader_name()).map(|name| name.as_str());
     let elapsed = view.now.since(*cycle.memory.race.since.get_or_insert(view.now));
     let (request, occasion) =
         (Request::due(&cluster, &view.global, view.wall), Occasion::Vacancy { former_leader, elapsed });
-    let election = Election { cluster: &cluster, global: &view.global, answers: &answers, request, occasion };
+    let election = Election { cluster: &cluster, global: &view.global, responses: &responses, request, occasion };
     let result = elect(&election);
     election_log::race(cycle, &election, &result);
     let Some(own) = result.candidate(me) else { return Ok(Action::StandBack) };
@@ -143,9 +143,9 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     if cycle.facts.is_primary {
         return Ok(if has_won { Action::TakeLock(None) } else { Action::StandBack });
     }
-    if !has_won || !failsafe::may_race(cycle, &answers) || finds_unfenced_primary(cycle, &answers)? {
-        // A vacancy that lasts is checked at the usual interval.
-        if elapsed < view.global.usual_ttl() {
+    if !has_won || !failsafe::may_race(cycle, &responses) || finds_unfenced_primary(cycle, &responses)? {
+        // A vacancy that lasts is checked at the normal interval.
+        if elapsed < view.global.regular_ttl() {
             cycle.wake_within(scaled(RETRY, view.global.ttl));
         }
         return Ok(Action::StandBack);
@@ -153,31 +153,33 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     let origin = if own.must_catch_up { Origin::ElectedToCatchUp } else { Origin::Elected };
     cycle.memory.sync.ahead = result.ahead_of(me);
     let victory = Box::new(victory(&election, result, me));
-    takeover::begin(cycle, origin, members, answers);
+    takeover::begin(cycle, origin, members, responses);
     Ok(Action::TakeLock(Some(victory)))
 }
 
 fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory {
     let locate = |peer: &PeerStatus| election.cluster.lineage().locate_member(peer);
-    let own = election.answers.iter().find(|peer| peer.name == me).and_then(locate);
+    let own = election.responses.iter().find(|peer| peer.name == me).and_then(locate);
     // Nothing shows that an unproven timeline has the commits after the published position.
     let is_unproven = own.is_some_and(|own| matches!(own.branch, Branch::Unproven(..)));
     let is_manual_failover = election.request.is_some_and(|request| request.leader.is_none());
-    let is_chosen = |request: Request<'_>| election.answers.iter().any(|peer| peer.name == me && request.selects(peer));
+    let is_chosen =
+        |request: Request<'_>| election.responses.iter().any(|peer| peer.name == me && request.selects(peer));
     let is_forced = is_manual_failover && election.request.is_some_and(is_chosen);
     Victory {
         cause: election.request.map(|_| if is_manual_failover { Cause::ManualFailover } else { Cause::Switchover }),
         is_synchronous: election.mode() != SynchronousMode::Off && !is_forced && !is_unproven,
-        furthest: election.answers.iter().filter(|peer| locate(peer).is_some()).map(|peer| peer.position).max(),
+        furthest: election.responses.iter().filter(|peer| locate(peer).is_some()).map(|peer| peer.position).max(),
         result,
     }
 }
 
 /// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too. So its server is
 /// probed.
-fn finds_unfenced_primary(cycle: &mut Cycle<'_>, answers: &[PeerStatus]) -> Result<bool, EarlyExit> {
-    let is_silent = |former: &&Member| answers.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
-    let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_silent);
+fn finds_unfenced_primary(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> Result<bool, EarlyExit> {
+    let is_unreachable =
+        |former: &&Member| responses.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
+    let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_unreachable);
     let was_paused = former.is_some_and(|former| former.data.pause == Some(true));
     let Some(server) = former.and_then(|former| upstream::to_member(former, cycle.view)) else { return Ok(false) };
     if cycle.has_probe_timed_out {

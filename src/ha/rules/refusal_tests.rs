@@ -36,6 +36,6 @@ fn a_manual_failover_in_maintenance_mode_violates_nothing() {
     let memory = run(&paused().failover(None, Some("a")), &world()).finish.memory;
     let prepared = crate::ha::JobResult::Prepared { archived: crate::types::Timeline(0) };
     let next = paused().change(|v| v.memory = memory).leader("a");
-    let course = run(&next.ended(Job::PreparePromotion { timeline: None, timeout: None }, prepared), &world());
-    assert!(matches!(course.job(), Some(Job::Promote { .. })), "{course:?}");
+    let trace = run(&next.ended(Job::PreparePromotion { timeline: None, timeout: None }, prepared), &world());
+    assert!(matches!(trace.job(), Some(Job::Promote { .. })), "{trace:?}");
 }

@@ -142,7 +142,7 @@ fn resume_replay(cycle: &mut Cycle<'_>) {
 fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) -> Result<bool, EarlyExit> {
     let whom = if attachment::must_disconnect(cycle)? { None } else { whom };
     let whom = whom.map(Box::new);
-    let others = (wants_own_timeline(cycle).then(call::query_own_timeline), slots::question(cycle));
+    let others = (wants_own_timeline(cycle).then(call::query_own_timeline), slots::due_call(cycle));
     let (recovery, (timeline, slots)) = cycle.ask((call::check_recovery(whom.clone()), others))?;
     if let Some(Ok(timeline @ Timeline(1..))) = timeline {
         cycle.memory.last_timeline = Some(timeline);
@@ -206,10 +206,10 @@ fn change_recovery(
 /// differs from the leader's, and on a standby leader that has restored the history file of a later one.
 fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
     let receiving = |s: &crate::cluster::NodeStatus| s.receiver.as_ref().is_some_and(|r| r.timeline.0 > 0);
-    let silent = cycle.facts.starting || cycle.view.status.as_ref().is_none_or(receiving);
+    let is_not_receiving = cycle.facts.starting || cycle.view.status.as_ref().is_none_or(receiving);
     let known = cycle.memory.last_timeline;
     let has_newer_history = cycle.facts.has_lock && known < cycle.view.server.facts.newest_timeline;
-    !silent && (known.is_none() || has_newer_history || known != cycle.facts.leader_timeline)
+    !is_not_receiving && (known.is_none() || has_newer_history || known != cycle.facts.leader_timeline)
 }
 
 /// The local timeline, if the leader is on a later one.

@@ -5,16 +5,16 @@ use crate::cluster::ScheduledRestartData;
 use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::memory::{ScheduledRestart, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::{AnswerKind, Command, Decision, Job, PendingRequest, Request, RequestId, upstream};
+use crate::ha::{Command, Decision, Job, PendingRequest, Request, RequestId, ResponseKind, upstream};
 
 /// Requests that need neither the cluster nor the server.
 pub(super) fn settle(cycle: &mut Cycle<'_>) {
     for pending in &cycle.view.requests {
         match &pending.request {
-            Request::Wake => cycle.answer(pending.id, AnswerKind::Done, ""),
+            Request::Wake => cycle.respond(pending.id, ResponseKind::Done, ""),
             Request::CancelRestart => match cycle.memory.scheduled_restart.take() {
-                Some(_) => cycle.answer(pending.id, AnswerKind::Done, "scheduled restart deleted"),
-                None => cycle.answer(pending.id, AnswerKind::NotFound, "no restarts are scheduled"),
+                Some(_) => cycle.respond(pending.id, ResponseKind::Done, "scheduled restart deleted"),
+                None => cycle.respond(pending.id, ResponseKind::NotFound, "no restarts are scheduled"),
             },
             Request::Restart { schedule: Some(_), .. } => schedule(cycle, pending),
             Request::Restart { .. } | Request::Reinitialize { .. } => {}
@@ -25,7 +25,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) {
 fn schedule(cycle: &mut Cycle<'_>, pending: &PendingRequest) {
     let Request::Restart { schedule: Some(at), schedule_text, body, .. } = &pending.request else { return };
     if cycle.memory.scheduled_restart.is_some() {
-        return cycle.answer(pending.id, AnswerKind::Conflict, "Another restart is already scheduled");
+        return cycle.respond(pending.id, ResponseKind::Conflict, "Another restart is already scheduled");
     }
     let mut rest = body.clone();
     rest.shift_remove("schedule");
@@ -35,7 +35,7 @@ fn schedule(cycle: &mut Cycle<'_>, pending: &PendingRequest) {
         rest,
     };
     cycle.memory.scheduled_restart = Some(ScheduledRestart { at: *at, data });
-    cycle.answer(pending.id, AnswerKind::Scheduled, "Restart scheduled");
+    cycle.respond(pending.id, ResponseKind::Scheduled, "Restart scheduled");
 }
 
 /// Handles restart and reinitialize requests at the end of a cycle whose result is `rule`.
@@ -87,13 +87,13 @@ fn restart_now(
     timeout: Option<std::time::Duration>,
 ) -> Result<Option<Decision>, EarlyExit> {
     if let Some(text) = busy(cycle) {
-        cycle.answer(id, AnswerKind::NotDone, text);
+        cycle.respond(id, ResponseKind::NotDone, text);
         return Ok(None);
     }
     // Without recovery files it would start as a primary.
     let facts = &cycle.facts;
     if !facts.running && !facts.has_lock && !facts.paused && !cycle.view.server.facts.recovery_files {
-        cycle.answer(id, AnswerKind::NotDone, "postgres is not running, and waits to follow the leader");
+        cycle.respond(id, ResponseKind::NotDone, "postgres is not running, and waits to follow the leader");
         return Ok(None);
     }
     if restart::must_wait(cycle, filter) {
@@ -105,7 +105,7 @@ fn restart_now(
             Ok(Some(Decision::RestartInitiated))
         }
         Err(text) => {
-            cycle.answer(id, AnswerKind::NotDone, text);
+            cycle.respond(id, ResponseKind::NotDone, text);
             Ok(None)
         }
     }
@@ -127,7 +127,7 @@ fn reinitialize(
         if force && !must_finish { None } else { busy(cycle) }
     };
     if let Some(text) = refusal {
-        cycle.answer(id, AnswerKind::NotDone, text);
+        cycle.respond(id, ResponseKind::NotDone, text);
         return Ok(None);
     }
     if cycle.job.is_some() {
@@ -137,7 +137,7 @@ fn reinitialize(
         return Ok(None);
     }
     let Some((from, source)) = upstream::to_clone(cycle.view, &cycle.cluster, from_leader) else {
-        cycle.answer(id, AnswerKind::NotDone, "Cluster has no leader, can not reinitialize");
+        cycle.respond(id, ResponseKind::NotDone, "Cluster has no leader, can not reinitialize");
         return Ok(None);
     };
     let whom = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
@@ -148,11 +148,11 @@ fn reinitialize(
             cycle.memory.rewind = RewindState::Initial;
             cycle.memory.callbacks.start_event = Some(StartEvent::Start);
             cycle.memory.start.recovering = false;
-            cycle.answer(id, AnswerKind::Done, "reinitialize started");
+            cycle.respond(id, ResponseKind::Done, "reinitialize started");
             Ok(Some(Decision::JobInProgress("reinitialize".to_owned())))
         }
         Err(_) => {
-            cycle.answer(id, AnswerKind::NotDone, format!("{} already in progress", cycle.action()));
+            cycle.respond(id, ResponseKind::NotDone, format!("{} already in progress", cycle.action()));
             Ok(None)
         }
     }
@@ -161,20 +161,20 @@ fn reinitialize(
 /// Refuses the remaining requests if the DCS is unreachable or the agent is shutting down.
 pub(super) fn refuse_rest(cycle: &mut Cycle<'_>) {
     let ending = cycle.memory.process_end.is_some() || cycle.exit.is_some();
-    let silent = cycle.view.cluster.is_err();
-    if !ending && !silent {
+    let dcs_is_unreachable = cycle.view.cluster.is_err();
+    if !ending && !dcs_is_unreachable {
         return;
     }
     let text = if ending { "Patroni is shutting down" } else { "DCS is not accessible" };
     for pending in &cycle.view.requests {
         let waits = cycle.memory.jobs.waiting.iter().any(|(_, id)| *id == pending.id);
         if !waits && !cycle.is_answered(pending.id) {
-            cycle.answer(pending.id, AnswerKind::NotDone, text);
+            cycle.respond(pending.id, ResponseKind::NotDone, text);
         }
     }
     if cycle.exit.is_some() {
         for (_, id) in std::mem::take(&mut cycle.memory.jobs.waiting) {
-            cycle.answer(id, AnswerKind::NotDone, text);
+            cycle.respond(id, ResponseKind::NotDone, text);
         }
     }
 }

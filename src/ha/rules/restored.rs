@@ -59,8 +59,8 @@ fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<
         return Ok(Some(switch_point.lsn));
     }
     let confirmed = cycle.cluster.status.confirmed.filter(|at| at.timeline == timeline).map(|at| at.lsn);
-    let answers = ask_members(cycle)?;
-    let standbys = answers.iter().filter(|peer| peer.reachable && peer.wal_end().timeline() == Some(timeline));
+    let responses = ask_members(cycle)?;
+    let standbys = responses.iter().filter(|peer| peer.reachable && peer.wal_end().timeline() == Some(timeline));
     Ok(standbys.map(|peer| peer.position).chain(confirmed).max())
 }
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 /// Synchronizes the slots, unless this cycle already has or the server cannot be queried.
 pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-    let question = question(cycle);
-    if let Some(Ok(report)) = cycle.ask(question)? {
+    let call = due_call(cycle);
+    if let Some(Ok(report)) = cycle.ask(call)? {
         found(cycle, report);
     }
     super::retention::publish(cycle);
@@ -24,7 +24,7 @@ pub(super) fn synchronize(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
 
 /// The command that synchronizes the slots. It is issued once per cycle, if the server responds and no job other than a
 /// promotion is running.
-pub(super) fn question(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
+pub(super) fn due_call(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
     if cycle.view.cluster.is_ok() { pass(cycle) } else { None }
 }
 
@@ -38,9 +38,9 @@ pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let known = Arc::new(failsafe::without_store(cycle.view, &cycle.memory.failsafe, &last));
     let facts = Facts::new(cycle.view, &known, cycle.role);
     let (cluster, facts) = (std::mem::replace(&mut cycle.cluster, known), std::mem::replace(&mut cycle.facts, facts));
-    let question = pass(cycle);
+    let call = pass(cycle);
     (cycle.cluster, cycle.facts) = (cluster, facts);
-    if let Some(Ok(report)) = cycle.ask(question)? {
+    if let Some(Ok(report)) = cycle.ask(call)? {
         found(cycle, report);
     }
     cycle.slots_to_copy.clear();

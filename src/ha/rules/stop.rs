@@ -104,7 +104,7 @@ fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, EarlyExit>
     }
     match cycle.renew() {
         Ok(lease) => Ok(lease.is_some()),
-        Err(EarlyExit::Silent) => Ok(cycle.facts.is_leader),
+        Err(EarlyExit::DcsUnreachable) => Ok(cycle.facts.is_leader),
         Err(other) => Err(other),
     }
 }

@@ -235,11 +235,11 @@ pub(super) fn examine_senders(cycle: &mut Cycle<'_>, status: &NodeStatus) {
 
 /// Whether this cycle has rounds left for another step. If not, the next cycle starts at once.
 pub(super) fn may_go_on(cycle: &mut Cycle<'_>) -> bool {
-    let room = cycle.rounds() + RESERVED_ROUNDS < MAX_ROUNDS;
-    if !room {
+    let has_rounds_left = cycle.rounds() + RESERVED_ROUNDS < MAX_ROUNDS;
+    if !has_rounds_left {
         cycle.wake_within(Duration::ZERO);
     }
-    room
+    has_rounds_left
 }
 
 // --- the standby's part ---

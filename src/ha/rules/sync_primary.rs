@@ -1,6 +1,6 @@
 //! The primary's part in synchronous replication.
 //!
-//! Two values must agree: `synchronous_standby_names` says which standbys commits wait for, and the `sync` key says
+//! Two values must agree: `synchronous_standby_names` lists which standbys commits wait for, and the `sync` key lists
 //! which members may take over. They are changed one after the other, the key by compare-and-swap. A change with an
 //! unknown outcome may still take effect, so `settle` rules that out before anything else is decided.
 

@@ -63,8 +63,8 @@ pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     if now.since(since) >= RECONNECT_TIMEOUT {
         return Ok(false);
     }
-    let answers = poll::ask(cycle, &expected)?;
-    let Some(standby) = answers.iter().find(|peer| peer.in_recovery == Some(true)) else { return Ok(false) };
+    let responses = poll::ask(cycle, &expected)?;
+    let Some(standby) = responses.iter().find(|peer| peer.in_recovery == Some(true)) else { return Ok(false) };
     cycle.info(format!("Waiting for synchronous standby {} to reconnect", standby.name));
     cycle.wake_within(sync::LOOK);
     Ok(true)
@@ -82,12 +82,12 @@ fn have_all_commits(cycle: &mut Cycle<'_>, num: usize, standbys: &NameSet) -> Re
     let Some(status) = cycle.latest_status.as_deref().or(cycle.view.status.as_ref()) else { return Ok(false) };
     let (timeline, written) = (status.timeline, status.commits_end.unwrap_or(status.write_lsn));
     let members: Vec<Member> = standbys.iter().filter_map(|name| cycle.cluster.member(name)).cloned().collect();
-    let answers = poll::ask(cycle, &members)?;
+    let responses = poll::ask(cycle, &members)?;
     let has_all = |peer: &&PeerStatus| {
         let is_on_timeline = peer.in_recovery == Some(true) && peer.wal_end().timeline() == Some(timeline);
         is_on_timeline && cycle.cluster.lineage().locate_member(peer).is_some_and(|at| at.lsn >= written)
     };
-    Ok(answers.iter().filter(has_all).count() >= num)
+    Ok(responses.iter().filter(has_all).count() >= num)
 }
 
 fn write_key(cycle: &mut Cycle<'_>, num: usize, voters: &NameSet) -> Result<(), EarlyExit> {

@@ -87,7 +87,7 @@ pub(super) fn reserve(
     // A DCS that renews the lock but keeps refusing this key must not leave the cluster without a primary.
     let since = *cycle.memory.promotion.reserving_since.get_or_insert(cycle.view.now);
     cycle.wake_within(RETRY);
-    Ok((cycle.view.now.since(since) >= cycle.view.global.usual_ttl()).then_some(state.reserved))
+    Ok((cycle.view.now.since(since) >= cycle.view.global.regular_ttl()).then_some(state.reserved))
 }
 
 /// `pg_receivewal` fetches only the history file of the current timeline, so nothing can close the gap in its archive.

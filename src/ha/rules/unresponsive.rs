@@ -1,4 +1,4 @@
-//! Fails over when the leader does not respond, because its postmaster, the whole server or its host is frozen.
+//! Fails over when the leader does not respond, because its postmaster, the entire server or its host is frozen.
 
 use super::{candidates, demote, postmaster};
 use crate::cluster::Readiness;
@@ -32,7 +32,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> Step {
     // Cycles are slow while the server hangs, and the stop takes another one. That matters with a short lease.
     let time_limit = if global.has_short_lease() { global.ttl - lease::margin(global.ttl) } else { global.ttl };
     let left = time_limit.saturating_sub(cycle.view.now.since(since));
-    if cycle.facts.paused || !demote::gives_no_answer(cycle) {
+    if cycle.facts.paused || !demote::is_unresponsive(cycle) {
         return Ok(Decision::ServerSilent);
     }
     if !left.is_zero() {

@@ -15,7 +15,7 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(5);
 const RECHECK: Duration = Duration::from_secs(1);
 /// The candidates are asked this long before the deadline, so that their test writes do not delay the failover.
 const NOTICE: Duration = Duration::from_secs(4);
-/// An older test write says nothing about the present.
+/// An older test write proves nothing about the present.
 const MAX_WRITE_AGE: Duration = Duration::from_secs(10);
 /// When shared storage resumes, a standby can notice that a moment before the primary.
 const RESUME_TIME: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@
 //! because NAT and proxies change them. A name is in use by a foreign connection if
 //! - slots are used, and a connection of that name does not use the member's slot,
 //! - there are several connections of that name, or
-//! - the connection has confirmed WAL that the member's key does not show for a whole `ttl`.
+//! - the connection has confirmed WAL that the member's key does not show for a full `ttl`.
 
 use super::NameSet;
 use super::appearance::Changed;
@@ -114,7 +114,7 @@ impl Senders {
             }
             state.compare(member.and_then(|member| member.data.xlog_location), &confirming, step);
             let wrong_slot = confirming.iter().any(|row| !context.fits_slot(row, name));
-            if wrong_slot || state.shared || state.proof.is_some() || state.waited >= context.global.usual_ttl() {
+            if wrong_slot || state.shared || state.proof.is_some() || state.waited >= context.global.regular_ttl() {
                 self.foreign.insert(name);
                 findings.warnings.extend((!before.foreign.contains(name)).then(|| warning(name, &confirming)));
             } else if member.is_some_and(|member| member.data.replication_fault.is_some()) {
@@ -129,7 +129,7 @@ impl Senders {
 }
 
 impl Name {
-    /// Compares what the member says it has received with what was confirmed under its name.
+    /// Compares what the member reports it has received with what was confirmed under its name.
     fn compare(&mut self, received: Option<Lsn>, rows: &[&ReplicationConnection], step: Duration) {
         let Some(received) = received else { return };
         self.proof.take_if(|proof| received > *proof);

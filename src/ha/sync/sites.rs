@@ -12,7 +12,7 @@ pub struct SitePolicy<'a> {
 }
 
 impl<'a> SitePolicy<'a> {
-    /// Sites play no part.
+    /// Sites are ignored.
     pub const ANY: Self = Self { mode: CrossSite::Any, own: "" };
 
     /// A primary without a site ignores the setting.

@@ -34,18 +34,18 @@ impl Stalls {
         }
         let rows = || status.replication.iter().filter_map(|row| Some((row, status.confirmed_by(row)?)));
         self.furthest = rows().map(|(_, lsn)| lsn).max().unwrap_or_default();
-        let mut is_news = false;
+        let mut is_new = false;
         for (row, lsn) in rows() {
             let last = before.senders.get(&row.pid);
             let behind = (lsn < self.furthest).then(|| UnchangedLsn::observe(last.and_then(|it| it.behind), lsn, now));
             let was_stalled = last.is_some_and(|last| last.stalled);
             let is_still_behind = was_stalled && lsn < before.furthest;
             let stalled = behind.is_some_and(|behind| behind.duration(now) >= STALL_TIMEOUT) || is_still_behind;
-            is_news |= stalled && !was_stalled && row.is_synchronous();
+            is_new |= stalled && !was_stalled && row.is_synchronous();
             self.senders.insert(row.pid, Progress { behind, stalled });
         }
         status.stalled_senders = self.senders.iter().filter(|(_, it)| it.stalled).map(|(pid, _)| *pid).collect();
-        is_news
+        is_new
     }
 
     /// How soon the primary has to be queried again. `None`: no standby could replace a synchronous one.
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn a_standby_is_stalled_from_its_standstill_until_it_has_caught_up() {
         let mut stalls = Stalls::default();
-        for (time, b, c, is_stalled, is_news, next_poll) in [
+        for (time, b, c, is_stalled, is_new, next_poll) in [
             (0, 10, 10, false, false, 1000),
             (5000, 10, 10, false, false, 1000),
             (6000, 11, 20, false, false, 1000),
@@ -94,7 +94,7 @@ mod tests {
             (10_250, 40, 50, false, false, 1000),
         ] {
             let mut status = status(&[("sync", b), ("async", c)]);
-            assert_eq!(stalls.note(&mut status, at(time)), is_news, "{time}");
+            assert_eq!(stalls.note(&mut status, at(time)), is_new, "{time}");
             assert_eq!(status.stalled_senders, if is_stalled { vec![1] } else { vec![] }, "{time}");
             assert_eq!(stalls.next_poll(&status, at(time)), Some(Duration::from_millis(next_poll)), "{time}");
         }

@@ -177,8 +177,8 @@ impl Tracker {
             let is_other = !wanted.sites.prefers(standby.site);
             // `ANY` knows no sites, so standbys of another kind are left out. A `nofailover` member adds nothing to a
             // quorum that already has enough members.
-            let has_room = !is_other || others < wanted.sites.others_in_quorum(wanted.count);
-            let joins_quorum = wanted.quorum && !standby.nofailover && has_room;
+            let has_capacity = !is_other || others < wanted.sites.others_in_quorum(wanted.count);
+            let joins_quorum = wanted.quorum && !standby.nofailover && has_capacity;
             if active.len() >= wanted.count && !joins_quorum {
                 continue;
             }

@@ -184,7 +184,7 @@ fn with_a_quorum_each_list_is_confirmed_again() {
 }
 
 #[test]
-fn what_a_quorum_has_confirmed_says_nothing_about_one() {
+fn what_a_quorum_has_confirmed_proves_nothing_about_one() {
     let members = cluster(&[("b", json!({})), ("c", json!({}))]);
     let mut tracker = Tracker::default();
     let mut confirmed = |names: &str, state: &str, lsn, b, wanted| {

@@ -4,7 +4,8 @@ use super::secs;
 use crate::cluster::*;
 use crate::ha::invariant::check_round;
 use crate::ha::{
-    Answer, AnswerKind, Command, CycleResult, Decision, Job, JobId, JobKind, MAX_ROUNDS, Outcome, Round, View, decide,
+    Command, CycleResult, Decision, Job, JobId, JobKind, MAX_ROUNDS, Outcome, Response, ResponseKind, Round, View,
+    decide,
 };
 use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
@@ -127,7 +128,7 @@ impl World {
         peers.iter().find(|p| p.name == *name).cloned().unwrap_or_else(|| PeerStatus::unreachable(name))
     }
 
-    fn answer(&self, view: &View, command: &Command) -> Outcome {
+    fn response(&self, view: &View, command: &Command) -> Outcome {
         let leased = Outcome::leased(view.now + secs(30));
         match command {
             Command::RenewLeader => self.renew.clone().unwrap_or(leased),
@@ -221,20 +222,20 @@ impl World {
 
 /// The record of one cycle.
 #[derive(Debug)]
-pub(in crate::ha) struct Course {
+pub(in crate::ha) struct Trace {
     pub(in crate::ha) asked: Vec<Command>,
     pub(in crate::ha) finish: CycleResult,
 }
 
 /// Runs a cycle to its end; every round must keep the invariants.
 #[track_caller]
-pub(in crate::ha) fn run(view: &View, world: &World) -> Course {
-    drive(view, |view, command| world.answer(view, command))
+pub(in crate::ha) fn run(view: &View, world: &World) -> Trace {
+    drive(view, |view, command| world.response(view, command))
 }
 
 /// Runs a cycle with arbitrary outcomes.
 #[track_caller]
-pub(in crate::ha) fn drive(view: &View, mut answer: impl FnMut(&View, &Command) -> Outcome) -> Course {
+pub(in crate::ha) fn drive(view: &View, mut response: impl FnMut(&View, &Command) -> Outcome) -> Trace {
     let mut view = view.clone();
     for _ in 0..MAX_ROUNDS {
         let round = decide(&view);
@@ -245,20 +246,20 @@ pub(in crate::ha) fn drive(view: &View, mut answer: impl FnMut(&View, &Command) 
             Round::Need { commands, .. } => {
                 assert!(!commands.is_empty(), "asked for nothing");
                 for command in commands {
-                    let outcome = answer(&view, &command);
+                    let outcome = response(&view, &command);
                     view.done.push((command, outcome));
                 }
             }
             Round::Done(finish) => {
                 assert_ne!(finish.rule, Decision::Bug, "{:?}", finish.log);
-                return Course { asked: view.done.into_iter().map(|(c, _)| c).collect(), finish: *finish };
+                return Trace { asked: view.done.into_iter().map(|(c, _)| c).collect(), finish: *finish };
             }
         }
     }
     panic!("more than {} rounds: {:?}", MAX_ROUNDS, view.done);
 }
 
-impl Course {
+impl Trace {
     pub(in crate::ha) fn sentence(&self) -> &str {
         &self.finish.sentence
     }
@@ -304,8 +305,8 @@ impl Course {
         }
     }
 
-    pub(in crate::ha) fn answer(&self) -> Option<(AnswerKind, &str)> {
-        self.finish.answers.first().map(|(_, Answer { kind, text })| (*kind, text.as_str()))
+    pub(in crate::ha) fn response(&self) -> Option<(ResponseKind, &str)> {
+        self.finish.responses.first().map(|(_, Response { kind, text })| (*kind, text.as_str()))
     }
 
     pub(in crate::ha) fn logged(&self, text: &str) -> bool {
@@ -329,15 +330,15 @@ impl Course {
 
 /// Asserts that the cycle logs this sentence and starts this job (`None`: no job).
 #[track_caller]
-pub(in crate::ha) fn does(view: View, world: World, sentence: &str, job: Option<JobKind>) -> Course {
-    let course = run(&view, &world);
-    let found = course.job().map(Job::kind);
-    assert_eq!((course.sentence(), found), (sentence, job), "{:#?}", course.finish.log);
-    course
+pub(in crate::ha) fn does(view: View, world: World, sentence: &str, job: Option<JobKind>) -> Trace {
+    let trace = run(&view, &world);
+    let found = trace.job().map(Job::kind);
+    assert_eq!((trace.sentence(), found), (sentence, job), "{:#?}", trace.finish.log);
+    trace
 }
 
 /// Asserts that the cycle logs this sentence and starts no job.
 #[track_caller]
-pub(in crate::ha) fn says(view: View, world: World, sentence: &str) -> Course {
+pub(in crate::ha) fn logs(view: View, world: World, sentence: &str) -> Trace {
     does(view, world, sentence, None)
 }

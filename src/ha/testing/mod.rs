@@ -277,7 +277,7 @@ impl View {
         self.change(|v| v.memory.takeover = Some(Box::new(takeover)))
     }
 
-    pub(in crate::ha) fn silent(mut self) -> Self {
+    pub(in crate::ha) fn without_dcs(mut self) -> Self {
         self.cluster = Err(StoreFailure { reason: "no answer".to_owned(), is_revoked: false });
         self
     }

@@ -22,8 +22,8 @@ fn holder(lsn: u64, is_promoted: bool) -> World {
 }
 
 fn connects(view: View, world: World) -> bool {
-    let course = run(&view, &world.change(|w| w.recovery = Some((true, false))));
-    course.all().any(|command| match command {
+    let trace = run(&view, &world.change(|w| w.recovery = Some((true, false))));
+    trace.all().any(|command| match command {
         Command::ReloadRecovery { upstream, .. } | Command::StartJob(Job::Follow { upstream, .. }) => {
             upstream.is_some()
         }
@@ -77,8 +77,8 @@ fn a_voter_reports_a_ballot_only_after_it_has_detached() {
         view.member_with("c", |c| (c.data.role, c.data.ballot) = (Some(Role::Replica), ballot))
     };
     let cast = |view: &View, world: World| {
-        let course = run(view, &world);
-        (course.asked.contains(&Command::Detach), course.finish.memory.attachment.ballot)
+        let trace = run(view, &world);
+        (trace.asked.contains(&Command::Detach), trace.finish.memory.attachment.ballot)
     };
     assert_eq!(cast(&asked(None), world()), (false, Some(0)));
     assert_eq!(cast(&asked(Some(7)), world()), (true, Some(7)));
@@ -174,8 +174,8 @@ fn a_kept_member_neither_streams_nor_reads_the_archive_in_any_mode() {
                     v.me.tags = tags(serde_json::json!({"replicatefrom": "c"}));
                 }
             });
-            let course = run(&view, &world);
-            assert!(course.asked.contains(&Command::LimitArchive(ArchiveAccess::Closed)), "{case}: {mode:?} {pause}");
+            let trace = run(&view, &world);
+            assert!(trace.asked.contains(&Command::LimitArchive(ArchiveAccess::Closed)), "{case}: {mode:?} {pause}");
             assert!(!connects(view, world.clone()), "{case}: {mode:?} {pause} {is_cascading}");
         }
     }

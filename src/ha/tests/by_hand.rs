@@ -37,8 +37,8 @@ fn it_gets_the_votes_of_standbys_that_end_before_its_promotion() {
 fn the_promotion_is_recorded_unless_a_holder_of_the_lock_reserved_it() {
     for (number, expected) in [(1, Some(Timeline(2))), (2, None), (3, None)] {
         let view = forked(reserved(synchronous(Quorum, 900, 900), number, None).primary()).leader("b");
-        let course = run(&view, &world());
-        assert_eq!(written(&course).and_then(|key| key.promoted_by_hand.get("a").copied()), expected, "{number}");
+        let trace = run(&view, &world());
+        assert_eq!(written(&trace).and_then(|key| key.promoted_by_hand.get("a").copied()), expected, "{number}");
     }
 }
 
@@ -56,9 +56,9 @@ fn it_keeps_its_data_unless_the_primary_ran_beside_it() {
             Outcome::LeaderPoint { read_write: true, timeline: Timeline(leader_timeline), lsn: Lsn(999), history };
         let world = world()
             .change(|w| (w.leader_point, w.history) = (Some(point), Some(History { lines: vec![line.clone()] })));
-        let course = run(&if is_recorded { recorded(view, 3) } else { view }, &world);
-        let rewinds = course.job().is_some_and(|job| job.kind() == JobKind::Rewind);
-        assert_eq!((course.finish.memory.rewind == RewindState::Kept, rewinds), (is_kept, !is_kept));
+        let trace = run(&if is_recorded { recorded(view, 3) } else { view }, &world);
+        let rewinds = trace.job().is_some_and(|job| job.kind() == JobKind::Rewind);
+        assert_eq!((trace.finish.memory.rewind == RewindState::Kept, rewinds), (is_kept, !is_kept));
     }
 }
 
@@ -92,9 +92,9 @@ fn a_stopped_twin_with_the_same_start_keeps_its_data() {
                 Some(Outcome::LeaderPoint { read_write: true, timeline: Timeline(3), lsn: Lsn(999), history });
             (w.history, w.identity) = (Some(own), crc.map(|crc| TimelineStart { timeline: Timeline(2), crc }));
         });
-        let course = run(&view, &world);
-        assert_eq!(course.finish.memory.rewind == RewindState::Kept, is_kept, "{crc:?} {first_leader}");
-        assert!(!course.logged("must be reinitialized"));
+        let trace = run(&view, &world);
+        assert_eq!(trace.finish.memory.rewind == RewindState::Kept, is_kept, "{crc:?} {first_leader}");
+        assert!(!trace.logged("must be reinitialized"));
     }
 }
 
@@ -112,8 +112,8 @@ fn a_manual_failover_to_a_member_that_keeps_its_data_is_not_refused_for_its_lag(
 
 #[test]
 fn the_record_ends_when_the_member_streams_again() {
-    let course = run(&recorded(reserved(cluster(), 2, None), 2).leader("b"), &world());
-    assert!(written(&course).is_some_and(|key| key.promoted_by_hand.is_empty()));
+    let trace = run(&recorded(reserved(cluster(), 2, None), 2).leader("b"), &world());
+    assert!(written(&trace).is_some_and(|key| key.promoted_by_hand.is_empty()));
 }
 
 /// `b` began timeline 2 and published its identity. This member runs as a standby on a timeline 2 without one.
@@ -136,12 +136,12 @@ fn a_suspect_is_recorded_before_it_starts_and_gets_no_wal_of_the_cluster() {
             (v.server.facts.recovery_files, v.me.has_restore_command) = (false, true);
         });
         let identity = crc.map(|crc| TimelineStart { timeline: Timeline(2), crc });
-        let course = run(&view, &world().change(|w| w.identity = identity));
+        let trace = run(&view, &world().change(|w| w.identity = identity));
         let is_record =
             |it: &Command| matches!(it, Command::WriteTimeline(key) if key.promoted_by_hand.contains_key("a"));
-        assert_eq!(course.asked.iter().any(is_record), is_suspect);
-        assert_eq!(course.asked.contains(&Command::LimitArchive(ArchiveAccess::Closed)), is_suspect);
-        assert!(matches!(course.job(), Some(Job::Follow { upstream, .. }) if upstream.is_none() == is_suspect));
+        assert_eq!(trace.asked.iter().any(is_record), is_suspect);
+        assert_eq!(trace.asked.contains(&Command::LimitArchive(ArchiveAccess::Closed)), is_suspect);
+        assert!(matches!(trace.job(), Some(Job::Follow { upstream, .. }) if upstream.is_none() == is_suspect));
     }
 }
 
@@ -158,8 +158,8 @@ fn a_suspect_is_elected_only_by_a_manual_failover() {
     ] {
         assert_eq!(run(&view, &refusing).asked.contains(&Command::AcquireLeader), wins, "{case}");
     }
-    let course = run(&recorded(fresh_copy(), 2).failover(None, Some("a")), &world());
-    let starts = &written(&course).unwrap().current.as_ref().unwrap().starts;
+    let trace = run(&recorded(fresh_copy(), 2).failover(None, Some("a")), &world());
+    let starts = &written(&trace).unwrap().current.as_ref().unwrap().starts;
     assert!(matches!(starts[..], [TimelineStart { timeline: Timeline(2), crc }] if crc != 7), "the others are twins");
 }
 
@@ -177,8 +177,8 @@ fn the_position_of_a_suspect_does_not_count() {
 fn only_a_completed_copy_ends_the_suspicion() {
     for (result, fault) in [(JobResult::Done, None), (JobResult::Cancelled, Some(ReplicationFault::Diverged))] {
         let copy = Job::Reinitialize { source: None, upstream: None, basebackup_only: false };
-        let course = run(&recorded(without_identity(cluster()), 2).leader("b").ended(copy, result), &world());
-        assert_eq!(course.member_key().unwrap().replication_fault, fault);
-        assert_eq!(written(&course).is_some_and(|key| key.promoted_by_hand.is_empty()), fault.is_none());
+        let trace = run(&recorded(without_identity(cluster()), 2).leader("b").ended(copy, result), &world());
+        assert_eq!(trace.member_key().unwrap().replication_fault, fault);
+        assert_eq!(written(&trace).is_some_and(|key| key.promoted_by_hand.is_empty()), fault.is_none());
     }
 }

@@ -13,7 +13,7 @@ const ANY: &str = "*";
 fn cut_off() -> View {
     let led = view().primary().member("b", 1000).leader("a");
     let cluster = led.cluster.as_ref().ok().map(Arc::clone);
-    streams(led, &[("b", "streaming", 1000)]).silent().lease(25).change(|v| v.memory.last_led = cluster)
+    streams(led, &[("b", "streaming", 1000)]).without_dcs().lease(25).change(|v| v.memory.last_led = cluster)
 }
 
 #[track_caller]
@@ -26,7 +26,7 @@ fn lists(view: &View) -> Vec<SyncNames> {
 }
 
 #[test]
-fn commits_wait_for_any_standby_while_the_store_is_silent() {
+fn commits_wait_for_any_standby_while_the_store_is_unreachable() {
     assert_eq!(lists(&cut_off()), [SyncNames::Own(ANY.to_owned())]);
     let with_list =
         |text: &str| cut_off().change(|v| v.status.as_mut().unwrap().synchronous_standby_names = text.to_owned());
@@ -51,7 +51,7 @@ fn commits_wait_for_any_standby_while_the_store_is_silent() {
 }
 
 #[test]
-fn the_list_is_given_back_when_the_store_answers() {
+fn the_list_is_given_back_when_the_store_responds() {
     let held = |v: &mut View| {
         v.memory.sync.owned = true;
         v.status.as_mut().unwrap().synchronous_standby_names = ANY.to_owned();
@@ -59,20 +59,20 @@ fn the_list_is_given_back_when_the_store_answers() {
     let leads = view().primary().member("b", 1000).leader("a").change(held);
     let follows = view().leader("b").change(held);
     for view in [leads, follows] {
-        let course = run(&view, &world());
+        let trace = run(&view, &world());
         assert!(
-            course.all().any(|command| *command == Command::SetSyncNames(SyncNames::Users)),
+            trace.all().any(|command| *command == Command::SetSyncNames(SyncNames::Users)),
             "{:?}",
-            course.finish.rule
+            trace.finish.rule
         );
-        assert!(!course.finish.memory.sync.owned);
+        assert!(!trace.finish.memory.sync.owned);
     }
     // An earlier agent process left the list. What remains after the reset is the user's.
     for (list, given_back, asked) in [(ANY, false, true), (ANY, true, false), ("ANY 1 (b)", false, true)] {
         let view = view().primary().member("b", 1000).leader("a");
         let view = view.change(|v| v.status.as_mut().unwrap().synchronous_standby_names = list.to_owned());
         let view = view.change(|v| (v.memory.sync.owned, v.memory.sync.given_back) = (false, given_back));
-        let course = run(&view, &world());
-        assert_eq!(course.all().any(|command| *command == Command::SetSyncNames(SyncNames::Users)), asked);
+        let trace = run(&view, &world());
+        assert_eq!(trace.all().any(|command| *command == Command::SetSyncNames(SyncNames::Users)), asked);
     }
 }

@@ -21,8 +21,8 @@ fn conflict() -> World {
 /// The memory after this cycle, in which job 41 was started.
 #[track_caller]
 pub(super) fn after(view: &View, world: &World) -> (Memory, Job) {
-    let course = run(view, world);
-    (course.finish.memory.clone(), course.job().unwrap().clone())
+    let trace = run(view, world);
+    (trace.finish.memory.clone(), trace.job().unwrap().clone())
 }
 
 /// A view in which the previous cycle's job is running.
@@ -57,22 +57,21 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
     let view = || leading().failover(Some("a"), Some("b"));
     // the stop runs: the lock is held
     for phase in [JobPhase::Working, JobPhase::Checkpoint, JobPhase::Stopping] {
-        let course =
-            says(running(view(), switchover(), phase), both(), "updated leader lock during switchover: demote");
-        assert_eq!(course.asked, [Command::RenewLeader]);
+        let trace = logs(running(view(), switchover(), phase), both(), "updated leader lock during switchover: demote");
+        assert_eq!(trace.asked, [Command::RenewLeader]);
     }
     // the stop has finished
     let down = over(view().down(ControlState::ShutDown), switchover(), stopped());
-    let course = says(down.clone(), world().peer(peer("b", 1050)), "waiting for a new leader after demotion");
-    assert_eq!(course.release(), Some(Some(Lsn(1050))));
-    assert_eq!(course.callbacks(), [(CallbackEvent::OnStop, Role::Primary)]);
-    assert_eq!(course.finish.wake_in, Some(secs(2)));
-    assert_eq!(course.finish.memory.lease_until, None);
-    assert_eq!(course.member_key().unwrap().role, Some(Role::Demoted));
-    assert!(course.logged("Leader key released"));
+    let trace = logs(down.clone(), world().peer(peer("b", 1050)), "waiting for a new leader after demotion");
+    assert_eq!(trace.release(), Some(Some(Lsn(1050))));
+    assert_eq!(trace.callbacks(), [(CallbackEvent::OnStop, Role::Primary)]);
+    assert_eq!(trace.finish.wake_in, Some(secs(2)));
+    assert_eq!(trace.finish.memory.lease_until, None);
+    assert_eq!(trace.member_key().unwrap().role, Some(Role::Demoted));
+    assert!(trace.logged("Leader key released"));
 
     // there is a new leader: follow at once
-    let waiting = |view: View| view.down(ControlState::ShutDown).change(|v| v.memory = course.finish.memory.clone());
+    let waiting = |view: View| view.down(ControlState::ShutDown).change(|v| v.memory = trace.finish.memory.clone());
     let led = waiting(self::view().leader("b")).change(|v| v.server.role = Role::Demoted);
     let follow = does(led, world(), "starting after demotion", Some(JobKind::Follow));
     assert!(matches!(follow.job(), Some(Job::Follow { upstream: Some(u), role: Role::Replica, .. }) if u.name == "b"));
@@ -84,7 +83,7 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
 
     // no new leader: no race until the delay has passed, then a start without an upstream
     let alone = || waiting(self::view().member("b", 1000));
-    let early = says(alone().change(|v| v.now = v.now + secs(1)), world(), "waiting for a new leader after demotion");
+    let early = logs(alone().change(|v| v.now = v.now + secs(1)), world(), "waiting for a new leader after demotion");
     assert_eq!(early.finish.wake_in, Some(secs(1)));
     let late =
         does(alone().change(|v| v.now = v.now + secs(2)), world(), "starting after demotion", Some(JobKind::Follow));
@@ -95,11 +94,11 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
 fn the_key_is_released_early_while_archiving_holds_the_postmaster() {
     let phase = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1050) };
     let view = || running(leading().failover(Some("a"), Some("b")), switchover(), phase.clone());
-    let course = run(&view(), &world().peer(peer("b", 1100)));
-    assert_eq!(course.release(), Some(Some(Lsn(1050))));
-    assert_eq!(course.member_key().unwrap().role, Some(Role::Demoted));
-    let course = run(&view(), &world().peer(peer("b", 1099)));
-    assert_eq!(course.release(), None, "the candidate has not received the checkpoint");
+    let trace = run(&view(), &world().peer(peer("b", 1100)));
+    assert_eq!(trace.release(), Some(Some(Lsn(1050))));
+    assert_eq!(trace.member_key().unwrap().role, Some(Role::Demoted));
+    let trace = run(&view(), &world().peer(peer("b", 1099)));
+    assert_eq!(trace.release(), None, "the candidate has not received the checkpoint");
     // released: it is neither renewed nor released again
     let memory = run(&view(), &world().peer(peer("b", 1100))).finish.memory;
     let next = running(leading().leader("b"), (memory.clone(), switchover().1), phase.clone());
@@ -107,45 +106,45 @@ fn the_key_is_released_early_while_archiving_holds_the_postmaster() {
         !run(&next, &world()).asked.iter().any(|c| matches!(c, Command::RenewLeader | Command::ReleaseLeader { .. }))
     );
     let down = over(self::view().leader("b").down(ControlState::ShutDown), (memory, switchover().1), stopped());
-    let course = does(down, world(), "starting after demotion", Some(JobKind::Follow));
-    assert_eq!(course.release(), None);
+    let trace = does(down, world(), "starting after demotion", Some(JobKind::Follow));
+    assert_eq!(trace.release(), None);
 }
 
 #[test]
 fn a_lock_that_is_lost_during_the_stop_makes_it_immediate() {
     let view = running(leading().failover(Some("a"), None), switchover(), JobPhase::Checkpoint);
-    let course = run(&view, &conflict());
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
-    assert_eq!(course.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::ImmediateNolock));
+    let trace = run(&view, &conflict());
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
+    assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::ImmediateNolock));
     let taken = running(leading().leader("b"), switchover(), JobPhase::Stopping);
     assert!(matches!(run(&taken, &world()).job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     // a DCS timeout does not escalate: the stop is under way, and the fence enforces the lease
     let mute = world().change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())));
     assert_eq!(run(&view, &mute).job(), None);
-    assert_eq!(run(&view.silent(), &world()).job(), None);
+    assert_eq!(run(&view.without_dcs(), &world()).job(), None);
 }
 
 #[test]
 fn a_stop_that_failed_keeps_the_key_and_becomes_immediate() {
     let failed = over(leading(), switchover(), JobResult::Failed("x".to_owned()));
-    let course = run(&failed, &world());
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
-    assert_eq!(course.release(), None);
+    let trace = run(&failed, &world());
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
+    assert_eq!(trace.release(), None);
     // and again, not at once
     let again = over(leading(), after(&failed, &world()), JobResult::Failed("x".to_owned()));
-    let course = says(again, world(), "waiting for a new leader after demotion");
-    assert_eq!(course.release(), None);
-    assert!(course.asked.contains(&Command::RenewLeader));
+    let trace = logs(again, world(), "waiting for a new leader after demotion");
+    assert_eq!(trace.release(), None);
+    assert!(trace.asked.contains(&Command::RenewLeader));
 }
 
 #[test]
 fn a_refused_stop_cancels_the_job_and_is_asked_for_again() {
     let restart = leading().leader("b").job(Job::Restart { timeout: None }, JobPhase::Stopping);
     let refused = world().change(|w| w.job = Some(Outcome::Conflict));
-    let course = run(&restart, &refused);
-    assert!(course.finish.commands.contains(&Command::CancelJob));
-    assert!(course.finish.wake_in.is_some());
-    let next = restart.change(|v| v.memory = course.finish.memory);
+    let trace = run(&restart, &refused);
+    assert!(trace.finish.commands.contains(&Command::CancelJob));
+    assert!(trace.finish.wake_in.is_some());
+    let next = restart.change(|v| v.memory = trace.finish.memory);
     assert!(matches!(run(&next, &world()).job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
 }
 
@@ -153,24 +152,24 @@ fn a_refused_stop_cancels_the_job_and_is_asked_for_again() {
 fn without_the_lock_the_server_comes_back_at_once() {
     let began = after(&leading(), &conflict());
     let down = over(view().leader("b").down(ControlState::InProduction), began, JobResult::Done);
-    let course = does(down, world(), "starting after demotion", Some(JobKind::Follow));
-    assert!(matches!(course.job(), Some(Job::Follow { upstream: Some(u), .. }) if u.name == "b"));
-    assert_eq!(course.release(), None);
+    let trace = does(down, world(), "starting after demotion", Some(JobKind::Follow));
+    assert!(matches!(trace.job(), Some(Job::Follow { upstream: Some(u), .. }) if u.name == "b"));
+    assert_eq!(trace.release(), None);
 }
 
 #[test]
 fn an_offline_demotion_ends_read_only_without_upstream() {
-    let began = after(&leading().silent().lease(5), &world());
+    let began = after(&leading().without_dcs().lease(5), &world());
     assert!(began.0.lease_until.is_some(), "until the server is down");
-    for view in [leading().silent(), leading(), view().leader("b")] {
+    for view in [leading().without_dcs(), leading(), view().leader("b")] {
         let down = over(view.down(ControlState::ShutDown), began.clone(), stopped());
-        let course = does(down, world(), "starting after demotion", Some(JobKind::Follow));
-        assert!(matches!(course.job(), Some(Job::Follow { upstream: None, .. })));
-        assert_eq!((course.release(), course.finish.memory.lease_until), (None, None));
+        let trace = does(down, world(), "starting after demotion", Some(JobKind::Follow));
+        assert!(matches!(trace.job(), Some(Job::Follow { upstream: None, .. })));
+        assert_eq!((trace.release(), trace.finish.memory.lease_until), (None, None));
     }
     // a primary that is being stopped for this reason does not renew the lock
-    let course = run(&running(leading(), began, JobPhase::Stopping), &world());
-    assert!(!course.asked.contains(&Command::RenewLeader));
+    let trace = run(&running(leading(), began, JobPhase::Stopping), &world());
+    assert!(!trace.asked.contains(&Command::RenewLeader));
 }
 
 #[test]
@@ -192,17 +191,17 @@ fn an_old_primary_is_rewound_before_it_comes_back() {
 }
 
 #[test]
-fn a_release_without_answer_is_repeated_and_never_renewed() {
+fn a_release_without_response_is_repeated_and_never_renewed() {
     let mute = || world().peer(peer("b", 1050)).change(|w| w.release = Some(Outcome::Unknown("late".to_owned())));
     let down = over(leading().down(ControlState::ShutDown), switchover(), stopped());
-    let course = run(&down, &mute());
+    let trace = run(&down, &mute());
     let next = leading().down(ControlState::ShutDown).change(|v| {
-        v.memory = course.finish.memory;
+        v.memory = trace.finish.memory;
         v.now = v.now + secs(1);
     });
-    let course = run(&next, &mute());
-    assert_eq!(course.release(), Some(None));
-    assert!(!course.asked.contains(&Command::RenewLeader));
+    let trace = run(&next, &mute());
+    assert_eq!(trace.release(), Some(None));
+    assert!(!trace.asked.contains(&Command::RenewLeader));
 }
 
 #[test]
@@ -219,7 +218,7 @@ fn a_stop_has_a_limit_only_in_a_synchronous_mode() {
             other => panic!("{other:?}"),
         }
     };
-    let changes: [fn(View) -> View; 3] = [|v| v.failover(Some("a"), None), ending, |v| v.silent().lease(5)];
+    let changes: [fn(View) -> View; 3] = [|v| v.failover(Some("a"), None), ending, |v| v.without_dcs().lease(5)];
     for change in changes {
         assert_eq!(limit(Off, false, change), None);
         for mode in [On, Quorum] {
@@ -236,8 +235,8 @@ fn ending(view: View) -> View {
 }
 
 #[track_caller]
-fn ended_ok(course: &Course) {
-    assert_eq!(course.finish.exit, Some(Exit { code: 0, reason: String::new(), leave_postgres: false }));
+fn ended_ok(trace: &Trace) {
+    assert_eq!(trace.finish.exit, Some(Exit { code: 0, reason: String::new(), leave_postgres: false }));
 }
 
 #[test]
@@ -245,14 +244,14 @@ fn the_end_of_a_replica() {
     let began = after(&ending(view().leader("b")), &world());
     let expected = Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None };
     assert_eq!(began.1, expected);
-    let course = says(running(ending(view().leader("b")), began.clone(), JobPhase::Stopping), world(), "");
-    assert_eq!(course.finish.exit, None);
+    let trace = logs(running(ending(view().leader("b")), began.clone(), JobPhase::Stopping), world(), "");
+    assert_eq!(trace.finish.exit, None);
     let down =
         ending(view().leader("b").down(ControlState::ShutDownInRecovery).change(|v| v.server.state = PgState::Stopped));
-    let course = says(over(down, began, JobResult::Done), world(), "");
-    ended_ok(&course);
-    assert_eq!(course.member_key().unwrap().state, Some(PgState::Stopped));
-    assert_eq!(course.release(), None);
+    let trace = logs(over(down, began, JobResult::Done), world(), "");
+    ended_ok(&trace);
+    assert_eq!(trace.member_key().unwrap().state, Some(PgState::Stopped));
+    assert_eq!(trace.release(), None);
     ended_ok(&run(&ending(view().down(ControlState::ShutDown)), &world()));
 }
 
@@ -261,46 +260,46 @@ fn the_end_of_a_leader() {
     let began = after(&ending(leading()), &world());
     let phase = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1050) };
     // archiving: the lock is released if a candidate has all WAL, otherwise the position is published
-    let course = run(&running(ending(leading()), began.clone(), phase.clone()), &world().peer(peer("b", 1100)));
-    assert_eq!((course.release(), course.finish.exit), (Some(Some(Lsn(1050))), None));
-    let course = run(&running(ending(leading()), began.clone(), phase), &world().peer(peer("b", 1099)));
-    assert_eq!((course.release(), course.status().and_then(|s| s.optime)), (None, Some(Lsn(1050))));
+    let trace = run(&running(ending(leading()), began.clone(), phase.clone()), &world().peer(peer("b", 1100)));
+    assert_eq!((trace.release(), trace.finish.exit), (Some(Some(Lsn(1050))), None));
+    let trace = run(&running(ending(leading()), began.clone(), phase), &world().peer(peer("b", 1099)));
+    assert_eq!((trace.release(), trace.status().and_then(|s| s.optime)), (None, Some(Lsn(1050))));
     // the stop: the lock is held
-    let course = run(&running(ending(leading()), began.clone(), JobPhase::Stopping), &world());
-    assert_eq!(course.asked, [Command::RenewLeader]);
+    let trace = run(&running(ending(leading()), began.clone(), JobPhase::Stopping), &world());
+    assert_eq!(trace.asked, [Command::RenewLeader]);
     // the server is down: the lock is released
-    let course = run(&over(ending(leading().down(ControlState::ShutDown)), began.clone(), stopped()), &world());
-    assert_eq!(course.release(), Some(Some(Lsn(1050))));
-    ended_ok(&course);
+    let trace = run(&over(ending(leading().down(ControlState::ShutDown)), began.clone(), stopped()), &world());
+    assert_eq!(trace.release(), Some(Some(Lsn(1050))));
+    ended_ok(&trace);
     // the stop failed: an immediate one, once; when that fails too the key stays
     let failed = || JobResult::Failed("x".to_owned());
-    let course = run(&over(ending(leading()), began.clone(), failed()), &world());
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
-    assert_eq!((course.release(), course.finish.exit.clone()), (None, None));
+    let trace = run(&over(ending(leading()), began.clone(), failed()), &world());
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
+    assert_eq!((trace.release(), trace.finish.exit.clone()), (None, None));
     let escalated = after(&over(ending(leading()), began.clone(), failed()), &world());
-    let course = run(&over(ending(leading()), escalated, failed()), &world());
-    assert_eq!(course.release(), None);
-    assert!(course.logged("PostgreSQL shutdown failed, leader key not removed."));
-    assert!(course.finish.exit.is_some_and(|e| e.code != 0 && e.leave_postgres));
+    let trace = run(&over(ending(leading()), escalated, failed()), &world());
+    assert_eq!(trace.release(), None);
+    assert!(trace.logged("PostgreSQL shutdown failed, leader key not removed."));
+    assert!(trace.finish.exit.is_some_and(|e| e.code != 0 && e.leave_postgres));
     // the lock is lost: immediate
-    let course = run(&running(ending(leading()), began.clone(), JobPhase::Stopping), &conflict());
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
+    let trace = run(&running(ending(leading()), began.clone(), JobPhase::Stopping), &conflict());
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     // the DCS is unreachable: the stop continues
-    let course = run(&running(ending(leading()).silent(), began.clone(), JobPhase::Stopping), &world());
-    assert_eq!((course.job(), course.finish.exit.clone()), (None, None));
-    ended_ok(&run(&over(ending(leading().down(ControlState::ShutDown)).silent(), began, stopped()), &world()));
+    let trace = run(&running(ending(leading()).without_dcs(), began.clone(), JobPhase::Stopping), &world());
+    assert_eq!((trace.job(), trace.finish.exit.clone()), (None, None));
+    ended_ok(&run(&over(ending(leading().down(ControlState::ShutDown)).without_dcs(), began, stopped()), &world()));
 }
 
 #[test]
 fn the_end_in_pause_leaves_everything() {
-    let course = says(ending(leading().paused()), world(), "");
-    assert!(course.logged("Leader key is not deleted and Postgresql is not stopped due paused state"));
-    assert!(course.finish.exit.as_ref().is_some_and(|e| e.code == 0 && e.leave_postgres));
-    assert_eq!((course.release(), course.job()), (None, None));
+    let trace = logs(ending(leading().paused()), world(), "");
+    assert!(trace.logged("Leader key is not deleted and Postgresql is not stopped due paused state"));
+    assert!(trace.finish.exit.as_ref().is_some_and(|e| e.code == 0 && e.leave_postgres));
+    assert_eq!((trace.release(), trace.job()), (None, None));
     // A restart in progress completes: its server is up before the agent exits, or comes up without it.
     let restart = |phase| {
-        let course = run(&ending(leading().paused().job(Job::Restart { timeout: None }, phase)), &world());
-        (course.finish.commands.contains(&Command::CancelJob), course.finish.exit.is_some())
+        let trace = run(&ending(leading().paused().job(Job::Restart { timeout: None }, phase)), &world());
+        (trace.finish.commands.contains(&Command::CancelJob), trace.finish.exit.is_some())
     };
     assert_eq!(restart(JobPhase::Checkpoint), (true, true));
     assert_eq!(restart(JobPhase::Stopping), (false, false));
@@ -309,9 +308,9 @@ fn the_end_in_pause_leaves_everything() {
     let mut view = ending(leading().paused().job(Job::Restart { timeout: None }, JobPhase::Stopping));
     let mut waits = |seconds| {
         view.now = view.now + secs(seconds);
-        let course = run(&view, &world());
-        view.memory = course.finish.memory.clone();
-        (course.finish.wake_in, course.finish.exit.is_none())
+        let trace = run(&view, &world());
+        view.memory = trace.finish.memory.clone();
+        (trace.finish.wake_in, trace.finish.exit.is_none())
     };
     assert_eq!(waits(0), (Some(secs(300)), true));
     assert_eq!(waits(299), (Some(secs(1)), true));
@@ -320,20 +319,20 @@ fn the_end_in_pause_leaves_everything() {
 
 #[test]
 fn the_end_cancels_long_work_first() {
-    let course = run(&ending(view().leader("b").job(Job::CrashRecovery, JobPhase::Working)), &world());
-    assert!(course.finish.commands.contains(&Command::CancelJob));
-    assert_eq!((course.job(), course.finish.exit.clone()), (None, None));
+    let trace = run(&ending(view().leader("b").job(Job::CrashRecovery, JobPhase::Working)), &world());
+    assert!(trace.finish.commands.contains(&Command::CancelJob));
+    assert_eq!((trace.job(), trace.finish.exit.clone()), (None, None));
 }
 
 #[test]
 fn a_lease_is_not_shown_while_a_demotion_is_under_way() {
     let before = leading();
     assert!(run(&before, &both()).finish.memory.shown_lease().is_some());
-    let silent = leading().silent().lease(5);
-    let course = run(&silent, &both());
-    assert_eq!(course.sentence(), "demoted self because DCS is not accessible and I was a leader");
-    assert!(course.finish.memory.lease_until.is_some(), "the fence needs it");
-    assert_eq!(course.finish.memory.shown_lease(), None);
+    let unreachable = leading().without_dcs().lease(5);
+    let trace = run(&unreachable, &both());
+    assert_eq!(trace.sentence(), "demoted self because DCS is not accessible and I was a leader");
+    assert!(trace.finish.memory.lease_until.is_some(), "the fence needs it");
+    assert_eq!(trace.finish.memory.shown_lease(), None);
     let (memory, _) = switchover();
     assert_eq!(memory.shown_lease(), None);
 }
@@ -347,8 +346,8 @@ fn a_divergence_is_looked_for_though_it_was_not_known_yet_whether_pg_rewind_work
         v.server.pg_rewind_works = None;
         v.memory.rewind = RewindState::Initial;
     });
-    let course = run(&first, &world());
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
+    let trace = run(&first, &world());
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     // Started as a standby it may stream from the leader for a while, without any sign of the divergence.
     let diverged = world().change(|w| {
         let history = vec![(crate::types::Timeline(1), Lsn(800))];
@@ -357,7 +356,7 @@ fn a_divergence_is_looked_for_though_it_was_not_known_yet_whether_pg_rewind_work
         w.leader_point = Some(Outcome::LeaderPoint { read_write: true, timeline, lsn: Lsn(2000), history });
     });
     let standby = |works: Option<bool>| {
-        let memory = Memory { demotion: None, ..course.finish.memory.clone() };
+        let memory = Memory { demotion: None, ..trace.finish.memory.clone() };
         self::view().leader("b").change(|v| {
             v.global.use_pg_rewind = true;
             v.server.pg_rewind_works = works;
@@ -376,9 +375,9 @@ fn a_superseded_primary_is_not_started_before_it_is_rewound() {
         let view = first.clone().down(crate::cluster::ControlState::InProduction);
         view.change(|v| (v.memory, v.server.role) = (memory.clone(), Role::Demoted))
     };
-    let course = run(&stopped(&memory), &world());
-    assert_eq!(course.job(), None);
-    assert_eq!(run(&stopped(&course.finish.memory), &world()).job(), Some(&Job::CrashRecovery));
+    let trace = run(&stopped(&memory), &world());
+    assert_eq!(trace.job(), None);
+    assert_eq!(run(&stopped(&trace.finish.memory), &world()).job(), Some(&Job::CrashRecovery));
     let without_rewind = stopped(&memory).change(|v| v.global.use_pg_rewind = false);
     assert_eq!(run(&without_rewind, &world()).job().map(Job::kind), Some(JobKind::Follow));
 }

@@ -23,10 +23,10 @@ fn standby_down(state: S) -> View {
 #[test]
 fn a_crashed_primary_is_started_in_place_under_the_lock() {
     for state in [S::InProduction, S::InCrashRecovery, S::ShuttingDown, S::ShutDown] {
-        let course = does(crashed(state), world(), IN_PLACE, Some(JobKind::StartPrimary));
-        assert_eq!(course.job(), Some(&Job::StartPrimary { timeout: secs(300) }));
-        assert!(course.finish.memory.start.recovering);
-        assert!(course.logged("pg_controldata:"));
+        let trace = does(crashed(state), world(), IN_PLACE, Some(JobKind::StartPrimary));
+        assert_eq!(trace.job(), Some(&Job::StartPrimary { timeout: secs(300) }));
+        assert!(trace.finish.memory.start.recovering);
+        assert!(trace.logged("pg_controldata:"));
     }
     // only if it certainly was a primary just before
     does(crashed(S::ShutDown).change(|v| v.server.role = Role::Demoted), world(), READ_ONLY, Some(JobKind::Follow));
@@ -37,17 +37,17 @@ fn a_crashed_primary_is_started_in_place_under_the_lock() {
         Some(JobKind::Follow),
     );
     does(crashed(S::ShutDown).change(|v| v.server.state = PgState::Stopped), world(), READ_ONLY, Some(JobKind::Follow));
-    let course = does(crashed(S::ShutDownInRecovery), world(), READ_ONLY, Some(JobKind::Follow));
-    assert!(matches!(course.job(), Some(Job::Follow { upstream: None, .. })));
+    let trace = does(crashed(S::ShutDownInRecovery), world(), READ_ONLY, Some(JobKind::Follow));
+    assert!(matches!(trace.job(), Some(Job::Follow { upstream: None, .. })));
 }
 
 #[test]
-fn fail_over_first_when_told_so() {
+fn fail_over_first_on_request() {
     let view = || crashed(S::InProduction).change(|v| v.global.primary_start_timeout = secs(0));
     let fail_over = "stopped PostgreSQL to fail over after a crash";
-    let course = says(view(), world().peer(peer("b", 1000)), fail_over);
-    assert_eq!(course.release(), Some(None));
-    assert_eq!(course.finish.wake_in, Some(secs(2)));
+    let trace = logs(view(), world().peer(peer("b", 1000)), fail_over);
+    assert_eq!(trace.release(), Some(None));
+    assert_eq!(trace.finish.wake_in, Some(secs(2)));
     // no other member can take over: it is recovered here
     does(view(), world(), READ_ONLY, Some(JobKind::Follow));
 }
@@ -94,10 +94,10 @@ fn without_a_renewed_lock_nothing_starts_as_a_primary() {
             w.reload = view().leader("b").cluster.ok();
         })
     };
-    let course = does(crashed(S::ShutDown), lost(), SECONDARY, Some(JobKind::Follow));
-    assert!(matches!(course.job(), Some(Job::Follow { upstream: Some(u), .. }) if u.name == "b"));
-    let silent = world().change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())));
-    says(crashed(S::InProduction), silent, "DCS is not accessible");
+    let trace = does(crashed(S::ShutDown), lost(), SECONDARY, Some(JobKind::Follow));
+    assert!(matches!(trace.job(), Some(Job::Follow { upstream: Some(u), .. }) if u.name == "b"));
+    let unreachable = world().change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())));
+    logs(crashed(S::InProduction), unreachable, "DCS is not accessible");
     let unlocked = view().primary().down(S::InProduction);
     does(unlocked, world(), SINGLE_USER, Some(JobKind::CrashRecovery));
 }
@@ -137,8 +137,8 @@ fn an_old_primary_is_rewound_before_it_follows() {
     does(old(S::ShutDown), leader(900), "running pg_rewind from b", Some(JobKind::Rewind));
     // the checkpoint record at 900 ends where the new timeline begins
     let fits = leader(950).change(|w| w.checkpoint_end = Some(950));
-    let course = does(old(S::ShutDown), fits, SECONDARY, Some(JobKind::Follow));
-    assert_eq!(course.finish.memory.rewind, RewindState::NotNeed);
+    let trace = does(old(S::ShutDown), fits, SECONDARY, Some(JobKind::Follow));
+    assert_eq!(trace.finish.memory.rewind, RewindState::NotNeed);
     let beyond = leader(950).change(|w| w.checkpoint_end = Some(960));
     does(old(S::ShutDown), beyond, "running pg_rewind from b", Some(JobKind::Rewind));
     does(old(S::ShutDown), leader(950), "running pg_rewind from b", Some(JobKind::Rewind));
@@ -182,17 +182,17 @@ fn a_failed_rewind_follows_the_settings() {
     for set in [(|v: &mut View| v.global.remove_data_directory_on_rewind_failure = true) as fn(&mut View), |v| {
         v.global.remove_data_directory_on_diverged_timelines = true
     }] {
-        let course =
+        let trace =
             does(hard().change(set), world(), "removing data directory after failed rewind", Some(JobKind::RemoveData));
-        assert_eq!(course.finish.memory.rewind, RewindState::Initial);
+        assert_eq!(trace.finish.memory.rewind, RewindState::Initial);
     }
     // nothing is removed in pause, nor afterwards for a reason from before it
     let paused = hard().change(|v| {
         v.global.remove_data_directory_on_rewind_failure = true;
         v.global.pause = true;
     });
-    let course = run(&paused, &world());
-    assert_ne!(course.job().map(Job::kind), Some(JobKind::RemoveData));
+    let trace = run(&paused, &world());
+    assert_ne!(trace.job().map(Job::kind), Some(JobKind::RemoveData));
     let mut resumed = standby_down(S::ShutDown);
     resumed = resumed.change(|v| {
         v.memory.pause.was_paused = true;
@@ -201,10 +201,10 @@ fn a_failed_rewind_follows_the_settings() {
     assert_ne!(run(&resumed, &world()).job().map(Job::kind), Some(JobKind::RemoveData));
     // the leader was unreachable: retry after a delay
     let again = failed(JobResult::TryAgain("gone".to_owned())).change(|v| v.memory.rewind = RewindState::Need);
-    let course = says(again, world(), "running pg_rewind from b");
-    let shown = crate::ha::explanation::Past::new(view().wall, &course.finish.rule, course.sentence().to_owned());
+    let trace = logs(again, world(), "running pg_rewind from b");
+    let shown = crate::ha::explanation::Past::new(view().wall, &trace.finish.rule, trace.sentence().to_owned());
     assert_eq!(shown.sentence, "waiting to run pg_rewind from b");
-    assert_eq!(course.finish.wake_in, Some(secs(1)));
+    assert_eq!(trace.finish.wake_in, Some(secs(1)));
     // also when pg_rewind has been switched off since: it never ran
     let switched_off = failed(JobResult::TryAgain("gone".to_owned())).change(|v| {
         v.global.use_pg_rewind = false;
@@ -258,9 +258,9 @@ fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
             })
             .ended(rewind_job(), JobResult::Done)
     };
-    let course = does(unchanged(), world(), SECONDARY, Some(JobKind::Follow));
-    assert_eq!(course.finish.memory.rewind, RewindState::Failed);
-    assert!(course.logged("It must be reinitialized"));
+    let trace = does(unchanged(), world(), SECONDARY, Some(JobKind::Follow));
+    assert_eq!(trace.finish.memory.rewind, RewindState::Failed);
+    assert!(trace.logged("It must be reinitialized"));
     let removable = || unchanged().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     does(removable(), world(), "removing data directory after failed rewind", Some(JobKind::RemoveData));
     for (case, view) in [
@@ -281,73 +281,73 @@ fn a_failed_start_is_detected() {
     let follow = || Job::Follow { upstream: None, role: Role::Replica, timeout: None };
     let failed = || JobResult::Failed("x".to_owned());
     let recovering = |v: &mut View| v.memory.start.recovering = true;
-    let course = says(
+    let trace = logs(
         standby_down(S::ShutDown).ended(follow(), failed()).change(recovering),
         world(),
         "failed to start postgres",
     );
-    assert_eq!(course.finish.memory.start.not_before, Some(view().now + secs(1)));
-    let course = says(
+    assert_eq!(trace.finish.memory.start.not_before, Some(view().now + secs(1)));
+    let trace = logs(
         crashed(S::InProduction).ended(Job::StartPrimary { timeout: secs(300) }, failed()).change(recovering),
         world(),
         "removed leader key after trying and failing to start postgres",
     );
-    assert_eq!(course.release(), Some(None));
-    assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::Demoted)]);
+    assert_eq!(trace.release(), Some(None));
+    assert_eq!(trace.callbacks(), [(CallbackEvent::OnRoleChange, Role::Demoted)]);
     // the next attempt waits, longer each time
-    let course = says(
+    let trace = logs(
         standby_down(S::ShutDown).change(|v| v.memory.start.not_before = Some(v.now + secs(3))),
         world(),
         "failed to start postgres",
     );
-    assert_eq!(course.finish.wake_in, Some(secs(3)));
+    assert_eq!(trace.finish.wake_in, Some(secs(3)));
     let often = standby_down(S::ShutDown).ended(follow(), failed()).change(|v| v.memory.start.failures = 9);
     assert_eq!(run(&often, &world()).finish.memory.start.not_before, Some(view().now + secs(10)));
     // a successful start
-    let course =
+    let trace =
         run(&view().leader("b").change(recovering).change(|v| v.memory.start.crash_recovery = Some(v.now)), &world());
-    assert!(!course.finish.memory.start.recovering && course.finish.memory.start.crash_recovery.is_none());
+    assert!(!trace.finish.memory.start.recovering && trace.finish.memory.start.crash_recovery.is_none());
     let success = view().leader("b").change(recovering).change(|v| v.memory.rewind = RewindState::Success);
     assert_eq!(run(&success, &world()).finish.memory.rewind, RewindState::Initial);
 }
 
 #[test]
 fn pause_leaves_a_stopped_server_alone() {
-    says(standby_down(S::ShutDown).paused(), world(), "PAUSE: postgres is not running");
-    let course =
-        says(crashed(S::InProduction).paused(), world(), "PAUSE: removed leader lock because postgres is not running");
-    assert_eq!(course.release(), Some(None));
+    logs(standby_down(S::ShutDown).paused(), world(), "PAUSE: postgres is not running");
+    let trace =
+        logs(crashed(S::InProduction).paused(), world(), "PAUSE: removed leader lock because postgres is not running");
+    assert_eq!(trace.release(), Some(None));
     let armed = |state| {
         standby_down(S::ShutDown).paused().change(move |v| {
             v.global.use_pg_rewind = true;
             v.memory.rewind = state;
         })
     };
-    says(armed(RewindState::Need), world(), "PAUSE: postgres is not running");
+    logs(armed(RewindState::Need), world(), "PAUSE: postgres is not running");
     // left by a switchover within this pause
     let ours = |state| armed(state).change(|v| v.memory.pause.has_switched_over = true);
     does(ours(RewindState::Need), world(), "PAUSE: running pg_rewind from b", Some(JobKind::Rewind));
     does(ours(RewindState::Success), world(), "PAUSE: starting as a secondary", Some(JobKind::Follow));
-    says(ours(RewindState::Failed), world(), "PAUSE: postgres is not running");
+    logs(ours(RewindState::Failed), world(), "PAUSE: postgres is not running");
 }
 
 #[test]
 fn a_start_under_the_lock_has_a_timeout() {
     let starting = |since| view().primary().member("b", 1000).leader("a").starting(since);
-    let course = says(starting(100), world(), "PostgreSQL is still starting up, 200 seconds until timeout");
-    assert!(course.asked.contains(&Command::RenewLeader));
-    says(
+    let trace = logs(starting(100), world(), "PostgreSQL is still starting up, 200 seconds until timeout");
+    assert!(trace.asked.contains(&Command::RenewLeader));
+    logs(
         starting(300),
         world(),
         "primary start has timed out, but continuing to wait because failover is not possible",
     );
-    let course = does(
+    let trace = does(
         starting(300),
         world().peer(peer("b", 1000)),
         "stopped PostgreSQL because of startup timeout",
         Some(JobKind::Stop),
     );
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     does(
         starting(1),
         world().change(|w| w.renew = Some(Outcome::Conflict)),
@@ -362,10 +362,10 @@ fn a_start_under_the_lock_has_a_timeout() {
         "switchover: demoting myself",
         Some(JobKind::Stop),
     );
-    // a standby continues as usual
-    let course =
-        says(view().leader("b").starting(999), world(), "no action. I am (a), a secondary, and following a leader (b)");
-    assert!(course.logged("Still starting up as a standby."));
+    // a standby continues normally
+    let trace =
+        logs(view().leader("b").starting(999), world(), "no action. I am (a), a secondary, and following a leader (b)");
+    assert!(trace.logged("Still starting up as a standby."));
 }
 
 #[test]
@@ -379,17 +379,17 @@ fn a_primary_on_a_full_disk_fails_over_to_a_member_with_free_space() {
     let other = |disk_full: bool| world().peer(PeerStatus { disk_full, ..peer("b", 900) });
     assert_eq!(full(0).global.retry_timeout, secs(10));
     let stays = |view: View, world: World| {
-        let course = run(&view, &world);
-        assert_eq!((&course.finish.rule, course.job()), (&Decision::Leader, None));
-        course
+        let trace = run(&view, &world);
+        assert_eq!((&trace.finish.rule, trace.job()), (&Decision::Leader, None));
+        trace
     };
     let first = stays(full(0).change(|v| v.memory.health.disk_full_since = None), other(false));
     assert_eq!((first.finish.memory.health.disk_full_since, first.finish.wake_in), (Some(full(0).now), Some(secs(10))));
     stays(full(9), other(false));
-    let course = run(&full(10), &other(false));
-    assert_eq!(course.sentence(), "demoting self because the disk is full");
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Fast, .. })), "{:?}", course.job());
-    assert_eq!(course.finish.memory.health.disk_full_since, None);
+    let trace = run(&full(10), &other(false));
+    assert_eq!(trace.sentence(), "demoting self because the disk is full");
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Fast, .. })), "{:?}", trace.job());
+    assert_eq!(trace.finish.memory.health.disk_full_since, None);
     // No other member has free space.
     assert!(stays(full(60), other(true)).logged("Member b is out of disk space"));
     stays(full(60), world());
@@ -413,16 +413,16 @@ fn a_primary_that_is_unresponsive_for_a_ttl_fails_over() {
     let others = || world().peer(peer("b", 900));
     assert_eq!(mute(0).global.ttl, secs(30));
     let waits = |view: View, world: World| {
-        let course = run(&view, &world);
-        assert_eq!((&course.finish.rule, course.job()), (&Decision::ServerSilent, None));
-        course.finish.memory.health.last_sign
+        let trace = run(&view, &world);
+        assert_eq!((&trace.finish.rule, trace.job()), (&Decision::ServerSilent, None));
+        trace.finish.memory.health.last_sign
     };
     let now = mute(0).now;
     assert_eq!(waits(mute(29), others()), Some(now - secs(29)));
-    let course = run(&mute(30), &others());
-    assert_eq!(course.sentence(), "demoting self because PostgreSQL has not answered for longer than ttl");
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
-    assert_eq!(course.release(), None, "not before it is stopped");
+    let trace = run(&mute(30), &others());
+    assert_eq!(trace.sentence(), "demoting self because PostgreSQL has not answered for longer than ttl");
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
+    assert_eq!(trace.release(), None, "not before it is stopped");
     // No other member can take over.
     waits(mute(300), world());
     // The port responds, although the status query fails.

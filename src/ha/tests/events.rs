@@ -11,7 +11,7 @@ fn the_rule_that_stops_a_primary_names_the_cause() {
         (leading().failover(Some("a"), None), Some(Event::Demoting(Cause::Switchover))),
         (leading().failover(None, Some("b")), Some(Event::Demoting(Cause::ManualFailover))),
         (leading().standby_cluster(), Some(Event::Demoting(Cause::Demotion))),
-        (leading().silent().lease(1), Some(Event::Demoting(Cause::DcsUnreachable))),
+        (leading().without_dcs().lease(1), Some(Event::Demoting(Cause::DcsUnreachable))),
         (view().primary().leader("b"), Some(Event::Demoting(Cause::LockLost))),
         (leading().change(|v| v.stopping = true), Some(Event::Demoting(Cause::Shutdown))),
         (leading().request(restart_request()), Some(Event::Stopping(Cause::Restart))),

@@ -17,7 +17,7 @@ fn both() -> World {
 }
 
 #[track_caller]
-fn cleared(course: &Course) {
+fn cleared(trace: &Trace) {
     let clear = Command::WriteFailover {
         leader: None,
         candidate: None,
@@ -25,7 +25,7 @@ fn cleared(course: &Course) {
         scheduled_at: None,
         expect: Some(Revision(3)),
     };
-    assert!(course.finish.commands.contains(&clear));
+    assert!(trace.finish.commands.contains(&clear));
 }
 
 #[test]
@@ -34,13 +34,13 @@ fn a_request_that_can_be_met_demotes() {
         [(Some("a"), None, "switchover"), (Some("a"), Some("b"), "switchover"), (None, Some("c"), "manual failover")]
     {
         let sentence = format!("{action}: demoting myself");
-        let course = does(leading().failover(leader, candidate), both(), &sentence, Some(JobKind::Stop));
+        let trace = does(leading().failover(leader, candidate), both(), &sentence, Some(JobKind::Stop));
         let stop = Job::Stop { mode: StopMode::Fast, checkpoint: true, timeout: None, role: Some(Role::Demoted) };
-        assert_eq!(course.job(), Some(&stop));
-        assert_eq!(course.release(), None, "the key is held until the server is down");
-        assert!(course.finish.memory.lease_until.is_some());
-        assert_eq!(course.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Graceful));
-        assert!(!course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })), "the key stays");
+        assert_eq!(trace.job(), Some(&stop));
+        assert_eq!(trace.release(), None, "the key is held until the server is down");
+        assert!(trace.finish.memory.lease_until.is_some());
+        assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Graceful));
+        assert!(!trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })), "the key stays");
     }
     does(
         leading().paused().failover(None, Some("b")),
@@ -76,22 +76,22 @@ fn a_request_that_cannot_be_met_is_cleared() {
         ),
     ] {
         let paused = view.global.pause;
-        let course = says(view, world, &if paused { format!("PAUSE: {STAYS}") } else { STAYS.to_owned() });
-        assert!(course.logged(why), "{why}: {:#?}", course.finish.log);
-        cleared(&course);
+        let trace = logs(view, world, &if paused { format!("PAUSE: {STAYS}") } else { STAYS.to_owned() });
+        assert!(trace.logged(why), "{why}: {:#?}", trace.finish.log);
+        cleared(&trace);
     }
     let old = leading().change(|v| v.global.check_timeline = true).history(&[(1, 10)]).failover(None, Some("b"));
-    let course = says(old, both(), STAYS);
-    assert!(course.logged("Timeline 1 of member b is behind the cluster timeline 2"));
+    let trace = logs(old, both(), STAYS);
+    assert!(trace.logged("Timeline 1 of member b is behind the cluster timeline 2"));
     // only a manual failover promotes a member that has diverged
     let diverged = |leader, candidate| leading().history(&[(1, 10)]).failover(leader, candidate);
-    cleared(&says(diverged(Some("a"), None), both(), STAYS));
-    assert!(says(diverged(Some("a"), Some("b")), both(), STAYS).logged("Member b is diverged"));
+    cleared(&logs(diverged(Some("a"), None), both(), STAYS));
+    assert!(logs(diverged(Some("a"), Some("b")), both(), STAYS).logged("Member b is diverged"));
     does(diverged(None, Some("b")), both(), "manual failover: demoting myself", Some(JobKind::Stop));
     let nofailover = leading()
         .failover(Some("a"), Some("b"))
         .member_with("b", |m| m.data.tags = tags(serde_json::json!({"nofailover": true})));
-    cleared(&says(nofailover, both(), STAYS));
+    cleared(&logs(nofailover, both(), STAYS));
     let current = peer("b", 1000);
     let current = PeerStatus { timeline: Some(Timeline(2)), ..current };
     let new = leading().change(|v| v.global.check_timeline = true).history(&[(1, 10)]).failover(None, Some("b"));
@@ -100,9 +100,9 @@ fn a_request_that_cannot_be_met_is_cleared() {
 
 #[test]
 fn an_empty_key_asks_for_nothing() {
-    let course = says(leading().failover(None, None), both(), STAYS);
-    assert!(!course.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
-    assert!(!course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })));
+    let trace = logs(leading().failover(None, None), both(), STAYS);
+    assert!(!trace.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
+    assert!(!trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })));
 }
 
 #[test]
@@ -114,18 +114,18 @@ fn a_scheduled_switchover_has_its_window() {
             key.scheduled_at = Some(moment);
         })
     };
-    let course = says(at(100), both(), STAYS);
-    assert!(course.logged("Awaiting switchover at 2026-05-01T12:01:40+00:00 (in 100 seconds)"));
-    assert_eq!(says(at(7), both(), STAYS).finish.wake_in, Some(secs(7)));
-    let course = does(at(0), both(), "switchover: demoting myself", Some(JobKind::Stop));
-    assert!(course.logged("Manual scheduled switchover at 2026-05-01T12:00:00+00:00"));
+    let trace = logs(at(100), both(), STAYS);
+    assert!(trace.logged("Awaiting switchover at 2026-05-01T12:01:40+00:00 (in 100 seconds)"));
+    assert_eq!(logs(at(7), both(), STAYS).finish.wake_in, Some(secs(7)));
+    let trace = does(at(0), both(), "switchover: demoting myself", Some(JobKind::Stop));
+    assert!(trace.logged("Manual scheduled switchover at 2026-05-01T12:00:00+00:00"));
     does(at(-15), both(), "switchover: demoting myself", Some(JobKind::Stop));
-    let course = says(at(-16), both(), STAYS);
-    assert!(course.logged("Found a stale switchover value, cleaning up: 2026-05-01T11:59:44+00:00"));
-    cleared(&course);
-    let course = says(at(0).paused(), both(), &format!("PAUSE: {STAYS}"));
+    let trace = logs(at(-16), both(), STAYS);
+    assert!(trace.logged("Found a stale switchover value, cleaning up: 2026-05-01T11:59:44+00:00"));
+    cleared(&trace);
+    let trace = logs(at(0).paused(), both(), &format!("PAUSE: {STAYS}"));
     assert!(
-        !course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })),
+        !trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })),
         "it waits for the end of the pause"
     );
 }
@@ -149,7 +149,7 @@ fn after_a_restart_a_switchover_waits_until_the_successor_streams() {
         let received = [("b".to_owned(), crate::types::Lsn(900))].into();
         view.memory.link_check = Some(crate::ha::memory::LinkCheck { since: view.now, received });
         let (sentence, job) = if waits { (STAYS, None) } else { ("switchover: demoting myself", Some(JobKind::Stop)) };
-        let course = does(view, both(), sentence, job);
-        assert!(!course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })), "the key stays");
+        let trace = does(view, both(), sentence, job);
+        assert!(!trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })), "the key stays");
     }
 }

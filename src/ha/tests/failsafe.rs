@@ -27,7 +27,7 @@ fn on(view: View, names: &[&str]) -> View {
 fn alone(names: &[&str]) -> View {
     let last = view().member("b", 900).member("c", 900).leader("a").cluster.unwrap();
     let map = map(names);
-    view().primary().leader("a").silent().change(|v| {
+    view().primary().leader("a").without_dcs().change(|v| {
         v.global.failsafe_mode = true;
         v.memory.failsafe.members = Some(map);
         v.memory.last_led = Some(last);
@@ -40,7 +40,7 @@ fn agree(names: &[&str]) -> World {
 
 #[test]
 fn a_host_that_was_removed_does_not_go_on() {
-    says(alone(&["a"]), world(), GOES_ON);
+    logs(alone(&["a"]), world(), GOES_ON);
     let removed = alone(&["a"]).change(|v| v.cluster.as_mut().unwrap_err().is_revoked = true);
     does(removed, world(), STEPS_DOWN, Some(JobKind::Stop));
 }
@@ -91,22 +91,22 @@ fn called(view: View, by: &str, left: u64) -> View {
 }
 
 #[track_caller]
-fn steps_down(view: View, world: World) -> Course {
-    let course = does(view, world, STEPS_DOWN, Some(JobKind::Stop));
+fn steps_down(view: View, world: World) -> Trace {
+    let trace = does(view, world, STEPS_DOWN, Some(JobKind::Stop));
     let mode = |j: &&crate::ha::Job| matches!(j, crate::ha::Job::Stop { mode: StopMode::Fast, checkpoint: false, .. });
-    assert!(course.job().filter(mode).is_some(), "{:?}", course.job());
-    course
+    assert!(trace.job().filter(mode).is_some(), "{:?}", trace.job());
+    trace
 }
 
 #[track_caller]
-fn goes_on(view: View, world: World) -> Course {
-    let course = says(view, world, GOES_ON);
-    assert!(course.member_key().is_none() && course.finish.memory.demotion.is_none());
-    course
+fn goes_on(view: View, world: World) -> Trace {
+    let trace = logs(view, world, GOES_ON);
+    assert!(trace.member_key().is_none() && trace.finish.memory.demotion.is_none());
+    trace
 }
 
-fn calls(course: &Course) -> Option<(&FailsafeCall, Vec<&str>)> {
-    course.asked.iter().find_map(|c| match c {
+fn calls(trace: &Trace) -> Option<(&FailsafeCall, Vec<&str>)> {
+    trace.asked.iter().find_map(|c| match c {
         Command::CallFailsafe { call, members, .. } => {
             Some((&**call, members.iter().map(|(name, _)| name.as_str()).collect()))
         }
@@ -116,17 +116,17 @@ fn calls(course: &Course) -> Option<(&FailsafeCall, Vec<&str>)> {
 
 #[test]
 fn a_primary_continues_only_when_all_members_consent() {
-    let course = goes_on(alone(&["a", "b", "c"]), agree(&["b", "c"]));
-    let (call, asked) = calls(&course).unwrap();
+    let trace = goes_on(alone(&["a", "b", "c"]), agree(&["b", "c"]));
+    let (call, asked) = calls(&trace).unwrap();
     assert_eq!((call.name.as_str(), asked), ("a", vec!["b", "c"]));
     assert_eq!(call.api_url, "http://10.0.0.1:8008/patroni");
     assert_eq!(call.slots.as_ref().unwrap().get("a"), Some(&Lsn(1000)));
-    assert_eq!(course.finish.memory.shown_failsafe(), Some(view().now + secs(30)));
-    assert_eq!(course.finish.memory.shown_lease(), Some(view().now + secs(30)));
+    assert_eq!(trace.finish.memory.shown_failsafe(), Some(view().now + secs(30)));
+    assert_eq!(trace.finish.memory.shown_lease(), Some(view().now + secs(30)));
 
-    let course = steps_down(alone(&["a", "b", "c"]), agree(&["b"]));
-    assert!(calls(&course).is_some());
-    assert_eq!((course.finish.memory.shown_lease(), course.finish.memory.shown_failsafe()), (None, None));
+    let trace = steps_down(alone(&["a", "b", "c"]), agree(&["b"]));
+    assert!(calls(&trace).is_some());
+    assert_eq!((trace.finish.memory.shown_lease(), trace.finish.memory.shown_failsafe()), (None, None));
     steps_down(alone(&["a", "b", "c"]), agree(&[]));
     let off = steps_down(alone(&["a", "b"]).lease(5).change(|v| v.global.failsafe_mode = false), agree(&["b"]));
     assert!(calls(&off).is_none());
@@ -136,34 +136,34 @@ fn a_primary_continues_only_when_all_members_consent() {
 }
 
 #[test]
-fn a_renewal_without_an_answer_is_a_silent_store() {
+fn a_renewal_without_a_response_is_an_unreachable_store() {
     let view = || on(view().primary().member("b", 900).leader("a"), &["a", "b"]);
-    let silent = |w: World| w.change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())));
-    goes_on(view(), silent(agree(&["b"])));
-    steps_down(view(), silent(world()));
+    let unreachable = |w: World| w.change(|w| w.renew = Some(Outcome::Unknown("late".to_owned())));
+    goes_on(view(), unreachable(agree(&["b"])));
+    steps_down(view(), unreachable(world()));
     // the lock is refused: no member is asked for consent
     let lost = run(&view(), &agree(&["b"]).change(|w| w.renew = Some(Outcome::Conflict)));
     assert_eq!(lost.sentence(), "demoted self because failed to update leader lock in DCS");
     assert!(calls(&lost).is_none());
     // a new agent process that has just read its own lock
-    goes_on(view().change(|v| v.memory.lease_until = None), silent(agree(&["b"])));
+    goes_on(view().change(|v| v.memory.lease_until = None), unreachable(agree(&["b"])));
 }
 
 #[test]
 fn a_primary_outside_the_map_steps_down_and_one_alone_in_it_continues() {
-    let course = steps_down(alone(&["b"]), agree(&["b"]));
-    assert!(calls(&course).is_none());
+    let trace = steps_down(alone(&["b"]), agree(&["b"]));
+    assert!(calls(&trace).is_none());
     steps_down(alone(&[]), agree(&["b", "c"]));
     steps_down(alone(&[]).change(|v| v.memory.failsafe.members = None), agree(&["b", "c"]));
-    let course = goes_on(alone(&["a"]), world());
-    assert_eq!(calls(&course).unwrap().1, Vec::<&str>::new());
+    let trace = goes_on(alone(&["a"]), world());
+    assert_eq!(calls(&trace).unwrap().1, Vec::<&str>::new());
 }
 
 #[test]
 fn an_interrupted_right_to_lead_is_not_taken_up_again() {
     let late = |v: View| v.change(|v| v.memory.lease_until = Some(v.now));
-    let course = steps_down(late(alone(&["a", "b"])), agree(&["b"]));
-    assert!(calls(&course).is_none() && course.logged("the leader lease has already expired"));
+    let trace = steps_down(late(alone(&["a", "b"])), agree(&["b"]));
+    assert!(calls(&trace).is_none() && trace.logged("the leader lease has already expired"));
     // the consent lasts until the next cycle
     let carried = late(alone(&["a", "b"])).change(|v| v.memory.failsafe.until = Some(v.now + secs(5)));
     goes_on(carried.clone(), agree(&["b"]));
@@ -179,8 +179,8 @@ fn an_interrupted_right_to_lead_is_not_taken_up_again() {
 
 #[test]
 fn the_leader_publishes_the_failsafe_map() {
-    let written = |course: &Course| {
-        course.finish.commands.iter().find_map(|c| match c {
+    let written = |trace: &Trace| {
+        trace.finish.commands.iter().find_map(|c| match c {
             Command::WriteFailsafe(map) => Some(map.clone()),
             _ => None,
         })
@@ -190,10 +190,10 @@ fn the_leader_publishes_the_failsafe_map() {
         map.insert("a".to_owned(), "http://a:8008/patroni".to_owned());
         map
     };
-    let course = run(&leader(&["a", "c"]), &world());
-    assert_eq!(written(&course), Some(own(map(&["a", "b"]))));
+    let trace = run(&leader(&["a", "c"]), &world());
+    assert_eq!(written(&trace), Some(own(map(&["a", "b"]))));
     // the DCS may have either map until it is read again
-    let known: Vec<&String> = course.finish.memory.failsafe.members.as_ref().unwrap().keys().collect();
+    let known: Vec<&String> = trace.finish.memory.failsafe.members.as_ref().unwrap().keys().collect();
     assert_eq!(known, ["a", "c", "b"]);
     assert_eq!(written(&run(&leader(&["b", "a"]), &world())), None, "nothing changed");
     let moved = leader(&["a", "b"]).cluster_with(|c| {
@@ -203,9 +203,9 @@ fn the_leader_publishes_the_failsafe_map() {
     // the leader is included before its member key exists; members without an address are not
     let new = leader(&[]).cluster_with(|c| c.members.retain(|m| m.name != "a"));
     let new = new.member_with("b", |m| m.data.api_url = None);
-    let course = run(&new, &world());
+    let trace = run(&new, &world());
     let mine = IndexMap::from([("a".to_owned(), "http://10.0.0.1:8008/patroni".to_owned())]);
-    assert_eq!(written(&course), Some(mine));
+    assert_eq!(written(&trace), Some(mine));
     // a map that was written but never read is not relied on
     let first = run(&leader(&[]).cluster_with(|c| c.failsafe = None), &world());
     assert!(written(&first).is_some() && first.finish.memory.failsafe.members.is_none());
@@ -222,22 +222,22 @@ fn the_leader_publishes_the_failsafe_map() {
 #[test]
 fn a_called_member_treats_the_caller_as_the_leader() {
     let free = || on(view().member("b", 1000).member("c", 1000), &["a", "b", "c"]);
-    let course = says(called(free(), "b", 1), world(), FOLLOWS);
-    assert!(!course.asked.contains(&Command::AcquireLeader));
-    let follows = course.asked.iter().find_map(|c| match c {
+    let trace = logs(called(free(), "b", 1), world(), FOLLOWS);
+    assert!(!trace.asked.contains(&Command::AcquireLeader));
+    let follows = trace.asked.iter().find_map(|c| match c {
         Command::CheckRecovery { upstream } => upstream.clone(),
         _ => None,
     });
     assert_eq!(follows.unwrap().conn.get("port").map(String::as_str), Some("6000"), "where the caller says it is");
     // the caller's key may have expired
     let gone = on(view().member("c", 1000), &["a", "b", "c"]);
-    says(called(gone, "b", 1), world(), FOLLOWS);
+    logs(called(gone, "b", 1), world(), FOLLOWS);
     // the consent ends when it expires or another member leads; it stays valid when the mode is turned off
     assert_eq!(run(&called(free(), "b", 0), &world()).finish.rule, Decision::Promoted);
     let led = called(free().leader("c"), "b", 20);
-    says(led, world(), "no action. I am (a), a secondary, and following a leader (c)");
+    logs(led, world(), "no action. I am (a), a secondary, and following a leader (c)");
     let off = called(free(), "b", 20).change(|v| v.global.failsafe_mode = false);
-    says(off, world(), FOLLOWS);
+    logs(off, world(), FOLLOWS);
     // the last state with a leader comes from the DCS, not from the caller
     let last = run(&called(free(), "b", 20), &world()).finish.memory.last_led;
     assert!(last.unwrap().is_unlocked());
@@ -246,18 +246,18 @@ fn a_called_member_treats_the_caller_as_the_leader() {
 #[test]
 fn only_members_in_the_map_race_and_all_of_them_are_polled() {
     let free = |names: &[&str]| on(view().member("b", 1000), names);
-    let course = says(free(&["b", "c"]), world(), NOT_FIRST);
-    assert!(course.logged("I am not in the failsafe map") && !course.asked.contains(&Command::AcquireLeader));
+    let trace = logs(free(&["b", "c"]), world(), NOT_FIRST);
+    assert!(trace.logged("I am not in the failsafe map") && !trace.asked.contains(&Command::AcquireLeader));
     let chosen = free(&["b", "c"]).failover(None, Some("a"));
     assert!(!run(&chosen, &world()).asked.contains(&Command::AcquireLeader), "nor when it is chosen");
     assert_eq!(run(&free(&[]), &world()).finish.rule, Decision::Promoted);
     assert_eq!(run(&free(&["b"]).change(|v| v.global.failsafe_mode = false), &world()).finish.rule, Decision::Promoted);
     // c has no key any more
     assert_eq!(run(&free(&["a", "b", "c"]), &world().peer(peer("c", 900))).finish.rule, Decision::Promoted);
-    let course = says(free(&["a", "b", "c"]), world().peer(peer("c", 1001)), NOT_FIRST);
-    assert!(course.logged("Wal position of c is ahead"));
+    let trace = logs(free(&["a", "b", "c"]), world().peer(peer("c", 1001)), NOT_FIRST);
+    assert!(trace.logged("Wal position of c is ahead"));
     let primary = PeerStatus { in_recovery: Some(false), ..peer("c", 0) };
-    assert!(says(free(&["a", "b", "c"]), world().peer(primary), NOT_FIRST).logged("Primary (c) is still alive"));
+    assert!(logs(free(&["a", "b", "c"]), world().peer(primary), NOT_FIRST).logged("Primary (c) is still alive"));
 }
 
 #[test]
@@ -265,14 +265,14 @@ fn a_member_that_does_not_race_is_not_waited_for() {
     // A former primary returns with slightly more WAL than the members in the map.
     let free = |names: &[&str]| on(view().member("b", 1000).member("c", 1100), names);
     let ahead = || world().peer(peer("b", 900)).peer(peer("c", 1100));
-    says(free(&["a", "b", "c"]), ahead(), NOT_FIRST);
-    let course = run(&free(&["a", "b"]), &ahead());
-    assert_eq!(course.finish.rule, Decision::Promoted);
-    assert!(course.logged("Ignoring c: it is not in the failsafe map"));
+    logs(free(&["a", "b", "c"]), ahead(), NOT_FIRST);
+    let trace = run(&free(&["a", "b"]), &ahead());
+    assert_eq!(trace.finish.rule, Decision::Promoted);
+    assert!(trace.logged("Ignoring c: it is not in the failsafe map"));
     // Unless it is a primary.
     let primary = PeerStatus { in_recovery: Some(false), ..peer("c", 0) };
     let both = world().peer(peer("b", 900)).peer(primary);
-    assert!(says(free(&["a", "b"]), both, NOT_FIRST).logged("Primary (c) is still alive"));
+    assert!(logs(free(&["a", "b"]), both, NOT_FIRST).logged("Primary (c) is still alive"));
     // Nor when a switchover names it.
     let chosen = |names: &[&str]| free(names).failover(Some("b"), Some("c")).cannot_catch_up();
     assert!(!run(&chosen(&["a", "b", "c"]), &ahead()).asked.contains(&Command::AcquireLeader));
@@ -289,11 +289,11 @@ fn a_member_that_does_not_race_is_not_waited_for() {
 fn a_new_process_may_have_promised_something() {
     let fresh = |v: View| v.change(|v| v.memory.failsafe.promised_until = Some(v.now + secs(8)));
     let free = || fresh(on(view(), &["a", "b", "c"]));
-    let answers = |names: &[&str]| names.iter().fold(world(), |world, name| world.peer(peer(name, 900)));
-    let course = says(free(), answers(&["b"]), NOT_FIRST);
-    assert!(course.logged("c may rely on a failsafe consent"));
-    assert_eq!(course.finish.wake_in, Some(secs(1)));
-    assert_eq!(run(&free(), &answers(&["b", "c"])).finish.rule, Decision::Promoted);
+    let responses = |names: &[&str]| names.iter().fold(world(), |world, name| world.peer(peer(name, 900)));
+    let trace = logs(free(), responses(&["b"]), NOT_FIRST);
+    assert!(trace.logged("c may rely on a failsafe consent"));
+    assert_eq!(trace.finish.wake_in, Some(secs(1)));
+    assert_eq!(run(&free(), &responses(&["b", "c"])).finish.rule, Decision::Promoted);
     assert_eq!(
         run(&on(view(), &["a"]).change(|v| v.memory = fresh(view()).memory), &world()).finish.rule,
         Decision::Promoted
@@ -311,14 +311,14 @@ fn a_new_process_may_have_promised_something() {
     let first = |v: View| run(&v, &world()).finish.memory.failsafe.promised_until;
     assert_eq!(first(view().leader("b")), Some(view().now + secs(30)));
     assert_eq!(first(fresh(view().leader("b"))), Some(view().now + secs(8)));
-    assert_eq!(first(view().silent()), None);
+    assert_eq!(first(view().without_dcs()), None);
 }
 
 #[test]
-fn a_standby_keeps_its_slots_by_what_the_caller_said() {
+fn a_standby_keeps_its_slots_by_what_the_caller_reported() {
     let last = view().member("b", 900).member("c", 850).leader("b").cluster.unwrap();
-    let silent = |mode: bool| {
-        view().silent().change(|v| {
+    let unreachable = |mode: bool| {
+        view().without_dcs().change(|v| {
             v.global.failsafe_mode = mode;
             v.global.slots =
                 json!({"l": {"type": "logical", "database": "d", "plugin": "p"}}).as_object().cloned().unwrap();
@@ -327,22 +327,23 @@ fn a_standby_keeps_its_slots_by_what_the_caller_said() {
     };
     let missing = || world().change(|w| w.slots_to_copy = vec!["l".to_owned()]);
     let slots = |view: View| {
-        let course = says(view, missing(), "DCS is not accessible");
-        assert!(course.jobs().is_empty(), "nothing is copied");
+        let trace = logs(view, missing(), "DCS is not accessible");
+        assert!(trace.jobs().is_empty(), "nothing is copied");
         let lsn = |slot: &WantedSlot| (slot.name.clone(), slot.lsn.map(|l| l.0));
-        course.slot_plan().map(|plan| plan.slots.iter().map(lsn).collect::<Vec<_>>())
+        trace.slot_plan().map(|plan| plan.slots.iter().map(lsn).collect::<Vec<_>>())
     };
     let named =
         |slots: &[(&str, Option<u64>)]| Some(slots.iter().map(|(n, l)| ((*n).to_owned(), *l)).collect::<Vec<_>>());
-    assert_eq!(slots(called(silent(true), "b", 5)), named(&[("b", Some(990)), ("c", Some(970)), ("l", None)]));
-    assert_eq!(slots(silent(true)), named(&[("b", None), ("c", None), ("l", None)]));
-    assert_eq!(slots(silent(false)), None);
-    assert_eq!(slots(silent(true).change(|v| v.memory.last_led = None)), None);
-    assert_eq!(slots(silent(true).change(|v| v.status = None)), None);
-    let paused = run(&silent(true).paused(), &world());
+    assert_eq!(slots(called(unreachable(true), "b", 5)), named(&[("b", Some(990)), ("c", Some(970)), ("l", None)]));
+    assert_eq!(slots(unreachable(true)), named(&[("b", None), ("c", None), ("l", None)]));
+    assert_eq!(slots(unreachable(false)), None);
+    assert_eq!(slots(unreachable(true).change(|v| v.memory.last_led = None)), None);
+    assert_eq!(slots(unreachable(true).change(|v| v.status = None)), None);
+    let paused = run(&unreachable(true).paused(), &world());
     assert_eq!((paused.sentence(), paused.slot_plan()), ("PAUSE: DCS is not accessible", None));
     // a promotion is in progress
-    let promotes = silent(true).job(crate::ha::Job::Promote { wait: secs(1), timeline: None }, JobPhase::PrePromote);
+    let promotes =
+        unreachable(true).job(crate::ha::Job::Promote { wait: secs(1), timeline: None }, JobPhase::PrePromote);
     assert!(run(&promotes, &world()).finish.commands.contains(&Command::CancelJob));
 }
 
@@ -351,15 +352,15 @@ fn slots_of_cascading_members_follow_what_they_answered() {
     let cascade = |v: View| v.member_with("c", |m| m.data.tags = tags(json!({"replicatefrom": "b"})));
     let last = cascade(view().member("b", 900).member("c", 850).leader("a")).cluster.unwrap();
     let view = alone(&["a", "b", "c"]).change(|v| v.memory.last_led = Some(last));
-    let course = goes_on(view, agree(&["b", "c"]));
-    let plan = course.slot_plan().unwrap();
+    let trace = goes_on(view, agree(&["b", "c"]));
+    let plan = trace.slot_plan().unwrap();
     assert_eq!((plan.wanted("c").unwrap().lsn, plan.primary), (Some(Lsn(950)), true));
     // no slots are copied from a failsafe caller, even if the DCS is reachable
     let free = called(on(self::view().member("b", 1000), &["a", "b"]), "b", 5).change(|v| {
         v.global.slots =
             json!({"l": {"type": "logical", "database": "d", "plugin": "p"}}).as_object().cloned().unwrap();
     });
-    says(free, world().change(|w| w.slots_to_copy = vec!["l".to_owned()]), FOLLOWS);
+    logs(free, world().change(|w| w.slots_to_copy = vec!["l".to_owned()]), FOLLOWS);
 }
 
 #[test]
@@ -387,8 +388,8 @@ fn a_consent_also_binds_a_member_that_has_just_bootstrapped() {
         let view = view().primary().cluster_with(|c| *c = Cluster::default());
         view.change(|v| (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true))
     };
-    let course = says(called(made(), "b", 20), world(), "running post_bootstrap");
-    assert!(!course.asked.contains(&Command::AcquireLeader) && course.jobs().is_empty());
-    assert_eq!((course.finish.wake_in, course.finish.memory.bootstrap.post_bootstrap_done), (Some(secs(20)), true));
-    says(called(made(), "b", 0), world(), "initialized a new cluster");
+    let trace = logs(called(made(), "b", 20), world(), "running post_bootstrap");
+    assert!(!trace.asked.contains(&Command::AcquireLeader) && trace.jobs().is_empty());
+    assert_eq!((trace.finish.wake_in, trace.finish.memory.bootstrap.post_bootstrap_done), (Some(secs(20)), true));
+    logs(called(made(), "b", 0), world(), "initialized a new cluster");
 }

@@ -29,23 +29,23 @@ fn without_slots(view: View) -> View {
 }
 
 /// The standbys of the last `sync` key that the cycle writes.
-fn written(course: &Course) -> Option<Vec<String>> {
-    course.asked.iter().rev().find_map(|command| match command {
+fn written(trace: &Trace) -> Option<Vec<String>> {
+    trace.asked.iter().rev().find_map(|command| match command {
         Command::WriteSync(state) => Some(state.sync_standby.clone()),
         _ => None,
     })
 }
 
 /// Runs a cycle and moves the view on to the next one.
-fn step(view: &mut View) -> Course {
-    let course = run(view, &world());
-    view.memory = course.finish.memory.clone();
+fn step(view: &mut View) -> Trace {
+    let trace = run(view, &world());
+    view.memory = trace.finish.memory.clone();
     view.now = view.now + view.global.loop_wait;
-    course
+    trace
 }
 
-fn is_foreign(course: &Course) -> bool {
-    course.finish.memory.sync.tracker.senders.foreign.contains("b")
+fn is_foreign(trace: &Trace) -> bool {
+    trace.finish.memory.sync.tracker.senders.foreign.contains("b")
 }
 
 #[test]
@@ -63,9 +63,9 @@ fn a_member_leaves_the_key_while_its_name_is_in_foreign_use() {
             ("no slots, two connections", with_second(without_slots(own())), true),
             ("a strict mode that keeps its names", with_second(own()).change(kept), true),
         ] {
-            let course = step(&mut view);
-            assert_eq!(written(&course), foreign.then(Vec::new), "{mode:?}: {what}");
-            assert_eq!(course.logged(WARNING), foreign, "{mode:?}: {what}");
+            let trace = step(&mut view);
+            assert_eq!(written(&trace), foreign.then(Vec::new), "{mode:?}: {what}");
+            assert_eq!(trace.logged(WARNING), foreign, "{mode:?}: {what}");
             assert!(!step(&mut view).logged(WARNING), "{mode:?}: {what}: it is logged once");
         }
     }
@@ -99,8 +99,8 @@ fn a_foreign_connection_does_not_end_the_wait_for_another_standby() {
     started.commits_end = Some(crate::types::Lsn(900));
     for (lsn, key) in [(900, "key a 0 c"), (899, "key a 0 ")] {
         let world = c(lsn).change(|w| w.set_names = Some(crate::ha::Outcome::Status(Box::new(started.clone()))));
-        let course = run(&restarted("ANY 1 (b,c)", 1, &["b", "c"]), &world);
-        assert_eq!(steps(&course), ["list ANY 1 (c)", key], "the WAL since the start has no commit");
+        let trace = run(&restarted("ANY 1 (b,c)", 1, &["b", "c"]), &world);
+        assert_eq!(steps(&trace), ["list ANY 1 (c)", key], "the WAL since the start has no commit");
     }
     let unwritten = restarted("ANY 1 (c)", 1, &["b", "c"]);
     assert_eq!(steps(&run(&unwritten, &c(999))), ["key a 0 "], "a failed write of the key is repeated");
@@ -142,14 +142,14 @@ fn the_last_of_several_connections_has_to_be_shown_to_be_the_members() {
     let mut view = with_second(without_slots(healthy(SynchronousMode::On)));
     assert!(is_foreign(&step(&mut view)));
     let mut view = rows(view, |rows| drop(rows.remove(0)));
-    let course = step(&mut view);
-    assert!(is_foreign(&course) && course.finish.commands.contains(&Command::ProduceWal));
+    let trace = step(&mut view);
+    assert!(is_foreign(&trace) && trace.finish.commands.contains(&Command::ProduceWal));
     assert!(is_foreign(&step(&mut view)));
     assert!(!is_foreign(&step(&mut view.member("b", 1001))));
 }
 
 #[test]
-fn without_slots_a_member_is_chosen_once_it_says_that_it_streams() {
+fn without_slots_a_member_is_chosen_once_it_reports_that_it_streams() {
     for (state, chosen) in [(None, false), (Some("streaming"), true)] {
         let view =
             without_slots(streams(leading(SynchronousMode::On), &[("b", "async", 1000)])).member_with("b", |m| {
@@ -167,12 +167,12 @@ fn a_standby_that_a_forced_failover_leaves_behind_confirms_nothing_until_it_has_
         key(view, "b", quorum, &["a", "c"]).change(|v| v.global.synchronous_mode = SynchronousMode::Quorum)
     };
     let ahead = world().peer(peer("b", 2000)).peer(peer("c", 1000));
-    let course = run(&forced(1), &ahead);
-    assert_eq!(super::sync::steps(&course), ["key a 1 b,c", "list ANY 1 (c)"]);
+    let trace = run(&forced(1), &ahead);
+    assert_eq!(super::sync::steps(&trace), ["key a 1 b,c", "list ANY 1 (c)"]);
     assert_eq!(super::sync::steps(&run(&forced(0), &ahead)), ["key a 0 ", "list "], "too few are left");
 
     let promoted = streams(leading(SynchronousMode::On), &[("b", "async", 2000)]).change(|v| {
-        v.memory.sync.ahead = course.finish.memory.sync.ahead.clone();
+        v.memory.sync.ahead = trace.finish.memory.sync.ahead.clone();
         v.status.as_mut().unwrap().timeline = crate::types::Timeline(2);
     });
     let list = Command::SetSyncNames(SyncNames::Own("b".into()));

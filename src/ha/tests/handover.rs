@@ -16,9 +16,9 @@ fn timeouts(view: View, received: u64) -> [Option<u64>; 2] {
         v.server.last_stop = Some((v.server.facts.postmaster.unwrap(), v.now - secs(3)));
         v.server.no_clients = true;
     });
-    let course = run(&view, &world().peer(peer("b", received)).change(|w| w.wal_end = Some(1100)));
+    let trace = run(&view, &world().peer(peer("b", received)).change(|w| w.wal_end = Some(1100)));
     let timeout = |name: &str| {
-        course.all().find_map(|command| match command {
+        trace.all().find_map(|command| match command {
             Command::EndStalledSenders(timeouts) => Some(timeouts.get(name)?.as_secs()),
             _ => None,
         })
@@ -41,7 +41,7 @@ fn a_stalled_sender_is_ended_only_if_no_commit_can_be_lost() {
         ("the control file has the former timeline", promoted, 1100, [None, None]),
         ("a switchover", switch(JobPhase::Stopping), 1099, [None, None]),
         ("a switchover with a successor", switch(JobPhase::Stopping), 1100, [None, Some(3)]),
-        ("a switchover without the DCS", switch(JobPhase::Stopping).silent(), 1099, [None, None]),
+        ("a switchover without the DCS", switch(JobPhase::Stopping).without_dcs(), 1099, [None, None]),
         ("the lock is released", switch(shut_down()), 1100, [Some(3), Some(3)]),
         ("a restart", restart(JobPhase::Stopping), 1099, [None, None]),
         ("a restart with a successor", restart(JobPhase::Stopping), 1100, [None, Some(3)]),
@@ -58,8 +58,8 @@ fn a_switchover_is_cancelled_if_the_last_wal_does_not_arrive() {
     assert_eq!((first.release(), first.job()), (None, None));
     let next = |view: View, seconds, received| {
         let view = view.change(|v| (v.memory, v.now) = (first.finish.memory.clone(), v.now + secs(seconds)));
-        let course = run(&view, &world().peer(peer("b", received)));
-        (course.release().is_some(), course.job().map(Job::kind), course.finish.memory.switchover)
+        let trace = run(&view, &world().peer(peer("b", received)));
+        (trace.release().is_some(), trace.job().map(Job::kind), trace.finish.memory.switchover)
     };
     let (waits, cancels) = (Some(SwitchoverState::Stopping), Some(SwitchoverState::Cancelled));
     assert_eq!(next(down(), 5, 1000), (false, None, waits));
@@ -72,16 +72,16 @@ fn a_switchover_is_cancelled_if_the_last_wal_does_not_arrive() {
 
 #[test]
 fn a_switchover_whose_primary_crashes_becomes_a_failover() {
-    let course = run(&over(requested().down(ControlState::InProduction), switchover(), JobResult::Done), &world());
-    assert_eq!((course.release(), course.finish.memory.switchover), (Some(None), Some(SwitchoverState::Interrupted)));
+    let trace = run(&over(requested().down(ControlState::InProduction), switchover(), JobResult::Done), &world());
+    assert_eq!((trace.release(), trace.finish.memory.switchover), (Some(None), Some(SwitchoverState::Interrupted)));
 }
 
 #[test]
 fn a_holder_in_recovery_hands_over_only_to_a_member_with_its_wal() {
     for (received, stops) in [(999, false), (1000, true)] {
         let view = view().member("b", 1000).leader("a").failover(Some("a"), Some("b"));
-        let course = run(&view, &world().peer(peer("b", received)));
-        assert_eq!(course.job().map(Job::kind) == Some(JobKind::Stop), stops);
+        let trace = run(&view, &world().peer(peer("b", received)));
+        assert_eq!(trace.job().map(Job::kind) == Some(JobKind::Stop), stops);
     }
 }
 
@@ -96,12 +96,12 @@ fn a_candidate_that_is_lost_while_the_primary_archives_is_replaced() {
     ] {
         let view = running(requested(), switchover(), JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1100) })
             .change(|v| v.server.last_stop = Some((v.server.facts.postmaster.unwrap(), v.now - secs(seconds))));
-        let course = run(&view, &world);
-        let named = course.all().find_map(|command| match command {
+        let trace = run(&view, &world);
+        let named = trace.all().find_map(|command| match command {
             Command::WriteFailover { leader: Some(_), candidate, .. } => candidate.as_deref(),
             _ => None,
         });
-        assert_eq!((named, course.release()), (expected, None), "{case}");
+        assert_eq!((named, trace.release()), (expected, None), "{case}");
     }
 }
 
@@ -121,9 +121,9 @@ fn a_planned_stop_does_not_wait_for_a_hung_postmaster() {
             ("restart", leading().job(Job::Restart { timeout: None }, phase.clone())),
         ] {
             let view = view.change(|v| v.server.connection_wait = secs(seconds));
-            let course = run(&view, &if has_successor { world().peer(peer("b", 1000)) } else { world() });
-            let is_killed = matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, .. }));
-            assert_eq!((is_killed, course.release()), (kills, None), "{case} {phase:?} {seconds}");
+            let trace = run(&view, &if has_successor { world().peer(peer("b", 1000)) } else { world() });
+            let is_killed = matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. }));
+            assert_eq!((is_killed, trace.release()), (kills, None), "{case} {phase:?} {seconds}");
         }
     }
 }
@@ -143,12 +143,12 @@ fn the_primary_stops_only_for_a_candidate_that_accepts_a_connection() {
         let case = format!("{candidate:?} {b:?} {c:?}");
         let world =
             world().peer(peer("b", 1000)).peer(peer("c", 1000)).change(|w| w.connections = [("b", b), ("c", c)].into());
-        let course = run(&requested().failover(Some("a"), candidate), &world);
-        let key = course.all().find_map(|command| match command {
+        let trace = run(&requested().failover(Some("a"), candidate), &world);
+        let key = trace.all().find_map(|command| match command {
             Command::WriteFailover { candidate, .. } => Some(candidate.as_deref()),
             _ => None,
         });
-        assert_eq!((course.job().is_some(), key), (stops, rewritten), "{case}");
+        assert_eq!((trace.job().is_some(), key), (stops, rewritten), "{case}");
     }
 }
 
@@ -180,10 +180,10 @@ fn the_primary_stops_only_for_a_candidate_that_receives_wal() {
         assert!(first.job().is_none() && first.finish.commands.contains(&Command::ProduceWal), "{case}");
         let view = sending(request(), flushed, &[("b", sent_to_b), ("c", 1000)])
             .change(|v| (v.memory, v.now) = (first.finish.memory.clone(), v.now + secs(seconds)));
-        let course = run(&view, &peers(b, c));
-        assert_eq!((course.job().is_some(), course.finish.memory.switchover), expected, "{case}");
-        let is_cleared = course.all().any(|it| matches!(it, Command::WriteFailover { leader: None, .. }));
-        let is_remembered = course.finish.memory.link_check.is_some();
+        let trace = run(&view, &peers(b, c));
+        assert_eq!((trace.job().is_some(), trace.finish.memory.switchover), expected, "{case}");
+        let is_cleared = trace.all().any(|it| matches!(it, Command::WriteFailover { leader: None, .. }));
+        let is_remembered = trace.finish.memory.link_check.is_some();
         assert_eq!((is_cleared, is_remembered), (expected == cancels, expected == waits), "{case}");
     }
 }
@@ -212,9 +212,9 @@ fn a_service_stop_releases_the_lock_after_ttl_if_only_another_client_delays_it()
             awaits(v, "pg_receivewal", false);
             change(v);
         });
-        let course = run(&view, &world().peer(peer("b", received)).change(|w| w.wal_end = Some(1100)));
-        assert_eq!(course.job(), None, "the server must finish its stop");
-        course.release().is_some()
+        let trace = run(&view, &world().peer(peer("b", received)).change(|w| w.wal_end = Some(1100)));
+        assert_eq!(trace.job(), None, "the server must finish its stop");
+        trace.release().is_some()
     };
     let stop = || running(exits(), after(&exits(), &world()), JobPhase::Stopping);
     assert!(releases(stop(), 1100, |_| ()));

@@ -50,15 +50,15 @@ pub(super) fn on(view: View, timeline: u32, crc: u32) -> View {
     })
 }
 
-pub(super) fn written(course: &Course) -> Option<&TimelineState> {
-    course.all().find_map(|command| match command {
+pub(super) fn written(trace: &Trace) -> Option<&TimelineState> {
+    trace.all().find_map(|command| match command {
         Command::WriteTimeline(state) => Some(&**state),
         _ => None,
     })
 }
 
-pub(super) fn promoted_to(course: &Course) -> Option<u32> {
-    match course.job()? {
+pub(super) fn promoted_to(trace: &Trace) -> Option<u32> {
+    match trace.job()? {
         Job::Promote { timeline, .. } => timeline.map(|timeline| timeline.0),
         _ => None,
     }
@@ -76,22 +76,22 @@ pub(super) fn synchronous(mode: SynchronousMode, confirmed: u64, optime: u64) ->
 
 #[test]
 fn a_promotion_reserves_a_number_that_no_member_has_used() {
-    let heard = PeerStatus { newest_timeline: Some(Timeline(5)), ..peer("b", 900) };
+    let received = PeerStatus { newest_timeline: Some(Timeline(5)), ..peer("b", 900) };
     let upgraded = reserved(cluster(), 9, None).cluster_with(|c| c.timeline_state.system_id = "1".to_owned());
     for (case, view, world, number, writes) in [
         ("the first", cluster(), world(), 2, true),
         ("a promotion that was lost", reserved(cluster(), 2, Some("b")), world(), 3, true),
         ("a leader that was lost", published(cluster(), 1000), world(), 3, true),
         ("only in history", cluster().history(&[(1, 1000)]), world(), 3, true),
-        ("only on another disk", cluster(), world().peer(heard), 6, true),
+        ("only on another disk", cluster(), world().peer(received), 6, true),
         ("my own, unused", reserved(cluster(), 2, Some("a")), world(), 2, false),
         ("my own, used", on(reserved(cluster(), 2, Some("a")), 2, 7), world(), 3, true),
         ("of another system identifier", upgraded, world(), 2, true),
         ("not plausible", reserved(cluster(), u32::MAX, Some("b")), world(), 2, true),
     ] {
-        let course = does(view, world, WON, Some(JobKind::Promote));
-        assert_eq!(promoted_to(&course), Some(number), "{case}");
-        let reservation = written(&course).map(|state| (state.reserved.0, state.reserved_by.as_deref()));
+        let trace = does(view, world, WON, Some(JobKind::Promote));
+        assert_eq!(promoted_to(&trace), Some(number), "{case}");
+        let reservation = written(&trace).map(|state| (state.reserved.0, state.reserved_by.as_deref()));
         assert_eq!(reservation, writes.then_some((number, Some("a"))), "{case}");
     }
 }
@@ -111,16 +111,16 @@ fn a_promotion_waits_for_its_reservation_for_one_ttl() {
 fn a_primary_publishes_its_timeline_once() {
     let view = on(reserved(published(cluster(), 900), 3, Some("a")).primary().leader("a"), 3, 8);
     let file = view.clone().history(&[(1, 950)]).cluster.unwrap().history.as_deref().cloned();
-    let course = says(view.clone(), world().change(|w| w.history.clone_from(&file)), STAYS);
-    let state = written(&course).unwrap().clone();
+    let trace = logs(view.clone(), world().change(|w| w.history.clone_from(&file)), STAYS);
+    let state = written(&trace).unwrap().clone();
     let current = state.current.as_ref().unwrap();
     assert_eq!(
         (current.timeline, current.parent, &state.reserved_by),
         (Timeline(3), Some((Timeline(1), Lsn(950))), &None)
     );
     assert_eq!(current.starts, [TimelineStart { timeline: Timeline(3), crc: 8 }]);
-    assert!(course.finish.commands.contains(&Command::WriteHistory(file.unwrap())));
-    let again = says(view.history(&[(1, 950)]).cluster_with(|c| c.timeline_state = state), world(), STAYS);
+    assert!(trace.finish.commands.contains(&Command::WriteHistory(file.unwrap())));
+    let again = logs(view.history(&[(1, 950)]).cluster_with(|c| c.timeline_state = state), world(), STAYS);
     assert!(written(&again).is_none() && !again.all().any(|c| matches!(c, Command::ReadHistory(_))));
 }
 
@@ -130,7 +130,7 @@ fn a_timeline_counts_although_its_primary_did_not_write_the_history() {
         let view = on(reserved(before, 3, Some("a")).primary().leader("a"), 3, 8);
         let file = view.clone().history(&[(1, 950)]).cluster.unwrap().history.as_deref().cloned();
         let world = || world().change(|w| w.history.clone_from(&file));
-        let state = written(&says(view.clone(), world(), STAYS)).unwrap().clone();
+        let state = written(&logs(view.clone(), world(), STAYS)).unwrap().clone();
         let view = view.cluster_with(|c| c.timeline_state = state);
         let lineage = view.cluster.as_ref().unwrap().lineage();
         let locate = |timeline, lsn| {
@@ -138,7 +138,7 @@ fn a_timeline_counts_although_its_primary_did_not_write_the_history() {
             lineage.locate(WalEnd { timeline: Some(Timeline(timeline)), start: None, received, replayed }).is_some()
         };
         assert_eq!([locate(3, 990), locate(1, 950), locate(1, 951), locate(2, 920)], [true, true, false, false]);
-        let again = says(view.clone(), world(), STAYS);
+        let again = logs(view.clone(), world(), STAYS);
         assert!(again.finish.commands.contains(&Command::WriteHistory(file.clone().unwrap())));
     }
 }
@@ -153,12 +153,12 @@ fn a_standby_withdraws_an_identity_that_the_leader_did_not_publish() {
 #[test]
 fn a_returning_primary_steps_down_after_another_member_has_reserved_a_timeline() {
     let view = reserved(cluster().primary(), 2, Some("b"));
-    let course = does(view, world(), "demoting self because i am not the healthiest node", Some(JobKind::Stop));
-    assert!(course.logged("My timeline 1 is behind timeline 2 of b"));
+    let trace = does(view, world(), "demoting self because i am not the healthiest node", Some(JobKind::Stop));
+    assert!(trace.logged("My timeline 1 is behind timeline 2 of b"));
 }
 
 #[test]
-fn a_diverged_standby_does_not_lead_and_says_so() {
+fn a_diverged_standby_does_not_lead_and_reports_it() {
     for (case, view, is_diverged) in [
         ("before the switch point", published(cluster(), 1000), false),
         ("past it", published(cluster(), 999), true),
@@ -196,8 +196,8 @@ fn a_standby_that_may_replay_past_the_switch_point_does_not_lead_yet() {
 #[test]
 fn a_standby_keeps_its_upstream_while_the_leader_has_no_member_key() {
     let view = cluster().leader("b").cluster_with(|c| c.members.retain(|member| member.name != "b"));
-    let course = run(&view, &world().change(|w| w.recovery = Some((true, false))));
-    assert!(!course.all().any(|c| matches!(c, Command::ReloadRecovery { .. })));
+    let trace = run(&view, &world().change(|w| w.recovery = Some((true, false))));
+    assert!(!trace.all().any(|c| matches!(c, Command::ReloadRecovery { .. })));
 }
 
 #[test]
@@ -212,8 +212,8 @@ fn a_twin_that_began_at_the_same_position_is_copied_again() {
             Some(Outcome::LeaderPoint { read_write: true, timeline: Timeline(2), lsn: Lsn(5000), history });
     });
     let rewinds = view.change(|v| v.global.use_pg_rewind = true);
-    let course = run(&rewinds, &world);
-    assert_eq!((course.finish.memory.rewind, course.job()), (RewindState::Twin, None));
+    let trace = run(&rewinds, &world);
+    assert_eq!((trace.finish.memory.rewind, trace.job()), (RewindState::Twin, None));
     let copies = rewinds.change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     assert_eq!(run(&copies, &world).job().map(Job::kind), Some(JobKind::Reinitialize));
 }
@@ -237,8 +237,8 @@ fn a_scheduled_switchover_steers_no_failover() {
             c.status.optime = Some(Lsn(optime));
         });
         let view = view.cannot_catch_up();
-        let course = run(&view, &world().peer(peer("c", 2_000_000)));
-        assert_eq!(course.sentence(), if wins == "a" { WON } else { NOT_FIRST }, "{ahead} {optime}");
+        let trace = run(&view, &world().peer(peer("c", 2_000_000)));
+        assert_eq!(trace.sentence(), if wins == "a" { WON } else { NOT_FIRST }, "{ahead} {optime}");
     }
 }
 
@@ -247,10 +247,10 @@ fn a_synchronous_standby_is_judged_by_the_confirmed_position() {
     for mode in [On, Quorum] {
         let voter = || world().peer(peer("c", 900));
         does(synchronous(mode, 1000, 900_000_000), voter(), WON, Some(JobKind::Promote));
-        assert!(says(synchronous(mode, 1001, 1001), voter(), NOT_FIRST).logged("missing confirmed commits"));
+        assert!(logs(synchronous(mode, 1001, 1001), voter(), NOT_FIRST).logged("missing confirmed commits"));
         does(synchronous(mode, 1001, 1001).failover(None, Some("a")), voter(), WON, Some(JobKind::Promote));
         // A leader that publishes none.
-        says(synchronous(mode, 0, 900_000_000), voter(), NOT_FIRST);
+        logs(synchronous(mode, 0, 900_000_000), voter(), NOT_FIRST);
     }
 }
 
@@ -258,11 +258,11 @@ fn a_synchronous_standby_is_judged_by_the_confirmed_position() {
 fn a_lock_holder_that_was_restored_from_a_snapshot_is_not_promoted() {
     let holder = |confirmed| key(synchronous(On, confirmed, 1000), "a", 0, &["b"]).leader("a");
     does(holder(1000), world(), PROMOTED, Some(JobKind::Promote));
-    assert_eq!(says(holder(1001), world(), NOT_FIRST).release(), Some(None));
+    assert_eq!(logs(holder(1001), world(), NOT_FIRST).release(), Some(None));
     let replays = run(&holder(1001).change(|v| v.status.as_mut().unwrap().replays_own_wal = true), &world());
     assert_eq!((replays.release(), replays.job()), (None, None));
     let lagging = || cluster().leader("a").cluster_with(|c| c.status.optime = Some(Lsn(2_000_000)));
-    assert_eq!(says(lagging(), world().peer(peer("b", 2_000_000)), NOT_FIRST).release(), Some(None));
+    assert_eq!(logs(lagging(), world().peer(peer("b", 2_000_000)), NOT_FIRST).release(), Some(None));
     does(lagging(), world(), PROMOTED, Some(JobKind::Promote));
 }
 
@@ -280,8 +280,8 @@ fn the_confirmed_position_is_one_that_every_election_finds() {
         let view = listed(streams(key(leading(mode), "a", quorum, &["b", "c"]), rows), names)
             .change(|v| v.global.synchronous_node_count = 2 - quorum)
             .cluster_with(|c| c.status.confirmed = Some(Confirmed { timeline: Timeline(1), lsn: Lsn(before) }));
-        let course = says(view, world().peer(peer("b", 800)), STAYS);
-        assert_eq!(course.status().unwrap().confirmed.map(|at| at.lsn.0), expected, "{case}");
+        let trace = logs(view, world().peer(peer("b", 800)), STAYS);
+        assert_eq!(trace.status().unwrap().confirmed.map(|at| at.lsn.0), expected, "{case}");
     }
 }
 
@@ -295,13 +295,13 @@ fn a_healthy_synchronous_standby_gets_time_to_reconnect() {
             })
         };
         let healthy = || world().peer(peer("b", 1000));
-        assert!(steps(&says(view(6), healthy(), STAYS)).is_empty(), "{mode:?}");
-        assert!(!steps(&says(view(7), healthy(), STAYS)).is_empty(), "{mode:?}");
+        assert!(steps(&logs(view(6), healthy(), STAYS)).is_empty(), "{mode:?}");
+        assert!(!steps(&logs(view(7), healthy(), STAYS)).is_empty(), "{mode:?}");
         let frozen = run(&view(7).change(|v| v.status = None), &healthy());
         assert_eq!(frozen.finish.memory.sync.missing_since, None, "{mode:?}");
         let restarted_again = view(7).change(|v| v.server.state_since = v.now - secs(1));
-        assert!(steps(&says(restarted_again, healthy(), STAYS)).is_empty(), "{mode:?}");
-        assert!(!steps(&says(view(0), world(), STAYS)).is_empty(), "{mode:?}: it is down");
+        assert!(steps(&logs(restarted_again, healthy(), STAYS)).is_empty(), "{mode:?}");
+        assert!(!steps(&logs(view(0), world(), STAYS)).is_empty(), "{mode:?}: it is down");
     }
 }
 
@@ -311,8 +311,8 @@ fn no_standby_catches_up_from_a_member_that_may_have_wal_beyond_the_switch_point
         let (position, timeline) = (Lsn(position), Some(Timeline(1)));
         let c = PeerStatus { position, timeline, replays_own_wal, ..peer("c", 1800) };
         let world = world().peer(c).change(|w| (w.own_timeline, w.recovery) = (Some(1), Some((true, false))));
-        let course = run(&published(synchronous(On, 1500, 1500), 2000), &world);
-        assert_eq!(course.logged("Streaming from c"), is_source, "{position} {replays_own_wal}");
+        let trace = run(&published(synchronous(On, 1500, 1500), 2000), &world);
+        assert_eq!(trace.logged("Streaming from c"), is_source, "{position} {replays_own_wal}");
     }
 }
 
@@ -328,7 +328,7 @@ fn a_synchronous_standby_waits_for_a_member_that_still_replays_a_newer_timeline(
 #[test]
 fn a_former_leader_on_an_unpublished_timeline_comes_before_its_synchronous_standby() {
     let world = world().peer(PeerStatus { timeline: Some(Timeline(2)), ..peer("b", 1100) });
-    says(synchronous(On, 1000, 1000), world.change(|w| w.own_timeline = Some(1)), NOT_FIRST);
+    logs(synchronous(On, 1000, 1000), world.change(|w| w.own_timeline = Some(1)), NOT_FIRST);
 }
 
 #[test]
@@ -339,18 +339,18 @@ fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
     };
     let writable = || world().change(|w| w.writable = true);
     for view in [after(Some(GuardState::Armed)), after(Some(GuardState::Armed)).failover(None, Some("a"))] {
-        let course = says(view.clone(), writable(), NOT_FIRST);
-        assert_eq!(course.finish.memory.candidacy.unfenced_primary.as_deref(), Some("b"));
+        let trace = logs(view.clone(), writable(), NOT_FIRST);
+        assert_eq!(trace.finish.memory.candidacy.unfenced_primary.as_deref(), Some("b"));
         assert_eq!(does(view, world(), WON, Some(JobKind::Promote)).finish.memory.candidacy.unfenced_primary, None);
     }
     // Without a guard nothing would ever stop it.
     does(after(None), writable(), WON, Some(JobKind::Promote));
     let paused = |m: &mut Member| (m.data.guard, m.data.pause) = (Some(GuardState::Idle), Some(true));
     let led = cluster().leader("b").member_with("b", paused).cluster.ok();
-    let course = does(after(None).change(|v| v.memory.last_led = led), writable(), WON, Some(JobKind::Promote));
-    assert!(course.finish.log.iter().any(|line| line.text.contains("accepts writes without its agent")));
+    let trace = does(after(None).change(|v| v.memory.last_led = led), writable(), WON, Some(JobKind::Promote));
+    assert!(trace.finish.log.iter().any(|line| line.text.contains("accepts writes without its agent")));
     let reported = PeerStatus { unfenced_primary: Some("b".to_owned()), ..peer("c", 900) };
-    says(cluster(), world().peer(reported), NOT_FIRST);
+    logs(cluster(), world().peer(reported), NOT_FIRST);
 }
 
 #[test]
@@ -368,7 +368,7 @@ fn the_timeout_of_a_probe_repeats_the_poll_but_not_the_probe() {
     }
     // The agent of b has responded to the first poll only, so its server has not been probed yet.
     let lost_later = slow(4).peer(peer("b", 900)).change(|w| (w.peers_later, w.writable) = (Some(Vec::new()), true));
-    assert!(says(view, lost_later, NOT_FIRST).asked.contains(&Command::ReleaseLeader { optime: None }));
+    assert!(logs(view, lost_later, NOT_FIRST).asked.contains(&Command::ReleaseLeader { optime: None }));
 }
 
 #[test]
@@ -383,19 +383,19 @@ fn the_failsafe_map_keeps_a_member_that_streams_and_an_operator_overrides_it() {
         let view = map(streams(view().primary().leader("a"), rows), &["a", "b"]).change(|v| {
             v.memory.failsafe.absent_since.insert("b".to_owned(), v.now - secs(absent));
         });
-        assert_eq!(!says(view, world(), STAYS).all().any(|c| matches!(c, Command::WriteFailsafe(_))), keeps);
+        assert_eq!(!logs(view, world(), STAYS).all().any(|c| matches!(c, Command::WriteFailsafe(_))), keeps);
     }
     let outside = || map(view().member("c", 1000), &["b"]).change(|v| v.memory.failsafe.promised_until = Some(v.now));
-    says(outside(), world(), NOT_FIRST);
+    logs(outside(), world(), NOT_FIRST);
     does(outside().failover(None, Some("a")), world(), WON, Some(JobKind::Promote));
     let primary = PeerStatus { in_recovery: Some(false), ..peer("b", 1000) };
-    says(outside().failover(None, Some("a")), world().peer(primary), NOT_FIRST);
+    logs(outside().failover(None, Some("a")), world().peer(primary), NOT_FIRST);
 }
 
 #[test]
 fn among_equals_the_member_that_has_replayed_most_leads() {
     let delayed = || cluster().change(|v| v.status.as_mut().unwrap().replay_lsn = Some(Lsn(500)));
-    assert!(says(delayed(), world().peer(peer("b", 1000)), NOT_FIRST).logged("has replayed more"));
+    assert!(logs(delayed(), world().peer(peer("b", 1000)), NOT_FIRST).logged("has replayed more"));
     let preferred = delayed().tagged(serde_json::json!({"failover_priority": 2}));
     does(preferred, world().peer(peer("b", 1000)), WON, Some(JobKind::Promote));
 }
@@ -410,9 +410,9 @@ fn a_standby_that_has_fetched_an_abandoned_timeline_is_restarted_once() {
     let file = |history| world().change(|w| w.history = history);
     assert_eq!(run(&view, &file(Some(History::default()))).job(), None, "a placeholder");
     let real = file(view.cluster.clone().unwrap().history.as_deref().cloned());
-    let course = run(&view, &real);
-    assert_eq!(course.job().map(Job::kind), Some(JobKind::Follow));
-    assert_eq!(run(&view.change(|v| v.memory = course.finish.memory), &real).job(), None);
+    let trace = run(&view, &real);
+    assert_eq!(trace.job().map(Job::kind), Some(JobKind::Follow));
+    assert_eq!(run(&view.change(|v| v.memory = trace.finish.memory), &real).job(), None);
 }
 
 #[test]
@@ -428,7 +428,7 @@ fn wal_beyond_an_unpublished_switch_point_does_not_hide_a_lag() {
         let view = on(reserved(published(cluster(), 500), 3, Some("b")), 2, 7);
         view.cluster_with(|c| c.timeline_state.left = left).change(|v| v.global.maximum_lag_on_failover = 100)
     };
-    says(standby(left), world(), NOT_FIRST);
+    logs(standby(left), world(), NOT_FIRST);
     does(standby(Some((Timeline(2), Lsn(900)))), world(), WON, Some(JobKind::Promote));
     // A later leader has changed `history` and has left the entry in the key.
     does(standby(Some((Timeline(1), Lsn(400)))), world(), WON, Some(JobKind::Promote));
@@ -438,7 +438,7 @@ fn wal_beyond_an_unpublished_switch_point_does_not_hide_a_lag() {
 fn a_standby_that_passes_the_switch_point_during_the_cycle_is_not_elected() {
     let at_switch_point = || published(cluster(), 1000);
     does(at_switch_point(), world(), WON, Some(JobKind::Promote));
-    says(at_switch_point(), world().change(|w| w.own_status = view().replica(1200).status), NOT_FIRST);
+    logs(at_switch_point(), world().change(|w| w.own_status = view().replica(1200).status), NOT_FIRST);
 }
 
 #[test]
@@ -453,7 +453,7 @@ fn a_start_that_hangs_on_a_diverged_member_is_cancelled_when_there_is_a_primary(
         });
         let history = vec![(Timeline(1), Lsn(switch_point))];
         let point = Outcome::LeaderPoint { read_write: true, timeline: Timeline(2), lsn: Lsn(2000), history };
-        let course = run(&view, &world().change(|w| w.leader_point = Some(point)));
-        assert_eq!(course.finish.commands.contains(&Command::CancelJob), is_cancelled);
+        let trace = run(&view, &world().change(|w| w.leader_point = Some(point)));
+        assert_eq!(trace.finish.commands.contains(&Command::CancelJob), is_cancelled);
     }
 }

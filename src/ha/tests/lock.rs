@@ -18,15 +18,15 @@ fn without_control_file() -> View {
 }
 
 /// Runs a cycle every second. Returns the first that stops the server or releases the lock, and its time.
-fn gives_up(mut view: View, world: &World, step: impl Fn(&mut View, u64)) -> Option<(u64, Course)> {
+fn gives_up(mut view: View, world: &World, step: impl Fn(&mut View, u64)) -> Option<(u64, Trace)> {
     for second in 0..1000 {
         step(&mut view, second);
-        let course = run(&view, world);
-        if course.release().is_some() || course.job().map(Job::kind) == Some(JobKind::Stop) {
-            return Some((second, course));
+        let trace = run(&view, world);
+        if trace.release().is_some() || trace.job().map(Job::kind) == Some(JobKind::Stop) {
+            return Some((second, trace));
         }
-        assert!(second < 2 || course.asked.contains(&Command::RenewLeader) || view.global.pause, "{course:?}");
-        (view.memory, view.now) = (course.finish.memory, view.now + secs(1));
+        assert!(second < 2 || trace.asked.contains(&Command::RenewLeader) || view.global.pause, "{trace:?}");
+        (view.memory, view.now) = (trace.finish.memory, view.now + secs(1));
     }
     None
 }
@@ -38,10 +38,10 @@ fn deadline(view: View, world: &World) -> Option<u64> {
 #[test]
 fn a_stopped_leader_without_a_control_file_releases_the_lock_and_calls_back() {
     let crashed = || without_control_file().down(ControlState::InProduction);
-    let (second, course) = gives_up(crashed(), &world(), |_, _| ()).unwrap();
-    assert_eq!((second, &course.finish.rule, course.release()), (2, &Decision::ResignedWithoutProgress, Some(None)));
+    let (second, trace) = gives_up(crashed(), &world(), |_, _| ()).unwrap();
+    assert_eq!((second, &trace.finish.rule, trace.release()), (2, &Decision::ResignedWithoutProgress, Some(None)));
     let demoted = [(CallbackEvent::OnRoleChange, Role::Demoted)];
-    assert_eq!(course.callbacks(), demoted);
+    assert_eq!(trace.callbacks(), demoted);
     assert_eq!(run(&crashed().leader("b"), &world()).callbacks(), demoted);
     assert_eq!(run(&crashed().change(|v| v.server.facts.data_dir = DataDir::Empty), &world()).callbacks(), demoted);
     assert_eq!(deadline(crashed().paused(), &world()), Some(2));
@@ -49,8 +49,8 @@ fn a_stopped_leader_without_a_control_file_releases_the_lock_and_calls_back() {
 
 #[test]
 fn a_running_server_is_stopped_before_the_release_and_only_for_a_successor() {
-    let (second, course) = gives_up(without_control_file(), &successor(), |_, _| ()).unwrap();
-    assert_eq!((second, course.release()), (2, None));
+    let (second, trace) = gives_up(without_control_file(), &successor(), |_, _| ()).unwrap();
+    assert_eq!((second, trace.release()), (2, None));
     assert_eq!(deadline(without_control_file(), &world()), None);
     assert_eq!(deadline(without_control_file().paused(), &successor()), None);
 }

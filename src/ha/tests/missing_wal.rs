@@ -18,7 +18,7 @@ fn allowed() -> View {
     stalled().change(|v| v.global.remove_data_directory_on_missing_wal = true)
 }
 
-fn answers(removed: &[(&'static str, bool)]) -> World {
+fn responses(removed: &[(&'static str, bool)]) -> World {
     world().change(|w| w.wal_removed = removed.to_vec())
 }
 
@@ -28,17 +28,17 @@ fn later(view: View, world: &World, seconds: u64) -> View {
     view.change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds)))
 }
 
-fn probes(course: &Course) -> bool {
-    course.asked.iter().any(|command| matches!(command, Command::ProbeWal { .. }))
+fn probes(trace: &Trace) -> bool {
+    trace.asked.iter().any(|command| matches!(command, Command::ProbeWal { .. }))
 }
 
-fn fault(course: &Course) -> Option<ReplicationFault> {
-    course.member_key().unwrap().replication_fault
+fn fault(trace: &Trace) -> Option<ReplicationFault> {
+    trace.member_key().unwrap().replication_fault
 }
 
 #[test]
 fn the_upstream_is_asked_only_about_a_standby_that_has_stalled() {
-    let gone = answers(&[("b", true)]);
+    let gone = responses(&[("b", true)]);
     let due = |view| later(view, &gone, 30);
     for (what, view, asked) in [
         ("stalled", due(stalled()), true),
@@ -61,11 +61,11 @@ fn the_upstream_is_asked_only_about_a_standby_that_has_stalled() {
         ("nothing is new", due(stalled().member("b", 1000)), false),
         ("a stopped upstream", due(stalled().member_with("b", |m| m.data.state = Some(PgState::Stopped))), false),
     ] {
-        let course = run(&view, &gone);
-        assert_eq!((probes(&course), fault(&course)), (asked, asked.then_some(MissingWal)), "{what}");
-        assert_eq!((course.logged("has been removed from b"), course.job()), (asked, None), "{what}");
+        let trace = run(&view, &gone);
+        assert_eq!((probes(&trace), fault(&trace)), (asked, asked.then_some(MissingWal)), "{what}");
+        assert_eq!((trace.logged("has been removed from b"), trace.job()), (asked, None), "{what}");
     }
-    for world in [answers(&[]), answers(&[("b", false)])] {
+    for world in [responses(&[]), responses(&[("b", false)])] {
         assert_eq!(fault(&run(&due(allowed()), &world)), None);
     }
     let diverged = stalled().history(&[(1, 500)]).change(|v| {
@@ -75,25 +75,25 @@ fn the_upstream_is_asked_only_about_a_standby_that_has_stalled() {
         });
         v.memory.repair.replication_fault = Some(Diverged);
     });
-    let course = run(&due(diverged), &gone);
-    assert_eq!((probes(&course), fault(&course)), (false, Some(Diverged)));
+    let trace = run(&due(diverged), &gone);
+    assert_eq!((probes(&trace), fault(&trace)), (false, Some(Diverged)));
 }
 
 #[test]
 fn the_fault_lasts_until_the_standby_can_go_on() {
-    let gone = answers(&[("b", true)]);
+    let gone = responses(&[("b", true)]);
     let found = || later(later(stalled(), &gone, 30), &gone, 30);
     for (what, view, world, expected) in [
         ("no change", found(), gone.clone(), Some(MissingWal)),
-        ("no answer", found(), answers(&[]), Some(MissingWal)),
+        ("no answer", found(), responses(&[]), Some(MissingWal)),
         ("a failing attempt to stream", found().replica(1000), gone.clone(), Some(MissingWal)),
-        ("the WAL is there", found(), answers(&[("b", false)]), None),
+        ("the WAL is there", found(), responses(&[("b", false)]), None),
         ("progress", found().replica(1001), gone.clone(), None),
         ("no data", found().empty(), gone.clone(), None),
         ("promoted", found().primary().leader("a"), gone.clone(), None),
     ] {
-        let course = run(&view, &world);
-        assert_eq!((fault(&course), course.logged("has been removed")), (expected, false), "{what}");
+        let trace = run(&view, &world);
+        assert_eq!((fault(&trace), trace.logged("has been removed")), (expected, false), "{what}");
     }
 }
 
@@ -117,11 +117,11 @@ fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
         ("cascading", cascading(), &[("c", true), ("b", false)], true),
         ("cascading, the leader does not answer", cascading(), &[("c", true)], false),
     ] {
-        let world = answers(world);
-        let course = run(&later(view, &world, 30), &world);
-        assert_eq!(course.job().map(Job::kind), copies.then_some(JobKind::Reinitialize), "{what}");
-        assert_eq!(fault(&course), Some(MissingWal), "{what}");
-        assert!(!copies || course.finish.memory.repair.copied_for_wal_at.is_some(), "{what}");
+        let world = responses(world);
+        let trace = run(&later(view, &world, 30), &world);
+        assert_eq!(trace.job().map(Job::kind), copies.then_some(JobKind::Reinitialize), "{what}");
+        assert_eq!(fault(&trace), Some(MissingWal), "{what}");
+        assert!(!copies || trace.finish.memory.repair.copied_for_wal_at.is_some(), "{what}");
     }
 }
 

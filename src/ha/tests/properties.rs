@@ -122,7 +122,7 @@ fn topics() -> Vec<Vec<Change>> {
             c(|v| v.primary().change(|v| v.status = None)),
             c(|v| v.change(|v| v.status = None)),
         ],
-        vec![same(), c(|v| v.leader("a")), c(|v| v.leader("b")), c(View::silent)],
+        vec![same(), c(|v| v.leader("a")), c(|v| v.leader("b")), c(View::without_dcs)],
         [same(), c(|v| v.starting(400)), c(View::empty)].into_iter().chain(down).collect(),
         vec![same(), same(), c(View::paused)],
         vec![same(), same(), c(|v| v.standby_cluster())],
@@ -216,9 +216,9 @@ fn views() -> impl Strategy<Value = View> {
         let mut view = view();
         for (topic, pick) in topics.iter().zip(picks) {
             // An unreachable DCS stays unreachable.
-            let silent = view.cluster.is_err();
+            let unreachable = view.cluster.is_err();
             view = topic.get(pick).map_or(view.clone(), |change| change(view));
-            view = if silent { view.silent() } else { view };
+            view = if unreachable { view.without_dcs() } else { view };
         }
         if let Some((job, phase)) = job {
             view = view.job(job, phase);
@@ -231,8 +231,8 @@ fn views() -> impl Strategy<Value = View> {
 }
 
 /// The n-th of the possible outcomes of a command.
-fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
-    let silence =
+fn any_response(view: &View, command: &Command, pick: usize) -> Outcome {
+    let timeouts =
         [Outcome::Unreachable("no".to_owned()), Outcome::Unknown("late".to_owned()), Outcome::Failed("x".to_owned())];
     let mut fitting = match command {
         Command::RenewLeader | Command::AcquireLeader => {
@@ -250,7 +250,7 @@ fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
             vec![with(900), with(1000), with(2000), Outcome::Peers(vec![])]
         }
         Command::CallFailsafe { ttl, members, .. } => {
-            let answer = |(name, _): &(String, String), accepted| FailsafeAnswer {
+            let response = |(name, _): &(String, String), accepted| FailsafeAnswer {
                 name: name.clone(),
                 accepted,
                 refused: false,
@@ -258,7 +258,7 @@ fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
             };
             let all = |accepted| Outcome::Failsafe {
                 until: view.now + *ttl,
-                answers: members.iter().map(|m| answer(m, accepted)).collect(),
+                answers: members.iter().map(|m| response(m, accepted)).collect(),
             };
             vec![all(true), all(true), all(false)]
         }
@@ -289,7 +289,7 @@ fn any_answer(view: &View, command: &Command, pick: usize) -> Outcome {
         })],
         _ => vec![Outcome::Ok, Outcome::Ok, Outcome::Conflict],
     };
-    fitting.extend(silence);
+    fitting.extend(timeouts);
     let at = pick % fitting.len();
     fitting.swap_remove(at)
 }
@@ -305,9 +305,9 @@ proptest! {
     #[test]
     fn every_cycle_ends_and_keeps_the_invariants(view in views(), picks in proptest::collection::vec(0usize..60, 24)) {
         let mut picks = picks.into_iter().cycle();
-        let course = drive(&view, |view, command| any_answer(view, command, picks.next().unwrap_or(0)));
-        prop_assert!(course.asked.len() <= 24);
-        prop_assert_eq!(course.sentence().starts_with("PAUSE: "), view.global.pause && !course.sentence().is_empty());
+        let trace = drive(&view, |view, command| any_response(view, command, picks.next().unwrap_or(0)));
+        prop_assert!(trace.asked.len() <= 24);
+        prop_assert_eq!(trace.sentence().starts_with("PAUSE: "), view.global.pause && !trace.sentence().is_empty());
     }
 
     /// Each cycle's memory feeds the next cycle: no state leads to a panic or an internal error.
@@ -322,7 +322,7 @@ proptest! {
             let bootstrapping = memory.bootstrap.is_running && view.memory.bootstrap.is_running;
             let mut view = view.change(|v| v.memory = memory);
             view.memory.bootstrap.is_running = bootstrapping;
-            memory = drive(&view, |view, command| any_answer(view, command, picks.next().unwrap_or(0))).finish.memory;
+            memory = drive(&view, |view, command| any_response(view, command, picks.next().unwrap_or(0))).finish.memory;
         }
     }
 

@@ -7,8 +7,8 @@ use crate::types::{Lsn, PgVersion, Timeline};
 
 #[track_caller]
 fn slots(view: View) -> Vec<(String, Option<u64>)> {
-    let course = run(&view, &world());
-    let plan = course.slot_plan().cloned().unwrap_or_default();
+    let trace = run(&view, &world());
+    let plan = trace.slot_plan().cloned().unwrap_or_default();
     plan.slots.into_iter().map(|slot| (slot.name, slot.lsn.map(|l| l.0))).collect()
 }
 
@@ -55,9 +55,9 @@ fn slots_of_members() {
     assert!(names(kept(three("b")).tagged(nofailover)).is_empty());
     assert!(names(three("a").change(|v| v.global.use_slots = false)).is_empty());
     // two members with one slot name
-    let course = run(&three("a").member("B", 900), &world());
-    assert!(course.logged("share a replication slot name"));
-    assert_eq!(course.slot_plan().unwrap().slots.len(), 2);
+    let trace = run(&three("a").member("B", 900), &world());
+    assert!(trace.logged("share a replication slot name"));
+    assert_eq!(trace.slot_plan().unwrap().slots.len(), 2);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn when_slots_are_dealt_with() {
     assert_eq!(plans(three("b")), 1);
     assert_eq!(plans(three("b").change(|v| v.status = None)), 0);
     assert_eq!(plans(three("b").job(Job::CrashRecovery, JobPhase::Working)), 0);
-    assert_eq!(plans(three("b").silent()), 0);
+    assert_eq!(plans(three("b").without_dcs()), 0);
     assert_eq!(plans(three("b").change(|v| v.server.version = Some(PgVersion(90_300)))), 0);
     assert_eq!(plans(three("b").cluster_with(|c| c.config = None)), 0);
     let drops = |view: View| run(&view, &world()).slot_plan().unwrap().drop_unknown;
@@ -100,8 +100,8 @@ fn the_leader_publishes_its_status() {
             ];
         })
     };
-    let course = run(&three("a"), &seen());
-    let status = course.status().cloned().unwrap();
+    let trace = run(&three("a"), &seen());
+    let status = trace.status().cloned().unwrap();
     let slots: Vec<_> = status.slots.unwrap().into_iter().map(|(n, l)| (n, l.0)).collect();
     assert_eq!(status.optime, Some(Lsn(1000)));
     assert_eq!(slots, [("b".to_owned(), 950), ("gone".to_owned(), 5), ("a".to_owned(), 1000)]);
@@ -117,10 +117,10 @@ fn the_leader_publishes_its_status() {
     assert_eq!(retained(away(1800)), ["a", "b"]);
     // without retention no member slots are published, and earlier ones are removed
     let off = |view: View| {
-        let course = run(&view.change(|v| v.global.member_slots_ttl = secs(0)), &seen());
-        let status = course.status().cloned().unwrap();
+        let trace = run(&view.change(|v| v.global.member_slots_ttl = secs(0)), &seen());
+        let status = trace.status().cloned().unwrap();
         assert_eq!((status.slots.map(|s| s.len()), status.retain_slots.map(|s| s.len())), (Some(0), Some(0)));
-        ["a", "b", "c", "gone"].map(|name| course.logged(&format!("'{name}' for absent cluster member is expired")))
+        ["a", "b", "c", "gone"].map(|name| trace.logged(&format!("'{name}' for absent cluster member is expired")))
     };
     assert_eq!(off(three("a")), [false; 4]);
     let seen_last = |v: &mut View| {
@@ -155,8 +155,8 @@ fn the_member_key() {
     });
     assert_eq!(key(before_12).replication_state.as_deref(), Some("in archive recovery"));
     // the timeline comes from a replication connection when the leader's differs
-    let course = run(&archive, &world().change(|w| w.own_timeline = Some(3)));
-    assert_eq!(course.member_key().unwrap().timeline, Some(Timeline(3)));
+    let trace = run(&archive, &world().change(|w| w.own_timeline = Some(3)));
+    assert_eq!(trace.member_key().unwrap().timeline, Some(Timeline(3)));
     let known = archive.change(|v| v.memory.last_timeline = Some(Timeline(1)));
     assert!(!run(&known, &world()).asked.contains(&Command::QueryOwnTimeline));
     // no positions while a job is running
@@ -173,5 +173,5 @@ fn the_member_key() {
         key(view().leader("b").tagged(serde_json::json!({"nosync": false, "x": 1}))).tags,
         tags(serde_json::json!({"x": 1}))
     );
-    assert!(run(&view().silent(), &world()).member_key().is_none());
+    assert!(run(&view().without_dcs(), &world()).member_key().is_none());
 }

@@ -10,17 +10,17 @@ const NOT_FIRST: &str = "following a different leader because i am not the healt
 const NEVER: &str = "following a different leader because I am not allowed to promote";
 
 #[track_caller]
-fn wins(view: View, world: World) -> Course {
-    let course = does(view, world, WON, Some(JobKind::Promote));
-    assert!(course.asked.contains(&Command::AcquireLeader));
-    course
+fn wins(view: View, world: World) -> Trace {
+    let trace = does(view, world, WON, Some(JobKind::Promote));
+    assert!(trace.asked.contains(&Command::AcquireLeader));
+    trace
 }
 
 #[track_caller]
-fn stands_back(view: View, world: World) -> Course {
-    let course = says(view, world, NOT_FIRST);
-    assert!(!course.asked.contains(&Command::AcquireLeader));
-    course
+fn stands_back(view: View, world: World) -> Trace {
+    let trace = logs(view, world, NOT_FIRST);
+    assert!(!trace.asked.contains(&Command::AcquireLeader));
+    trace
 }
 
 fn cluster() -> View {
@@ -45,8 +45,8 @@ fn position_decides() {
     wins(cluster(), world().peer(PeerStatus { watchdog_failed: true, ..peer("b", 2000) }));
     wins(cluster(), world().peer(PeerStatus { reachable: false, ..peer("b", 2000) }));
     let tagged = view().member_with("b", |m| m.data.tags = tags(serde_json::json!({"nofailover": true})));
-    let course = wins(tagged, world().peer(peer("b", 2000)));
-    assert!(!course.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
+    let trace = wins(tagged, world().peer(peer("b", 2000)));
+    assert!(!trace.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
     wins(view().member_with("b", |m| m.data.api_url = None), world().peer(peer("b", 2000)));
     // a running primary
     let primary = PeerStatus { in_recovery: Some(false), position: Lsn(0), ..peer("b", 0) };
@@ -54,10 +54,10 @@ fn position_decides() {
 }
 
 #[test]
-fn a_member_on_a_full_disk_leaves_the_race_to_those_with_room() {
+fn a_member_on_a_full_disk_leaves_the_race_to_those_with_free_space() {
     let b = |lsn, disk_full| PeerStatus { disk_full, ..peer("b", lsn) };
     let catches_up = "holding the leader lock and catching up from b before the promotion";
-    assert!(says(cluster(), world().peer(b(2000, true)), catches_up).asked.contains(&Command::AcquireLeader));
+    assert!(logs(cluster(), world().peer(b(2000, true)), catches_up).asked.contains(&Command::AcquireLeader));
     let primary = PeerStatus { in_recovery: Some(false), ..b(0, true) };
     assert!(stands_back(cluster(), world().peer(primary)).logged("Primary (b) is still alive"));
     let full = || cluster().change(|v| v.server.facts.disk_full = true);
@@ -67,8 +67,8 @@ fn a_member_on_a_full_disk_leaves_the_race_to_those_with_room() {
     wins(full(), world());
     // The disk became full when the race was won, or a primary came back as a standby under its lock.
     let text = "Not promoting self because the disk is full";
-    let course = says(full().leader("a"), world().peer(b(900, false)), text);
-    assert_eq!(course.release(), Some(None));
+    let trace = logs(full().leader("a"), world().peer(b(900, false)), text);
+    assert_eq!(trace.release(), Some(None));
     does(full().leader("a"), world(), "promoted self to leader because I had the session lock", Some(JobKind::Promote));
 }
 
@@ -84,22 +84,22 @@ fn the_race_is_left_alone_while_wal_comes_in() {
     };
     let waits =
         |left| format!("My (a) wal position moved since last heart beat loop, {left} seconds until leader race");
-    let course = says(lost(None, 1000), world(), &waits(30));
-    assert_eq!(course.finish.memory.candidacy.backing_off_since, Some(view().now));
-    assert_eq!((course.finish.wake_in, course.finish.memory.position), (Some(secs(30)), Some(Lsn(1000))));
-    assert!(!course.all().any(|c| matches!(c, Command::PollPeers(_) | Command::AcquireLeader)), "{:?}", course.asked);
-    says(lost(Some(9), 1000), world(), &waits(21));
+    let trace = logs(lost(None, 1000), world(), &waits(30));
+    assert_eq!(trace.finish.memory.candidacy.backing_off_since, Some(view().now));
+    assert_eq!((trace.finish.wake_in, trace.finish.memory.position), (Some(secs(30)), Some(Lsn(1000))));
+    assert!(!trace.all().any(|c| matches!(c, Command::PollPeers(_) | Command::AcquireLeader)), "{:?}", trace.asked);
+    logs(lost(Some(9), 1000), world(), &waits(21));
     // after the first loop_wait it waits only while WAL arrives
     wins(lost(Some(10), 1000), world());
-    says(lost(Some(10), 999), world(), &waits(20));
-    says(lost(Some(29), 999), world(), &waits(1));
+    logs(lost(Some(10), 999), world(), &waits(20));
+    logs(lost(Some(29), 999), world(), &waits(1));
     wins(lost(Some(30), 999), world());
     // WAL from the archive does not count
     let archive = |v: &mut View| v.status.as_mut().unwrap().receiver = None;
     wins(lost(Some(10), 999).change(archive), world());
     // it does not delay a requested candidate or a primary, and it is off by default
     wins(lost(None, 999).failover(None, Some("a")), world());
-    says(lost(None, 999).primary(), world(), "acquired session lock as a leader");
+    logs(lost(None, 999).primary(), world(), "acquired session lock as a leader");
     wins(lost(None, 999).change(|v| v.global.primary_race_backoff = secs(0)), world());
     wins(lost(None, 999).change(|v| v.memory.position = None), world());
     let paused = run(&lost(None, 999).paused(), &world());
@@ -168,9 +168,9 @@ fn lag_and_timeline_decide() {
         stands_back(timeline(check), own(2).peer(PeerStatus { in_recovery: Some(false), ..far }));
     }
     let cached = timeline(true).change(|v| v.memory.last_timeline = Some(Timeline(2)));
-    let course = run(&cached, &world());
+    let trace = run(&cached, &world());
     assert_eq!(
-        course.asked.first(),
+        trace.asked.first(),
         Some(&Command::PollPeers(vec![
             ("b".to_owned(), "http://b:8008/patroni".to_owned()),
             ("c".to_owned(), "http://c:8008/patroni".to_owned()),
@@ -181,9 +181,9 @@ fn lag_and_timeline_decide() {
 #[test]
 fn a_primary_does_not_remember_the_timeline_on_which_it_was_a_standby() {
     // It may never reach the DCS while it is the primary.
-    let promoted = view().primary().silent().change(|v| v.memory.last_timeline = Some(Timeline(1)));
+    let promoted = view().primary().without_dcs().change(|v| v.memory.last_timeline = Some(Timeline(1)));
     assert_eq!(run(&promoted, &world()).finish.memory.last_timeline, None);
-    let standby = view().silent().change(|v| v.memory.last_timeline = Some(Timeline(1)));
+    let standby = view().without_dcs().change(|v| v.memory.last_timeline = Some(Timeline(1)));
     assert_eq!(run(&standby, &world()).finish.memory.last_timeline, Some(Timeline(1)));
 }
 
@@ -212,19 +212,19 @@ fn members_of_the_last_led_view_are_asked_too() {
 #[test]
 fn ineligible_members_do_not_race() {
     let nofailover = || cluster().tagged(serde_json::json!({"nofailover": true}));
-    says(nofailover(), world(), NEVER);
+    logs(nofailover(), world(), NEVER);
     // it may be ahead of the winner
     let rewinding = |view: View| run(&view.change(|v| v.global.use_pg_rewind = true), &world()).finish.memory.rewind;
     assert_eq!(rewinding(nofailover()), crate::ha::rewind::RewindState::Check);
     assert_eq!(rewinding(nofailover().paused()), crate::ha::rewind::RewindState::Initial);
-    says(cluster().tagged(serde_json::json!({"failover_priority": 0})), world(), NEVER);
-    let course =
-        says(cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now + secs(1))), world(), NOT_FIRST);
-    assert!(course.logged("backoff: skip leader race"));
+    logs(cluster().tagged(serde_json::json!({"failover_priority": 0})), world(), NEVER);
+    let trace =
+        logs(cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now + secs(1))), world(), NOT_FIRST);
+    assert!(trace.logged("backoff: skip leader race"));
     wins(cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now)), world());
-    says(cluster().starting(3), world(), NOT_FIRST);
-    says(cluster().change(|v| v.status = None), world(), "Error communicating with PostgreSQL. Will try again later");
-    says(cluster().change(|v| v.watchdog.required = true), world(), NOT_FIRST);
+    logs(cluster().starting(3), world(), NOT_FIRST);
+    logs(cluster().change(|v| v.status = None), world(), "Error communicating with PostgreSQL. Will try again later");
+    logs(cluster().change(|v| v.watchdog.required = true), world(), NOT_FIRST);
     does(
         cluster().primary().tagged(serde_json::json!({"nofailover": true})).history(&[(1, 10)]),
         world(),
@@ -237,16 +237,16 @@ fn ineligible_members_do_not_race() {
 fn a_running_primary_that_sees_nobody_waits_too_and_is_left_running() {
     let fresh = view().primary().change(|v| v.memory.candidacy.members_awaited = None);
     let waits = "waiting for other members before taking the leader lock";
-    let course = says(fresh.clone(), world(), waits);
-    assert!(!course.asked.contains(&Command::AcquireLeader), "{:?}", course.asked);
-    assert_eq!(course.finish.wake_in, Some(secs(10)));
-    let until = course.finish.memory.candidacy.members_awaited;
+    let trace = logs(fresh.clone(), world(), waits);
+    assert!(!trace.asked.contains(&Command::AcquireLeader), "{:?}", trace.asked);
+    assert_eq!(trace.finish.wake_in, Some(secs(10)));
+    let until = trace.finish.memory.candidacy.members_awaited;
     let later = view().primary().change(|v| {
         v.now = v.now + secs(10);
         v.memory.candidacy.members_awaited = until;
     });
-    says(later, world(), "acquired session lock as a leader");
-    says(fresh.paused(), world(), "PAUSE: acquired session lock as a leader");
+    logs(later, world(), "acquired session lock as a leader");
+    logs(fresh.paused(), world(), "PAUSE: acquired session lock as a leader");
 }
 
 #[test]
@@ -255,20 +255,20 @@ fn members_are_polled_again_after_a_slow_acquire() {
         let until = view().now + secs(30);
         world().peer(peer("b", 900)).change(|w| w.acquire = Some(Outcome::Leased { until, took: secs(took) }))
     };
-    let polls = |course: &Course| course.asked.iter().filter(|c| matches!(c, Command::PollPeers(_))).count();
+    let polls = |trace: &Trace| trace.asked.iter().filter(|c| matches!(c, Command::PollPeers(_))).count();
     assert_eq!(polls(&wins(cluster(), slow(3))), 1);
     assert_eq!(polls(&wins(cluster(), slow(4))), 2);
     // b has started meanwhile
     let ahead = slow(4).change(|w| w.peers_later = Some(vec![peer("b", 5000)]));
-    let course = says(cluster(), ahead, NOT_FIRST);
-    assert!(course.asked.contains(&Command::ReleaseLeader { optime: None }), "{:?}", course.asked);
+    let trace = logs(cluster(), ahead, NOT_FIRST);
+    assert!(trace.asked.contains(&Command::ReleaseLeader { optime: None }), "{:?}", trace.asked);
 }
 
 #[test]
 fn a_primary_that_takes_its_key_back_keeps_a_switchover_from_it() {
     let writes = |leader| {
-        let course = says(cluster().primary().failover(leader, None), world(), "acquired session lock as a leader");
-        course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. }))
+        let trace = logs(cluster().primary().failover(leader, None), world(), "acquired session lock as a leader");
+        trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. }))
     };
     assert!(!writes(Some("a")));
     assert!(writes(Some("b")));
@@ -280,21 +280,21 @@ fn losing_the_race_means_to_follow_the_winner() {
         w.acquire = Some(Outcome::Conflict);
         w.reload = cluster().leader("b").cluster.ok();
     });
-    let course = says(cluster(), world, "following new leader after trying and failing to obtain lock");
+    let trace = logs(cluster(), world, "following new leader after trying and failing to obtain lock");
     let followed =
-        course.asked.iter().any(|c| matches!(c, Command::CheckRecovery { upstream: Some(u) } if u.name == "b"));
+        trace.asked.iter().any(|c| matches!(c, Command::CheckRecovery { upstream: Some(u) } if u.name == "b"));
     assert!(followed);
-    assert_eq!(course.finish.memory.lease_until, None);
+    assert_eq!(trace.finish.memory.lease_until, None);
 }
 
 #[test]
 fn an_unanswered_acquire_promotes_nobody() {
     for outcome in [Outcome::Unknown("late".to_owned()), Outcome::Unreachable("no".to_owned())] {
-        let silent = || world().change(|w| w.acquire = Some(outcome.clone()));
-        says(cluster(), silent(), "DCS is not accessible");
+        let unreachable = || world().change(|w| w.acquire = Some(outcome.clone()));
+        logs(cluster(), unreachable(), "DCS is not accessible");
         does(
             cluster().primary(),
-            silent(),
+            unreachable(),
             "demoted self because DCS is not accessible and I was a leader",
             Some(JobKind::Stop),
         );
@@ -305,8 +305,8 @@ fn an_unanswered_acquire_promotes_nobody() {
 fn a_failover_key_decides_who_may_race() {
     let key = |leader, candidate| cluster().failover(leader, candidate);
     // this member is the candidate
-    let course = wins(key(Some("b"), Some("a")), world());
-    assert!(course.finish.commands.contains(&Command::WriteFailover {
+    let trace = wins(key(Some("b"), Some("a")), world());
+    assert!(trace.finish.commands.contains(&Command::WriteFailover {
         leader: None,
         candidate: None,
         site: None,
@@ -334,16 +334,16 @@ fn a_failover_key_decides_who_may_race() {
     // an empty key is ignored
     wins(key(None, None), world());
     // a member that is passed over may be ahead of the candidate
-    let course =
+    let trace =
         stands_back(key(Some("b"), Some("c")).change(|v| v.global.use_pg_rewind = true), world().peer(peer("c", 10)));
-    assert_eq!(course.finish.memory.rewind, crate::ha::rewind::RewindState::Check);
+    assert_eq!(trace.finish.memory.rewind, crate::ha::rewind::RewindState::Check);
 }
 
 #[test]
 fn in_pause_only_a_named_candidate_takes_over() {
     let key = |leader, candidate| cluster().paused().failover(leader, candidate);
-    let course = does(key(Some("b"), Some("a")), world(), &format!("PAUSE: {WON}"), Some(JobKind::Promote));
-    assert!(course.finish.commands.contains(&Command::WriteFailover {
+    let trace = does(key(Some("b"), Some("a")), world(), &format!("PAUSE: {WON}"), Some(JobKind::Promote));
+    assert!(trace.finish.commands.contains(&Command::WriteFailover {
         leader: None,
         candidate: Some("a".to_owned()),
         site: None,
@@ -351,12 +351,12 @@ fn in_pause_only_a_named_candidate_takes_over() {
         expect: Some(Revision(3))
     }));
     let alone = "PAUSE: no action. I am (a)";
-    says(key(Some("b"), None), world(), alone);
-    says(key(Some("b"), Some("c")), world(), alone);
-    says(key(Some("b"), Some("a")).tagged(serde_json::json!({"nofailover": true})), world(), alone);
+    logs(key(Some("b"), None), world(), alone);
+    logs(key(Some("b"), Some("c")), world(), alone);
+    logs(key(Some("b"), Some("a")).tagged(serde_json::json!({"nofailover": true})), world(), alone);
     // the candidate is missing and this member is the primary: the key is cleared
-    let course = says(key(Some("b"), Some("gone")).primary(), world(), "PAUSE: acquired session lock as a leader");
-    assert!(course.logged("removing failover key because failover candidate is not running"));
+    let trace = logs(key(Some("b"), Some("gone")).primary(), world(), "PAUSE: acquired session lock as a leader");
+    assert!(trace.logged("removing failover key because failover candidate is not running"));
 }
 
 #[test]
@@ -368,8 +368,8 @@ fn a_request_for_later_keeps_its_time_in_pause() {
         })
     };
     let view = later(cluster().primary().paused().failover(Some("a"), Some("b")));
-    let course = says(view, world(), "PAUSE: acquired session lock as a leader");
-    assert!(course.finish.commands.contains(&Command::WriteFailover {
+    let trace = logs(view, world(), "PAUSE: acquired session lock as a leader");
+    assert!(trace.finish.commands.contains(&Command::WriteFailover {
         leader: None,
         candidate: Some("b".to_owned()),
         site: None,
@@ -378,8 +378,8 @@ fn a_request_for_later_keeps_its_time_in_pause() {
     }));
     // the remaining request also waits
     let leading = later(self::view().primary().leader("a").member("b", 1000).paused().failover(None, Some("b")));
-    let course = says(leading, world().peer(peer("b", 1000)), "PAUSE: no action. I am (a), the leader with the lock");
-    assert!(!course.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })));
+    let trace = logs(leading, world().peer(peer("b", 1000)), "PAUSE: no action. I am (a), the leader with the lock");
+    assert!(!trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })));
 }
 
 #[test]
@@ -387,12 +387,12 @@ fn each_known_member_is_asked_once_however_long_nobody_leads() {
     let last_led = cluster().member("gone", 900).leader("b").cluster.ok();
     let mut view = cluster().change(|v| v.memory.last_led.clone_from(&last_led));
     for _ in 0..3 {
-        let course = stands_back(view.clone(), world().peer(peer("b", 2000)));
-        let polls: Vec<_> = course.asked.iter().filter(|c| matches!(c, Command::PollPeers(_))).collect();
+        let trace = stands_back(view.clone(), world().peer(peer("b", 2000)));
+        let polls: Vec<_> = trace.asked.iter().filter(|c| matches!(c, Command::PollPeers(_))).collect();
         let url = |name: &str| (name.to_owned(), format!("http://{name}:8008/patroni"));
         assert_eq!(polls, [&Command::PollPeers(["b", "c", "gone"].map(url).to_vec())]);
-        assert_eq!(course.finish.memory.last_led, last_led, "what is remembered does not grow");
-        view = view.change(|v| v.memory = course.finish.memory);
+        assert_eq!(trace.finish.memory.last_led, last_led, "what is remembered does not grow");
+        view = view.change(|v| v.memory = trace.finish.memory);
     }
 }
 
@@ -403,15 +403,15 @@ fn a_leader_that_is_lost_with_its_keys_is_not_waited_for() {
         led.cluster_with(|c| c.members.iter_mut().for_each(|m| m.data.guard = guard)).cluster.ok()
     };
     let race = |view: View| view.change(|v| v.memory.last_led = led(Some(GuardState::Armed)));
-    let lost = |course: &Course| {
-        course.asked.iter().find_map(|c| match c {
+    let lost = |trace: &Trace| {
+        trace.asked.iter().find_map(|c| match c {
             Command::PollPeersAndLost { members, lost } => Some((members.len(), lost.0.clone())),
             _ => None,
         })
     };
-    let course = wins(race(cluster()), world().peer(peer("b", 900)).peer(peer("c", 900)));
-    assert_eq!(lost(&course), Some((2, "gone".to_owned())));
-    // On Kubernetes its key stays. After an outage of the DCS, an expired lock says nothing about the leader.
+    let trace = wins(race(cluster()), world().peer(peer("b", 900)).peer(peer("c", 900)));
+    assert_eq!(lost(&trace), Some((2, "gone".to_owned())));
+    // On Kubernetes its key stays. After an outage of the DCS, an expired lock proves nothing about the leader.
     for (store, has_missed_reads, is_lost) in
         [("kubernetes", false, true), ("kubernetes", true, false), ("etcd3", false, false)]
     {
@@ -440,7 +440,7 @@ fn the_wall_clock_decides_nothing_about_the_lock() {
     let hours = |h: i64| move |v: &mut View| v.wall += jiff::SignedDuration::from_hours(h);
     let leading = || view().primary().leader("a");
     let backing_off = || cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now + secs(1)));
-    for view in [leading(), leading().silent(), backing_off(), cluster(), view().leader("b").starting(3)] {
+    for view in [leading(), leading().without_dcs(), backing_off(), cluster(), view().leader("b").starting(3)] {
         let plain = run(&view, &world());
         for step in [-48, 48] {
             let stepped = run(&view.clone().change(hours(step)), &world());
@@ -452,17 +452,17 @@ fn the_wall_clock_decides_nothing_about_the_lock() {
 #[test]
 fn winning_resets_the_clocks_of_kept_slots() {
     let view = cluster().cluster_with(|c| c.status.retain_slots = Some(vec!["gone".to_owned()]));
-    let course = wins(view.clone(), world());
-    assert_eq!(course.finish.memory.slots.retained.get("gone"), Some(&view.now));
+    let trace = wins(view.clone(), world());
+    assert_eq!(trace.finish.memory.slots.retained.get("gone"), Some(&view.now));
 }
 
 #[test]
 fn a_fresh_agent_that_sees_nobody_waits_once_for_the_others() {
     let fresh = |view: View| view.change(|v| v.memory.candidacy.members_awaited = None);
-    let course = stands_back(fresh(view()), world());
-    assert!(course.logged("waiting for their keys before the leader race"));
-    let until = course.finish.memory.candidacy.members_awaited;
-    assert_eq!((until, course.finish.wake_in), (Some(view().now + secs(10)), Some(secs(10))));
+    let trace = stands_back(fresh(view()), world());
+    assert!(trace.logged("waiting for their keys before the leader race"));
+    let until = trace.finish.memory.candidacy.members_awaited;
+    assert_eq!((until, trace.finish.wake_in), (Some(view().now + secs(10)), Some(secs(10))));
     let later = |seconds| {
         view().change(|v| {
             v.now = v.now + secs(seconds);
@@ -481,5 +481,5 @@ fn a_fresh_agent_that_sees_nobody_waits_once_for_the_others() {
     stands_back(lived, world());
     // a requested candidate does not wait, and a failed DCS read does not start the wait
     wins(fresh(view()).failover(None, Some("a")), world());
-    assert_eq!(run(&fresh(view()).silent(), &world()).finish.memory.candidacy.members_awaited, None);
+    assert_eq!(run(&fresh(view()).without_dcs(), &world()).finish.memory.candidacy.members_awaited, None);
 }

@@ -4,7 +4,7 @@ use crate::cluster::*;
 use crate::ha::memory::ScheduledRestart;
 use crate::ha::request::RestartFilter;
 use crate::ha::testing::*;
-use crate::ha::{AnswerKind, Command, Job, JobId, JobKind, JobPhase, JobResult, Request, RequestId, View};
+use crate::ha::{Command, Job, JobId, JobKind, JobPhase, JobResult, Request, RequestId, ResponseKind, View};
 
 #[track_caller]
 fn with(filter: RestartFilter) -> Request {
@@ -20,30 +20,30 @@ fn reinit(force: bool) -> Request {
 fn a_restart_runs_and_is_answered_at_its_end() {
     for view in [view().leader("b"), view().primary().leader("a"), view().leader("b").paused()] {
         let paused = if view.global.pause { "PAUSE: " } else { "" };
-        let course = does(
+        let trace = does(
             view.clone().request(restart_request()),
             world(),
             &format!("{paused}restart initiated"),
             Some(JobKind::Restart),
         );
-        assert_eq!(course.answer(), None);
-        assert_eq!(course.finish.memory.jobs.waiting, [(JobId(41), RequestId(9))]);
-        assert!(course.finish.memory.start.recovering);
+        assert_eq!(trace.response(), None);
+        assert_eq!(trace.finish.memory.jobs.waiting, [(JobId(41), RequestId(9))]);
+        assert!(trace.finish.memory.start.recovering);
         // the waiting request does not start it again
-        let waiting = view.change(|v| v.memory = course.finish.memory).request(restart_request());
+        let waiting = view.change(|v| v.memory = trace.finish.memory).request(restart_request());
         let beside = run(&waiting.job(Job::Restart { timeout: None }, JobPhase::Working), &world());
-        assert_eq!((beside.job(), beside.answer()), (None, None));
+        assert_eq!((beside.job(), beside.response()), (None, None));
     }
     for (result, kind, text) in [
-        (JobResult::Done, AnswerKind::Done, "restarted successfully"),
-        (JobResult::StillStarting, AnswerKind::NotDone, "postgres is still starting"),
-        (JobResult::Failed("x".to_owned()), AnswerKind::NotDone, "restart failed"),
-        (JobResult::Cancelled, AnswerKind::NotDone, "restart failed"),
+        (JobResult::Done, ResponseKind::Done, "restarted successfully"),
+        (JobResult::StillStarting, ResponseKind::NotDone, "postgres is still starting"),
+        (JobResult::Failed("x".to_owned()), ResponseKind::NotDone, "restart failed"),
+        (JobResult::Cancelled, ResponseKind::NotDone, "restart failed"),
     ] {
         let view = view().leader("b").ended(Job::Restart { timeout: None }, result);
-        let course = run(&view.change(|v| v.memory.jobs.waiting = vec![(JobId(40), RequestId(9))]), &world());
-        assert_eq!(course.answer(), Some((kind, text)));
-        assert!(course.finish.memory.jobs.waiting.is_empty());
+        let trace = run(&view.change(|v| v.memory.jobs.waiting = vec![(JobId(40), RequestId(9))]), &world());
+        assert_eq!(trace.response(), Some((kind, text)));
+        assert!(trace.finish.memory.jobs.waiting.is_empty());
     }
     // a restart never creates a second primary, but it starts a stopped standby
     for (recovery_files, job) in [(true, Some(JobKind::Restart)), (false, None)] {
@@ -51,13 +51,13 @@ fn a_restart_runs_and_is_answered_at_its_end() {
             v.server.facts.recovery_files = recovery_files;
             v.memory.start.not_before = Some(v.now + secs(9));
         });
-        let course = run(&view.request(restart_request()), &world());
-        assert_eq!((course.job().map(Job::kind), course.answer().is_some()), (job, job.is_none()));
+        let trace = run(&view.request(restart_request()), &world());
+        assert_eq!((trace.job().map(Job::kind), trace.response().is_some()), (job, job.is_none()));
     }
     // with primary_start_timeout 0, a requested restart uses the default timeout
     let eager = view().primary().leader("a").change(|v| v.global.primary_start_timeout = secs(0));
-    let course = run(&eager.request(restart_request()), &world());
-    assert_eq!(course.job(), Some(&Job::Restart { timeout: None }));
+    let trace = run(&eager.request(restart_request()), &world());
+    assert_eq!(trace.job(), Some(&Job::Restart { timeout: None }));
     // a stopped server in pause is started by it
     let stopped = view().leader("b").paused().down(ControlState::ShutDown).request(restart_request());
     does(stopped, world(), "PAUSE: restart initiated", Some(JobKind::Restart));
@@ -75,9 +75,9 @@ fn conditions_of_a_restart() {
         (version("14.9"), "postgres version mismatch"),
         (pending.clone(), "pending restart flag is not set"),
     ] {
-        let course = run(&view().leader("b").request(with(filter)), &world());
-        assert_eq!((course.job(), course.answer()), (None, Some((AnswerKind::NotDone, unmet))));
-        assert!(course.logged(why));
+        let trace = run(&view().leader("b").request(with(filter)), &world());
+        assert_eq!((trace.job(), trace.response()), (None, Some((ResponseKind::NotDone, unmet))));
+        assert!(trace.logged(why));
     }
     let flagged = view().leader("b").change(|v| {
         let value = PendingRestartValue { old_value: "1".to_owned(), new_value: "2".to_owned() };
@@ -93,18 +93,18 @@ fn requests_that_cannot_be_met_now() {
     let busy = view().leader("b").job(Job::CrashRecovery, JobPhase::Working);
     let text = "doing crash recovery in a single user mode already in progress";
     for request in [restart_request(), reinit(false)] {
-        let course = run(&busy.clone().request(request.clone()), &world());
-        assert_eq!(course.answer(), Some((AnswerKind::NotDone, text)));
-        let course = run(&view().leader("b").silent().request(request.clone()), &world());
-        assert_eq!(course.answer(), Some((AnswerKind::NotDone, "DCS is not accessible")));
-        let course = run(&view().leader("b").change(|v| v.stopping = true).request(request), &world());
-        assert_eq!(course.answer().map(|(kind, _)| kind), Some(AnswerKind::NotDone));
+        let trace = run(&busy.clone().request(request.clone()), &world());
+        assert_eq!(trace.response(), Some((ResponseKind::NotDone, text)));
+        let trace = run(&view().leader("b").without_dcs().request(request.clone()), &world());
+        assert_eq!(trace.response(), Some((ResponseKind::NotDone, "DCS is not accessible")));
+        let trace = run(&view().leader("b").change(|v| v.stopping = true).request(request), &world());
+        assert_eq!(trace.response().map(|(kind, _)| kind), Some(ResponseKind::NotDone));
     }
-    let course = run(&view().request(reinit(false)), &world());
-    assert_eq!(course.answer(), Some((AnswerKind::NotDone, "Cluster has no leader, can not reinitialize")));
-    let course = run(&view().primary().leader("a").request(reinit(true)), &world());
-    assert_eq!(course.answer(), Some((AnswerKind::NotDone, "I am the leader, can not reinitialize")));
-    assert_eq!(run(&view().leader("b").request(Request::Wake), &world()).answer(), Some((AnswerKind::Done, "")));
+    let trace = run(&view().request(reinit(false)), &world());
+    assert_eq!(trace.response(), Some((ResponseKind::NotDone, "Cluster has no leader, can not reinitialize")));
+    let trace = run(&view().primary().leader("a").request(reinit(true)), &world());
+    assert_eq!(trace.response(), Some((ResponseKind::NotDone, "I am the leader, can not reinitialize")));
+    assert_eq!(run(&view().leader("b").request(Request::Wake), &world()).response(), Some((ResponseKind::Done, "")));
 }
 
 #[test]
@@ -113,13 +113,13 @@ fn a_reinitialization_starts_or_waits_for_the_job_it_cancels() {
         (view().leader("b"), "reinitialize in progress"),
         (view().leader("b").paused(), "PAUSE: reinitialize in progress"),
     ] {
-        let course = does(view.request(reinit(false)), world(), sentence, Some(JobKind::Reinitialize));
-        assert_eq!(course.answer(), Some((AnswerKind::Done, "reinitialize started")));
+        let trace = does(view.request(reinit(false)), world(), sentence, Some(JobKind::Reinitialize));
+        assert_eq!(trace.response(), Some((ResponseKind::Done, "reinitialize started")));
     }
     let busy = view().leader("b").job(Job::CrashRecovery, JobPhase::Working).request(reinit(true));
-    let course = run(&busy, &world());
-    assert!(course.finish.commands.contains(&Command::CancelJob));
-    assert_eq!(course.answer(), None);
+    let trace = run(&busy, &world());
+    assert!(trace.finish.commands.contains(&Command::CancelJob));
+    assert_eq!(trace.response(), None);
     // the cancelled job left an empty directory: no ordinary clone precedes the reinitialization
     let cancelled = view().leader("b").empty().request(reinit(true));
     does(cancelled, world(), "reinitialize in progress", Some(JobKind::Reinitialize));
@@ -129,8 +129,8 @@ fn a_reinitialization_starts_or_waits_for_the_job_it_cancels() {
     // the leader only, by pg_basebackup
     let offered = view().leader("b").member_with("c", |m| m.data.tags = tags(serde_json::json!({"clonefrom": true})));
     let from = |from_leader| {
-        let course = run(&offered.clone().request(Request::Reinitialize { force: false, from_leader }), &world());
-        match course.job() {
+        let trace = run(&offered.clone().request(Request::Reinitialize { force: false, from_leader }), &world());
+        match trace.job() {
             Some(Job::Reinitialize { source: Some(s), basebackup_only, .. }) => (s.name.clone(), *basebackup_only),
             other => panic!("{other:?}"),
         }
@@ -156,53 +156,53 @@ fn a_restart_for_later() {
     let at = view().wall + jiff::SignedDuration::from_secs(3600);
     let body = serde_json::json!({"schedule": "x", "role": "replica"}).as_object().cloned().unwrap();
     let request = Request::Restart { schedule: Some(at), schedule_text: None, filter, timeout, body };
-    let course = run(&view().leader("b").request(request.clone()), &world());
-    assert_eq!(course.answer(), Some((AnswerKind::Scheduled, "Restart scheduled")));
-    let shown = course.member_key().unwrap().scheduled_restart.clone().unwrap();
+    let trace = run(&view().leader("b").request(request.clone()), &world());
+    assert_eq!(trace.response(), Some((ResponseKind::Scheduled, "Restart scheduled")));
+    let shown = trace.member_key().unwrap().scheduled_restart.clone().unwrap();
     assert_eq!(
         (shown.schedule.as_str(), shown.postmaster_start_time.as_deref()),
         ("2026-05-01T13:00:00+00:00", Some("then"))
     );
     assert_eq!(shown.rest.keys().collect::<Vec<_>>(), ["role"]);
-    let again = view().leader("b").change(|v| v.memory = course.finish.memory.clone());
+    let again = view().leader("b").change(|v| v.memory = trace.finish.memory.clone());
     let second = run(&again.clone().request(request), &world());
-    assert_eq!(second.answer(), Some((AnswerKind::Conflict, "Another restart is already scheduled")));
-    let course = run(&again.request(Request::CancelRestart), &world());
-    assert_eq!(course.answer(), Some((AnswerKind::Done, "scheduled restart deleted")));
-    assert_eq!(course.finish.memory.scheduled_restart, None);
-    let course = run(&view().leader("b").request(Request::CancelRestart), &world());
-    assert_eq!(course.answer(), Some((AnswerKind::NotFound, "no restarts are scheduled")));
+    assert_eq!(second.response(), Some((ResponseKind::Conflict, "Another restart is already scheduled")));
+    let trace = run(&again.request(Request::CancelRestart), &world());
+    assert_eq!(trace.response(), Some((ResponseKind::Done, "scheduled restart deleted")));
+    assert_eq!(trace.finish.memory.scheduled_restart, None);
+    let trace = run(&view().leader("b").request(Request::CancelRestart), &world());
+    assert_eq!(trace.response(), Some((ResponseKind::NotFound, "no restarts are scheduled")));
 }
 
 #[test]
 fn a_scheduled_restart_has_its_window() {
-    let kept = |course: &Course| course.finish.memory.scheduled_restart.is_some();
-    let course = run(&scheduled(5, "then"), &world());
-    assert_eq!((course.job(), course.finish.wake_in, kept(&course)), (None, Some(secs(5)), true));
+    let kept = |trace: &Trace| trace.finish.memory.scheduled_restart.is_some();
+    let trace = run(&scheduled(5, "then"), &world());
+    assert_eq!((trace.job(), trace.finish.wake_in, kept(&trace)), (None, Some(secs(5)), true));
     for offset in [0, -15] {
-        let course = does(scheduled(offset, "then"), world(), "restart initiated", Some(JobKind::Restart));
-        assert!(!kept(&course));
+        let trace = does(scheduled(offset, "then"), world(), "restart initiated", Some(JobKind::Restart));
+        assert!(!kept(&trace));
     }
-    let course = run(&scheduled(-16, "then"), &world());
-    assert_eq!((course.job(), kept(&course)), (None, false));
+    let trace = run(&scheduled(-16, "then"), &world());
+    assert_eq!((trace.job(), kept(&trace)), (None, false));
     // it is cancelled if the server was restarted meanwhile
-    let course = run(&scheduled(0, "earlier"), &world());
-    assert_eq!((course.job(), kept(&course)), (None, false));
-    assert!(course.logged("Cancelling scheduled restart: postgres restart has already happened at then"));
-    let course = run(&scheduled(0, "then").paused(), &world());
-    assert_eq!((course.job(), kept(&course)), (None, true));
+    let trace = run(&scheduled(0, "earlier"), &world());
+    assert_eq!((trace.job(), kept(&trace)), (None, false));
+    assert!(trace.logged("Cancelling scheduled restart: postgres restart has already happened at then"));
+    let trace = run(&scheduled(0, "then").paused(), &world());
+    assert_eq!((trace.job(), kept(&trace)), (None, true));
     // conditions are checked when it is due
     let filtered = scheduled(0, "then").change(|v| {
         let restart = v.memory.scheduled_restart.as_mut().unwrap();
         restart.data.rest.insert("role".to_owned(), "primary".into());
     });
-    let course = run(&filtered, &world());
-    assert_eq!((course.job(), kept(&course)), (None, false));
-    assert!(course.logged("Scheduled restart: restart conditions are not satisfied"));
+    let trace = run(&filtered, &world());
+    assert_eq!((trace.job(), kept(&trace)), (None, false));
+    assert!(trace.logged("Scheduled restart: restart conditions are not satisfied"));
     // without a leader or the DCS it stays pending until its window ends
     let no_leader = |v: &mut View| *v = v.clone().cluster_with(|c| c.leader = None);
-    for view in [scheduled(0, "then").change(no_leader), scheduled(0, "then").silent()] {
-        let course = run(&view.tagged(serde_json::json!({"nofailover": true})), &world());
-        assert_eq!((course.job(), kept(&course)), (None, true));
+    for view in [scheduled(0, "then").change(no_leader), scheduled(0, "then").without_dcs()] {
+        let trace = run(&view.tagged(serde_json::json!({"nofailover": true})), &world());
+        assert_eq!((trace.job(), kept(&trace)), (None, true));
     }
 }

@@ -20,9 +20,9 @@ fn restarted(mode: SynchronousMode, confirmed: u64) -> View {
 #[track_caller]
 fn steps_down(holder: View, world: World) {
     let sentence = "demoting self because i am not the healthiest node";
-    let course = does(holder.clone(), world.clone(), sentence, Some(JobKind::Stop));
-    assert_eq!(course.release(), None);
-    let stopped = holder.down(ControlState::InArchiveRecovery).change(|v| v.memory = course.finish.memory.clone());
+    let trace = does(holder.clone(), world.clone(), sentence, Some(JobKind::Stop));
+    assert_eq!(trace.release(), None);
+    let stopped = holder.down(ControlState::InArchiveRecovery).change(|v| v.memory = trace.finish.memory.clone());
     assert_eq!(run(&stopped, &world).release(), Some(None));
 }
 
@@ -74,7 +74,7 @@ fn crashed(view: View) -> View {
 
 #[test]
 fn a_primary_that_lacks_replicated_wal_is_started_without_single_user_mode() {
-    for (evidence, view, standby) in [
+    for (case, view, standby) in [
         ("the confirmed position", last_leader(On, 800), 600),
         ("a standby", last_leader(On, 600), 800),
         ("the switch point", view().history(&[(1, 800)]), 900),
@@ -83,9 +83,9 @@ fn a_primary_that_lacks_replicated_wal_is_started_without_single_user_mode() {
             [(Some(792), JobKind::Follow), (Some(800), JobKind::CrashRecovery), (None, JobKind::CrashRecovery)]
         {
             let standby = PeerStatus { timeline: Some(Timeline(1)), ..peer("b", standby) };
-            let course = run(&crashed(view.clone()), &world().peer(standby).change(|w| w.wal_end = end));
-            assert_eq!(course.job().map(|job| job.kind()), Some(job), "{evidence}, {end:?}");
-            assert_eq!(course.logged("Could not check that the local WAL reaches 0/320"), end.is_none());
+            let trace = run(&crashed(view.clone()), &world().peer(standby).change(|w| w.wal_end = end));
+            assert_eq!(trace.job().map(|job| job.kind()), Some(job), "{case}, {end:?}");
+            assert_eq!(trace.logged("Could not check that the local WAL reaches 0/320"), end.is_none());
         }
     }
 }
@@ -94,9 +94,9 @@ fn a_primary_that_lacks_replicated_wal_is_started_without_single_user_mode() {
 fn wal_before_the_checkpoint_or_of_another_timeline_is_not_required() {
     let promoted = crashed(last_leader(On, 800)).change(|v| v.server.facts.newest_timeline = Some(Timeline(2)));
     for view in [crashed(last_leader(On, 500)), promoted] {
-        let course = run(&view, &world());
-        assert!(!course.all().any(|command| matches!(command, Command::CheckOwnWal { .. })));
-        assert_eq!(course.job().map(|job| job.kind()), Some(JobKind::CrashRecovery));
+        let trace = run(&view, &world());
+        assert!(!trace.all().any(|command| matches!(command, Command::CheckOwnWal { .. })));
+        assert_eq!(trace.job().map(|job| job.kind()), Some(JobKind::CrashRecovery));
     }
 }
 
@@ -113,8 +113,8 @@ fn a_history_file_is_no_proof_of_a_promotion_that_another_member_made() {
         let view = crashed(last_leader(On, 500)).history(&[(1, switch_point)]).cluster_with(|c| {
             std::sync::Arc::make_mut(c.history.as_mut().unwrap()).lines[0].new_leader = Some(promoted.to_owned());
         });
-        let course = run(&view.change(|v| v.server.facts.newest_timeline = Some(Timeline(2))), &world);
-        assert_eq!(course.job().map(|job| job.kind()), Some(job), "{promoted}, {switch_point}");
+        let trace = run(&view.change(|v| v.server.facts.newest_timeline = Some(Timeline(2))), &world);
+        assert_eq!(trace.job().map(|job| job.kind()), Some(job), "{promoted}, {switch_point}");
     }
 }
 

@@ -34,26 +34,26 @@ fn down(name: &str, newest: Option<u32>) -> PeerStatus {
 }
 
 #[track_caller]
-fn leads(view: View, world: World) -> Course {
-    let course = says(view, world, LEADS);
-    assert!(course.asked.contains(&crate::ha::Command::AcquireLeader));
-    course
+fn leads(view: View, world: World) -> Trace {
+    let trace = logs(view, world, LEADS);
+    assert!(trace.asked.contains(&crate::ha::Command::AcquireLeader));
+    trace
 }
 
 #[track_caller]
-fn steps_down(view: View, world: World) -> Course {
-    let course = does(view, world, STEPS_DOWN, Some(JobKind::Stop));
-    assert!(!course.asked.contains(&crate::ha::Command::AcquireLeader));
-    course
+fn steps_down(view: View, world: World) -> Trace {
+    let trace = does(view, world, STEPS_DOWN, Some(JobKind::Stop));
+    assert!(!trace.asked.contains(&crate::ha::Command::AcquireLeader));
+    trace
 }
 
 /// Asserts that the primary keeps running and polls again in a second. Returns when the wait began.
 #[track_caller]
 fn waits(view: View, world: World) -> Option<Mono> {
-    let course = says(view, world, WAITS);
-    assert!(course.jobs().is_empty() && !course.asked.contains(&crate::ha::Command::AcquireLeader));
-    assert_eq!(course.finish.wake_in, Some(secs(1)));
-    course.finish.memory.race.since
+    let trace = logs(view, world, WAITS);
+    assert!(trace.jobs().is_empty() && !trace.asked.contains(&crate::ha::Command::AcquireLeader));
+    assert_eq!(trace.finish.wake_in, Some(secs(1)));
+    trace.finish.memory.race.since
 }
 
 /// The view this many seconds after the wait began.
@@ -67,8 +67,8 @@ fn a_primary_without_leader_takes_the_lock_unless_the_cluster_moved_on() {
     // another member was promoted, and the DCS has lost that
     steps_down(wiped().primary(), world().peer(on(2, peer("b", 5000))));
     leads(cluster().primary(), world().peer(on(1, peer("b", 5000))));
-    let silent = PeerStatus { reachable: false, answered: false, ..on(2, peer("b", 0)) };
-    leads(cluster().primary(), world().peer(silent));
+    let unreachable = PeerStatus { reachable: false, answered: false, ..on(2, peer("b", 0)) };
+    leads(cluster().primary(), world().peer(unreachable));
     steps_down(cluster().primary().history(&[(1, 10)]), world());
     does(
         cluster().primary(),
@@ -88,7 +88,7 @@ fn a_later_timeline_that_no_leader_reserved_does_not_depose_a_primary() {
 #[test]
 fn a_primary_that_a_restored_dcs_has_demoted_is_waited_for() {
     let demoted = |newest| world().peer(PeerStatus { role: Some(Role::Demoted), ..down("b", Some(newest)) });
-    says(waited(cluster(), 29), demoted(2), NOT_FIRST);
+    logs(waited(cluster(), 29), demoted(2), NOT_FIRST);
     does(waited(cluster(), 30), demoted(2), WON, Some(JobKind::Promote));
     does(cluster(), demoted(1), WON, Some(JobKind::Promote));
 }
@@ -98,8 +98,8 @@ fn in_an_empty_dcs_a_returning_primary_believes_the_disks_of_members() {
     let asks = |b: PeerStatus| world().peer(b).peer(peer("c", 900));
     assert!(steps_down(wiped().primary(), asks(down("b", Some(2)))).logged("My timeline 1 is behind timeline 2 of b"));
     // a server on the same timeline may have the history file of a later one
-    let heard = PeerStatus { newest_timeline: Some(Timeline(2)), ..peer("b", 900) };
-    steps_down(wiped().primary(), asks(heard));
+    let received = PeerStatus { newest_timeline: Some(Timeline(2)), ..peer("b", 900) };
+    steps_down(wiped().primary(), asks(received));
     leads(wiped().primary(), asks(down("b", Some(1))));
     leads(wiped().primary(), asks(down("b", Some(0))));
     leads(wiped().primary(), asks(PeerStatus { answered: false, ..down("b", None) }));
@@ -123,7 +123,7 @@ fn in_an_empty_dcs_a_returning_primary_waits_for_members_that_cannot_tell_yet() 
     let led = waited(view().primary().leader("a"), 5);
     assert_eq!(run(&led, &world()).finish.memory.race.since, None);
     let paused = wiped().primary().paused();
-    says(paused, world().peer(down("b", None)), &format!("PAUSE: {LEADS}"));
+    logs(paused, world().peer(down("b", None)), &format!("PAUSE: {LEADS}"));
 }
 
 #[test]
@@ -174,12 +174,12 @@ fn a_returning_primary_in_quorum_mode_needs_votes_unless_the_key_is_its_own() {
     steps_down(own(), at(4999));
     let theirs = || key(mine(), "b", 1, &["a", "c"]);
     leads(theirs(), world().peer(peer("c", 900)));
-    for silent in [world(), world().peer(down("b", Some(1)))] {
-        waits(theirs(), silent.clone());
-        steps_down(waited(theirs(), 10), silent);
+    for unreachable in [world(), world().peer(down("b", Some(1)))] {
+        waits(theirs(), unreachable.clone());
+        steps_down(waited(theirs(), 10), unreachable);
     }
-    let heard = PeerStatus { newest_timeline: Some(Timeline(2)), ..peer("c", 900) };
-    steps_down(theirs(), world().peer(heard));
+    let received = PeerStatus { newest_timeline: Some(Timeline(2)), ..peer("c", 900) };
+    steps_down(theirs(), world().peer(received));
 }
 
 #[test]
@@ -207,29 +207,29 @@ fn a_member_on_a_twin_timeline_has_no_vote() {
         ("an older timeline, nofailover", PeerStatus { tags: never, ..older }, false),
     ] {
         for view in [cluster(), cluster().primary()] {
-            let course = run(&me(view, "b", &["a", "c"]), &asks(voter.clone()));
-            assert_eq!(course.asked.contains(&crate::ha::Command::AcquireLeader), votes, "{case}");
+            let trace = run(&me(view, "b", &["a", "c"]), &asks(voter.clone()));
+            assert_eq!(trace.asked.contains(&crate::ha::Command::AcquireLeader), votes, "{case}");
         }
     }
     // Nothing shows which of two unproven timelines is the cluster's.
     for crc in [1, 2] {
-        says(me(cluster(), "a", &["b", "c"]).cannot_catch_up(), asks(c(start(crc), 5000)), NOT_FIRST);
+        logs(me(cluster(), "a", &["b", "c"]).cannot_catch_up(), asks(c(start(crc), 5000)), NOT_FIRST);
     }
 }
 
 #[test]
 fn in_the_race_only_the_reserved_timeline_comes_before_a_position() {
     let (unreserved, cluster) = (cluster, || reserved(cluster(), 2, Some("b")).cannot_catch_up());
-    let told = |timeline, newest: Option<u32>, lsn| PeerStatus {
+    let reported = |timeline, newest: Option<u32>, lsn| PeerStatus {
         newest_timeline: newest.map(Timeline),
         ..on(timeline, peer("b", lsn))
     };
     let mine = |t: u32| move |w: &mut World| w.own_timeline = Some(t);
-    let stands_back = |view: View, world: World| says(view, world, NOT_FIRST);
+    let stands_back = |view: View, world: World| logs(view, world, NOT_FIRST);
     let wins = |view: View, world: World| does(view, world, WON, Some(JobKind::Promote));
-    for b in [told(2, None, 900), told(2, Some(2), 900), down("b", Some(2))] {
-        let course = stands_back(cluster(), world().peer(b.clone()).change(mine(1)));
-        assert_eq!(course.finish.memory.race.since, Some(view().now));
+    for b in [reported(2, None, 900), reported(2, Some(2), 900), down("b", Some(2))] {
+        let trace = stands_back(cluster(), world().peer(b.clone()).change(mine(1)));
+        assert_eq!(trace.finish.memory.race.since, Some(view().now));
         wins(unreserved(), world().peer(b.clone()).change(mine(1)));
         // this member is on it too, as the query of its server shows
         wins(cluster(), world().peer(b.clone()).change(mine(2)));
@@ -240,19 +240,19 @@ fn in_the_race_only_the_reserved_timeline_comes_before_a_position() {
         wins(at_once, world().peer(b).change(mine(1)));
     }
     // a history file alone does not put a member on that timeline
-    wins(cluster(), world().peer(told(1, Some(2), 900)).change(mine(1)));
+    wins(cluster(), world().peer(reported(1, Some(2), 900)).change(mine(1)));
     // an ineligible member
     let never = || tags(serde_json::json!({"nofailover": true}));
-    wins(cluster(), world().peer(PeerStatus { tags: never(), ..told(2, None, 900) }).change(mine(1)));
+    wins(cluster(), world().peer(PeerStatus { tags: never(), ..reported(2, None, 900) }).change(mine(1)));
     wins(cluster(), world().peer(PeerStatus { tags: never(), ..down("b", Some(2)) }).change(mine(1)));
     let lags = cluster().change(|v| v.global.maximum_lag_on_failover = 0);
-    wins(lags, world().peer(told(2, None, 900)).change(mine(1)));
+    wins(lags, world().peer(reported(2, None, 900)).change(mine(1)));
     // a member on an abandoned timeline, however far it advanced
     let ahead = cluster().change(|v| v.memory.last_timeline = Some(Timeline(2)));
     let ahead = || ahead.clone().change(|v| v.status.as_mut().unwrap().receiver = None);
-    wins(ahead(), world().peer(told(1, None, 5000)));
-    stands_back(ahead(), world().peer(told(2, None, 5000)));
-    stands_back(ahead(), world().peer(told(0, None, 5000)));
+    wins(ahead(), world().peer(reported(1, None, 5000)));
+    stands_back(ahead(), world().peer(reported(2, None, 5000)));
+    stands_back(ahead(), world().peer(reported(0, None, 5000)));
 }
 
 #[test]
@@ -285,12 +285,12 @@ fn a_standby_at_the_start_of_the_clusters_timeline_is_on_it() {
     let own = || world().change(|w| w.own_timeline = Some(1));
     does(standby(1000, 2), own(), WON, Some(JobKind::Promote));
     // Both were down, and the former leader's server is still starting.
-    says(standby(1000, 2), own().peer(down("b", Some(2))), NOT_FIRST);
+    logs(standby(1000, 2), own().peer(down("b", Some(2))), NOT_FIRST);
     // The last leader's server does not start.
     let saw_it_lead = standby(1000, 2).change(|v| v.memory.last_led = cluster().leader("b").cluster.ok());
     does(saw_it_lead, own().peer(down("b", Some(2))), WON, Some(JobKind::Promote));
-    says(standby(1000, 2), own().peer(on(2, peer("b", 1100))), NOT_FIRST);
-    says(standby(1000, 2).change(|v| v.global.check_timeline = true), own(), NOT_FIRST);
+    logs(standby(1000, 2), own().peer(on(2, peer("b", 1100))), NOT_FIRST);
+    logs(standby(1000, 2).change(|v| v.global.check_timeline = true), own(), NOT_FIRST);
     // The promotion reserves a new number, so the standby need not have the history file.
     for (switch_point, on_disk, expected) in [(1000, 1, WON), (1000, 3, WON), (1001, 2, WON), (999, 2, NOT_FIRST)] {
         assert_eq!(run(&standby(switch_point, on_disk), &own()).sentence(), expected, "{switch_point} {on_disk}");
@@ -326,14 +326,14 @@ fn a_standby_that_may_still_replay_a_newer_timeline_is_waited_for() {
 
 #[test]
 fn the_writer_of_the_sync_key_does_not_wait_for_a_member_that_continued_on_the_previous_timeline() {
-    for (writer, voters, heard, expected) in
+    for (writer, voters, received, expected) in
         [("a", ["b", "c"], 2, WON), ("a", ["b", "c"], 3, NOT_FIRST), ("c", ["a", "b"], 2, NOT_FIRST)]
     {
         let racer =
             key(reserved(cluster(), 2, Some("a")), writer, 1, &voters).change(|v| v.global.synchronous_mode = Quorum);
-        let b = PeerStatus { newest_timeline: Some(Timeline(heard)), ..on(1, peer("b", 5000)) };
+        let b = PeerStatus { newest_timeline: Some(Timeline(received)), ..on(1, peer("b", 5000)) };
         let world = world().peer(b).change(|w| w.own_timeline = Some(2));
-        assert_eq!(run(&racer, &world).sentence(), expected, "key of {writer}, heard of {heard}");
+        assert_eq!(run(&racer, &world).sentence(), expected, "key of {writer}, heard of {received}");
     }
 }
 
@@ -345,9 +345,9 @@ fn with_a_short_lease_a_fresh_agent_that_sees_nobody_waits_a_ttl() {
         let mut view = view();
         (view.memory, view.now, view.global.short_leases) = (memory, view.now + secs(passed), Some(timing));
         view.global = view.global.shortened().unwrap();
-        let course = run(&view, &world());
-        sentences.push(course.sentence().to_owned());
-        memory = course.finish.memory.clone();
+        let trace = run(&view, &world());
+        sentences.push(trace.sentence().to_owned());
+        memory = trace.finish.memory.clone();
     }
     assert_eq!(sentences, [NOT_FIRST, NOT_FIRST, WON]);
 }
@@ -368,8 +368,8 @@ fn a_member_whose_short_lease_has_ended_is_still_asked() {
         for (mut view, passed) in [(cluster().leader("c"), 0), (led(), 0), (led(), later), (without_b(), later)] {
             (view.memory, view.now, view.global.ttl) = (memory, view.now + secs(passed), secs(ttl));
             view.global.short_leases = Some(Timing { ttl: secs(ttl), loop_wait: secs(1), retry_timeout: secs(1) });
-            let course = run(&view, &world);
-            (memory, sentence) = (course.finish.memory.clone(), course.sentence().to_owned());
+            let trace = run(&view, &world);
+            (memory, sentence) = (trace.finish.memory.clone(), trace.sentence().to_owned());
         }
         assert_eq!(sentence, expected, "ttl {ttl}, {later} s with a leader in the role {role:?}");
     }
@@ -380,7 +380,7 @@ fn in_an_empty_dcs_a_standby_waits_for_members_that_are_starting() {
     let replaying = PeerStatus { replays_own_wal: true, ..peer("b", 900) };
     for other in [down("b", Some(1)), replaying] {
         let world = || world().peer(other.clone());
-        assert!(says(wiped(), world(), NOT_FIRST).logged("`patronictl failover --candidate a` ends the wait"));
+        assert!(logs(wiped(), world(), NOT_FIRST).logged("`patronictl failover --candidate a` ends the wait"));
         for view in [waited(wiped(), 30), wiped().failover(None, Some("a")), cluster()] {
             does(view, world(), WON, Some(JobKind::Promote));
         }

@@ -35,8 +35,8 @@ fn a_new_leader_with_a_lowered_limit_restarts_in_place_before_all_standbys() {
         restored: None,
         kind: OperationKind::Restart(planned_by_b),
     };
-    let course = run(&view.cluster_with(|cluster| cluster.operation = Some(operation.into())), &world());
-    let written = course.all().find_map(|command| match command {
+    let trace = run(&view.cluster_with(|cluster| cluster.operation = Some(operation.into())), &world());
+    let written = trace.all().find_map(|command| match command {
         Command::WriteOperation(operation) => Some(operation.kind.clone()),
         _ => None,
     });

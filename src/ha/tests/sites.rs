@@ -23,7 +23,7 @@ fn placed(view: View, members: &str) -> View {
     members.split(' ').fold(view, place).change(|v| v.me.site = site("a"))
 }
 
-fn answer(name: &str, lsn: u64) -> PeerStatus {
+fn response(name: &str, lsn: u64) -> PeerStatus {
     PeerStatus { site: site(name), ..peer(name, lsn) }
 }
 
@@ -33,20 +33,20 @@ fn the_last_site_wins_among_equals_and_a_switchover_can_name_a_site() {
     let cluster = view.cluster.as_ref().unwrap();
     let vacancy = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(0) };
     let handover = Occasion::Handover { reached: None };
-    let eager = PeerStatus { tags: tags(json!({"failover_priority": 9})), ..answer("c", 1000) };
-    let at = |name| answer(name, 1000);
-    for (what, answers, to, occasion, winners) in [
+    let eager = PeerStatus { tags: tags(json!({"failover_priority": 9})), ..response("c", 1000) };
+    let at = |name| response(name, 1000);
+    for (what, responses, to, occasion, winners) in [
         ("the site comes before the priority", vec![at("b"), eager.clone()], None, vacancy, "b"),
-        ("the position comes before the site", vec![at("b"), answer("c", 1001)], None, vacancy, "c"),
+        ("the position comes before the site", vec![at("b"), response("c", 1001)], None, vacancy, "c"),
         ("another site", vec![eager.clone(), at("d")], None, vacancy, "c"),
-        ("the requested site", vec![answer("b", 1001), at("c"), at("d")], Some("west"), vacancy, "c d"),
+        ("the requested site", vec![response("b", 1001), at("c"), at("d")], Some("west"), vacancy, "c d"),
         ("a third site before the one that is left", vec![at("a"), at("b"), at("e")], Some("west"), vacancy, "e"),
         ("the own site, without the leader", vec![at("a"), at("b"), eager], Some("east"), vacancy, "b"),
         ("no handover to another site", vec![at("b"), at("e")], Some("west"), handover, ""),
         ("a handover", vec![at("b"), at("d")], Some("west"), handover, "d"),
     ] {
         let request = to.map(|site| Request { leader: Some("a"), candidate: None, site: Some(site) });
-        let result = elect(&Election { cluster, global: &view.global, answers: &answers, request, occasion });
+        let result = elect(&Election { cluster, global: &view.global, responses: &responses, request, occasion });
         assert_eq!(result.winners().join(" "), winners, "{what}");
     }
 }
@@ -113,7 +113,7 @@ fn no_local_standby_confirms_a_commit_in_strict_remote_only() {
     const NOBODY: &str = crate::config::settings::STRICT_PLACEHOLDER_NAME;
     // `c` was the leader, with the standbys of the other site.
     let promotion = |mode, quorum| strictly_remote(key(placed(view(), "a b c"), "c", quorum, &["a", "b"]), mode);
-    let with_b = world().peer(answer("b", 1000));
+    let with_b = world().peer(response("b", 1000));
     assert_eq!(steps(&run(&promotion("quorum", 1), &with_b)), ["key a 1 b,c", "list ANY 1 (c)"]);
     assert_eq!(steps(&run(&promotion("quorum", 0), &with_b)), ["key a 0 ".into(), format!("list ANY 1 ({NOBODY})")]);
     assert_eq!(steps(&run(&promotion("on", 0), &with_b)), ["key a 0 c", "list c"]);
@@ -130,7 +130,7 @@ fn the_loss_of_each_site_is_predicted() {
     let base = ["a", "b", "c", "d"].into_iter().fold(placed(leading(Quorum), "a b c d"), |view, name| {
         view.member_with(name, |m| m.data.raft_address = Some(name.to_owned()))
     });
-    let peers = ["b", "c", "d"].map(|name| answer(name, 1000));
+    let peers = ["b", "c", "d"].map(|name| response(name, 1000));
     let voters = |names: &str| -> Vec<_> { names.split(' ').map(|name| (name.to_lowercase(), name > "Z")).collect() };
     for (standbys, quorum, protected, next) in
         [(&["c", "d"][..], 1, true, Some("c")), (&["b", "c", "d"], 2, false, None)]

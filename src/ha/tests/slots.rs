@@ -23,8 +23,8 @@ fn published(view: View, slots: &[(&str, u64)]) -> View {
 /// The plan: name, logical, position, expected to be active.
 #[track_caller]
 fn plan(view: &View) -> Vec<(String, bool, Option<u64>, Option<bool>)> {
-    let course = run(view, &world());
-    let plan = course.slot_plan().cloned().unwrap();
+    let trace = run(view, &world());
+    let plan = trace.slot_plan().cloned().unwrap();
     let row = |s: WantedSlot| (s.name.clone(), s.is_logical(), s.lsn.map(|l| l.0), s.expected_active);
     plan.slots.into_iter().map(row).collect()
 }
@@ -49,12 +49,12 @@ fn an_agent_that_was_restarted_keeps_the_slots_of_members_that_are_away() {
     let restarted = cluster("a")
         .cluster_with(|c| c.status.retain_slots = Some(vec!["a".to_owned(), "gone".to_owned()]))
         .change(|v| v.memory = crate::ha::Memory::default());
-    let course = run(&restarted, &world());
-    assert!(course.slot_plan().unwrap().wanted("gone").is_some());
-    assert_eq!(course.status().unwrap().retain_slots, Some(vec!["a".to_owned(), "gone".to_owned()]));
-    assert_eq!(course.finish.memory.slots.retained.get("gone"), Some(&restarted.now));
+    let trace = run(&restarted, &world());
+    assert!(trace.slot_plan().unwrap().wanted("gone").is_some());
+    assert_eq!(trace.status().unwrap().retain_slots, Some(vec!["a".to_owned(), "gone".to_owned()]));
+    assert_eq!(trace.finish.memory.slots.retained.get("gone"), Some(&restarted.now));
     // its timer keeps running and is not restarted in every cycle
-    let memory = course.finish.memory.clone();
+    let memory = trace.finish.memory.clone();
     let later = restarted.change(|v| (v.memory, v.now) = (memory, v.now + secs(10)));
     let before = later.now - secs(10);
     assert_eq!(run(&later, &world()).finish.memory.slots.retained.get("gone"), Some(&before));
@@ -173,14 +173,14 @@ fn xmin_is_cleaned_only_under_a_leader() {
 fn missing_logical_slots_are_copied() {
     let view = || with_slots(published(cluster("b"), &[("l", 700)]), json!({"l": logical(), "m": logical()}));
     let missing = || world().change(|w| w.slots_to_copy = vec!["l".to_owned()]);
-    let course = does(view(), missing(), "Copying logical slots ['l'] from the primary", Some(JobKind::CopySlots));
-    let Some(Job::CopySlots { upstream, slots }) = course.job() else { panic!("{:?}", course.job()) };
+    let trace = does(view(), missing(), "Copying logical slots ['l'] from the primary", Some(JobKind::CopySlots));
+    let Some(Job::CopySlots { upstream, slots }) = trace.job() else { panic!("{:?}", trace.job()) };
     assert_eq!((upstream.name.as_str(), slots.len(), slots[0].name.as_str()), ("b", 1, "l"));
     let following = "no action. I am (a), a secondary, and following a leader (b)";
-    says(view(), world(), following);
+    logs(view(), world(), following);
     // not in pause, not while the upstream changes, not during another job
-    says(view().paused(), missing(), &format!("PAUSE: {following}"));
-    says(view(), missing().change(|w| w.recovery = Some((true, false))), following);
+    logs(view().paused(), missing(), &format!("PAUSE: {following}"));
+    logs(view(), missing().change(|w| w.recovery = Some((true, false))), following);
     let busy = view().job(Job::CrashRecovery, JobPhase::Working);
     assert!(run(&busy, &missing()).jobs().is_empty());
     // never on the leader, nor without a leader
@@ -207,8 +207,8 @@ fn a_promotion_warns_of_unproven_slots() {
 #[test]
 fn feedback_is_enforced_where_logical_slots_depend_on_it() {
     let enforced = |view: View| {
-        let course = run(&view, &world());
-        course.finish.commands.iter().find_map(|c| match c {
+        let trace = run(&view, &world());
+        trace.finish.commands.iter().find_map(|c| match c {
             Command::EnforceFeedback(on) => Some(*on),
             _ => None,
         })
@@ -223,7 +223,7 @@ fn feedback_is_enforced_where_logical_slots_depend_on_it() {
     assert_eq!(enforced(cluster("b").change(on)), Some(false));
     assert_eq!(enforced(slots(cluster("b")).change(|v| v.global.use_slots = false)), None);
     assert_eq!(enforced(slots(cluster("b")).change(|v| v.server.version = Some(PgVersion(100_000)))), None);
-    assert_eq!(enforced(slots(cluster("b")).silent()), None);
+    assert_eq!(enforced(slots(cluster("b")).without_dcs()), None);
     // for a member that streams from this one
     let never = |v: View| slots(v).tagged(json!({"nofailover": true}));
     let child =
@@ -269,8 +269,8 @@ fn permanent_slots_in_status() {
 #[test]
 fn failover_slots_are_given_up_only_behind_a_primary() {
     let follows = |view: View| {
-        let course = run(&view.change(|v| v.server.version = Some(PgVersion(170_000))), &world());
-        course.slot_plan().unwrap().follows_primary
+        let trace = run(&view.change(|v| v.server.version = Some(PgVersion(170_000))), &world());
+        trace.slot_plan().unwrap().follows_primary
     };
     assert!(follows(cluster("b")));
     assert!(!follows(cluster("a")));

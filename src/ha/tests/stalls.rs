@@ -1,4 +1,4 @@
-//! Servers that answer but make no progress: a standby's stream, the primary's WAL, a promotion.
+//! Servers that respond but make no progress: a standby's stream, the primary's WAL, a promotion.
 
 use super::sync::{STAYS, key, leading, listed, streams};
 use crate::cluster::*;
@@ -26,8 +26,8 @@ fn a_stalled_synchronous_standby_is_replaced_only_by_one_that_is_ahead() {
             status.replication.iter_mut().zip(1..).for_each(|(row, pid)| row.pid = pid);
             status.stalled_senders = stalled;
         });
-        let course = says(view, world(), STAYS);
-        let list = course.all().find_map(|command| match command {
+        let trace = logs(view, world(), STAYS);
+        let list = trace.all().find_map(|command| match command {
             Command::SetSyncNames(SyncNames::Own(list)) => Some(list.as_str()),
             _ => None,
         });
@@ -53,8 +53,8 @@ fn unflushed(wal_flush: WalFlush, lsn: u64, seconds: u64, waiting: Option<u64>) 
 #[test]
 fn a_primary_that_flushes_no_wal_steps_down_within_ttl() {
     let stalled = || unflushed(WalFlush::Awaited, 1000, 20, Some(20));
-    let course = does(stalled(), successor(), "demoting self because PostgreSQL flushes no WAL", Some(JobKind::Stop));
-    let Some(Job::Stop { mode, timeout, .. }) = course.job() else { panic!("{course:?}") };
+    let trace = does(stalled(), successor(), "demoting self because PostgreSQL flushes no WAL", Some(JobKind::Stop));
+    let Some(Job::Stop { mode, timeout, .. }) = trace.job() else { panic!("{trace:?}") };
     assert!(*mode == StopMode::Immediate && timeout.unwrap() < secs(1), "{mode:?} {timeout:?}");
 
     let wrote = |age: &str| {
@@ -79,8 +79,8 @@ fn a_primary_that_flushes_no_wal_steps_down_within_ttl() {
         ("no commit waits", unflushed(WalFlush::Pending, 1000, 60, Some(60)), successor(), Decision::Leader),
         ("the first flush in a long time", unflushed(WalFlush::Awaited, 1000, 60, None), successor(), Decision::Leader),
     ] {
-        let course = run(&view, &world);
-        assert_eq!((&course.finish.rule, course.job()), (&rule, None), "{case}");
+        let trace = run(&view, &world);
+        assert_eq!((&trace.finish.rule, trace.job()), (&rule, None), "{case}");
     }
 }
 
@@ -142,10 +142,10 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
         ("it stands still", promoting(1000, 1), true),
         ("while the job runs", in_job, true),
     ] {
-        let course = run(&view, &successor());
-        assert_eq!(course.finish.commands.contains(&Command::EndRecoveryConflicts), ends_conflicts, "{case}");
-        assert!(course.finish.rule != Decision::Leader && course.job().is_none(), "{case}");
-        assert_eq!(course.finish.wake_in, Some(secs(1)), "{case}");
+        let trace = run(&view, &successor());
+        assert_eq!(trace.finish.commands.contains(&Command::EndRecoveryConflicts), ends_conflicts, "{case}");
+        assert!(trace.finish.rule != Decision::Leader && trace.job().is_none(), "{case}");
+        assert_eq!(trace.finish.wake_in, Some(secs(1)), "{case}");
     }
     assert_eq!(run(&promoting(1000, 300), &world()).finish.rule, Decision::PromotionUnfinished);
     let impatient = promoting(1000, 299).change(|v| {
@@ -154,25 +154,25 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
     });
     assert_eq!(run(&impatient, &successor()).finish.rule, Decision::PromotionUnfinished);
     let sentence = "demoting self because WAL replay has stalled during the promotion";
-    let course = does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
-    assert_eq!(course.finish.memory.candidacy.no_race_until, Some(view().now + secs(30)));
+    let trace = does(promoting(1000, 300), successor(), sentence, Some(JobKind::Stop));
+    assert_eq!(trace.finish.memory.candidacy.no_race_until, Some(view().now + secs(30)));
 }
 
 #[test]
 fn a_status_from_before_the_end_of_a_promotion_starts_no_second_one() {
     let standby = || view().member("b", 1000).leader("a").change(|v| v.server.role = Role::Primary);
     assert!(matches!(run(&standby(), &world()).job(), Some(Job::Promote { .. })));
-    let course = run(&standby().ended(Job::Promote { wait: secs(10), timeline: None }, JobResult::Done), &world());
-    assert!(course.job().is_none() && course.finish.wake_in == Some(secs(0)));
+    let trace = run(&standby().ended(Job::Promote { wait: secs(10), timeline: None }, JobResult::Done), &world());
+    assert!(trace.job().is_none() && trace.finish.wake_in == Some(secs(0)));
 }
 
 #[test]
 fn a_primary_that_accepts_no_connection_steps_down_after_ttl_if_there_is_a_successor() {
     for (seconds, successor, stops) in [(29, true, false), (30, true, true), (30, false, false)] {
         let view = view().primary().member("b", 1000).leader("a").change(|v| v.server.connection_wait = secs(seconds));
-        let course = run(&view, &if successor { world().peer(peer("b", 1000)) } else { world() });
-        assert_eq!((course.job().is_some(), course.release()), (stops, None), "{seconds} {successor}");
-        assert_eq!(course.logged("patronictl switchover --candidate"), !successor, "{seconds} {successor}");
+        let trace = run(&view, &if successor { world().peer(peer("b", 1000)) } else { world() });
+        assert_eq!((trace.job().is_some(), trace.release()), (stops, None), "{seconds} {successor}");
+        assert_eq!(trace.logged("patronictl switchover --candidate"), !successor, "{seconds} {successor}");
     }
 }
 

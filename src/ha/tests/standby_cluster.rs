@@ -29,8 +29,8 @@ fn texts(pairs: &[(&str, &str)]) -> indexmap::IndexMap<String, String> {
 }
 
 /// The upstream that the cycle compared the recovery settings with.
-fn wanted(course: &Course) -> Option<Upstream> {
-    course.asked.iter().find_map(|c| match c {
+fn wanted(trace: &Trace) -> Option<Upstream> {
+    trace.asked.iter().find_map(|c| match c {
         Command::CheckRecovery { upstream } => upstream.as_deref().cloned(),
         _ => None,
     })
@@ -48,66 +48,66 @@ fn point(read_write: bool, timeline: u32, history: &[(u32, u64)]) -> World {
 
 #[test]
 fn the_leader_follows_the_remote_server() {
-    let course = says(leading(), world(), LEADS);
-    let remote = wanted(&course).unwrap();
+    let trace = logs(leading(), world(), LEADS);
+    let remote = wanted(&trace).unwrap();
     assert_eq!(remote.conn, texts(&[("host", "far,farther"), ("port", "5433")]));
     assert_eq!((remote.slot.as_deref(), remote.is_member), (Some("pm_1"), false));
     let recovery = [("restore_command", "fetch %f %p"), ("archive_cleanup_command", "clean %r")];
     let delay = ("recovery_min_apply_delay", "5min");
     assert_eq!(remote.recovery, texts(&[recovery[0], recovery[1], delay]));
-    assert_eq!(course.member_key().unwrap().role, Some(Role::StandbyLeader));
-    assert_eq!(course.status().unwrap().optime, Some(Lsn(1000)));
+    assert_eq!(trace.member_key().unwrap().role, Some(Role::StandbyLeader));
+    assert_eq!(trace.status().unwrap().optime, Some(Lsn(1000)));
     let all = |c: &Command| matches!(c, Command::RenewLeader | Command::WriteHistory(_) | Command::WatchdogActivate);
-    assert_eq!(course.all().filter(|c| all(c)).count(), 1, "the lock is renewed, no history is written");
+    assert_eq!(trace.all().filter(|c| all(c)).count(), 1, "the lock is renewed, no history is written");
 
     // no slot without use_slots or without a slot name
-    let course = says(leading().change(|v| v.global.use_slots = false), world(), LEADS);
-    assert_eq!(wanted(&course).unwrap().slot, None);
+    let trace = logs(leading().change(|v| v.global.use_slots = false), world(), LEADS);
+    assert_eq!(wanted(&trace).unwrap().slot, None);
     let unnamed = |v: &mut View| v.global.standby_cluster.as_mut().unwrap().primary_slot_name = None;
-    assert_eq!(wanted(&says(leading().change(unnamed), world(), LEADS)).unwrap().slot, None);
+    assert_eq!(wanted(&logs(leading().change(unnamed), world(), LEADS)).unwrap().slot, None);
     // from the archive alone
     let archive = |v: &mut View| {
         let section = v.global.standby_cluster.as_mut().unwrap();
         (section.host, section.port) = (None, None);
     };
-    assert!(wanted(&says(leading().change(archive), world(), LEADS)).unwrap().conn.is_empty());
+    assert!(wanted(&logs(leading().change(archive), world(), LEADS)).unwrap().conn.is_empty());
 }
 
 #[test]
 fn others_follow_the_standby_leader_and_the_remote_archive() {
-    let course = says(following(), world(), FOLLOWS);
-    let leader = wanted(&course).unwrap();
+    let trace = logs(following(), world(), FOLLOWS);
+    let leader = wanted(&trace).unwrap();
     assert_eq!((leader.name.as_str(), leader.is_member, leader.slot.as_deref()), ("b", true, Some("a")));
     let recovery = [("restore_command", "fetch %f %p"), ("archive_cleanup_command", "clean %r")];
     assert_eq!(leader.recovery, texts(&recovery), "only the leader has the delay");
-    assert_eq!(course.member_key().unwrap().role, Some(Role::Replica));
+    assert_eq!(trace.member_key().unwrap().role, Some(Role::Replica));
     let cascading = following().member("c", 1000).tagged(json!({"replicatefrom": "c"}));
-    assert_eq!(wanted(&says(cascading, world(), FOLLOWS)).unwrap().name, "c");
+    assert_eq!(wanted(&logs(cascading, world(), FOLLOWS)).unwrap().name, "c");
     let alone = following().tagged(json!({"nostream": true}));
-    assert_eq!(wanted(&says(alone, world(), FOLLOWS)), None);
+    assert_eq!(wanted(&logs(alone, world(), FOLLOWS)), None);
 
     // no leader, and b is ahead: follow the remote server, but change nothing in pause
     let unlocked = standby().change(|v| v.memory.last_led = None);
     let ahead = world().peer(peer("b", 2000));
     let text = "following a different leader because i am not the healthiest node";
-    assert_eq!(wanted(&says(unlocked, ahead, text)).unwrap().name, "remote_member");
+    assert_eq!(wanted(&logs(unlocked, ahead, text)).unwrap().name, "remote_member");
 }
 
 #[test]
 fn in_pause_without_a_leader_the_upstream_stays() {
-    let course = says(standby().paused(), world(), "PAUSE: no action. I am (a)");
-    assert_eq!(wanted(&course), None);
-    assert!(!course.all().any(|c| matches!(c, Command::ReloadRecovery { .. })));
+    let trace = logs(standby().paused(), world(), "PAUSE: no action. I am (a)");
+    assert_eq!(wanted(&trace), None);
+    assert!(!trace.all().any(|c| matches!(c, Command::ReloadRecovery { .. })));
     // The leader of a paused standby cluster is not a primary, and keeps the lock.
-    let course = says(leading().paused(), world(), &format!("PAUSE: {LEADS}"));
-    assert_eq!(course.release(), None);
+    let trace = logs(leading().paused(), world(), &format!("PAUSE: {LEADS}"));
+    assert_eq!(trace.release(), None);
 }
 
 #[test]
 fn a_leader_without_address_is_not_followed() {
     let gone = following().cluster_with(|c| c.members.retain(|m| m.name != "b"));
-    let course = says(gone, world(), "continue following the old known standby leader");
-    assert_eq!(wanted(&course), None);
+    let trace = logs(gone, world(), "continue following the old known standby leader");
+    assert_eq!(wanted(&trace), None);
 }
 
 #[test]
@@ -117,21 +117,21 @@ fn the_winner_of_the_race_becomes_standby_leader_and_no_primary() {
     let behind = || peer("b", 900);
     let text = "promoted self to a standby leader by acquiring session lock";
     let w = world().peer(behind()).change(|w| w.reload = won.clone().ok());
-    let course = says(unlocked(), w.clone(), text);
-    assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
-    assert_eq!(course.member_key().unwrap().role, Some(Role::StandbyLeader));
-    assert!(!course.asked.contains(&Command::QueryOwnTimeline), "the history is outdated");
+    let trace = logs(unlocked(), w.clone(), text);
+    assert_eq!(trace.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
+    assert_eq!(trace.member_key().unwrap().role, Some(Role::StandbyLeader));
+    assert!(!trace.asked.contains(&Command::QueryOwnTimeline), "the history is outdated");
     // It has to change its upstream: a reload, or before PostgreSQL 13 a restart.
-    let course = says(unlocked(), World { recovery: Some((true, false)), ..w.clone() }, text);
-    assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
+    let trace = logs(unlocked(), World { recovery: Some((true, false)), ..w.clone() }, text);
+    assert_eq!(trace.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
     let reload = |c: &&Command| matches!(c, Command::ReloadRecovery { role: Role::StandbyLeader, .. });
-    assert_eq!(course.all().filter(reload).count(), 1);
+    assert_eq!(trace.all().filter(reload).count(), 1);
     let restarted = does(unlocked(), World { recovery: Some((true, true)), ..w }, text, Some(JobKind::Follow));
     assert!(matches!(restarted.job(), Some(Job::Follow { role: Role::StandbyLeader, .. })));
     // In pause the switchover key is cleared at once: there is no promotion to wait for.
     let chosen = standby().paused().failover(Some("b"), Some("a"));
     let w = world().change(|w| w.reload = won.ok());
-    let course = run(&chosen, &w);
+    let trace = run(&chosen, &w);
     let emptied = Command::WriteFailover {
         leader: None,
         candidate: None,
@@ -139,32 +139,32 @@ fn the_winner_of_the_race_becomes_standby_leader_and_no_primary() {
         scheduled_at: None,
         expect: Some(Revision(3)),
     };
-    assert!(course.all().any(|c| *c == emptied), "{:?}", course.finish.commands);
+    assert!(trace.all().any(|c| *c == emptied), "{:?}", trace.finish.commands);
 }
 
 #[test]
 fn callbacks_see_a_former_standby_leader_as_a_replica() {
     let former = following().change(|v| v.server.role = Role::StandbyLeader);
-    let course = says(former.clone(), changed(false), FOLLOWS);
-    assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::Replica)]);
+    let trace = logs(former.clone(), changed(false), FOLLOWS);
+    assert_eq!(trace.callbacks(), [(CallbackEvent::OnRoleChange, Role::Replica)]);
     // The lock was lost briefly and the upstream is the same: no callback runs.
     let unlocked = standby().change(|v| v.server.role = Role::StandbyLeader);
-    let course = run(&unlocked, &world().peer(peer("b", 2000)));
-    assert_eq!((course.callbacks(), course.member_key().unwrap().role), (vec![], Some(Role::StandbyLeader)));
-    let course = says(
+    let trace = run(&unlocked, &world().peer(peer("b", 2000)));
+    assert_eq!((trace.callbacks(), trace.member_key().unwrap().role), (vec![], Some(Role::StandbyLeader)));
+    let trace = logs(
         leading().change(|v| v.server.role = Role::Replica),
         world(),
         "promoted self to a standby leader because i had the session lock",
     );
-    assert_eq!(course.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
+    assert_eq!(trace.callbacks(), [(CallbackEvent::OnRoleChange, Role::StandbyLeader)]);
 }
 
 #[test]
 fn without_the_section_the_leader_is_promoted_without_a_race() {
     let detached = leading().change(|v| v.global.standby_cluster = None);
-    let course =
+    let trace =
         does(detached, world(), "promoted self to leader because I had the session lock", Some(JobKind::Promote));
-    assert!(!course.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
+    assert!(!trace.asked.iter().any(|c| matches!(c, Command::PollPeers(_))));
 }
 
 #[test]
@@ -178,12 +178,12 @@ fn synchronous_modes_and_logical_slots_are_not_for_standby_clusters() {
         })
     };
     for (view, text) in [(with(leading()), LEADS), (with(following()), FOLLOWS)] {
-        let course = says(view, world(), text);
-        let names: Vec<_> = course.slot_plan().unwrap().slots.iter().map(|s| s.name.clone()).collect();
+        let trace = logs(view, world(), text);
+        let names: Vec<_> = trace.slot_plan().unwrap().slots.iter().map(|s| s.name.clone()).collect();
         assert_eq!(names, ["b", "p", "own"]);
         let sync =
             |c: &&Command| matches!(c, Command::WriteSync(_) | Command::SetSyncNames(_) | Command::DeleteSync(_));
-        assert_eq!(course.all().find(sync), None);
+        assert_eq!(trace.all().find(sync), None);
     }
 }
 
@@ -196,20 +196,20 @@ fn a_promotion_of_the_remote_server_is_noticed_by_its_history_file() {
     // Replayed up to 1000, but the remote server switched timelines at 900: every member rewinds from it.
     for view in [rewinds(leading().member_with("a", |m| m.data.timeline = Some(Timeline(1)))), rewinds(following())] {
         let w = promoted(point(true, 2, &[(1, 900)]));
-        let course = does(view, w, "running pg_rewind from remote_member", Some(JobKind::Rewind));
+        let trace = does(view, w, "running pg_rewind from remote_member", Some(JobKind::Rewind));
         let from = |j: &Job| matches!(j, Job::Rewind { upstream } if !upstream.is_member && upstream.slot.is_none());
-        assert!(course.job().is_some_and(from));
+        assert!(trace.job().is_some_and(from));
     }
     // It switched at 1000: no divergence.
-    let course = says(rewinds(leading()), promoted(point(true, 2, &[(1, 1000)])), LEADS);
-    assert_eq!(course.finish.memory.rewind, RewindState::NotNeed);
+    let trace = logs(rewinds(leading()), promoted(point(true, 2, &[(1, 1000)])), LEADS);
+    assert_eq!(trace.finish.memory.rewind, RewindState::NotNeed);
     // A remote standby cannot be used for the comparison: the check stays pending.
-    let course = says(rewinds(leading()), promoted(point(false, 2, &[])), LEADS);
-    assert_eq!(course.finish.memory.rewind, RewindState::Check);
+    let trace = logs(rewinds(leading()), promoted(point(false, 2, &[])), LEADS);
+    assert_eq!(trace.finish.memory.rewind, RewindState::Check);
     // Without a history file there is no check.
-    let course =
-        says(rewinds(leading()), point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default())), LEADS);
-    assert!(!course.asked.iter().any(|c| matches!(c, Command::QueryLeader(_))));
+    let trace =
+        logs(rewinds(leading()), point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default())), LEADS);
+    assert!(!trace.asked.iter().any(|c| matches!(c, Command::QueryLeader(_))));
     // A new timeline of the leader has the same effect on its replicas.
     let grown = rewinds(following().member_with("b", |m| m.data.timeline = Some(Timeline(2))));
     let w = point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default()));
@@ -222,57 +222,57 @@ fn a_diverged_member_of_a_standby_cluster_is_not_reinitialized() {
         v.global.remove_data_directory_on_diverged_timelines = true;
         v.memory.rewind = RewindState::Check;
     });
-    says(diverged, point(true, 2, &[(1, 900)]), FOLLOWS);
+    logs(diverged, point(true, 2, &[(1, 900)]), FOLLOWS);
 }
 
 #[test]
 fn a_new_standby_cluster_is_a_copy_of_the_remote_server() {
     let new = || view().standby_cluster().empty().cluster_with(|c| c.initialize = None);
-    let course = does(new(), world(), "trying to bootstrap a new standby leader", Some(JobKind::Clone));
-    let Some(Job::Clone { source, upstream, .. }) = course.job().cloned() else { unreachable!() };
+    let trace = does(new(), world(), "trying to bootstrap a new standby leader", Some(JobKind::Clone));
+    let Some(Job::Clone { source, upstream, .. }) = trace.job().cloned() else { unreachable!() };
     assert!(source.as_ref().is_some_and(|s| !s.is_member) && source == upstream);
-    let memory = course.finish.memory;
+    let memory = trace.finish.memory;
     let clone = Job::Clone { source, upstream, basebackup_only: false };
 
     let copied = view().standby_cluster().change(|v| v.memory = memory.clone());
     let done = copied.cluster_with(|c| (c.initialize, c.config) = (Some(String::new()), None));
-    let course = says(done.ended(clone.clone(), JobResult::Done), world(), "initialized a new cluster");
-    assert!(course.logged("bootstrapped clone from remote member postgresql://far,farther:5433"));
-    assert_eq!(course.callbacks(), [(CallbackEvent::OnStart, Role::StandbyLeader)]);
-    assert_eq!(course.member_key().unwrap().role, Some(Role::StandbyLeader));
-    assert!(course.asked.contains(&Command::AcquireLeader));
-    assert!(course.asked.iter().any(|c| matches!(c, Command::WriteConfig { .. })));
+    let trace = logs(done.ended(clone.clone(), JobResult::Done), world(), "initialized a new cluster");
+    assert!(trace.logged("bootstrapped clone from remote member postgresql://far,farther:5433"));
+    assert_eq!(trace.callbacks(), [(CallbackEvent::OnStart, Role::StandbyLeader)]);
+    assert_eq!(trace.member_key().unwrap().role, Some(Role::StandbyLeader));
+    assert!(trace.asked.contains(&Command::AcquireLeader));
+    assert!(trace.asked.iter().any(|c| matches!(c, Command::WriteConfig { .. })));
 
     let failed = new().change(|v| v.memory = memory).ended(clone, JobResult::Failed("x".to_owned()));
-    let course = does(failed, world(), "", Some(JobKind::MoveDataAside));
-    assert!(course.asked.contains(&Command::CancelInitialize));
+    let trace = does(failed, world(), "", Some(JobKind::MoveDataAside));
+    assert!(trace.asked.contains(&Command::CancelInitialize));
 
     // Only an archive to restore from: methods that need no connection.
     let archive = |v: &mut View| v.global.standby_cluster.as_mut().unwrap().host = None;
     let no_port = |v: &mut View| v.global.standby_cluster.as_mut().unwrap().port = None;
-    let course = run(&new().change(archive).change(no_port), &world());
-    assert!(matches!(course.job(), Some(Job::Clone { source: None, upstream: Some(_), .. })));
+    let trace = run(&new().change(archive).change(no_port), &world());
+    assert!(matches!(trace.job(), Some(Job::Clone { source: None, upstream: Some(_), .. })));
     // Later members copy the leader; without one they wait.
     let member = || view().standby_cluster().empty();
     does(member().member("b", 1).leader("b"), world(), "trying to bootstrap from leader 'b'", Some(JobKind::Clone));
-    says(member(), world(), "waiting for standby_leader to bootstrap");
+    logs(member(), world(), "waiting for standby_leader to bootstrap");
 }
 
 #[test]
 fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
     let down = |view: View| view.down(ControlState::ShutDownInRecovery);
-    let upstream = |course: &Course| match course.job() {
+    let upstream = |trace: &Trace| match trace.job() {
         Some(Job::Follow { upstream, role, .. }) => (upstream.as_ref().map(|u| u.name.clone()).unwrap(), *role),
         other => panic!("{other:?}"),
     };
     let remote = || "remote_member".to_owned();
     let text = "starting as a standby leader because i had the session lock";
-    let course = does(down(leading()), world(), text, Some(JobKind::Follow));
-    assert_eq!(upstream(&course), (remote(), Role::StandbyLeader));
+    let trace = does(down(leading()), world(), text, Some(JobKind::Follow));
+    assert_eq!(upstream(&trace), (remote(), Role::StandbyLeader));
     let text = "trying to follow a remote member because standby cluster is unhealthy";
     assert_eq!(upstream(&does(down(standby()), world(), text, Some(JobKind::Follow))), (remote(), Role::Replica));
-    let course = does(down(following()), world(), "starting as a secondary", Some(JobKind::Follow));
-    assert_eq!(upstream(&course), ("b".to_owned(), Role::Replica));
+    let trace = does(down(following()), world(), "starting as a secondary", Some(JobKind::Follow));
+    assert_eq!(upstream(&trace), ("b".to_owned(), Role::Replica));
     // If it cannot be started it releases the lock, even while the divergence check is waiting for the remote server.
     let follow = Job::Follow { upstream: None, role: Role::StandbyLeader, timeout: None };
     let failed = down(leading()).ended(follow, JobResult::Failed("x".to_owned())).change(|v| {
@@ -280,8 +280,8 @@ fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
         v.memory.start.recovering = true;
         v.memory.rewind = RewindState::Check;
     });
-    let course = says(failed, world(), "removed leader key after trying and failing to start postgres");
-    assert_eq!(course.release(), Some(None));
+    let trace = logs(failed, world(), "removed leader key after trying and failing to start postgres");
+    assert_eq!(trace.release(), Some(None));
     // A primary that crashed when its cluster became a standby cluster is not started as a primary again.
     let crashed = view().primary().standby_cluster().member("b", 1000).leader("a").down(ControlState::InProduction);
     let text = "starting as a standby leader because i had the session lock";
@@ -294,8 +294,8 @@ fn a_leader_that_is_fed_by_an_archive_publishes_the_timeline_that_it_replays() {
         v.status.as_mut().unwrap().receiver = None;
         (v.memory.last_timeline, v.server.facts.newest_timeline) = (Some(Timeline(1)), Some(Timeline(2)));
     });
-    let course = run(&view, &world().change(|w| w.own_timeline = Some(2)));
-    assert_eq!(course.member_key().unwrap().timeline, Some(Timeline(2)));
+    let trace = run(&view, &world().change(|w| w.own_timeline = Some(2)));
+    assert_eq!(trace.member_key().unwrap().timeline, Some(Timeline(2)));
 }
 
 /// A standby leader that streams this timeline, after a drill in which the cluster began timeline 3.

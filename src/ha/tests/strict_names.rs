@@ -39,50 +39,50 @@ fn without_standbys_key_and_list_stay_as_they_are() {
             vec!["list ANY 2 (b,c)".to_owned()],
         ),
     ] {
-        let course = says(strict(streams(view, &[])), world(), STAYS);
-        assert_eq!(steps(&course), wanted, "{what}");
-        assert!(course.logged(HELD), "{what}: {:?}", course.finish.log);
-        assert!(course.finish.memory.sync.holding);
+        let trace = logs(strict(streams(view, &[])), world(), STAYS);
+        assert_eq!(steps(&trace), wanted, "{what}");
+        assert!(trace.logged(HELD), "{what}: {:?}", trace.finish.log);
+        assert!(trace.finish.memory.sync.holding);
     }
 }
 
 #[test]
-fn it_is_told_once_and_again_after_a_standby_was_there() {
+fn it_is_reported_once_and_again_after_a_standby_was_there() {
     let view = || strict(streams(listed(key(leading(On), "a", 0, &["b"]), "b"), &[]));
-    let course = says(view(), world(), STAYS);
-    assert!(course.logged("Continue using old value of synchronous_standby_names=\"b\". Commits will be delayed."));
-    let again = says(view().change(|v| v.memory.sync.holding = true), world(), STAYS);
+    let trace = logs(view(), world(), STAYS);
+    assert!(trace.logged("Continue using old value of synchronous_standby_names=\"b\". Commits will be delayed."));
+    let again = logs(view().change(|v| v.memory.sync.holding = true), world(), STAYS);
     assert!(!again.logged(HELD) && again.finish.memory.sync.holding);
     let back = streams(view().change(|v| v.memory.sync.holding = true), &[("b", "sync", 1000)]);
-    let course = says(back, world(), STAYS);
-    assert!(!course.finish.memory.sync.holding && steps(&course).is_empty());
-    let alone = says(strict(streams(key(leading(On), "a", 0, &[]), &[])), world(), STAYS);
+    let trace = logs(back, world(), STAYS);
+    assert!(!trace.finish.memory.sync.holding && steps(&trace).is_empty());
+    let alone = logs(strict(streams(key(leading(On), "a", 0, &[]), &[])), world(), STAYS);
     assert!(!alone.logged("Continue using"));
 }
 
 #[test]
 fn a_standby_that_comes_takes_the_place_of_those_that_are_gone() {
     let view = listed(key(leading(On), "a", 0, &["b"]), "b");
-    let course = says(strict(streams(view, &[("c", "async", 1000)])), become_sync(&[("c", "sync", 1000)]), STAYS);
-    assert_eq!(steps(&course), ["key a 0 ", "list c", "key a 0 c"]);
+    let trace = logs(strict(streams(view, &[("c", "async", 1000)])), become_sync(&[("c", "sync", 1000)]), STAYS);
+    assert_eq!(steps(&trace), ["key a 0 ", "list c", "key a 0 c"]);
     let first = strict(streams(listed(key(leading(On), "a", 0, &[]), NOBODY), &[("b", "async", 1000)]));
-    assert_eq!(steps(&says(first, become_sync(&[("b", "sync", 1000)]), STAYS)), ["list b", "key a 0 b"]);
+    assert_eq!(steps(&logs(first, become_sync(&[("b", "sync", 1000)]), STAYS)), ["list b", "key a 0 b"]);
     let quorum = strict(streams(
         listed(key(leading(Quorum), "a", 0, &[]), &format!("ANY 1 ({NOBODY})")),
         &[("b", "async", 1000)],
     ));
-    assert_eq!(steps(&says(quorum, become_sync(&[("b", "quorum", 1000)]), STAYS)), ["list ANY 1 (b)", "key a 0 b"]);
+    assert_eq!(steps(&logs(quorum, become_sync(&[("b", "quorum", 1000)]), STAYS)), ["list ANY 1 (b)", "key a 0 b"]);
 }
 
 #[test]
-fn switched_off_the_usual_filler_comes_back() {
-    let usual = |view: View| streams(view, &[]).change(|v| v.global.synchronous_mode_strict = true);
+fn switched_off_the_default_filler_comes_back() {
+    let standard = |view: View| streams(view, &[]).change(|v| v.global.synchronous_mode_strict = true);
     let alone = listed(key(leading(On), "a", 0, &[]), NOBODY);
-    assert_eq!(steps(&says(usual(alone.clone()), world(), STAYS)), ["list *"]);
-    assert_eq!(steps(&says(streams(alone, &[]), world(), STAYS)), ["list "]);
+    assert_eq!(steps(&logs(standard(alone.clone()), world(), STAYS)), ["list *"]);
+    assert_eq!(steps(&logs(streams(alone, &[]), world(), STAYS)), ["list "]);
     let alone = listed(key(leading(Quorum), "a", 0, &[]), &format!("ANY 1 ({NOBODY})"));
-    assert_eq!(steps(&says(usual(alone.clone()), world(), STAYS)), ["list ANY 1 (*)"]);
-    assert_eq!(steps(&says(streams(alone, &[]), world(), STAYS)), ["list "]);
+    assert_eq!(steps(&logs(standard(alone.clone()), world(), STAYS)), ["list ANY 1 (*)"]);
+    assert_eq!(steps(&logs(streams(alone, &[]), world(), STAYS)), ["list "]);
 }
 
 const PROMOTED: &str = "promoted self to leader because I had the session lock";
@@ -102,17 +102,17 @@ fn a_promotion_keeps_those_that_have_everything() {
             vec!["key a 1 b,c".to_owned(), "list ANY 1 (b,c)".to_owned()],
         ),
     ] {
-        let course = does(strict(view).cleared_for_promotion(), world(), PROMOTED, Some(JobKind::Promote));
-        assert_eq!(steps(&course), wanted, "{what}");
+        let trace = does(strict(view).cleared_for_promotion(), world(), PROMOTED, Some(JobKind::Promote));
+        assert_eq!(steps(&trace), wanted, "{what}");
     }
     // Other members could take over at once, so the key excludes them while the list is not in effect.
     let other =
         Outcome::Status(Box::new(NodeStatus { synchronous_standby_names: "x".to_owned(), ..NodeStatus::default() }));
     let stubborn = || world().change(|w| w.set_names = Some(other.clone()));
-    let silent = world().change(|w| w.set_names = Some(Outcome::Unknown("late".to_owned())));
-    for world in [stubborn(), silent] {
-        let course = does(strict(key(holder(On), "b", 0, &["a"])), world, PROMOTED, Some(JobKind::Promote));
-        assert_eq!(steps(&course), ["key a 0 b", "list b", "key a 0 "]);
+    let unreachable = world().change(|w| w.set_names = Some(Outcome::Unknown("late".to_owned())));
+    for world in [stubborn(), unreachable] {
+        let trace = does(strict(key(holder(On), "b", 0, &["a"])), world, PROMOTED, Some(JobKind::Promote));
+        assert_eq!(steps(&trace), ["key a 0 b", "list b", "key a 0 "]);
     }
     does(strict(holder(On)), stubborn(), PROMOTED, Some(JobKind::Promote));
     // A server that can wait for one standby only waits for the former leader.
@@ -128,11 +128,11 @@ fn a_quorum_keeps_standbys_that_have_not_reconnected_after_a_promotion() {
         view.change(|v| v.memory.sync.quorum_since = Some(v.now - secs(ago)))
     };
     for ago in [1, 10, 11, 1000] {
-        let course = says(view(ago), world(), STAYS);
-        assert!(steps(&course).is_empty() && course.logged(HELD));
+        let trace = logs(view(ago), world(), STAYS);
+        assert!(steps(&trace).is_empty() && trace.logged(HELD));
     }
     // The key still names the former leader.
     let view = strict(listed(streams(key(leading(Quorum), "b", 0, &["a"]), &[]), "ANY 1 (b)"));
-    let course = says(view, world(), STAYS);
-    assert_eq!(steps(&course), ["key a 0 b"]);
+    let trace = logs(view, world(), STAYS);
+    assert_eq!(steps(&trace), ["key a 0 b"]);
 }

@@ -3,7 +3,7 @@
 
 use crate::cluster::operation::*;
 use crate::cluster::{ControlState, NodeStatus, PgState, Revision, Role, ServerIdentity, ServerProbe, ServerState};
-use crate::ha::operation::switch::{Evidence, obstacles};
+use crate::ha::operation::switch::{SwitchFacts, obstacles};
 use crate::ha::operation::{Action, act};
 use crate::ha::testing::*;
 use crate::ha::{Command, JobKind, Outcome, View};
@@ -156,8 +156,8 @@ fn a_stopped_source_goes_back_only_if_the_target_has() {
 /// The view after the timeout of its step has been recorded.
 fn delayed(view: View) -> View {
     let late = after(view, &world(), 600);
-    let course = run(&late, &world());
-    let written = course.all().find_map(|it| if let Command::WriteOperation(next) = it { Some(next) } else { None });
+    let trace = run(&late, &world());
+    let written = trace.all().find_map(|it| if let Command::WriteOperation(next) = it { Some(next) } else { None });
     let written = (**written.unwrap()).clone();
     assert!(written.delay().unwrap().contains("operation --abort") && !written.holds_clients(), "{written:?}");
     late.cluster_with(|cluster| cluster.operation = Some(written.into()))
@@ -227,9 +227,9 @@ fn the_slot_is_added_to_the_key_that_is_in_use() {
         Arc::make_mut(&mut cluster.config.as_mut().unwrap().data)
             .insert("permanent_slots".to_owned(), json!({"x": {}}));
     });
-    let course = run(&view, &world());
+    let trace = run(&view, &world());
     let written =
-        course.asked.iter().find_map(|it| if let Command::WriteConfig { data, .. } = it { Some(data) } else { None });
+        trace.asked.iter().find_map(|it| if let Command::WriteConfig { data, .. } = it { Some(data) } else { None });
     assert_eq!(written.unwrap()["permanent_slots"], json!({"x": {}, "old": {"type": "physical"}}));
 }
 
@@ -247,7 +247,7 @@ fn obstacles_name_the_server_and_the_cause() {
         ..ServerProbe::failed("far", 5433, "denied".to_owned())
     };
     let (primary, standby) = (view().primary().status.unwrap(), view().status.unwrap());
-    let silent = NodeStatus { receiver: None, ..standby.clone() };
+    let unreachable = NodeStatus { receiver: None, ..standby.clone() };
     for (side, status, probe, expected) in [
         (Source, &primary, probe("7", 1000, false), ""),
         (Target, &standby, probe("7", 1 << 24, true), ""),
@@ -257,14 +257,14 @@ fn obstacles_name_the_server_and_the_cause() {
         (Source, &primary, ServerProbe { state: None, ..probe("7", 1, false) }, "the rewind user cannot log in"),
         (Source, &primary, ServerProbe { identity: None, ..probe("7", 1, false) }, "the replication user cannot"),
         (Target, &standby, probe("7", 33 << 20, true), "its leader is 32 MB behind"),
-        (Target, &silent, probe("7", 1000, true), "its leader does not stream"),
+        (Target, &unreachable, probe("7", 1000, true), "its leader does not stream"),
     ] {
-        let evidence =
-            Evidence { system_id: Some("7"), status: Some(status), probes: &[probe], checks_divergence: true };
-        let found = obstacles(side, evidence).join("");
+        let switch_facts =
+            SwitchFacts { system_id: Some("7"), status: Some(status), probes: &[probe], checks_divergence: true };
+        let found = obstacles(side, switch_facts).join("");
         assert!(found.starts_with(expected) && found.is_empty() == expected.is_empty(), "{found}");
     }
     let found =
-        obstacles(Source, Evidence { system_id: Some("7"), status: None, probes: &[], checks_divergence: true });
+        obstacles(Source, SwitchFacts { system_id: Some("7"), status: None, probes: &[], checks_divergence: true });
     assert!(found.concat().contains("did not respond in time"), "{found:?}");
 }

@@ -9,7 +9,7 @@ use crate::types::Lsn;
 pub(super) const STAYS: &str = "no action. I am (a), the leader with the lock";
 
 /// A short description of each step, for tables.
-pub(super) fn steps(course: &Course) -> Vec<String> {
+pub(super) fn steps(trace: &Trace) -> Vec<String> {
     let text = |command: &Command| match command {
         Command::WriteSync(state) => {
             let leader = state.leader.clone().unwrap_or_default();
@@ -20,7 +20,7 @@ pub(super) fn steps(course: &Course) -> Vec<String> {
         Command::SetSyncNames(SyncNames::Users) => Some("list of the user".to_owned()),
         _ => None,
     };
-    course.asked.iter().filter_map(text).collect()
+    trace.asked.iter().filter_map(text).collect()
 }
 
 pub(super) fn leading(mode: SynchronousMode) -> View {
@@ -151,24 +151,24 @@ fn by_priority_the_key_shrinks_first_and_grows_last() {
             &["key a 0 ", "list b", "key a 0 b"],
         ),
     ] {
-        let course = says(view, world, STAYS);
-        assert_eq!(steps(&course), wanted, "{what}: {:#?}", course.finish.log);
+        let trace = logs(view, world, STAYS);
+        assert_eq!(steps(&trace), wanted, "{what}: {:#?}", trace.finish.log);
     }
 }
 
 #[test]
 fn a_standby_that_is_behind_is_looked_at_again_soon() {
     let view = streams(key(leading(On), "a", 0, &[]), &[("b", "async", 999)]);
-    let course = says(view, become_sync(&[("b", "sync", 999)]), STAYS);
-    assert_eq!(course.finish.wake_in, Some(std::time::Duration::from_millis(500)));
-    assert_eq!(course.finish.memory.sync.confirm_until, Some(crate::ha::testing::view().now + secs(2)));
+    let trace = logs(view, become_sync(&[("b", "sync", 999)]), STAYS);
+    assert_eq!(trace.finish.wake_in, Some(std::time::Duration::from_millis(500)));
+    assert_eq!(trace.finish.memory.sync.confirm_until, Some(crate::ha::testing::view().now + secs(2)));
     // It has caught up: the key, without another change of the list.
     let view = streams(key(leading(On), "a", 0, &[]), &[("b", "sync", 1000)]);
     let view = view.change(|v| {
-        v.memory.sync = course.finish.memory.sync.clone();
+        v.memory.sync = trace.finish.memory.sync.clone();
         v.status.as_mut().unwrap().synchronous_standby_names = "b".to_owned();
     });
-    assert_eq!(steps(&says(view, world(), STAYS)), ["key a 0 b"]);
+    assert_eq!(steps(&logs(view, world(), STAYS)), ["key a 0 b"]);
 }
 
 #[test]
@@ -180,19 +180,19 @@ fn a_step_that_was_not_done_ends_all_steps() {
         (Outcome::Unreachable("no".to_owned()), false),
         (Outcome::Unknown("late".to_owned()), true),
     ] {
-        let course = says(view(), failing(outcome.clone()), STAYS);
-        assert_eq!(steps(&course), ["key a 0 "], "{outcome:?}");
-        assert_eq!(course.finish.memory.sync.unsettled, unsettled, "{outcome:?}");
+        let trace = logs(view(), failing(outcome.clone()), STAYS);
+        assert_eq!(steps(&trace), ["key a 0 "], "{outcome:?}");
+        assert_eq!(trace.finish.memory.sync.unsettled, unsettled, "{outcome:?}");
     }
-    let course = says(view(), world().change(|w| w.set_names = Some(Outcome::Unknown("late".to_owned()))), STAYS);
-    assert_eq!(steps(&course), ["key a 0 ", "list c"]);
-    assert!(course.finish.memory.sync.unsettled);
+    let trace = logs(view(), world().change(|w| w.set_names = Some(Outcome::Unknown("late".to_owned()))), STAYS);
+    assert_eq!(steps(&trace), ["key a 0 ", "list c"]);
+    assert!(trace.finish.memory.sync.unsettled);
     // A server that still has another list is not waiting for the standby.
     let other =
         Outcome::Status(Box::new(NodeStatus { synchronous_standby_names: "x".to_owned(), ..NodeStatus::default() }));
-    let course = says(view(), world().change(|w| w.set_names = Some(other.clone())), STAYS);
-    assert_eq!(steps(&course), ["key a 0 ", "list c"]);
-    assert!(!course.finish.memory.sync.unsettled);
+    let trace = logs(view(), world().change(|w| w.set_names = Some(other.clone())), STAYS);
+    assert_eq!(steps(&trace), ["key a 0 ", "list c"]);
+    assert!(!trace.finish.memory.sync.unsettled);
 }
 
 #[test]
@@ -201,12 +201,12 @@ fn what_was_not_answered_is_made_impossible_before_anything_is_decided() {
         listed(streams(key(leading(On), "a", 0, &["b"]), &[("c", "async", 1000)]), "b")
             .change(|v| v.memory.sync.unsettled = true)
     };
-    let course = says(view(), become_sync(&[("c", "sync", 1000)]), STAYS);
-    assert_eq!(steps(&course)[..2], ["key a 0 b", "list b"], "both as they were read");
-    assert!(!course.finish.memory.sync.unsettled);
-    let course = says(view(), world().change(|w| w.write_sync = Some(Outcome::Conflict)), STAYS);
-    assert_eq!(steps(&course), ["key a 0 b"]);
-    assert!(course.finish.memory.sync.unsettled);
+    let trace = logs(view(), become_sync(&[("c", "sync", 1000)]), STAYS);
+    assert_eq!(steps(&trace)[..2], ["key a 0 b", "list b"], "both as they were read");
+    assert!(!trace.finish.memory.sync.unsettled);
+    let trace = logs(view(), world().change(|w| w.write_sync = Some(Outcome::Conflict)), STAYS);
+    assert_eq!(steps(&trace), ["key a 0 b"]);
+    assert!(trace.finish.memory.sync.unsettled);
 }
 
 #[test]
@@ -267,8 +267,8 @@ fn quorum_takes_the_steps_of_the_resolver() {
             &["key a 1 b,c", "list ANY 1 (b,c)"],
         ),
     ] {
-        let course = says(view, world, STAYS);
-        assert_eq!(steps(&course), wanted, "{what}: {:#?}", course.finish.log);
+        let trace = logs(view, world, STAYS);
+        assert_eq!(steps(&trace), wanted, "{what}: {:#?}", trace.finish.log);
     }
 }
 
@@ -289,8 +289,8 @@ fn older_servers_do_what_they_can() {
         ),
     ] {
         let version = |v: &mut View| v.server.version = Some(crate::types::PgVersion(version));
-        let course = says(view.change(version), world, STAYS);
-        assert_eq!(steps(&course), wanted, "{what}: {:#?}", course.finish.log);
+        let trace = logs(view.change(version), world, STAYS);
+        assert_eq!(steps(&trace), wanted, "{what}: {:#?}", trace.finish.log);
     }
 }
 
@@ -300,49 +300,49 @@ fn quorum_waits_after_a_promotion() {
         let view = listed(streams(key(leading(Quorum), "a", 0, &["b"]), &[]), "ANY 1 (b)");
         view.change(|v| v.memory.sync.quorum_since = Some(v.now - secs(ago)))
     };
-    assert!(steps(&says(view(10), world(), STAYS)).is_empty());
-    assert_eq!(steps(&says(view(11), world(), STAYS)), ["key a 0 ", "list "]);
+    assert!(steps(&logs(view(10), world(), STAYS)).is_empty());
+    assert_eq!(steps(&logs(view(11), world(), STAYS)), ["key a 0 ", "list "]);
     // The first cycle as primary begins the wait.
     let first = || view(0).change(|v| v.memory.sync.quorum_since = None);
-    let course = says(first(), world(), STAYS);
-    assert!(steps(&course).is_empty());
-    assert_eq!(course.finish.memory.sync.quorum_since, Some(first().now));
+    let trace = logs(first(), world(), STAYS);
+    assert!(steps(&trace).is_empty());
+    assert_eq!(trace.finish.memory.sync.quorum_since, Some(first().now));
     // A member whose key has expired is not waited for.
     let dead = first().cluster_with(|c| c.members.retain(|m| m.name != "b"));
-    assert_eq!(steps(&says(dead, world(), STAYS)), ["key a 0 ", "list "]);
+    assert_eq!(steps(&logs(dead, world(), STAYS)), ["key a 0 ", "list "]);
 }
 
 #[test]
 fn switched_off_the_key_goes_first() {
     let view = || listed(key(leading(Off), "a", 0, &["b"]), "b");
-    let course = says(view(), world(), STAYS);
-    assert_eq!(steps(&course), ["delete 9", "list of the user"]);
-    assert!(course.logged("Disabled synchronous replication"));
+    let trace = logs(view(), world(), STAYS);
+    assert_eq!(steps(&trace), ["delete 9", "list of the user"]);
+    assert!(trace.logged("Disabled synchronous replication"));
     let refused = world().change(|w| w.write_sync = Some(Outcome::Conflict));
-    assert_eq!(steps(&says(view(), refused, STAYS)), ["delete 9"]);
+    assert_eq!(steps(&logs(view(), refused, STAYS)), ["delete 9"]);
     assert_eq!(
-        steps(&says(
+        steps(&logs(
             view().change(|v| v.memory.sync.owned = true).cluster_with(|c| c.sync = SyncState::default()),
             world(),
             STAYS
         )),
         ["list of the user"]
     );
-    assert!(steps(&says(leading(Off), world(), STAYS)).is_empty());
+    assert!(steps(&logs(leading(Off), world(), STAYS)).is_empty());
 }
 
 #[test]
 fn a_synchronous_standby_asks_to_be_released_before_it_stops() {
     let standby =
         || key(view().leader("b").member("a", 1000), "b", 0, &["a"]).change(|v| v.global.synchronous_mode = On);
-    let nosync = |course: &Course| course.member_key().unwrap().tags.nosync();
+    let nosync = |trace: &Trace| trace.member_key().unwrap().tags.nosync();
     let stopping = |v: &mut View| v.stopping = true;
-    let course = run(&standby().change(stopping), &world());
-    assert!(course.jobs().is_empty() && nosync(&course), "{:#?}", course.finish.log);
-    assert!(course.logged("Waiting for primary to release us from synchronous standby"));
-    assert_eq!(course.finish.wake_in, Some(secs(2)));
+    let trace = run(&standby().change(stopping), &world());
+    assert!(trace.jobs().is_empty() && nosync(&trace), "{:#?}", trace.finish.log);
+    assert!(trace.logged("Waiting for primary to release us from synchronous standby"));
+    assert_eq!(trace.finish.wake_in, Some(secs(2)));
     let next = |f: fn(&mut View)| {
-        let memory = course.finish.memory.clone();
+        let memory = trace.finish.memory.clone();
         run(&standby().change(stopping).change(|v| v.memory = memory).change(f), &world())
     };
     assert!(next(|v| v.now = v.now + secs(19)).jobs().is_empty());
@@ -351,16 +351,16 @@ fn a_synchronous_standby_asks_to_be_released_before_it_stops() {
     assert_eq!(released.jobs().len(), 1);
     assert!(nosync(&released), "not chosen again while it stops");
 
-    let course = run(&standby().request(restart_request()), &world());
-    assert!(course.jobs().is_empty() && nosync(&course) && course.answer().is_none());
-    let memory = course.finish.memory.clone();
+    let trace = run(&standby().request(restart_request()), &world());
+    assert!(trace.jobs().is_empty() && nosync(&trace) && trace.response().is_none());
+    let memory = trace.finish.memory.clone();
     let view = standby().request(restart_request()).cluster_with(|c| c.sync.sync_standby = vec!["c".into()]);
-    let course = run(&view.change(|v| v.memory = memory), &world());
-    assert_eq!(course.jobs().len(), 1);
-    let memory = course.finish.memory.clone();
-    let restart = course.job().unwrap().clone();
-    let course = run(&standby().change(|v| v.memory = memory).ended(restart, JobResult::Done), &world());
-    assert!(!nosync(&course), "back again");
+    let trace = run(&view.change(|v| v.memory = memory), &world());
+    assert_eq!(trace.jobs().len(), 1);
+    let memory = trace.finish.memory.clone();
+    let restart = trace.job().unwrap().clone();
+    let trace = run(&standby().change(|v| v.memory = memory).ended(restart, JobResult::Done), &world());
+    assert!(!nosync(&trace), "back again");
 
     for (what, view) in [
         ("no synchronous one", key(standby(), "b", 0, &["c"])),
@@ -375,9 +375,9 @@ fn a_synchronous_standby_asks_to_be_released_before_it_stops() {
 #[test]
 fn a_standby_has_no_list() {
     let view = key(view().leader("b"), "b", 0, &["a"]).change(|v| v.global.synchronous_mode = On);
-    let course = run(&listed(view.clone(), "b"), &world());
+    let trace = run(&listed(view.clone(), "b"), &world());
     let empties = |c: &&Command| **c == Command::SetSyncNames(SyncNames::Own(String::new()));
-    assert_eq!(course.finish.commands.iter().filter(empties).count(), 1);
-    assert_eq!(course.finish.memory.sync.tracker, crate::ha::sync::Tracker::default());
+    assert_eq!(trace.finish.commands.iter().filter(empties).count(), 1);
+    assert_eq!(trace.finish.memory.sync.tracker, crate::ha::sync::Tracker::default());
     assert_eq!(run(&listed(view, ""), &world()).finish.commands.iter().filter(empties).count(), 0);
 }

@@ -32,20 +32,20 @@ fn before_a_promotion_the_key_and_the_list_are_made_safe() {
         ("quorum, not active yet, strict", holder(Quorum).change(strict), &["list ANY 1 (*)"]),
         ("off", key(holder(Off), "b", 0, &["a"]), &["delete 9", "list of the user"]),
     ] {
-        let course = does(view, world(), PROMOTED, Some(JobKind::Promote));
-        assert_eq!(steps(&course), wanted, "{what}");
+        let trace = does(view, world(), PROMOTED, Some(JobKind::Promote));
+        assert_eq!(steps(&trace), wanted, "{what}");
     }
     let failing = |outcome| world().change(|w| w.write_sync = Some(outcome));
     for mode in [On, Quorum] {
         let view = || key(holder(mode), "b", 0, &["a"]);
-        says(view(), failing(Outcome::Conflict), POSTPONED);
-        says(view(), failing(Outcome::Unknown("late".to_owned())), POSTPONED);
+        logs(view(), failing(Outcome::Conflict), POSTPONED);
+        logs(view(), failing(Outcome::Unknown("late".to_owned())), POSTPONED);
         // The member is promoted even if the file cannot be written: it holds the lock, so no other member could be.
         for outcome in [Outcome::Unknown("late".to_owned()), Outcome::Failed("No space left on device".to_owned())] {
             let mute = world().change(|w| w.set_names = Some(outcome));
-            let course = does(view(), mute, PROMOTED, Some(JobKind::Promote));
-            assert!(steps(&course).iter().rfind(|step| step.starts_with("key")).is_some_and(|step| step == "key a 0 "));
-            assert!(course.finish.memory.sync.unsettled);
+            let trace = does(view(), mute, PROMOTED, Some(JobKind::Promote));
+            assert!(steps(&trace).iter().rfind(|step| step.starts_with("key")).is_some_and(|step| step == "key a 0 "));
+            assert!(trace.finish.memory.sync.unsettled);
         }
     }
     // While commits wait for no standby, no other member may take over.
@@ -53,8 +53,8 @@ fn before_a_promotion_the_key_and_the_list_are_made_safe() {
         Outcome::Status(Box::new(NodeStatus { synchronous_standby_names: "x".to_owned(), ..NodeStatus::default() }));
     let stubborn = || world().change(|w| w.set_names = Some(other.clone()));
     does(key(holder(On), "b", 0, &["a"]), stubborn(), PROMOTED, Some(JobKind::Promote));
-    let course = does(key(holder(Quorum), "b", 0, &["a"]), stubborn(), PROMOTED, Some(JobKind::Promote));
-    assert_eq!(steps(&course), ["key a 0 b", "list ANY 1 (b)", "key a 0 "]);
+    let trace = does(key(holder(Quorum), "b", 0, &["a"]), stubborn(), PROMOTED, Some(JobKind::Promote));
+    assert_eq!(steps(&trace), ["key a 0 b", "list ANY 1 (b)", "key a 0 "]);
 }
 
 /// The checkpointer, which makes the list take effect, is busy with the checkpoint after a promotion.
@@ -65,19 +65,19 @@ fn nobody_is_synchronous_before_commits_wait() {
             let view = streams(key(leading(mode), "a", 0, standbys), &[("b", state, 1000)]);
             listed(view, names).change(|v| v.status.as_mut().unwrap().waits_for_nobody_yet = true)
         };
-        let course = says(view(&[]), world(), STAYS);
-        assert!(steps(&course).is_empty() && course.finish.wake_in == Some(secs(1)), "{:#?}", course.finish.log);
-        // It does not poll every second for the whole checkpoint.
+        let trace = logs(view(&[]), world(), STAYS);
+        assert!(steps(&trace).is_empty() && trace.finish.wake_in == Some(secs(1)), "{:#?}", trace.finish.log);
+        // It does not poll every second for the entire checkpoint.
         let later = view(&[]).change(|v| v.memory.sync.confirm_until = Some(v.now));
-        assert_ne!(says(later, world(), STAYS).finish.wake_in, Some(secs(1)));
+        assert_ne!(logs(later, world(), STAYS).finish.wake_in, Some(secs(1)));
         // An earlier agent process verified that commits wait.
-        assert!(steps(&says(view(&["b"]), world(), STAYS)).is_empty());
+        assert!(steps(&logs(view(&["b"]), world(), STAYS)).is_empty());
         let owned = |v: &mut View| v.memory.sync.owned = true;
-        assert_eq!(steps(&says(view(&["b"]).change(owned), world(), STAYS)), ["key a 0 "]);
+        assert_eq!(steps(&logs(view(&["b"]).change(owned), world(), STAYS)), ["key a 0 "]);
         // Commits may already be waiting, with no standby left to confirm them.
-        assert_eq!(steps(&says(streams(view(&[]), &[]), world(), STAYS)), ["list "]);
+        assert_eq!(steps(&logs(streams(view(&[]), &[]), world(), STAYS)), ["list "]);
         let strict = |v: &mut View| v.global.synchronous_mode_strict = true;
-        assert!(steps(&says(streams(view(&[]), &[]).change(strict), world(), STAYS)).is_empty());
+        assert!(steps(&logs(streams(view(&[]), &[]).change(strict), world(), STAYS)).is_empty());
         // Seen by the step that sets the list.
         let busy = NodeStatus {
             synchronous_standby_names: names.to_owned(),
@@ -86,9 +86,9 @@ fn nobody_is_synchronous_before_commits_wait() {
         };
         let busy = world().change(|w| w.set_names = Some(Outcome::Status(Box::new(busy))));
         let first = streams(key(leading(mode), "a", 0, &[]), &[("b", "async", 1000)]);
-        let course = says(first, busy, STAYS);
-        assert_eq!(steps(&course), [format!("list {names}")]);
-        assert!(course.logged("Commits do not wait for standbys yet: PostgreSQL's checkpointer is busy"));
+        let trace = logs(first, busy, STAYS);
+        assert_eq!(steps(&trace), [format!("list {names}")]);
+        assert!(trace.logged("Commits do not wait for standbys yet: PostgreSQL's checkpointer is busy"));
     }
 }
 
@@ -117,20 +117,20 @@ fn the_race_is_for_members_of_the_key() {
         ("by priority now, but the key wants a vote", key(racer(On), "b", 1, &["a", "c"]), peers(0, 900), true),
         ("the same without one", key(racer(On), "b", 1, &["a", "c"]), peers(0, 0), false),
     ] {
-        let course = run(&view.cannot_catch_up(), &world);
-        assert_eq!(course.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", course.finish.log);
+        let trace = run(&view.cannot_catch_up(), &world);
+        assert_eq!(trace.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", trace.finish.log);
     }
 }
 
 /// After a start, a standby reports only its replay position.
 #[test]
-fn a_voter_that_replays_its_own_log_still_may_have_more_than_it_says() {
+fn a_voter_that_replays_its_own_log_still_may_have_more_than_it_reports() {
     let racer = view().member("b", 1000).member("c", 1000).change(|v| v.global.synchronous_mode = Quorum);
     let racer = key(racer, "b", 1, &["a", "c"]);
     for (replays_own_wal, wins) in [(false, true), (true, false)] {
         let voter = PeerStatus { replays_own_wal, ..peer("c", 900) };
-        let course = run(&racer, &world().peer(voter));
-        assert_eq!(course.sentence(), if wins { WON } else { NOT_FIRST }, "{:#?}", course.finish.log);
+        let trace = run(&racer, &world().peer(voter));
+        assert_eq!(trace.sentence(), if wins { WON } else { NOT_FIRST }, "{:#?}", trace.finish.log);
     }
 }
 
@@ -154,8 +154,8 @@ fn a_voter_that_never_leads_has_its_vote_and_no_veto() {
         ("a primary", racer(), primary, false),
         ("on a timeline that was left", moved_on(), old, false),
     ] {
-        let course = run(&view.cannot_catch_up(), &world().peer(voter));
-        assert_eq!(course.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", course.finish.log);
+        let trace = run(&view.cannot_catch_up(), &world().peer(voter));
+        assert_eq!(trace.sentence(), if wins { WON } else { NOT_FIRST }, "{what}: {:#?}", trace.finish.log);
     }
     // it blocks no member when its vote is not needed
     let enough = key(racer(), "b", 0, &["a", "c"]).cannot_catch_up();
@@ -179,8 +179,8 @@ fn a_switchover_is_for_members_of_the_key_and_a_failover_for_all() {
     ] {
         assert_eq!(demotes(view, world), wanted, "{what}");
     }
-    let course = run(&only_b(On).failover(Some("a"), Some("c")), &both());
-    assert!(course.logged("Switchover candidate=c does not match with sync_standbys=b"), "{:#?}", course.finish.log);
+    let trace = run(&only_b(On).failover(Some("a"), Some("c")), &both());
+    assert!(trace.logged("Switchover candidate=c does not match with sync_standbys=b"), "{:#?}", trace.finish.log);
 
     // There is no leader any more.
     let racer = |mode| view().member("b", 1000).member("c", 1000).change(|v| v.global.synchronous_mode = mode);
@@ -213,8 +213,8 @@ fn with_a_quorum_a_requested_candidate_that_may_lack_commits_does_not_take_over(
         ("the old leader, another is not ahead", old(Some("b")), world().peer(peer("c", 900)), true),
         ("the old leader, the chosen one has led since", old(Some("b")), world().peer(peer("c", 2000)), false),
     ] {
-        let course = run(&view.cannot_catch_up(), &world);
-        assert_eq!(course.sentence() == WON, wins, "{what}: {:#?}", course.finish.log);
+        let trace = run(&view.cannot_catch_up(), &world);
+        assert_eq!(trace.sentence() == WON, wins, "{what}: {:#?}", trace.finish.log);
     }
     // A manual failover promotes the named member whatever it lacks. In priority mode only the key decides.
     assert_eq!(run(&chosen("b").failover(None, Some("a")), &b_and_c(2000, 2000)).sentence(), WON);

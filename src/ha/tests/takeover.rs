@@ -8,13 +8,13 @@ use crate::ha::{Command, Decision, Job, JobEnd, JobId, JobKind, JobResult, View}
 use crate::types::{Lsn, Timeline};
 
 /// The next cycle of the member that has taken the lock, so many seconds later.
-fn later(view: View, course: &Course, seconds: u64) -> View {
-    let memory = course.finish.memory.clone();
+fn later(view: View, trace: &Trace, seconds: u64) -> View {
+    let memory = trace.finish.memory.clone();
     view.change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds))).leader("a")
 }
 
-fn source(course: &Course) -> Option<(&str, Option<&str>)> {
-    course.asked.iter().find_map(|command| match command {
+fn source(trace: &Trace) -> Option<(&str, Option<&str>)> {
+    trace.asked.iter().find_map(|command| match command {
         Command::CheckRecovery { upstream: Some(to) } => Some((to.name.as_str(), to.slot.as_deref())),
         _ => None,
     })
@@ -44,8 +44,8 @@ fn a_vote_counts_when_the_voter_has_detached_for_this_takeover() {
 fn no_standby_changes_its_upstream_while_the_lock_is_free() {
     let changes = voter(None, 2000).change(|w| w.recovery = Some((true, false)));
     for view in [cluster(), synchronous(Quorum, 1000, 1000)] {
-        let course = says(view, changes.clone(), NOT_FIRST);
-        assert!(!course.all().any(|c| matches!(c, Command::ReloadRecovery { .. } | Command::Detach)));
+        let trace = logs(view, changes.clone(), NOT_FIRST);
+        assert!(!trace.all().any(|c| matches!(c, Command::ReloadRecovery { .. } | Command::Detach)));
     }
 }
 
@@ -67,7 +67,7 @@ fn a_synchronous_standby_catches_up_under_the_lock() {
 #[test]
 fn an_asynchronous_standby_catches_up_if_the_member_that_is_ahead_does_not_take_the_lock() {
     let waited = |seconds| cluster().change(|v| v.memory.race.since = Some(v.now - secs(seconds)));
-    says(waited(9), voter(None, 2000), NOT_FIRST);
+    logs(waited(9), voter(None, 2000), NOT_FIRST);
     assert_eq!(source(&run(&waited(10), &voter(None, 2000))), Some(("c", None)));
 }
 
@@ -85,9 +85,9 @@ fn a_lock_from_a_restored_dcs_is_released_to_a_primary_or_to_more_wal() {
         (incomplete, false),
         (of_patroni, false),
     ] {
-        let course = run(&cluster().leader("a"), &world().peer(other.clone()));
+        let trace = run(&cluster().leader("a"), &world().peer(other.clone()));
         let expected = if is_released { NOT_FIRST } else { PROMOTED };
-        assert_eq!((course.sentence(), course.release().is_some()), (expected, is_released), "{other:?}");
+        assert_eq!((trace.sentence(), trace.release().is_some()), (expected, is_released), "{other:?}");
     }
 }
 
@@ -130,8 +130,8 @@ fn the_number_is_reserved_after_pre_promote_and_above_those_in_the_archive() {
     assert_eq!((written(&vetoed), vetoed.release()), (None, Some(None)));
 }
 
-fn access(course: &Course) -> Option<ArchiveAccess> {
-    course.asked.iter().find_map(|c| if let Command::LimitArchive(access) = c { Some(*access) } else { None })
+fn access(trace: &Trace) -> Option<ArchiveAccess> {
+    trace.asked.iter().find_map(|c| if let Command::LimitArchive(access) = c { Some(*access) } else { None })
 }
 
 #[test]
@@ -142,8 +142,8 @@ fn the_archive_is_limited_to_the_cluster_s_timeline_and_skipped_while_it_deliver
             v.status.as_mut().unwrap().receiver = None;
         })
     };
-    let next = |course: &Course, replayed, seconds| {
-        let memory = course.finish.memory.clone();
+    let next = |trace: &Trace, replayed, seconds| {
+        let memory = trace.finish.memory.clone();
         run(&view(replayed).change(|v| (v.memory, v.now) = (memory, v.now + secs(seconds))), &world())
     };
     let limited = Some(ArchiveAccess::UpTo(Timeline(1)));
@@ -175,8 +175,8 @@ fn a_pending_recovery_target_keeps_the_server_stopped_until_there_is_a_primary()
     {
         let target = Some("recovery_target_name = 'good'".to_owned());
         let view = view.down(ControlState::InProduction).change(|v| v.server.facts.recovery_target = target);
-        let course = run(&view, &world());
-        assert!(course.job().is_some() == starts && course.logged("recovery_target_name = 'good'"), "{course:?}");
+        let trace = run(&view, &world());
+        assert!(trace.job().is_some() == starts && trace.logged("recovery_target_name = 'good'"), "{trace:?}");
     }
 }
 
@@ -244,12 +244,12 @@ fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
         (lagging, 60),
     ] {
         let view = view.change(|v| v.me.has_restore_command = true);
-        let next = |course: &Course, seconds, pid, fetched| {
-            let view = later(view.clone(), course, seconds)
+        let next = |trace: &Trace, seconds, pid, fetched| {
+            let view = later(view.clone(), trace, seconds)
                 .change(|v| (v.server.facts.fetch_pid, v.server.facts.fetched_bytes) = (pid, fetched));
             run(&view.job(Job::Promote { wait: secs(10), timeline: None }, crate::ha::JobPhase::Promoting), &world())
         };
-        let closes = |course: &Course| access(course) == Some(ArchiveAccess::Closed);
+        let closes = |trace: &Trace| access(trace) == Some(ArchiveAccess::Closed);
         let elected = run(&view, &if timeout == 0 { stopped(Some(1000)) } else { world() });
         let waiting = next(&elected, 0, Some(7), None);
         assert_eq!((closes(&waiting), waiting.logged("Skipping")), (timeout == 0, false));
@@ -266,7 +266,7 @@ fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
 }
 
 #[test]
-fn a_standby_for_which_commits_wait_skips_a_silent_archive_after_a_second() {
+fn a_standby_for_which_commits_wait_skips_an_unreachable_archive_after_a_second() {
     let nosync = synchronous(On, 1000, 1000).tagged(serde_json::json!({"nosync": true}));
     for (view, skips) in [(synchronous(On, 1000, 1000), true), (nosync, false), (cluster(), false)] {
         let view = view.leader("b").change(|v| {
@@ -274,13 +274,13 @@ fn a_standby_for_which_commits_wait_skips_a_silent_archive_after_a_second() {
             (v.status.as_mut().unwrap().receiver, v.memory.archive.streamed_at) = (None, Some(v.now));
         });
         let memory = run(&view, &world()).finish.memory;
-        let course = run(&view.change(|v| (v.memory, v.now) = (memory, v.now + secs(1))), &world());
-        assert_eq!(access(&course) == Some(ArchiveAccess::Closed), skips);
+        let trace = run(&view.change(|v| (v.memory, v.now) = (memory, v.now + secs(1))), &world());
+        assert_eq!(access(&trace) == Some(ArchiveAccess::Closed), skips);
     }
 }
 
 #[test]
 fn a_holder_that_may_release_the_lock_does_not_write_the_failsafe_map() {
-    let course = run(&cluster().leader("a").change(|v| v.global.failsafe_mode = true), &voter(None, 2000));
-    assert!(course.release().is_some() && !course.all().any(|c| matches!(c, Command::WriteFailsafe(_))));
+    let trace = run(&cluster().leader("a").change(|v| v.global.failsafe_mode = true), &voter(None, 2000));
+    assert!(trace.release().is_some() && !trace.all().any(|c| matches!(c, Command::WriteFailsafe(_))));
 }

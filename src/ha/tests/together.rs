@@ -31,7 +31,7 @@ struct World3 {
     lease: Mono,
     up: bool,
     nodes: BTreeMap<String, Node>,
-    said: Vec<String>,
+    logged: Vec<String>,
 }
 
 impl Node {
@@ -102,10 +102,10 @@ impl Node {
 impl World3 {
     fn new() -> Self {
         let nodes = ["a", "b", "c"].map(|n| (n.to_owned(), Node::new(n))).into_iter().collect();
-        Self { now: 100_000, store: Cluster::default(), lease: Mono(secs(0)), up: true, nodes, said: vec![] }
+        Self { now: 100_000, store: Cluster::default(), lease: Mono(secs(0)), up: true, nodes, logged: vec![] }
     }
 
-    fn answer(&mut self, me: &str, command: &Command) -> Outcome {
+    fn response(&mut self, me: &str, command: &Command) -> Outcome {
         let until = Mono(secs(self.now + 30));
         let lead = Leader { name: me.into(), own_session: true, revision: Revision(1) };
         let holder = self.store.leader_name().map(|n| n.as_str().to_owned());
@@ -178,10 +178,10 @@ impl World3 {
             Command::QuerySender(upstream) => return self.sender_wal(&upstream.name),
             _ => {}
         }
-        self.server_answer(me, command)
+        self.server_response(me, command)
     }
 
-    fn server_answer(&mut self, me: &str, command: &Command) -> Outcome {
+    fn server_response(&mut self, me: &str, command: &Command) -> Outcome {
         let Some(node) = self.nodes.get_mut(me) else { return Outcome::Ok };
         match command {
             Command::StartJob(job) => {
@@ -354,17 +354,17 @@ fn second(world: &RefCell<World3>) {
             });
             view.server.ended = std::mem::take(&mut node.ended);
             view.cluster = Ok(Arc::new(store));
-            if up { view } else { view.silent() }
+            if up { view } else { view.without_dcs() }
         };
-        let course = drive(&view, |_, command| world.borrow_mut().answer(&name, command));
+        let trace = drive(&view, |_, command| world.borrow_mut().response(&name, command));
         let mut w = world.borrow_mut();
-        for command in &course.finish.commands {
-            w.answer(&name, command);
+        for command in &trace.finish.commands {
+            w.response(&name, command);
         }
-        let line = format!("{} {name}: {}", w.now, course.sentence());
-        w.said.push(line);
+        let line = format!("{} {name}: {}", w.now, trace.sentence());
+        w.logged.push(line);
         if let Some(node) = w.nodes.get_mut(&name) {
-            node.view.memory = course.finish.memory;
+            node.view.memory = trace.finish.memory;
         }
     }
     let mut w = world.borrow_mut();
@@ -380,7 +380,7 @@ fn second(world: &RefCell<World3>) {
             position: Lsn(n.lsn),
         })
         .collect();
-    assert_eq!(check_nodes(&seen, now, released), [], "{:#?}", w.said);
+    assert_eq!(check_nodes(&seen, now, released), [], "{:#?}", w.logged);
     for name in ["a", "b", "c"] {
         // A job that was running at the start of this second finishes.
         w.finish_job(name);
@@ -411,7 +411,7 @@ fn settles(world: &RefCell<World3>, within: u64) -> String {
     let w = world.borrow();
     panic!(
         "not healthy after {within} s:\n{}",
-        w.said.iter().rev().take(40).rev().cloned().collect::<Vec<_>>().join("\n")
+        w.logged.iter().rev().take(40).rev().cloned().collect::<Vec<_>>().join("\n")
     )
 }
 

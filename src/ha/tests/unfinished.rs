@@ -10,8 +10,8 @@ fn left(unfinished: Unfinished, initialize: Option<&str>) -> View {
 }
 
 fn discarded(view: &View) -> Option<Job> {
-    let course = run(view, &world());
-    course.job().filter(|job| matches!(job, Job::RemoveData | Job::MoveDataAside)).cloned()
+    let trace = run(view, &world());
+    trace.job().filter(|job| matches!(job, Job::RemoveData | Job::MoveDataAside)).cloned()
 }
 
 #[test]
@@ -21,8 +21,8 @@ fn an_unfinished_data_directory_is_not_adopted() {
         assert_eq!(discarded(&left(Unfinished::Started, initialize)), Some(Job::MoveDataAside));
     }
     let failed = left(Unfinished::NeverStarted, None).ended(Job::RemoveData, JobResult::Failed("busy".to_owned()));
-    let course = run(&failed, &world());
-    assert!(course.job().is_none() && !course.all().any(|command| matches!(command, Command::Initialize { .. })));
+    let trace = run(&failed, &world());
+    assert!(trace.job().is_none() && !trace.all().any(|command| matches!(command, Command::Initialize { .. })));
 }
 
 #[test]

@@ -77,12 +77,12 @@ fn synchronous(view: View) -> View {
 /// The step that the cycle has written, and the job that it has started.
 #[track_caller]
 fn result(view: &View, world: &World) -> (Option<UpgradeStep>, Option<JobKind>) {
-    let course = run(view, world);
-    let written = course.all().find_map(|command| match command {
+    let trace = run(view, world);
+    let written = trace.all().find_map(|command| match command {
         Command::WriteOperation(operation) => operation.upgrade().map(|upgrade| upgrade.step),
         _ => None,
     });
-    (written, course.job().map(crate::ha::Job::kind))
+    (written, trace.job().map(crate::ha::Job::kind))
 }
 
 #[test]
@@ -109,9 +109,9 @@ fn the_kept_standby_votes_until_it_may_have_been_copied() {
         });
         let global = DynamicConfig { synchronous_mode: SynchronousMode::Quorum, ..DynamicConfig::default() };
         let cluster = view.cluster.as_ref().unwrap();
-        let answers = [peer("a", 1000), PeerStatus::unreachable("b"), PeerStatus::unreachable("c")];
+        let responses = [peer("a", 1000), PeerStatus::unreachable("b"), PeerStatus::unreachable("c")];
         let occasion = Occasion::Vacancy { former_leader: Some("b"), elapsed: secs(0) };
-        let result = elect(&Election { cluster, global: &global, answers: &answers, request: None, occasion });
+        let result = elect(&Election { cluster, global: &global, responses: &responses, request: None, occasion });
         assert_eq!(result.winners(), winners, "{step:?} {result:#?}");
     }
 }
@@ -168,10 +168,10 @@ fn data_is_replaced_only_from_a_running_primary_of_the_new_cluster() {
         serving("a").cluster_with(|cluster| cluster.initialize = Some(SYSTEM_ID.to_string())),
         serving("a").member_with("b", |b| b.data.state = Some(PgState::Stopped)),
     ] {
-        let course = run(&view, &done);
+        let trace = run(&view, &done);
         assert!(
-            course.job().is_none() && !course.all().any(|command| matches!(command, Command::RunTask(_))),
-            "{course:?}"
+            trace.job().is_none() && !trace.all().any(|command| matches!(command, Command::RunTask(_))),
+            "{trace:?}"
         );
     }
 }
@@ -295,9 +295,9 @@ fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
             received: None,
         });
     });
-    let course = run(&demoting, &world());
-    assert!(matches!(course.job(), Some(crate::ha::Job::Stop { mode: crate::cluster::StopMode::Immediate, .. })));
-    assert_eq!(course.finish.memory.demotion.map(|it| it.mode), Some(DemoteMode::ImmediateNolock));
+    let trace = run(&demoting, &world());
+    assert!(matches!(trace.job(), Some(crate::ha::Job::Stop { mode: crate::cluster::StopMode::Immediate, .. })));
+    assert_eq!(trace.finish.memory.demotion.map(|it| it.mode), Some(DemoteMode::ImmediateNolock));
 }
 
 /// The first agents wrote no other fields, and saved no copy in the data directory.
@@ -318,8 +318,8 @@ fn a_waiting_upgrade_in_the_first_format_can_be_finished_or_rolled_back() {
             (cluster.initialize, cluster.operation) = (Some(NEW_ID.to_owned()), Some(record.clone().into()));
             cluster.operation = Some(act(cluster, action).unwrap().into());
         });
-        let course = run(&kept, &working());
-        assert!(course.all().any(|it| matches!(it, Command::RunTask(task) if task.work == work)), "{course:?}");
+        let trace = run(&kept, &working());
+        assert!(trace.all().any(|it| matches!(it, Command::RunTask(task) if task.work == work)), "{trace:?}");
     }
 }
 

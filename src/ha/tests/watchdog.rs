@@ -26,26 +26,26 @@ fn refusing() -> World {
     world().change(|w| w.watchdog = Some(Outcome::Failed("no".to_owned())))
 }
 
-fn disables(course: &Course) -> bool {
-    course.all().any(|c| *c == Command::WatchdogDisable)
+fn disables(trace: &Trace) -> bool {
+    trace.all().any(|c| *c == Command::WatchdogDisable)
 }
 
-fn activates(course: &Course) -> bool {
-    course.all().any(|c| *c == Command::WatchdogActivate)
+fn activates(trace: &Trace) -> bool {
+    trace.all().any(|c| *c == Command::WatchdogActivate)
 }
 
 #[test]
 fn it_is_activated_before_a_promotion() {
     let promoted = "promoted self to leader by acquiring session lock";
     for watchdog in [REQUIRED, AUTOMATIC] {
-        let course = does(with(watchdog, view()), world(), promoted, Some(JobKind::Promote));
-        let at = |which: &dyn Fn(&Command) -> bool| course.asked.iter().position(which).unwrap();
+        let trace = does(with(watchdog, view()), world(), promoted, Some(JobKind::Promote));
+        let at = |which: &dyn Fn(&Command) -> bool| trace.asked.iter().position(which).unwrap();
         let (lock, watchdog, promote) = (
             at(&|c| *c == Command::AcquireLeader),
             at(&|c| *c == Command::WatchdogActivate),
             at(&|c| matches!(c, Command::StartJob(_))),
         );
-        assert!(lock < watchdog && watchdog < promote, "{:?}", course.asked);
+        assert!(lock < watchdog && watchdog < promote, "{:?}", trace.asked);
     }
     // There is no watchdog, or it is already active.
     assert!(!activates(&run(&view(), &world())));
@@ -55,13 +55,13 @@ fn it_is_activated_before_a_promotion() {
 #[test]
 fn a_standby_whose_required_watchdog_fails_gives_the_key_back() {
     let refused = "Not promoting self because watchdog could not be activated";
-    let course = says(with(REQUIRED, view()), refusing(), refused);
-    assert_eq!(course.release(), Some(None));
-    assert!(disables(&course), "an activation that timed out may have armed it");
-    let course = says(with(REQUIRED, view().leader("a")), refusing(), refused);
-    assert_eq!(course.release(), Some(None));
-    let silent = world().change(|w| w.watchdog = Some(Outcome::Failed("no answer in time".to_owned())));
-    says(with(REQUIRED, view()), silent, refused);
+    let trace = logs(with(REQUIRED, view()), refusing(), refused);
+    assert_eq!(trace.release(), Some(None));
+    assert!(disables(&trace), "an activation that timed out may have armed it");
+    let trace = logs(with(REQUIRED, view().leader("a")), refusing(), refused);
+    assert_eq!(trace.release(), Some(None));
+    let unreachable = world().change(|w| w.watchdog = Some(Outcome::Failed("no answer in time".to_owned())));
+    logs(with(REQUIRED, view()), unreachable, refused);
     // The failure of an optional watchdog is ignored.
     let promoted = "promoted self to leader by acquiring session lock";
     does(with(AUTOMATIC, view()), refusing(), promoted, Some(JobKind::Promote));
@@ -70,24 +70,24 @@ fn a_standby_whose_required_watchdog_fails_gives_the_key_back() {
 #[test]
 fn a_primary_whose_required_watchdog_fails_steps_down() {
     let leads = || view().primary().leader("a");
-    assert!(activates(&says(with(REQUIRED, leads()), world(), LEADER)));
+    assert!(activates(&logs(with(REQUIRED, leads()), world(), LEADER)));
     let refused = "Demoting self because watchdog could not be activated";
-    let course = does(with(REQUIRED, leads()), refusing(), refused, Some(JobKind::Stop));
-    assert!(matches!(course.job(), Some(Job::Stop { mode: StopMode::Immediate, role: Some(Role::Demoted), .. })));
-    assert_eq!(course.release(), None, "the key is kept until the server is down");
-    assert_eq!(course.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Immediate));
-    says(with(AUTOMATIC, leads()), refusing(), LEADER);
-    says(with(COUNTING, leads()), refusing(), LEADER);
+    let trace = does(with(REQUIRED, leads()), refusing(), refused, Some(JobKind::Stop));
+    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, role: Some(Role::Demoted), .. })));
+    assert_eq!(trace.release(), None, "the key is kept until the server is down");
+    assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Immediate));
+    logs(with(AUTOMATIC, leads()), refusing(), LEADER);
+    logs(with(COUNTING, leads()), refusing(), LEADER);
     // in pause it is not activated
-    assert!(!activates(&says(with(REQUIRED, leads().paused()), refusing(), &format!("PAUSE: {LEADER}"))));
+    assert!(!activates(&logs(with(REQUIRED, leads().paused()), refusing(), &format!("PAUSE: {LEADER}"))));
 }
 
 #[test]
 fn a_member_without_a_usable_watchdog_does_not_race() {
     let stands_back = "following a different leader because i am not the healthiest node";
-    let course = says(with(BROKEN, view()), world(), stands_back);
-    assert!(course.logged("Watchdog device is not usable"));
-    assert!(!course.asked.contains(&Command::AcquireLeader));
+    let trace = logs(with(BROKEN, view()), world(), stands_back);
+    assert!(trace.logged("Watchdog device is not usable"));
+    assert!(!trace.asked.contains(&Command::AcquireLeader));
     let unneeded = WatchdogReport { required: false, ..BROKEN };
     let promoted = "promoted self to leader by acquiring session lock";
     does(with(unneeded, view()), world(), promoted, Some(JobKind::Promote));
@@ -99,7 +99,7 @@ fn a_peer_without_its_watchdog_blocks_no_member() {
     let rival = |failed| world().peer(PeerStatus { watchdog_failed: failed, ..peer("b", 2000) });
     does(view().member("b", 2000), rival(true), promoted, Some(JobKind::Promote));
     let stands_back = "following a different leader because i am not the healthiest node";
-    says(view().member("b", 2000), rival(false), stands_back);
+    logs(view().member("b", 2000), rival(false), stands_back);
     // nor is such a member a switchover candidate
     let asked = |failed| {
         let leads = view().primary().leader("a").member("b", 1000).failover(Some("a"), Some("b"));
@@ -119,10 +119,10 @@ fn a_pause_disables_it() {
 
 #[track_caller]
 fn demoting(no_clients: bool) -> View {
-    let begun = run(&with(COUNTING, view().primary().leader("a").silent().lease(5)), &world());
+    let begun = run(&with(COUNTING, view().primary().leader("a").without_dcs().lease(5)), &world());
     let job = begun.job().cloned().unwrap();
     assert!(!disables(&begun), "sessions may write still");
-    let view = with(COUNTING, view().primary().leader("a").silent()).job(job, JobPhase::Stopping);
+    let view = with(COUNTING, view().primary().leader("a").without_dcs()).job(job, JobPhase::Stopping);
     view.change(|v| {
         v.memory = begun.finish.memory.clone();
         if let Some(job) = v.server.job.as_mut() {
@@ -165,8 +165,8 @@ fn the_end_of_the_process_disables_it_when_sessions_are_gone() {
     assert!(!disables(&run(&ending(false, JobPhase::Stopping), &world())));
     assert!(disables(&run(&ending(true, JobPhase::Stopping), &world())));
     let left = with(COUNTING, view().primary().leader("a").paused().change(|v| v.stopping = true));
-    let course = run(&left, &world());
-    assert!(disables(&course) && course.finish.exit.is_some());
+    let trace = run(&left, &world());
+    assert!(disables(&trace) && trace.finish.exit.is_some());
 }
 
 #[test]
@@ -181,14 +181,14 @@ fn a_stop_that_failed_leaves_it_running() {
             }
         })
     };
-    let course = run(&failed(false), &world());
-    assert!(course.job().is_some() && !disables(&course), "an immediate stop is tried first");
-    let course = run(&failed(true), &world());
-    assert!(course.logged("PostgreSQL shutdown failed, leader key not removed. Leaving watchdog running."));
-    assert!(!disables(&course) && course.release().is_none());
-    assert!(matches!(course.finish.exit, Some(Exit { code: 1, leave_postgres: true, .. })));
-    let course = run(&with(REQUIRED, failed(true)), &world());
-    assert!(course.logged("leader key not removed.") && !course.logged("Leaving watchdog running"));
+    let trace = run(&failed(false), &world());
+    assert!(trace.job().is_some() && !disables(&trace), "an immediate stop is tried first");
+    let trace = run(&failed(true), &world());
+    assert!(trace.logged("PostgreSQL shutdown failed, leader key not removed. Leaving watchdog running."));
+    assert!(!disables(&trace) && trace.release().is_none());
+    assert!(matches!(trace.finish.exit, Some(Exit { code: 1, leave_postgres: true, .. })));
+    let trace = run(&with(REQUIRED, failed(true)), &world());
+    assert!(trace.logged("leader key not removed.") && !trace.logged("Leaving watchdog running"));
 }
 
 #[test]
@@ -202,8 +202,8 @@ fn it_is_disabled_where_there_is_nothing_to_end() {
     assert!(disables(&run(&with(COUNTING, view().leader("b")), &world())));
     // a crashed primary is restarted under the lock: the watchdog stays active
     let crashed = view().primary().leader("a").down(ControlState::InProduction);
-    let course = run(&with(COUNTING, crashed), &world());
-    assert_eq!((course.job().map(Job::kind), disables(&course)), (Some(JobKind::StartPrimary), false));
+    let trace = run(&with(COUNTING, crashed), &world());
+    assert_eq!((trace.job().map(Job::kind), disables(&trace)), (Some(JobKind::StartPrimary), false));
 }
 
 #[test]
@@ -215,10 +215,10 @@ fn a_new_cluster_needs_it_before_its_keys_are_written() {
         });
         with(REQUIRED, view.cluster_with(|c| c.initialize = Some(String::new())))
     };
-    assert!(activates(&says(made(), world(), "initialized a new cluster")));
-    let course = run(&made(), &refusing());
-    assert!(course.logged("Cancelling bootstrap because watchdog activation failed"));
-    assert_eq!(course.job(), Some(&Job::MoveDataAside));
+    assert!(activates(&logs(made(), world(), "initialized a new cluster")));
+    let trace = run(&made(), &refusing());
+    assert!(trace.logged("Cancelling bootstrap because watchdog activation failed"));
+    assert_eq!(trace.job(), Some(&Job::MoveDataAside));
     let written = |c: &Command| matches!(c, Command::Initialize { .. } | Command::WriteConfig { .. });
-    assert!(!course.all().any(written) && course.all().any(|c| *c == Command::CancelInitialize));
+    assert!(!trace.all().any(written) && trace.all().any(|c| *c == Command::CancelInitialize));
 }

@@ -17,7 +17,7 @@ const SETTINGS: &str = "SELECT pg_catalog.current_setting('archive_command'), \
     pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')), \
     pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) \
     WHERE pg_catalog.current_setting('archive_mode') = 'on'";
-/// The usual ways to have `archive_mode` on without an archive.
+/// The common ways to have `archive_mode` on without an archive.
 const NO_ARCHIVE: [&str; 7] = ["", ":", "true", "/bin/true", "/usr/bin/true", "cd .", "exit 0"];
 /// Backups and pg_rewind skip this directory, and the server removes it at a start.
 const SCRATCH: &str = "base/pgsql_tmp/pgsql_tmp.patroni";

@@ -35,10 +35,10 @@ pub(super) fn ancestors(history: &str) -> Vec<(Timeline, Lsn)> {
 
 /// The size with which each backup's position lies in its first segment.
 pub(super) fn segment_size(backups: &[(Backup, String)]) -> u64 {
-    const USUAL: u64 = 16 << 20;
+    const DEFAULT_SIZE: u64 = 16 << 20;
     let fits =
         |size: &u64| backups.iter().all(|(it, name)| segment_name(it.timeline, it.start_lsn.0 / size, *size) == *name);
-    [USUAL].into_iter().chain((20..=30).map(|bits| 1 << bits)).find(fits).unwrap_or(USUAL)
+    [DEFAULT_SIZE].into_iter().chain((20..=30).map(|bits| 1 << bits)).find(fits).unwrap_or(DEFAULT_SIZE)
 }
 
 impl Archive {

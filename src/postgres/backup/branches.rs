@@ -70,7 +70,7 @@ pub(super) async fn require_latest(
     let (chosen, backups) = (recovery.survey.archive.timeline, &recovery.survey.catalog.backups);
     let time = if let Target::Time(time) = target { *time } else { Wall::MAX };
     let Some(base) = backups.iter().rfind(|it| it.ended_at <= time).map(|it| it.stop_lsn) else {
-        // The chosen history cannot be restored. The usual error says so, unless another one can.
+        // The chosen history cannot be restored. The normal error is returned, unless another one can.
         others.retain(|branch| branch.backup.is_some_and(|at| at <= time));
         return refuse(format!("no backup leads to timeline {chosen}"), others.iter().map(Branch::describe).collect());
     };

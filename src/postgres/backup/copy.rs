@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_cluster_has_room_for_its_origins() {
+    fn a_new_cluster_has_capacity_for_its_origins() {
         let with = |limit: Value| json!({"postgresql": {"parameters": {"max_replication_slots": limit}}});
         for (mut saved, count, expected) in
             [(json!({}), 10, json!({})), (json!({}), 11, with(json!(21))), (with(json!("50")), 11, with(json!("50")))]

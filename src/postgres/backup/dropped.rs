@@ -63,14 +63,14 @@ impl Loss {
 
 /// What the catalog showed at a pause.
 #[derive(Default)]
-struct Seen {
+struct CatalogState {
     database: Option<u32>,
     tree: Vec<Relation>,
     /// It changes when the table or its schema is renamed, even if the name is given back later.
     version: String,
 }
 
-impl Seen {
+impl CatalogState {
     /// Valid while the name means the same tables.
     fn rules_out(&self, commit: &Removal) -> bool {
         let is_elsewhere = self.database.is_some_and(|own| commit.files.iter().all(|(database, _)| *database != own));
@@ -145,7 +145,7 @@ async fn examine(
 ) -> Result<Vec<Commit>, PgError> {
     let Some((first, _)) = commits.first() else { return Ok(Vec::new()) };
     recovery.unpack_for(*first).await?;
-    let (mut seen, mut skipped, mut doubtful) = (Seen::default(), Vec::new(), Vec::new());
+    let (mut seen, mut skipped, mut doubtful) = (CatalogState::default(), Vec::new(), Vec::new());
     for ((lsn, commit), number) in commits.iter().zip(1..) {
         // The last one is always examined, so that a rename is noticed.
         if may_skip && seen.rules_out(commit) && number < commits.len() {
@@ -180,13 +180,13 @@ async fn at<T>(
     let server = recovery.replay(point, Ending::Pause).await?;
     let sql = format!("SELECT 1 FROM pg_catalog.pg_database WHERE datname = {}", literal(&table.database));
     let exists = !server.connect_to_any().await?.query_within(&sql, QUERY_TIMEOUT).await?.is_empty();
-    let answer = if exists { Some(ask(&server.connect(&table.database).await?).await?) } else { None };
+    let response = if exists { Some(ask(&server.connect(&table.database).await?).await?) } else { None };
     recovery.stop(server).await?;
-    Ok(answer)
+    Ok(response)
 }
 
 /// The transaction has locked the table, so only the catalog can be read.
-async fn look(session: &Session, table: &TableName) -> Result<Seen, PgError> {
+async fn look(session: &Session, table: &TableName) -> Result<CatalogState, PgError> {
     let sql = "SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database()";
     let database = session.query_within(sql, QUERY_TIMEOUT).await?.first().and_then(|row| row.parse(0));
     let (schema, name) = (literal(&table.schema), literal(&table.table));
@@ -201,7 +201,7 @@ async fn look(session: &Session, table: &TableName) -> Result<Seen, PgError> {
     );
     let rows = session.query_within(&sql, QUERY_TIMEOUT).await?;
     let version = rows.first().and_then(|row| row.text(4)).unwrap_or_default().to_owned();
-    Ok(Seen { database, tree: rows.iter().filter_map(Relation::parse).collect(), version })
+    Ok(CatalogState { database, tree: rows.iter().filter_map(Relation::parse).collect(), version })
 }
 
 /// An SQL expression for `= ANY`.

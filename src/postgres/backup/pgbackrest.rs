@@ -265,7 +265,7 @@ impl Repository {
         Ok(self.run(program.idle_for_at_most(LONG)).await?.contains("repo1: expire "))
     }
 
-    /// Reads the whole repository. `verify` exits with 0 whatever it finds.
+    /// Reads the entire repository. `verify` exits with 0 whatever it finds.
     pub(super) async fn is_intact(&self, backup: &Backup) -> Result<bool, PgError> {
         let report = self.run(self.command("verify").args(["--output=text", "--verbose"])).await?;
         Ok(report.contains(&format!("backup: {}, status: valid", backup.label)))

@@ -16,7 +16,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_mins(10);
 pub struct Rescue {
     /// The tables whose files the commit has removed.
     pub tables: Vec<Table>,
-    /// The error says why no command is known to be right.
+    /// The error explains why no command is known to be right.
     pub copy_back: Result<CopyBack, String>,
     /// What the operator must correct in the dump before it is loaded.
     pub corrections: Vec<String>,

@@ -132,7 +132,7 @@ impl WorkDirectory {
         let is_needed =
             |name: &str| needs_configuration && !name.starts_with("patroni.") && !self.data.join(name).exists();
         move_entries(&new, &self.data, |name| name != VERSION && (is_of_version(name) || is_needed(name)))?;
-        // It starts as a standby, so that the usual promotion applies.
+        // It starts as a standby, so that the normal promotion applies.
         durable::replace(&self.data.join("standby.signal"), b"", files::data_file_mode(&self.data))?;
         move_entries(&new, &self.data, |name| name == VERSION)?;
         remove(&self.root.join(EXCHANGE))

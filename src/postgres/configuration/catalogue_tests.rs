@@ -1,7 +1,7 @@
 use super::*;
 use std::collections::BTreeMap;
 
-fn says(name: &str, value: &str, version: u32) -> String {
+fn message(name: &str, value: &str, version: u32) -> String {
     match judge(name, value, PgVersion(version)) {
         Verdict::Keep => "kept".to_owned(),
         Verdict::Change(value, sentence) => format!("{value}: {sentence}"),
@@ -104,7 +104,7 @@ fn values_are_judged_by_the_version() {
         ("nonsense", "1", 150_000, "unknown"),
         ("role", "postgres", 150_000, "unknown"),
     ] {
-        assert_eq!(says(name, value, version), wanted, "{name}={value} {version}");
+        assert_eq!(message(name, value, version), wanted, "{name}={value} {version}");
     }
 }
 
@@ -115,7 +115,7 @@ fn some_came_with_a_minor_release() {
     for (version, wanted) in
         [(160_003, "unknown"), (160_004, "kept"), (150_009, "kept"), (110_022, "unknown"), (170_000, "kept")]
     {
-        assert_eq!(says(name, "view", version), wanted, "{version}");
+        assert_eq!(message(name, "view", version), wanted, "{version}");
     }
 }
 

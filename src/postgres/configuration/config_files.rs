@@ -3,7 +3,7 @@
 use super::backups::save_backups;
 use super::guc;
 use super::parameters::{self, Parameters, SettingRow};
-use super::recovery_check::{self, Seen};
+use super::recovery_check::{self, ObservedRecovery};
 use super::state::Configuration;
 use super::values::readable;
 use super::{config_writer, hba, recovery_target, sync_names, synchronized_slots};
@@ -52,7 +52,7 @@ pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
         save_backups(instance).await;
         let mut written = configuration.written.borrow_mut();
         if let (Some(recovery), true) = (&recovery, written.joined) {
-            written.seen = Seen::as_written(instance, recovery, version);
+            written.seen = ObservedRecovery::as_written(instance, recovery, version);
         }
     }
     Ok(changed)

@@ -49,7 +49,7 @@ struct Actual {
 
 /// The observed recovery settings of a server, with a stamp to detect changes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Seen {
+pub struct ObservedRecovery {
     settings: IndexMap<String, Actual>,
     stamp: Stamp,
     /// When the settings were written, if the server has not confirmed them yet.
@@ -89,7 +89,7 @@ fn needs_restart(name: &str, version: PgVersion) -> bool {
     }
 }
 
-impl Seen {
+impl ObservedRecovery {
     /// Assumes that the server has loaded what was just written. `None` if the files cannot be rendered.
     pub(crate) fn as_written(instance: &Instance, recovery: &Recovery, version: PgVersion) -> Option<Self> {
         let lines = recovery.lines(&instance.settings(), version).ok()?;
@@ -115,7 +115,7 @@ pub struct Written {
     /// `None` if the server is not a standby or this agent process has not written them yet.
     pub(super) recovery: Option<Recovery>,
     /// The server's actual recovery settings, if they have been read.
-    pub(super) seen: Option<Seen>,
+    pub(super) seen: Option<ObservedRecovery>,
     /// This agent process has written recovery settings. Until then, a running standby needs at least a reload.
     pub(super) joined: bool,
 }
@@ -129,7 +129,7 @@ impl Written {
 
     /// These recovery settings were written for the next start or reload.
     pub(super) fn took_recovery(&mut self, instance: &Instance, recovery: Option<Recovery>, version: PgVersion) {
-        self.seen = recovery.as_ref().and_then(|r| Seen::as_written(instance, r, version));
+        self.seen = recovery.as_ref().and_then(|r| ObservedRecovery::as_written(instance, r, version));
         self.recovery = recovery;
         self.joined = true;
     }
@@ -151,12 +151,12 @@ pub async fn check(
     if !instance.has_file(if new { "standby.signal" } else { "recovery.conf" }) {
         return Ok((true, true));
     }
-    let answers = instance.last_status().is_some();
-    let Some(settings) = actual(connection, written, version, answers).await? else { return Ok((true, true)) };
+    let responses = instance.last_status().is_some();
+    let Some(settings) = actual(connection, written, version, responses).await? else { return Ok((true, true)) };
     let receiver = instance.last_status().as_ref().and_then(|status| status.receiver.clone());
     let wanted = recovery::wanted(&instance.settings(), upstream, version);
     // An adopted server is reloaded with our settings, even if they look the same.
-    let mut reload = new && answers && !written.borrow().joined;
+    let mut reload = new && responses && !written.borrow().joined;
     let mut restart = false;
     for (name, actual) in &settings {
         let omitted = parameters::get(&wanted.settings, name).is_none();
@@ -176,7 +176,7 @@ async fn actual(
     connection: &LocalConnection,
     written: &RefCell<Written>,
     version: PgVersion,
-    answers: bool,
+    responses: bool,
 ) -> Result<Option<IndexMap<String, Actual>>, PgError> {
     let instance = connection.instance();
     let stamp = Stamp::now(instance, version);
@@ -186,11 +186,11 @@ async fn actual(
         let confirmed = seen.written.is_none() || !version.at_least(120_000);
         let unchanged = seen.stamp == stamp && (fresh || confirmed);
         // A server that is still starting has the settings written for that start.
-        if unchanged || !answers {
+        if unchanged || !responses {
             return Ok(Some(seen.settings.clone()));
         }
     }
-    let settings = if version.at_least(120_000) && answers {
+    let settings = if version.at_least(120_000) && responses {
         by_server(connection, version).await?
     } else {
         match by_files(instance, version) {
@@ -198,7 +198,7 @@ async fn actual(
             None => return Ok(None),
         }
     };
-    let seen = Seen { settings: settings.clone(), stamp, written: None };
+    let seen = ObservedRecovery { settings: settings.clone(), stamp, written: None };
     written.borrow_mut().seen = Some(seen);
     Ok(Some(settings))
 }

@@ -28,7 +28,7 @@ async fn follow(configuration: &Configuration, port: u16) {
     config_writer::write(configuration, &StartAs::Standby { upstream }).await.unwrap();
 }
 
-fn answer(configuration: &Configuration, receiver: Option<WalReceiver>) {
+fn response(configuration: &Configuration, receiver: Option<WalReceiver>) {
     configuration.instance.remember_status(Some(NodeStatus { in_recovery: true, receiver, ..NodeStatus::default() }));
 }
 
@@ -45,13 +45,13 @@ async fn what_was_written_is_what_is_wanted() {
     for version in ["9.6", "12", "13", "14", "17"] {
         let p = standby(version).await;
         assert_eq!(against(&p.configuration, 5433).await, (false, false), "{version}");
-        answer(&p.configuration, None);
+        response(&p.configuration, None);
         assert_eq!(against(&p.configuration, 5433).await, (false, false), "{version}");
     }
 }
 
 #[tokio::test]
-async fn the_version_says_whether_a_reload_is_enough() {
+async fn the_version_reports_whether_a_reload_is_enough() {
     for (version, restart) in [("9.6", true), ("11", true), ("12", true), ("13", false), ("14", false), ("18", false)] {
         let p = standby(version).await;
         assert_eq!(against(&p.configuration, 5434).await, (true, restart), "{version}");
@@ -89,11 +89,11 @@ async fn a_running_receiver_shows_what_is_actually_used() {
         let slot_name = slot.map(str::to_owned);
         Some(WalReceiver { conninfo: Some(conninfo), slot_name, ..WalReceiver::default() })
     };
-    answer(&p.configuration, receiver(5433, Some("node1")));
+    response(&p.configuration, receiver(5433, Some("node1")));
     assert_eq!(against(&p.configuration, 5433).await, (false, false));
-    answer(&p.configuration, receiver(5434, Some("node1")));
+    response(&p.configuration, receiver(5434, Some("node1")));
     assert_eq!(against(&p.configuration, 5433).await, (true, false));
-    answer(&p.configuration, receiver(5433, None));
+    response(&p.configuration, receiver(5433, None));
     assert_eq!(against(&p.configuration, 5433).await, (true, false));
 }
 
@@ -115,7 +115,7 @@ fn what_the_receiver_masks_is_not_compared() {
 #[tokio::test]
 async fn another_password_needs_another_password_file() {
     let p = standby("15").await;
-    answer(&p.configuration, None);
+    response(&p.configuration, None);
     assert_eq!(against(&p.configuration, 5433).await, (false, false));
     fs::write(pgpass::path(&p.configuration.instance.settings()), "elsewhere:1:*:x:y\n").unwrap();
     // The modification time changed, so the settings are read again: from the files, since no server responds.

@@ -26,10 +26,10 @@ pub fn readable(value: &str, vartype: &str, unit: Option<&str>) -> String {
     let named = number.filter(|n| *n != 0.0).zip(unit).and_then(|(number, unit)| {
         let BaseUnit { factor, size, units } = BaseUnit::parse(unit)?;
         let total = number * factor * size;
-        let whole = |(_, unit): &&Unit| ((total / unit).round() / (total / unit) - 1.0).abs() <= 1e-8;
+        let divides = |(_, unit): &&Unit| ((total / unit).round() / (total / unit) - 1.0).abs() <= 1e-8;
         // An integer never needs a unit below its base unit.
         let last = units.iter().position(|(_, s)| vartype == "integer" && *s <= size).unwrap_or(units.len() - 1);
-        let (name, unit) = units[..=last].iter().find(whole).or(units.get(last))?;
+        let (name, unit) = units[..=last].iter().find(divides).or(units.get(last))?;
         Some(format!("{}{name}", total / unit))
     });
     named.unwrap_or_else(|| value.to_owned())

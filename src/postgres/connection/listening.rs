@@ -30,7 +30,7 @@ impl Listening {
     /// The PID in `postmaster.pid` and where that server listens. Values not in the file come from the settings. `None`
     /// if the file is missing or incomplete. A stale file left by a crash is read too.
     #[must_use]
-    pub fn told(postgresql: &Postgresql) -> Option<(i32, Self)> {
+    pub fn reported(postgresql: &Postgresql) -> Option<(i32, Self)> {
         let text = std::fs::read(postgresql.data_dir.join("postmaster.pid")).ok()?;
         let text = String::from_utf8_lossy(&text);
         let mut lines = text.lines().map(str::trim);
@@ -93,14 +93,14 @@ mod tests {
     use std::process::{Command, Stdio};
 
     /// Reads the file, with port 5433 in the settings.
-    fn told(file: &str, listen: &str, sockets: Option<&str>) -> Option<(i32, Listening)> {
+    fn reported(file: &str, listen: &str, sockets: Option<&str>) -> Option<(i32, Listening)> {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("postmaster.pid"), file).unwrap();
         let mut postgresql = settings(dir.path()).postgresql;
         (postgresql.listen_addresses, postgresql.port) = (listen.to_owned(), 5433);
         let sockets = sockets.map(|directories| ("unix_socket_directories".to_owned(), directories.to_owned()));
         postgresql.parameters.extend(sockets);
-        Listening::told(&postgresql)
+        Listening::reported(&postgresql)
     }
 
     #[test]
@@ -115,12 +115,12 @@ mod tests {
             // The server is not listening yet.
             ("5432\n\n", "10.0.0.1", Some("/run/pg"), ("10.0.0.1", Some("/run/pg"))),
         ] {
-            let (pid, found) = told(&format!("{nobody}\n/data\n1700000000\n{lines}"), listen, sockets).unwrap();
+            let (pid, found) = reported(&format!("{nobody}\n/data\n1700000000\n{lines}"), listen, sockets).unwrap();
             assert_eq!((pid, found.port, found.are_all_addresses), (nobody, 5432, false));
             assert_eq!((found.addresses.as_str(), found.socket_directories.as_deref()), expected, "{lines:?}");
         }
         for unfinished in ["", "4711\n", "4711\n/data\n1700000000\n"] {
-            assert_eq!(told(unfinished, "*", None), None, "{unfinished:?}");
+            assert_eq!(reported(unfinished, "*", None), None, "{unfinished:?}");
         }
     }
 
@@ -132,7 +132,7 @@ mod tests {
         // The command line may be empty until the process runs.
         server.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let file = format!("{}\n/data\n1700000000\n5432\n/run/pg\n10.0.0.1\n", server.id());
-        let found = told(&file, "127.0.0.1,10.0.0.1", None).unwrap().1;
+        let found = reported(&file, "127.0.0.1,10.0.0.1", None).unwrap().1;
         server.kill().unwrap();
         server.wait().unwrap();
         assert_eq!((found.addresses.as_str(), found.are_all_addresses), ("10.0.0.1,10.0.0.2", true));

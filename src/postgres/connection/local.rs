@@ -46,8 +46,8 @@ pub fn replication_conninfo(instance: &Instance) -> Conninfo {
 fn listening(instance: &Instance) -> Listening {
     let settings = instance.settings();
     let running = instance.postmaster.get().map(|postmaster| postmaster.pid);
-    let told = Listening::told(&settings.postgresql).filter(|(pid, _)| Some(*pid) == running);
-    told.map_or_else(|| Listening::planned(&settings.postgresql), |(_, told)| told)
+    let reported = Listening::reported(&settings.postgresql).filter(|(pid, _)| Some(*pid) == running);
+    reported.map_or_else(|| Listening::planned(&settings.postgresql), |(_, reported)| reported)
 }
 
 /// Opens a new session to the local server.

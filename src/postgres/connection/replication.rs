@@ -115,7 +115,7 @@ impl ReplicationSession {
     /// Returns the first row of the result. The session must not be reused after a timeout.
     async fn query(&mut self, command: &str) -> Result<Vec<Option<String>>, SqlError> {
         match timeout(QUERY_TIMEOUT, self.exchange(command)).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => Err(SqlError::new(Stage::TimedOut, format!("no response to {command} within 2 seconds"))),
         }
     }

@@ -112,12 +112,12 @@ impl Session {
 
     /// Runs a statement. On timeout, the statement is cancelled and the connection is dropped.
     pub async fn query_within(&self, sql: &str, time_limit: Duration) -> Result<Vec<Row>, SqlError> {
-        let Ok(answer) = timeout(time_limit, self.client.simple_query(sql)).await else {
+        let Ok(response) = timeout(time_limit, self.client.simple_query(sql)).await else {
             self.give_up();
             let message = format!("no response from the server within {} seconds", time_limit.as_secs_f32());
             return Err(SqlError::new(Stage::TimedOut, message));
         };
-        let messages = answer.map_err(|error| {
+        let messages = response.map_err(|error| {
             let stage = if error.as_db_error().is_some() { Stage::Statement } else { Stage::Lost };
             // The server sends an error (57P01 to 57P03) before it closes the connection.
             let ended = error.code().is_some_and(|c| c.code().starts_with("57P0"));

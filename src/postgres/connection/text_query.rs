@@ -24,7 +24,7 @@ pub struct TextSession {
 
 /// The result of the last statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum QueryResult {
     Rows {
         /// Name and type (OID) of each column.
         columns: Vec<(String, u32)>,
@@ -62,7 +62,7 @@ impl TextSession {
             for attempt in tls.attempts() {
                 let error = match timeout(time_limit, log_in(place, *attempt, &tls, conn, parameters)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
-                    Ok(Err(error)) => told_with_place(place, error),
+                    Ok(Err(error)) => with_endpoint(place, error),
                     Err(_) => SqlError::new(Stage::Connect, "connection timeout expired"),
                 };
                 let again = Tls::worth_another(&error);
@@ -80,9 +80,9 @@ impl TextSession {
     ///
     /// # Errors
     /// The server rejected a statement, or the connection was lost.
-    pub async fn run(&mut self, sql: &str) -> Result<Answer, SqlError> {
+    pub async fn run(&mut self, sql: &str) -> Result<QueryResult, SqlError> {
         self.wire.send(|out| frontend::query(sql, out)).await?;
-        let (mut last, mut copies, mut failure) = (Answer::Done(None), false, None);
+        let (mut last, mut copies, mut failure) = (QueryResult::Done(None), false, None);
         // Rows belong to the preceding RowDescription.
         let (mut described, mut rows) = (None, Vec::new());
         loop {
@@ -91,11 +91,11 @@ impl TextSession {
                 Message::DataRow(body) => rows.push(texts(&body)?),
                 Message::CommandComplete(body) => {
                     last = match described.take() {
-                        Some(columns) => Answer::Rows { columns, rows: std::mem::take(&mut rows) },
-                        None => Answer::Done(body.tag().ok().map(str::to_owned)),
+                        Some(columns) => QueryResult::Rows { columns, rows: std::mem::take(&mut rows) },
+                        None => QueryResult::Done(body.tag().ok().map(str::to_owned)),
                     };
                 }
-                Message::EmptyQueryResponse => last = Answer::Done(None),
+                Message::EmptyQueryResponse => last = QueryResult::Done(None),
                 Message::CopyOutResponse(_) => copies = true,
                 Message::CopyInResponse(_) => {
                     copies = true;
@@ -107,7 +107,7 @@ impl TextSession {
             }
         }
         match failure {
-            _ if copies => Ok(Answer::Copy),
+            _ if copies => Ok(QueryResult::Copy),
             Some(error) => Err(error),
             None => Ok(last),
         }
@@ -120,7 +120,7 @@ fn columns(body: &RowDescriptionBody) -> Result<Vec<(String, u32)>, SqlError> {
 }
 
 /// Prefixes the error with the host and port, as libpq does.
-fn told_with_place(place: &Endpoint, error: SqlError) -> SqlError {
+fn with_endpoint(place: &Endpoint, error: SqlError) -> SqlError {
     let Endpoint::Tcp { address, port, .. } = place else { return error };
     let message = error.message.trim_end_matches(" (os error 111)");
     let message = match message {

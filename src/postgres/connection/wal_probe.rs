@@ -11,7 +11,7 @@ use crate::postgres::instance::Instance;
 use crate::types::{Lsn, Timeline};
 use std::time::Duration;
 
-/// Limits the whole probe, during which the cycle cannot notice a free leader key.
+/// Limits the entire probe, during which the cycle cannot notice a free leader key.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The startup process waits here only after `pg_wal` and `restore_command` have failed to provide the next segment. It does

@@ -135,8 +135,8 @@ impl Wire {
             frontend::ssl_request(&mut request);
             stream.write_all(&request).await.map_err(|e| io_error(Stage::Connect, &e))?;
             // Read exactly one byte. The rest belongs to the handshake.
-            let answer = stream.read_u8().await.map_err(|e| io_error(Stage::Connect, &e))?;
-            if answer != b'S' {
+            let response = stream.read_u8().await.map_err(|e| io_error(Stage::Connect, &e))?;
+            if response != b'S' {
                 let refused = || SqlError::new(Stage::Tls, "server does not support SSL, but SSL was required");
                 return if attempt == Attempt::Required { Err(refused()) } else { Ok(Self::plain(stream)) };
             }

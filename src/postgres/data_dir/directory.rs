@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_is_moved_aside_as_a_whole() {
+    async fn it_is_moved_aside_entirely() {
         let p = place();
         for round in 0..2 {
             let new = move_aside(&p.instance).await.unwrap();

@@ -2,7 +2,7 @@
 
 pub mod controldata;
 pub mod directory;
-pub(super) mod disk_room;
+pub(super) mod free_space;
 pub mod history;
 pub(super) mod names;
 pub(super) mod newest_timeline;

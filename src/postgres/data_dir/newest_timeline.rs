@@ -62,9 +62,9 @@ async fn look(
     if unread {
         return None;
     }
-    let told = control.map_or(Timeline(0), |c| c.timeline.max(c.min_recovery_timeline));
+    let in_control_file = control.map_or(Timeline(0), |c| c.timeline.max(c.min_recovery_timeline));
     match in_wal(instance.wal_dir_of(version), reading).await {
-        Ok(newest) => Some(newest.max(told)),
+        Ok(newest) => Some(newest.max(in_control_file)),
         Err(reason) => {
             error!("Failed to look for timeline history files in {}: {reason}", instance.wal_dir().display());
             None

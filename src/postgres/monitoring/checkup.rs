@@ -263,7 +263,7 @@ fn configured(settings: &Settings) -> Vec<(String, PathBuf)> {
     out
 }
 
-type Seen = (Vec<Disk>, Vec<CertificateFile>, Vec<String>);
+type FileFacts = (Vec<Disk>, Vec<CertificateFile>, Vec<String>);
 
 /// Checks the files on another thread, since a disk may hang. No second thread is started while one is blocked.
 async fn files<T: Send + 'static>(
@@ -285,7 +285,7 @@ async fn files<T: Send + 'static>(
     }
 }
 
-fn look_at(places: &Places) -> Seen {
+fn look_at(places: &Places) -> FileFacts {
     let mut missing = Vec::new();
     let device = |path: &Path| std::fs::metadata(path).ok().map(|m| m.dev());
     let together = device(&places.data) == device(&places.wal);

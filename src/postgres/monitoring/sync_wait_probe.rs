@@ -81,7 +81,7 @@ pub(crate) async fn list_in_force(
 /// Whether the checkpointer is in a wait that follows loading the settings, or a commit is waiting for standbys.
 /// Assumed to be true if the server does not show this.
 async fn has_read_settings(session: &Session) -> Result<bool, SqlError> {
-    const QUESTION: &str = "SELECT pg_catalog.current_setting('track_activities') = 'off' \
+    const QUERY: &str = "SELECT pg_catalog.current_setting('track_activities') = 'off' \
         OR NOT pg_catalog.bool_or(coalesce(backend_type = 'checkpointer', false)) \
         OR pg_catalog.bool_or(coalesce(wait_event = 'SyncRep' OR backend_type = 'checkpointer' \
             AND wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay'), false)) \
@@ -89,17 +89,17 @@ async fn has_read_settings(session: &Session) -> Result<bool, SqlError> {
     if session.version() < PROCESSES_SINCE {
         return Ok(true);
     }
-    Ok(session.query(QUESTION).await?.first().is_none_or(|row| row.flag(0)))
+    Ok(session.query(QUERY).await?.first().is_none_or(|row| row.flag(0)))
 }
 
 /// The equivalent check for versions without a wait event for checkpoint pauses. In each pause the checkpointer loads
 /// the settings and then reports its statistics, so a higher count proves a pause.
 async fn has_paused(probe: &SyncWaitProbe, session: &Session, listed_for: Duration) -> Result<bool, SqlError> {
-    const QUESTION: &str = "SELECT pg_catalog.pg_stat_get_bgwriter_buf_written_checkpoints()";
+    const QUERY: &str = "SELECT pg_catalog.pg_stat_get_bgwriter_buf_written_checkpoints()";
     if session.version().at_least(PAUSES_SINCE) || listed_for < COUNTED {
         return Ok(false);
     }
-    let rows = session.query(QUESTION).await?;
+    let rows = session.query(QUERY).await?;
     let written = rows.first().and_then(|row| row.text(0)).and_then(|text| text.parse::<u64>().ok());
     let before = probe.written.replace(probe.written.get().or(written));
     Ok(before.zip(written).is_some_and(|(before, now)| now > before))
@@ -143,12 +143,12 @@ async fn replays(
     session: &Session,
     status: &NodeStatus,
 ) -> Result<bool, SqlError> {
-    const QUESTION: &str = "SELECT coalesce(wait_event, '') FROM pg_catalog.pg_stat_activity \
+    const QUERY: &str = "SELECT coalesce(wait_event, '') FROM pg_catalog.pg_stat_activity \
         WHERE backend_type = 'startup' AND pg_catalog.current_setting('track_activities') = 'on'";
     if session.version() < PROCESSES_SINCE {
         return Ok(false);
     }
-    let rows = session.query(QUESTION).await?;
+    let rows = session.query(QUERY).await?;
     let Some(place) = rows.first().and_then(|row| row.text(0)) else { return Ok(false) };
     // These waits occur only after the local WAL is exhausted.
     if ["RecoveryWalStream", "RecoveryWalAll", "RecoveryRetrieveRetryInterval"].contains(&place) {

@@ -24,7 +24,7 @@ const CREDENTIALS: [&str; 3] = ["password", "sslcert", "sslkey"];
 /// Do not wait for a standby that does not exist yet.
 const LOCAL_COMMIT: &str = "SET synchronous_commit = 'local'";
 /// Keeps passwords out of the server log.
-const SILENCE: [&str; 3] =
+const DISABLE_LOGGING: [&str; 3] =
     ["SET log_statement TO none", "SET log_min_duration_statement TO -1", "SET log_min_error_statement TO 'log'"];
 const ROWS: &str = "SELECT nodeid, groupid, nodename, nodeport, noderole = 'primary',
     noderole <> 'primary' OR NOT hasmetadata OR metadatasynced FROM pg_catalog.pg_dist_node";
@@ -53,7 +53,7 @@ pub(super) async fn bootstrap(instance: &Instance, citus: &Citus) -> Result<(), 
         }
     }
     let session = open(instance, &citus.database).await?;
-    for sql in SILENCE.into_iter().chain([LOCAL_COMMIT, "CREATE EXTENSION IF NOT EXISTS citus"]) {
+    for sql in DISABLE_LOGGING.into_iter().chain([LOCAL_COMMIT, "CREATE EXTENSION IF NOT EXISTS citus"]) {
         run(&session, sql).await?;
     }
     let mut user = IndexMap::new();

@@ -475,7 +475,7 @@ mod tests {
 
         // Signals are sent to this PID. Zero and negative numbers would address process groups.
         #[test]
-        fn whatever_the_file_says_its_pid_is_one_process(text in ".{0,20}|-?[0-9]{1,12}(\n.{0,8}){0,3}\n-?[0-9]{0,22}") {
+        fn whatever_the_file_reports_its_pid_is_one_process(text in ".{0,20}|-?[0-9]{1,12}(\n.{0,8}){0,3}\n-?[0-9]{0,22}") {
             if let Some(file) = PidFile::parse(&text) {
                 proptest::prop_assert!(file.pid > 0 && file.start != Some(0), "{:?}", file);
             }

@@ -330,7 +330,7 @@ struct Running {
 }
 
 impl Running {
-    /// Sends SIGTERM to the group, then SIGKILL to the whole tree if the child has not exited after 10 s.
+    /// Sends SIGTERM to the group, then SIGKILL to the entire tree if the child has not exited after 10 s.
     async fn end(&mut self, shown: &str) {
         let Some(pid) = self.pid else { return };
         info!("Terminating {shown}");

@@ -35,7 +35,7 @@ type Options = [(String, Option<String>)];
 
 /// Clears the directories, whose data directory no longer exists. Contents that may belong to another server are kept
 /// and the reason is logged; pg_basebackup then fails.
-pub(crate) async fn make_room(instance: &Instance, source: &Upstream) {
+pub(crate) async fn clear_targets(instance: &Instance, source: &Upstream) {
     if let Err(reason) = look_and_clear(instance, source).await {
         let name = &source.name;
         warn!("Keeping any leftover WAL and tablespace directories, because {name} cannot be queried: {reason}");
@@ -80,11 +80,11 @@ async fn sees(session: &Session, folder: &Path) -> Result<bool, SqlError> {
         error!("{}: {reason}", folder.display());
         return Ok(false);
     }
-    let answer = session.query(&SEES.replace("{name}", &literal(&name))).await;
+    let response = session.query(&SEES.replace("{name}", &literal(&name))).await;
     if let Err(reason) = fs::remove_file(&mark) {
         error!("{}: {reason}", mark.display());
     }
-    Ok(answer?.first().and_then(|row| row.text(0)) != Some("0"))
+    Ok(response?.first().and_then(|row| row.text(0)) != Some("0"))
 }
 
 fn wal_folder(options: &Options) -> Option<PathBuf> {

@@ -126,7 +126,7 @@ async fn basebackup(
         wipe(instance).await?;
         if let Some(source) = place.upstream {
             select_programs(instance, source).await;
-            backup_targets::make_room(instance, source).await;
+            backup_targets::clear_targets(instance, source).await;
         }
         let options = basebackup_arguments(&instance.settings().postgresql.basebackup, server_version(instance).await);
         let program = Program::of_server(instance, "pg_basebackup")
@@ -135,8 +135,10 @@ async fn basebackup(
             .arg(format!("--dbname={} {}", place.connstring, conninfo::KEEPALIVES))
             .args(&options)
             .envs(place.environment.clone());
-        let end =
-            told(program, instance, progress).input(unfinished::mark(instance, Writer::BaseBackup)?).run(cancel).await;
+        let end = with_progress(program, instance, progress)
+            .input(unfinished::mark(instance, Writer::BaseBackup)?)
+            .run(cancel)
+            .await;
         match end {
             Ok(finished) if finished.success() => return Ok(true),
             Ok(finished) => {
@@ -168,7 +170,7 @@ async fn select_programs(instance: &Instance, source: &Upstream) {
 }
 
 /// Enables progress reporting, unless the user has disabled the size estimate.
-fn told(program: Program, instance: &Instance, progress: &ProgressBoard) -> Program {
+fn with_progress(program: Program, instance: &Instance, progress: &ProgressBoard) -> Program {
     let unwanted = instance.settings().postgresql.basebackup.iter().any(|(name, _)| name == "no-estimate-size");
     if unwanted { program } else { program.arg("--progress").tell_progress(progress, Work::BaseBackup) }
 }

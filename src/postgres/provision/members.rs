@@ -12,7 +12,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn open(postgresql: &Postgresql) -> Result<Session, SqlError> {
-    let listening = Listening::told(postgresql).map_or_else(|| Listening::planned(postgresql), |(_, told)| told);
+    let listening =
+        Listening::reported(postgresql).map_or_else(|| Listening::planned(postgresql), |(_, reported)| reported);
     let mut conn = listening.local_address(postgresql.use_unix_socket);
     add_user(&mut conn, &postgresql.superuser);
     conn.insert("dbname".to_owned(), postgresql.database.clone());
@@ -31,7 +32,7 @@ pub async fn set_superuser_password(postgresql: &Postgresql, commit: Commit) -> 
 
 /// Terminates the WAL senders of a member, if a server is running.
 pub async fn end_replication(postgresql: &Postgresql, member: &str) -> Result<(), SqlError> {
-    if Listening::told(postgresql).is_none() {
+    if Listening::reported(postgresql).is_none() {
         return Ok(());
     }
     let sql = format!(

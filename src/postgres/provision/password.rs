@@ -12,7 +12,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The join omits the parameters of other versions, and of libraries that are not loaded.
-const SILENCE: &str = "SELECT pg_catalog.set_config(name, value, false) FROM (VALUES \
+const DISABLE_LOGGING: &str = "SELECT pg_catalog.set_config(name, value, false) FROM (VALUES \
     ('log_statement', 'none'), ('log_min_duration_statement', '-1'), ('log_min_duration_sample', '-1'), \
     ('log_transaction_sample_rate', '0'), ('log_min_error_statement', 'panic'), ('track_activities', 'off'), \
     ('pg_stat_statements.track', 'none'), ('pg_stat_statements.track_utility', 'off'), ('pgaudit.log', 'none')\
@@ -57,7 +57,7 @@ fn is_from_password_check(error: &SqlError) -> bool {
 
 /// Runs ALTER ROLE with options that may contain a hash. The session is not logged or tracked afterwards.
 pub async fn alter_role(session: &Session, role: &str, options: &str, commit: Commit) -> Result<(), SqlError> {
-    session.query_within(SILENCE, TIMEOUT).await?;
+    session.query_within(DISABLE_LOGGING, TIMEOUT).await?;
     let level = match commit {
         Commit::Local => "local",
         Commit::Synchronous => "on",

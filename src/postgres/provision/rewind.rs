@@ -92,7 +92,7 @@ pub async fn run(
 /// A failure is final, unless the leader became unavailable and the control file is still intact.
 async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, error: PgError) -> RewindEnd {
     let reason = error.to_string();
-    // An interrupted run says nothing about the data directory, which a final failure can remove.
+    // An interrupted run proves nothing about the data directory, which a final failure can remove.
     if matches!(error, PgError::Cancelled | PgError::TimedOut(_)) {
         return RewindEnd::TryAgain(reason);
     }

@@ -21,9 +21,9 @@ const FRESH: Duration = Duration::from_secs(1);
 
 /// The slots from the last status query. The following slot pass uses them once.
 #[derive(Default)]
-pub struct RecentSlots(Cell<Option<Seen>>);
+pub struct RecentSlots(Cell<Option<CachedSlots>>);
 
-struct Seen {
+struct CachedSlots {
     session: Weak<Session>,
     at: Mono,
     slots: Vec<Slot>,
@@ -32,7 +32,7 @@ struct Seen {
 impl RecentSlots {
     /// Stores the slots that this session read at this time.
     pub(crate) fn remember(&self, session: &Rc<Session>, at: Mono, slots: Vec<Slot>) {
-        self.0.set(Some(Seen { session: Rc::downgrade(session), at, slots }));
+        self.0.set(Some(CachedSlots { session: Rc::downgrade(session), at, slots }));
     }
 
     /// The stored slots, if this session has just read them.
@@ -119,7 +119,7 @@ mod tests {
     use crate::types::Lsn;
 
     #[test]
-    fn slots_of_others_are_told_apart() {
+    fn slots_of_others_are_distinguished() {
         for (version, temporary, failover) in [(96_000, false, false), (150_000, true, false), (170_000, true, true)] {
             let sql = all_slots(PgVersion(version));
             assert_eq!(

@@ -49,8 +49,8 @@ pub(crate) async fn complete(instance: &Instance, leader: Option<&Upstream>, fro
     let (missing, size) = missing(&wal, from, to).map_err(|e| waits(format!("{}: {e}", wal.display())))?;
     let Some(first) = missing.first() else { return Ok(()) };
     let leader = leader.ok_or_else(|| waits("there is no leader to fetch it from".to_owned()))?;
-    let room = room(&wal).map_err(|e| waits(format!("{}: {e}", wal.display())))?;
-    if (missing.len() as u64).saturating_mul(size) > room / 2 {
+    let free_space = free_space(&wal).map_err(|e| waits(format!("{}: {e}", wal.display())))?;
+    if (missing.len() as u64).saturating_mul(size) > free_space / 2 {
         return Err(waits(format!("its {} segments would take more than half of the free disk space", missing.len())));
     }
     let mut conn = member_connection(instance, leader, &instance.rewind_user());
@@ -78,7 +78,7 @@ pub(crate) async fn complete(instance: &Instance, leader: Option<&Upstream>, fro
 }
 
 /// Bytes available to this user.
-fn room(directory: &Path) -> std::io::Result<u64> {
+fn free_space(directory: &Path) -> std::io::Result<u64> {
     let disk = rustix::fs::statvfs(directory)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_says_where_it_begins() {
+    fn a_segment_reports_where_it_begins() {
         let header: Vec<u8> = [[9; POSITION_AT].as_slice(), &(5 * SIZE).to_ne_bytes(), &[1; 9]].concat();
         assert_eq!(position(&header), Some(Lsn(5 * SIZE)));
         assert_eq!(position(&header[..12]), None);

@@ -163,7 +163,7 @@ fn examine_disks(work: &Work<'_>, facts: &Facts) -> Vec<String> {
         ),
         Err(error) => obstacles.push(format!("the tablespaces cannot be listed: {error}")),
     }
-    // Two scratch clusters and a dump, or the new cluster and the parcel. Restoring a schema writes WAL too.
+    // Two scratch clusters and a dump, or the new cluster and the catalog archive. Restoring a schema writes WAL too.
     let for_data = 2 * (EMPTY_CLUSTER + transaction_logs(data) + 3 * facts.segment_size) + 4 * facts.catalog_size;
     for (directory, needed) in
         [(data.clone(), for_data), (data.join("pg_wal"), 4 * facts.segment_size + facts.catalog_size)]

@@ -23,7 +23,7 @@ const HIDDEN: &str = "pgsql_tmp.";
 const PARKED: &str = "parked";
 /// Empty from the start of `pg_upgrade` until its work is durable; then it describes the new cluster.
 pub(super) const RESULT: &str = "result";
-pub(super) const PARCEL: &str = "parcel";
+pub(super) const CATALOG_ARCHIVE: &str = "parcel";
 const VERSION: &str = "PG_VERSION";
 
 #[derive(Clone, Debug)]
@@ -201,7 +201,7 @@ impl Layout {
         // A server that pg_upgrade ran may have been killed.
         remove(&old.join("postmaster.pid"))?;
         // A power cut can keep the new tablespace directories and lose the links by which `clean_up` finds them.
-        if [RESULT, PARCEL].iter().any(|name| self.work().join(name).exists()) {
+        if [RESULT, CATALOG_ARCHIVE].iter().any(|name| self.work().join(name).exists()) {
             remove_tablespaces(&old, self.to)?;
         }
         self.rename_old_tablespaces(HIDDEN, "")?;

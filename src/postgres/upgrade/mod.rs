@@ -1,15 +1,15 @@
 //! A member's local work in a major upgrade. The rules decide when each task runs, and only one runs at a time.
 
+mod catalog_archive;
 mod check;
 mod facts;
 mod finalize;
 pub(super) mod layout;
-mod parcel;
 pub(super) mod saved;
 mod tools;
 mod transfer;
 
-pub use transfer::read_parcel;
+pub use transfer::read_catalog_archive;
 
 use super::data_dir::directory;
 use super::instance::Instance;
@@ -122,10 +122,10 @@ async fn pg_upgrade(work: &Work<'_>) -> Result<NewCluster, PgError> {
             let control = new.control_data(&layout.next()).await?;
             let segment = tools::control_line(&control, "Latest checkpoint's REDO WAL file")?.to_owned();
             let (parcel_size, parcel_digest) =
-                work.on_disk("write the parcel", move |layout| parcel::pack(layout, &segment)).await?;
+                work.on_disk("write the parcel", move |layout| catalog_archive::pack(layout, &segment)).await?;
             let system_id = tools::control_line(&control, "Database system identifier")?.to_owned();
             let new = NewCluster { system_id, checkpoint: control.checkpoint_lsn, seconds, parcel_size, parcel_digest };
-            // pg_upgrade can start a server with fsync off after its own flush. This covers the parcel too.
+            // pg_upgrade can start a server with fsync off after its own flush. This covers the catalog archive too.
             work.on_disk("flush the new files", |layout| directory::sync_disks(&layout.next())).await?;
             files::write(&result_file, &serde_json::to_vec(&new).unwrap_or_default(), 0o600)?;
             new
@@ -139,7 +139,7 @@ async fn relink(work: &Work<'_>, http: HttpOptions, api_url: &str, new: &NewClus
     work.refuse_while_running().await?;
     if !work.layout.work().join("unpacked").exists() {
         transfer::fetch(work, http, api_url, new).await?;
-        let unpack = |layout: &Layout| parcel::unpack(layout).and_then(|()| layout.write("unpacked", ""));
+        let unpack = |layout: &Layout| catalog_archive::unpack(layout).and_then(|()| layout.write("unpacked", ""));
         work.on_disk("unpack the parcel", unpack).await?;
     }
     work.on_disk("put the new files in place", Layout::install).await

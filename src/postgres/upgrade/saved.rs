@@ -1,6 +1,6 @@
 //! The copies of the records of an upgrade and a switch in the data directory, from which a restored DCS is corrected.
 
-use super::layout::{PARCEL, work_directory};
+use super::layout::{CATALOG_ARCHIVE, work_directory};
 use crate::cluster::{Operation, Revision, UpgradeFiles};
 use crate::postgres::PgError;
 use crate::postgres::files::{self, Step};
@@ -26,6 +26,6 @@ pub(in crate::postgres) fn look(data_dir: &Path) -> UpgradeFiles {
     let saved = read(data_dir).ok().and_then(|record| record.as_saved_upgrade());
     let switch = std::fs::read(data_dir.join(SWITCH_FILE)).ok();
     let switch = switch.and_then(|text| Operation::parse(Revision(0), &text).as_saved_switch());
-    let parcel = work.as_ref().and_then(|_| work_directory(data_dir).join(PARCEL).metadata().ok());
-    UpgradeFiles { work, saved, parcel_size: parcel.map(|file| file.len()), switch, ..UpgradeFiles::default() }
+    let catalog_archive = work.as_ref().and_then(|_| work_directory(data_dir).join(CATALOG_ARCHIVE).metadata().ok());
+    UpgradeFiles { work, saved, parcel_size: catalog_archive.map(|file| file.len()), switch, ..UpgradeFiles::default() }
 }

@@ -1,11 +1,11 @@
-//! Passes the parcel from the leader's agent to the standbys, in pieces.
+//! Passes the catalog archive from the leader's agent to the standbys, in pieces.
 //!
 //! Write access to the DCS is what makes an agent a member, so the `operation` key authenticates both sides. It has the
-//! SHA-256 of a token that only the standby knows, and that of the parcel.
+//! SHA-256 of a token that only the standby knows, and that of the catalog archive.
 
 use super::Work;
-use super::layout::{PARCEL, work_directory};
-use super::parcel::Hashed;
+use super::catalog_archive::Hashed;
+use super::layout::{CATALOG_ARCHIVE, work_directory};
 use crate::cluster::operation::{NewCluster, token_digest};
 use crate::net::{HttpClient, HttpOptions, HttpRequest};
 use crate::postgres::PgError;
@@ -31,19 +31,19 @@ pub(super) async fn create_token(work: &Work<'_>) -> Result<String, PgError> {
     .await
 }
 
-/// The piece of the parcel that starts at `offset`. Blocks.
+/// The piece of the catalog archive that starts at `offset`. Blocks.
 ///
 /// # Errors
-/// There is no parcel, or it cannot be read.
-pub fn read_parcel(data_dir: &Path, offset: u64) -> io::Result<Vec<u8>> {
-    let mut file = std::fs::File::open(work_directory(data_dir).join(PARCEL))?;
+/// There is no catalog archive, or it cannot be read.
+pub fn read_catalog_archive(data_dir: &Path, offset: u64) -> io::Result<Vec<u8>> {
+    let mut file = std::fs::File::open(work_directory(data_dir).join(CATALOG_ARCHIVE))?;
     file.seek(io::SeekFrom::Start(offset))?;
     let mut piece = Vec::with_capacity(usize::try_from(PIECE).unwrap_or_default());
     file.take(PIECE).read_to_end(&mut piece)?;
     Ok(piece)
 }
 
-/// Downloads the parcel into the work directory and verifies it.
+/// Downloads the catalog archive into the work directory and verifies it.
 pub(super) async fn fetch(work: &Work<'_>, http: HttpOptions, api_url: &str, new: &NewCluster) -> Result<(), PgError> {
     let api =
         UrlParts::of(api_url).ok_or_else(|| PgError::Program(format!("the leader's api_url {api_url} is invalid")))?;
@@ -58,12 +58,12 @@ pub(super) async fn fetch(work: &Work<'_>, http: HttpOptions, api_url: &str, new
         let body = serde_json::json!({"member": work.instance.settings().name, "token": token, "offset": offset});
         let request = HttpRequest { method: hyper::Method::POST, url: &url, body: Some(&body), timeout: PIECE_TIMEOUT };
         let reason = match client.send(request).await {
-            Ok(answer) if answer.status == 200 && !answer.body.is_empty() => {
-                (offset, failures) = (offset + answer.body.len() as u64, 0);
-                file = work.on_disk("write the parcel", move |_| file.write_all(&answer.body).map(|()| file)).await?;
+            Ok(response) if response.status == 200 && !response.body.is_empty() => {
+                (offset, failures) = (offset + response.body.len() as u64, 0);
+                file = work.on_disk("write the parcel", move |_| file.write_all(&response.body).map(|()| file)).await?;
                 continue;
             }
-            Ok(answer) => format!("status {} {}", answer.status, answer.text()),
+            Ok(response) => format!("status {} {}", response.status, response.text()),
             Err(error) => error.to_string(),
         };
         failures += 1;

@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn critical_findings_and_a_failed_check_are_reported() {
         let finding =
-            |grade: &str| json!({"check": "commits", "grade": grade, "text": "They hang.", "advice": "Join."});
+            |severity: &str| json!({"check": "commits", "grade": severity, "text": "They hang.", "advice": "Join."});
         let report = json!({"checks": [finding("critical"), finding("warning")]});
         assert_eq!(critical_lines(&report), ["CRITICAL commits: They hang.\n  Join."]);
         for report in [Value::Null, crate::diagnosis::doctor::no_report(None, "no DCS")] {

@@ -13,7 +13,7 @@ use super::wait::{Observer, TIME_LIMIT};
 use super::{activate, block_on, default_server, files, programs, repeat, say, text, vip};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
-use crate::cluster::defaults::{self, SHORT_TTL, USUAL_TTL, sizes_in};
+use crate::cluster::defaults::{self, REGULAR_TTL, SHORT_TTL, sizes_in};
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
 use crate::config::backup::DISCARD;
 use crate::config::hba::Unlisted;
@@ -157,11 +157,11 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
 /// The dynamic keys for `--ttl` on this type of DCS.
 fn timing(ttl: Option<u32>, store: &str) -> Result<Value, String> {
     let ttl = match (ttl, short_leases::own_obstacle(store, &WatchdogReport::default())) {
-        (Some(ttl), Some(reason)) if ttl < USUAL_TTL => {
-            return Err(format!("--ttl {ttl} needs short leases, and {reason}; choose {USUAL_TTL} or more"));
+        (Some(ttl), Some(reason)) if ttl < REGULAR_TTL => {
+            return Err(format!("--ttl {ttl} needs short leases, and {reason}; choose {REGULAR_TTL} or more"));
         }
         (Some(ttl), _) => ttl,
-        (None, Some(_)) => USUAL_TTL,
+        (None, Some(_)) => REGULAR_TTL,
         (None, None) => SHORT_TTL,
     };
     Ok(Value::from_iter(defaults::timing(ttl)))

@@ -126,13 +126,13 @@ impl Peer {
         }
         let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: CONNECT_TIMEOUT };
         let foreign = || format!("{given} is not a member of a cluster that `patroni init` created");
-        let answer = block_on(async {
+        let response = block_on(async {
             client.send(request).await.map_err(|error| match error {
                 HttpError::Handshake { .. } => format!("{}, or {port} is not the port of its REST API", foreign()),
                 error => format!("{error}; check that the agent runs there, and that the firewall admits port {port}"),
             })
         })?;
-        let authorities = answer.json().and_then(|body| Some(body.get("authorities")?.as_str()?.to_owned()));
+        let authorities = response.json().and_then(|body| Some(body.get("authorities")?.as_str()?.to_owned()));
         let authorities = authorities.ok_or_else(foreign)?;
         if !pki::fingerprint(&authorities).is_ok_and(|fingerprint| fingerprint == token.fingerprint) {
             return Err(format!(
@@ -164,7 +164,7 @@ impl Peer {
     fn ask<T: DeserializeOwned>(&self, step: Step) -> Result<T, String> {
         let body = serde_json::to_value(Request { token: self.token.reveal(), step }).map_err(text)?;
         let request = HttpRequest { method: Method::POST, url: &self.url, body: Some(&body), timeout: REQUEST_TIMEOUT };
-        let answer = block_on(async {
+        let response = block_on(async {
             self.client.send(request).await.map_err(|error| match error {
                 HttpError::Handshake { .. } => {
                     format!("{error}; check this host's clock, and give the address that the member has in its cluster")
@@ -172,10 +172,10 @@ impl Peer {
                 error => format!("{error}; run this command again"),
             })
         })?;
-        match answer.status {
-            200 => serde_json::from_slice(&answer.body)
+        match response.status {
+            200 => serde_json::from_slice(&response.body)
                 .map_err(|_| format!("{} runs another version of patroni", self.host)),
-            _ => Err(crate::cluster::operation::abridged(&answer.text())),
+            _ => Err(crate::cluster::operation::abridged(&response.text())),
         }
     }
 }

@@ -33,8 +33,8 @@ pub fn own_address() -> Result<String, String> {
         [only] => Ok(only.to_string()),
         _ if std::io::stdin().is_terminal() => {
             say(format!("This host has the addresses {list}. Which one do members and clients connect to?"));
-            let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-            let chosen = answer.trim().parse().ok().filter(|address| all.contains(address));
+            let response = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+            let chosen = response.trim().parse().ok().filter(|address| all.contains(address));
             chosen.map(|address: IpAddr| address.to_string()).ok_or(format!("expected one of {list}"))
         }
         _ => Err(format!("this host has the addresses {list}; choose one with --address")),

@@ -56,14 +56,14 @@ pub fn report(format: Format, command: impl FnOnce() -> Result<Outcome, String>)
 
 /// Fails unless the operator agrees.
 pub fn confirm() -> Result<(), String> {
-    const QUESTION: &str = "Continue? [y/N] ";
+    const PROMPT: &str = "Continue? [y/N] ";
     if PROGRESS_TO_STDERR.load(Ordering::Relaxed) {
-        say(QUESTION);
+        say(PROMPT);
     } else {
-        show(QUESTION)?;
+        show(PROMPT)?;
     }
-    let answer = std::io::stdin().lock().take(1024).lines().next().and_then(Result::ok).unwrap_or_default();
-    let agrees = ["y", "yes"].contains(&answer.trim().to_lowercase().as_str());
+    let response = std::io::stdin().lock().take(1024).lines().next().and_then(Result::ok).unwrap_or_default();
+    let agrees = ["y", "yes"].contains(&response.trim().to_lowercase().as_str());
     agrees.then_some(()).ok_or_else(|| "nothing was changed; answer y, or use --force".to_owned())
 }
 

@@ -64,10 +64,10 @@ pub fn check_locale(locale: &str, remedy: &str) -> Result<(), String> {
 }
 
 /// The libraries in a value of `shared_preload_libraries` that an installation lacks. `pg_config` may not be installed,
-/// so the usual directories are tried, and none is reported for another layout.
+/// so the default directories are tried, and none is reported for another layout.
 pub fn missing_libraries<'a>(bin_dir: &Path, list: &'a str) -> Vec<&'a str> {
-    let usual = ["lib", "lib/postgresql", "lib64", "lib64/pgsql"].map(|dir| bin_dir.join("..").join(dir));
-    let Some(lib_dir) = usual.iter().find(|dir| dir.join("plpgsql.so").exists()) else { return Vec::new() };
+    let candidates = ["lib", "lib/postgresql", "lib64", "lib64/pgsql"].map(|dir| bin_dir.join("..").join(dir));
+    let Some(lib_dir) = candidates.iter().find(|dir| dir.join("plpgsql.so").exists()) else { return Vec::new() };
     let is_missing = |name: &&str| {
         let path = lib_dir.join(name.trim_start_matches("$libdir/"));
         !name.is_empty() && !path.is_file() && !path.with_added_extension("so").is_file()

@@ -58,7 +58,7 @@ pub fn steps(cluster: &Cluster) -> Vec<String> {
         .collect()
 }
 
-/// Can be repeated. If the directory cannot be moved, the server stays registered and the operator is told what to do.
+/// Can be repeated. If the directory cannot be moved, the server stays registered and the operator gets instructions.
 pub fn run(machine: &Machine<'_>, cluster: &Cluster, conn: &Conninfo) -> Result<(), String> {
     release_unit(cluster)?;
     let (from, to) = (cluster.registered.display(), cluster.released.display());

@@ -39,7 +39,7 @@ pub fn announcement(mac: Mac, address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// The sender of a frame of [`ether_type`], if the frame says that it has the address.
+/// The sender of a frame of [`ether_type`], if the frame reports that it has the address.
 pub fn user(frame: &[u8], address: IpAddr) -> Option<Mac> {
     let has_it = match address {
         IpAddr::V4(address) => frame.get(28..32)? == address.octets(),

@@ -2,7 +2,9 @@
 
 use super::world::World;
 use patroni::dcs::raft::TransportError;
-use patroni::dcs::raft::protocol::{Action, Answer, Applied, Command, Failure, Item, Question, Request, SessionLife};
+use patroni::dcs::raft::protocol::{
+    Action, Applied, Command, Envelope, Failure, Item, Request, Response, SessionLease,
+};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -19,7 +21,7 @@ impl Client {
         Self { world: world.clone(), addresses }
     }
 
-    async fn ask(&self, request: Request, time_limit: Duration) -> Result<Answer, Failure> {
+    async fn ask(&self, request: Request, time_limit: Duration) -> Result<Response, Failure> {
         let deadline = self.world.clock.mono() + time_limit;
         let mut is_unclear = false;
         for address in self.addresses.iter().cycle() {
@@ -28,10 +30,10 @@ impl Client {
                 break;
             }
             let part = (time_limit / 2).min(left);
-            match self.world.ask(&self.addresses[0], address, &Question::new(part, request.clone())).await {
-                Ok(Answer::Failed(Failure::Unknown(_))) | Err(TransportError::Lost(_)) => is_unclear = true,
-                Ok(Answer::Failed(Failure::NotDone(_))) | Err(TransportError::NotSent(_)) => {}
-                Ok(Answer::Failed(failure)) => return Err(failure),
+            match self.world.ask(&self.addresses[0], address, &Envelope::new(part, request.clone())).await {
+                Ok(Response::Failed(Failure::Unknown(_))) | Err(TransportError::Lost(_)) => is_unclear = true,
+                Ok(Response::Failed(Failure::NotDone(_))) | Err(TransportError::NotSent(_)) => {}
+                Ok(Response::Failed(failure)) => return Err(failure),
                 Ok(answer) => return Ok(answer),
             }
             sleep(Duration::from_millis(50)).await;
@@ -42,14 +44,14 @@ impl Client {
 
     pub async fn write(&self, command: Command, time_limit: Duration) -> Result<Applied, Failure> {
         match self.ask(Request::Write(command), time_limit).await? {
-            Answer::Applied(applied) => Ok(applied),
+            Response::Applied(applied) => Ok(applied),
             answer => panic!("{answer:?}"),
         }
     }
 
     pub async fn act(
         &self,
-        session: Option<SessionLife>,
+        session: Option<SessionLease>,
         action: Action,
         time_limit: Duration,
     ) -> Result<Applied, Failure> {
@@ -60,7 +62,7 @@ impl Client {
     /// Revision and keys.
     pub async fn read(&self, time_limit: Duration) -> Result<(u64, Vec<Item>), Failure> {
         match self.ask(Request::Read { prefix: "/".to_owned() }, time_limit).await? {
-            Answer::Items { revision, items } => Ok((revision, items)),
+            Response::Items { revision, items } => Ok((revision, items)),
             answer => panic!("{answer:?}"),
         }
     }

@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::life::run;
 use super::world::{World, address};
-use patroni::dcs::raft::protocol::{Action, NodeStatus, SessionLife};
+use patroni::dcs::raft::protocol::{Action, NodeStatus, SessionLease};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -14,7 +14,7 @@ async fn quiet_store(world: &World, ttl_ms: u64) -> (NodeStatus, Vec<String>) {
         world.start(address, &all).await;
     }
     world.settled(&all, Duration::from_secs(20)).await;
-    let session = Some(SessionLife { id: 1, ttl_ms });
+    let session = Some(SessionLease { id: 1, ttl_ms });
     Client::new(world, &all, 0).act(session, Action::KeepAlive, Duration::from_secs(10)).await.unwrap().unwrap();
     sleep(Duration::from_millis(fastrand::u64(3000..4000))).await;
     let status = world.status(&all[0]).await.unwrap();
@@ -80,7 +80,7 @@ fn a_silent_leader_is_replaced_within_half_of_a_very_short_lease() {
     for seed in 1..=20 {
         run(seed, async |world| {
             let (leader, others) = quiet_store(&world, 4000).await;
-            let (client, session) = (Client::new(&world, &others, 0), Some(SessionLife { id: 1, ttl_ms: 4000 }));
+            let (client, session) = (Client::new(&world, &others, 0), Some(SessionLease { id: 1, ttl_ms: 4000 }));
             client.act(session, Action::KeepAlive, Duration::from_secs(10)).await.unwrap().unwrap();
             sleep(Duration::from_millis(700)).await;
             for other in &others {

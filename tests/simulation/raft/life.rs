@@ -3,7 +3,7 @@
 use super::checker::{COUNTER, Checker, LOCK, Tally, member_key};
 use super::client::Client;
 use super::world::{Chance, Weather, World, address};
-use patroni::dcs::raft::protocol::{Action, Answer, Expect, Question, Request, SessionLife};
+use patroni::dcs::raft::protocol::{Action, Envelope, Expect, Request, Response, SessionLease};
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -65,7 +65,7 @@ pub fn run<T>(seed: u64, life: impl AsyncFnOnce(World) -> T) -> T {
 async fn locker(client: Client, number: usize, checker: Checker, mut chance: Chance) {
     let clock = client.world.clock.clone();
     let ttl_ms = u64::try_from(TTL.as_millis()).unwrap();
-    let mut session = SessionLife { id: chance.u64(1..), ttl_ms };
+    let mut session = SessionLease { id: chance.u64(1..), ttl_ms };
     loop {
         sleep(Duration::from_millis(chance.u64(500..3000))).await;
         if chance.u8(..40) == 0 {
@@ -223,9 +223,9 @@ async fn all_see(world: &World, all: &[String]) {
         client.act(None, put, TIME_LIMIT).await.unwrap().unwrap();
         for address in all {
             let request = Request::Watch { prefix: key.clone(), after: revision };
-            let question = Question::new(TIME_LIMIT, request);
+            let question = Envelope::new(TIME_LIMIT, request);
             let answer = timeout(TIME_LIMIT, world.ask(address, address, &question)).await.unwrap();
-            let Ok(Answer::Changes { changes, .. }) = answer else { panic!("{answer:?}") };
+            let Ok(Response::Changes { changes, .. }) = answer else { panic!("{answer:?}") };
             assert!(changes.is_none_or(|changes| !changes.is_empty()), "{address} did not hear of it");
         }
     }

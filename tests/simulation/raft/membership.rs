@@ -6,7 +6,7 @@ use super::world::{World, address};
 use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;
 use openraft::{Entry, EntryPayload, Vote};
-use patroni::dcs::raft::protocol::{Action, Answer, Expect, Failure, Question, Request};
+use patroni::dcs::raft::protocol::{Action, Envelope, Expect, Failure, Request, Response};
 use patroni::dcs::raft::types::Types;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -81,8 +81,8 @@ fn a_fourth_node_joins_and_leaves() {
         let gone = members.into_iter().find(|member| member.node == leader).unwrap().address;
         all.retain(|address| *address != gone);
         let request = Request::Remove { address: gone.clone() };
-        let answer = world.ask(&all[0], &all[0], &Question::new(TIME_LIMIT, request)).await.unwrap();
-        assert!(matches!(answer, Answer::Done), "{answer:?}");
+        let answer = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+        assert!(matches!(answer, Response::Done), "{answer:?}");
         world.settled(&all, SOON).await;
         // The removed node keeps running but does not rejoin or disturb the others.
         let term = world.status(&all[0]).await.unwrap().term;
@@ -103,8 +103,8 @@ fn nodes_that_were_removed_while_they_were_down_join_again_together() {
         }
         for address in &all[..2] {
             let request = Request::Remove { address: address.clone() };
-            let answer = world.ask(&all[2], &all[2], &Question::new(TIME_LIMIT, request)).await.unwrap();
-            assert!(matches!(answer, Answer::Done), "{answer:?}");
+            let answer = world.ask(&all[2], &all[2], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+            assert!(matches!(answer, Response::Done), "{answer:?}");
         }
         world.settled(&all[2..], SOON).await;
         for address in &all[..2] {
@@ -119,8 +119,8 @@ fn the_last_node_is_not_removed() {
     run(4, async |world| {
         let all = formed(&world, 1).await;
         let request = Request::Remove { address: all[0].clone() };
-        let answer = world.ask(&all[0], &all[0], &Question::new(TIME_LIMIT, request)).await.unwrap();
-        assert!(matches!(answer, Answer::Failed(Failure::Refused(_))), "{answer:?}");
+        let answer = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+        assert!(matches!(answer, Response::Failed(Failure::Refused(_))), "{answer:?}");
     });
 }
 
@@ -183,8 +183,8 @@ fn no_hole_gets_into_a_log() {
             let request = AppendEntriesRequest::<Types> { vote, prev_log_id: before, entries, leader_commit: None };
             let content = serde_json::value::to_raw_value(&request).unwrap();
             let request = Request::Raft { target: status.node, call: "append".to_owned(), content };
-            let answer = world.ask(&all[0], &all[0], &Question::new(TIME_LIMIT, request)).await.unwrap();
-            assert!(matches!(answer, Answer::Failed(Failure::Refused(_))), "{answer:?}");
+            let answer = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+            assert!(matches!(answer, Response::Failed(Failure::Refused(_))), "{answer:?}");
         }
         assert_eq!(world.status(&all[0]).await.unwrap().term, status.term);
     });
@@ -240,16 +240,16 @@ fn without_a_majority_nothing_is_promised_and_all_end_in_time() {
         }
         let left = left.unwrap();
         let ask = async |request| {
-            let question = Question::new(TIME_LIMIT, request);
+            let question = Envelope::new(TIME_LIMIT, request);
             timeout(TIME_LIMIT, world.ask(&left, &left, &question)).await.unwrap().unwrap()
         };
         let read = || Request::Read { prefix: "/".to_owned() };
-        assert!(matches!(ask(read()).await, Answer::Failed(Failure::NotDone(_))));
+        assert!(matches!(ask(read()).await, Response::Failed(Failure::NotDone(_))));
         // The node now knows that it has no majority and rejects the write immediately.
         let action = Action::Delete { key: "/a".to_owned(), value: None, version: None };
         let command = patroni::dcs::raft::protocol::Command { id: 1, writer: 0, session: None, action };
         let answer = ask(Request::Write(command)).await;
-        assert!(matches!(answer, Answer::Failed(Failure::NotDone(_))), "{answer:?}");
+        assert!(matches!(answer, Response::Failed(Failure::NotDone(_))), "{answer:?}");
         assert_eq!(world.status(&left).await.unwrap().leader, None);
         // A watch returns immediately, so that the client checks again.
         let watch = Request::Watch { prefix: "/".to_owned(), after: 0 };
@@ -260,8 +260,8 @@ fn without_a_majority_nothing_is_promised_and_all_end_in_time() {
             }
         };
         let (answer, ()) = tokio::join!(ask(watch), back);
-        assert!(matches!(answer, Answer::Changes { regained: true, .. }), "{answer:?}");
-        assert!(matches!(ask(read()).await, Answer::Items { .. }));
+        assert!(matches!(answer, Response::Changes { regained: true, .. }), "{answer:?}");
+        assert!(matches!(ask(read()).await, Response::Items { .. }));
     });
 }
 
@@ -323,8 +323,8 @@ fn a_full_disk_stops_a_node_until_there_is_room() {
         world.disk(&all[0]).fill(true);
         let put = Action::Put { key: "/b".to_owned(), value: "x".to_owned(), expect: Expect::Anything, bound: false };
         client.act(None, put, TIME_LIMIT).await.unwrap_err();
-        let Answer::Failed(failure) =
-            world.ask("", &all[0], &Question::new(TIME_LIMIT, Request::Status)).await.unwrap()
+        let Response::Failed(failure) =
+            world.ask("", &all[0], &Envelope::new(TIME_LIMIT, Request::Status)).await.unwrap()
         else {
             panic!("it goes on without a disk")
         };
@@ -343,7 +343,7 @@ fn watchers_are_notified_when_the_node_stalls() {
         write(&client, "/a").await;
         let (after, _) = client.read(TIME_LIMIT).await.unwrap();
         // The time that an agent waits on its local node.
-        let watch = Question::new(Duration::from_secs(300), Request::Watch { prefix: "/".to_owned(), after });
+        let watch = Envelope::new(Duration::from_secs(300), Request::Watch { prefix: "/".to_owned(), after });
         let failing = async {
             sleep(Duration::from_secs(1)).await;
             world.disk(&all[0]).fill(true);
@@ -352,6 +352,6 @@ fn watchers_are_notified_when_the_node_stalls() {
             client.act(None, put, TIME_LIMIT).await.unwrap_err();
         };
         let (answer, ()) = tokio::join!(timeout(TIME_LIMIT, world.ask(&all[0], &all[0], &watch)), failing);
-        assert!(matches!(answer, Ok(Ok(Answer::Failed(_)))), "{answer:?}");
+        assert!(matches!(answer, Ok(Ok(Response::Failed(_)))), "{answer:?}");
     });
 }

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::life::run;
 use super::membership::{formed, keys, write};
 use super::world::World;
-use patroni::dcs::raft::protocol::{NodeStatus, Question, Request};
+use patroni::dcs::raft::protocol::{Envelope, NodeStatus, Request};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -26,7 +26,7 @@ async fn lose_the_leader(world: World, count: usize, loss: Loss, messages: u64) 
     rest.drain(count / 2..).for_each(|address| world.crash(&address));
 
     world.lose_raft_calls_after(messages);
-    let removal = Question::new(OUTAGE, Request::Remove { address: leader.clone() });
+    let removal = Envelope::new(OUTAGE, Request::Remove { address: leader.clone() });
     let _any_outcome = world.ask(&leader, &leader, &removal).await;
     let counts_it = |status: Option<NodeStatus>| status.unwrap().members.iter().any(|it| it.address == leader);
     let mut is_alone = !counts_it(world.status(&leader).await);

@@ -3,16 +3,16 @@
 use super::client::Client;
 use super::life::run;
 use super::world::{World, address};
-use patroni::dcs::raft::protocol::{Action, Expect, SessionLife};
+use patroni::dcs::raft::protocol::{Action, Expect, SessionLease};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-const TTL: SessionLife = SessionLife { id: 0, ttl_ms: 20_000 };
+const TTL: SessionLease = SessionLease { id: 0, ttl_ms: 20_000 };
 
 async fn renew(client: &Client, id: u64) {
     let action = Action::Put { key: format!("/{id}"), value: "x".to_owned(), expect: Expect::Anything, bound: true };
-    client.act(Some(SessionLife { id, ..TTL }), action, TIME_LIMIT).await.unwrap().unwrap();
+    client.act(Some(SessionLease { id, ..TTL }), action, TIME_LIMIT).await.unwrap().unwrap();
 }
 
 /// The keys with their versions.

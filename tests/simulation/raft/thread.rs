@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use patroni::clock::Clock;
-use patroni::dcs::raft::protocol::{Action, Answer, Command, Expect, Failure, Question, Request};
+use patroni::dcs::raft::protocol::{Action, Command, Envelope, Expect, Failure, Request, Response};
 use patroni::dcs::raft::{Node, NodeError, NodeOptions, Service, Transport, TransportError};
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ struct Nobody;
 
 #[async_trait]
 impl Transport for Nobody {
-    async fn ask(&self, address: &str, _: &Question) -> Result<Answer, TransportError> {
+    async fn ask(&self, address: &str, _: &Envelope) -> Result<Response, TransportError> {
         Err(TransportError::NotSent(format!("{address} is not there")))
     }
 }
@@ -56,13 +56,13 @@ fn it_serves_other_threads_and_its_file_is_free_when_it_is_closed() {
             let put =
                 Action::Put { key: format!("/{life}"), value: String::new(), expect: Expect::Absent, bound: false };
             let command = Command { id: life, writer: 0, session: None, action: put };
-            let answer = node.serve(Question::new(TIME_LIMIT, Request::Write(command))).await;
-            assert!(matches!(answer, Answer::Applied(Ok(revision)) if revision == life + 1), "{answer:?}");
+            let answer = node.serve(Envelope::new(TIME_LIMIT, Request::Write(command))).await;
+            assert!(matches!(answer, Response::Applied(Ok(revision)) if revision == life + 1), "{answer:?}");
             end.send(()).unwrap();
             thread.join().unwrap();
             // Requests to the stopped node fail immediately.
-            let answer = node.serve(Question::new(TIME_LIMIT, Request::Status)).await;
-            assert!(matches!(answer, Answer::Failed(Failure::NotDone(_) | Failure::Unknown(_))), "{answer:?}");
+            let answer = node.serve(Envelope::new(TIME_LIMIT, Request::Status)).await;
+            assert!(matches!(answer, Response::Failed(Failure::NotDone(_) | Failure::Unknown(_))), "{answer:?}");
         });
     }
 }

@@ -3,7 +3,7 @@
 use super::disk::Disk;
 use async_trait::async_trait;
 use patroni::clock::Clock;
-use patroni::dcs::raft::protocol::{Answer, NodeStatus, Question, Request};
+use patroni::dcs::raft::protocol::{Envelope, NodeStatus, Request, Response};
 use patroni::dcs::raft::storage::Storage;
 use patroni::dcs::raft::{Node, NodeOptions, Service, Transport, TransportError};
 use patroni::types::Wall;
@@ -190,7 +190,7 @@ impl World {
     }
 
     /// Sends a request to a node. Messages are serialized as on a real connection.
-    pub async fn ask(&self, from: &str, to: &str, question: &Question) -> Result<Answer, TransportError> {
+    pub async fn ask(&self, from: &str, to: &str, question: &Envelope) -> Result<Response, TransportError> {
         if matches!(question.request, Request::Raft { .. }) {
             let mut parts = self.parts();
             parts.raft_calls += 1;
@@ -198,7 +198,7 @@ impl World {
             parts.raft_calls_left = parts.raft_calls_left.checked_sub(1).ok_or_else(lost)?;
         }
         let time_limit = question.time_limit();
-        let question: Question = serde_json::from_str(&serde_json::to_string(question).unwrap()).unwrap();
+        let question: Envelope = serde_json::from_str(&serde_json::to_string(question).unwrap()).unwrap();
         let begun = self.parts().lives.get(to).copied();
         let exchange = async {
             let Some(there) = self.way(from, to) else { return std::future::pending().await };
@@ -235,8 +235,8 @@ impl World {
     }
 
     pub async fn status(&self, address: &str) -> Option<NodeStatus> {
-        match self.ask(address, address, &Question::new(Duration::from_secs(1), Request::Status)).await {
-            Ok(Answer::Status(status)) => Some(status),
+        match self.ask(address, address, &Envelope::new(Duration::from_secs(1), Request::Status)).await {
+            Ok(Response::Status(status)) => Some(status),
             _ => None,
         }
     }
@@ -280,7 +280,7 @@ struct Wire {
 
 #[async_trait]
 impl Transport for Wire {
-    async fn ask(&self, address: &str, question: &Question) -> Result<Answer, TransportError> {
+    async fn ask(&self, address: &str, question: &Envelope) -> Result<Response, TransportError> {
         if self.world.parts().lives.get(&self.from) != Some(&self.life) {
             return Err(TransportError::NotSent("this process has ended".to_owned()));
         }

@@ -13,7 +13,7 @@ use patroni::cluster::{
 use patroni::config::hba::LoadedRules;
 use patroni::dcs::{DcsError, FailoverRequest};
 use patroni::ha::explanation::Explanation;
-use patroni::ha::{Answer, AnswerKind, Request};
+use patroni::ha::{Request, Response, ResponseKind};
 use patroni::net::HttpResponse;
 use serde_json::{Map, Value};
 use std::sync::{Arc, Mutex};
@@ -27,7 +27,7 @@ pub struct Fake {
 pub struct State {
     pub snapshot: Snapshot,
     pub cluster: Result<Cluster, DcsError>,
-    pub answer: Answer,
+    pub response: Response,
     pub requests: Vec<Request>,
     pub peers: Vec<PeerStatus>,
     pub status_hangs: bool,
@@ -48,8 +48,8 @@ pub struct State {
     pub latest: Latest,
 }
 
-pub fn answer(kind: AnswerKind, text: &str) -> Answer {
-    Answer { kind, text: text.to_owned() }
+pub fn response(kind: ResponseKind, text: &str) -> Response {
+    Response { kind, text: text.to_owned() }
 }
 
 impl Fake {
@@ -65,7 +65,7 @@ impl Fake {
         let state = State {
             snapshot,
             cluster: Ok(cluster()),
-            answer: answer(AnswerKind::Done, ""),
+            response: response(ResponseKind::Done, ""),
             requests: Vec::new(),
             peers: Vec::new(),
             status_hangs: false,
@@ -146,16 +146,16 @@ impl Gateway for Fake {
         self.with(|s| s.cluster.clone().map(Arc::new))
     }
 
-    async fn request(&self, request: Request) -> Answer {
-        use AnswerKind::{Conflict, Done, NotDone, NotFound, Scheduled};
+    async fn request(&self, request: Request) -> Response {
+        use ResponseKind::{Conflict, Done, NotDone, NotFound, Scheduled};
         self.with(|s| {
             // The coordinator returns no other kinds of answer.
-            let possible: &[AnswerKind] = match request {
+            let possible: &[ResponseKind] = match request {
                 Request::Restart { .. } => &[Done, Scheduled, Conflict, NotDone],
                 Request::CancelRestart => &[Done, NotFound, NotDone],
                 Request::Reinitialize { .. } | Request::Wake => &[Done, NotDone],
             };
-            let answer = if possible.contains(&s.answer.kind) { s.answer.clone() } else { answer(Done, "") };
+            let answer = if possible.contains(&s.response.kind) { s.response.clone() } else { response(Done, "") };
             if request != Request::Wake {
                 s.requests.push(request);
             }
@@ -230,7 +230,7 @@ impl Gateway for Fake {
         self.with(|s| if s.write_fails { Err(DcsError::Conflict("changed".into())) } else { Ok(()) })
     }
 
-    async fn read_parcel(&self, offset: u64) -> Result<Vec<u8>, String> {
+    async fn read_catalog_archive(&self, offset: u64) -> Result<Vec<u8>, String> {
         Ok(format!("from {offset}").into_bytes())
     }
 

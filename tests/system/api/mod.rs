@@ -15,12 +15,12 @@ mod ui;
 
 use client::{Reply, send};
 use fixture::{object, snapshot, standby_snapshot};
-use gateway::{Fake, answer};
+use gateway::{Fake, response};
 use patroni::api::{Gateway, ServerHandle, Verdict};
 use patroni::cluster::PeerStatus;
 use patroni::config::settings::{BasicAuth, Secret};
 use patroni::dcs::DcsError;
-use patroni::ha::{AnswerKind, Request};
+use patroni::ha::{Request, ResponseKind};
 use patroni::types::Lsn;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -264,12 +264,12 @@ fn restarts_are_handed_to_the_coordinator() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
     for (kind, text, code) in [
-        (AnswerKind::Done, "restarted successfully", 200),
-        (AnswerKind::NotDone, "restart failed", 503),
-        (AnswerKind::Scheduled, "Restart scheduled", 202),
-        (AnswerKind::Conflict, "Another restart is already scheduled", 409),
+        (ResponseKind::Done, "restarted successfully", 200),
+        (ResponseKind::NotDone, "restart failed", 503),
+        (ResponseKind::Scheduled, "Restart scheduled", 202),
+        (ResponseKind::Conflict, "Another restart is already scheduled", 409),
     ] {
-        fake.with(|s| s.answer = answer(kind, text));
+        fake.with(|s| s.response = response(kind, text));
         let reply = ask(&server, "POST", "/restart", Some(json!({"role": "primary", "restart_pending": "True"})));
         assert_eq!((reply.code, reply.body.as_str()), (code, text));
         let Some(Request::Restart { filter, .. }) = fake.with(|s| s.requests.pop()) else { panic!() };
@@ -280,14 +280,14 @@ fn restarts_are_handed_to_the_coordinator() {
     let reply = ask(&server, "POST", "/restart", Some(json!({"schedule": "2099-01-01T00:00:00Z"})));
     assert_eq!((reply.code, reply.body.as_str()), (500, "Can't schedule restart in the paused state"));
     assert!(fake.with(|s| s.requests.is_empty()));
-    fake.with(|s| s.answer = answer(AnswerKind::NotFound, "?"));
+    fake.with(|s| s.response = response(ResponseKind::NotFound, "?"));
     let reply = ask(&server, "DELETE", "/restart", None);
     assert_eq!((reply.code, reply.body.as_str()), (404, "no restarts are scheduled"));
-    fake.with(|s| s.answer = answer(AnswerKind::NotDone, "I am the leader, can not reinitialize"));
+    fake.with(|s| s.response = response(ResponseKind::NotDone, "I am the leader, can not reinitialize"));
     let reply = ask(&server, "POST", "/reinitialize", Some(json!({"force": "on", "from_leader": true})));
     assert_eq!((reply.code, reply.body.as_str()), (503, "I am the leader, can not reinitialize"));
     assert!(matches!(fake.with(|s| s.requests.pop()), Some(Request::Reinitialize { force: true, from_leader: true })));
-    fake.with(|s| s.answer = answer(AnswerKind::Done, "reinitialize started"));
+    fake.with(|s| s.response = response(ResponseKind::Done, "reinitialize started"));
     let reply = ask(&server, "POST", "/reinitialize", None);
     assert_eq!((reply.code, reply.body.as_str()), (200, "reinitialize started"));
     assert_eq!(fake.with(|s| s.requests.pop()), Some(Request::Reinitialize { force: false, from_leader: false }));

@@ -2,7 +2,7 @@
 
 use super::client::{Reply, raw, send};
 use super::fixture::{object, snapshot, standby_snapshot};
-use super::gateway::{Fake, answer};
+use super::gateway::{Fake, response};
 use super::start;
 use super::ui::LOGGED_IN;
 use patroni::api::{ROUTES, Snapshot, Verdict};
@@ -10,7 +10,7 @@ use patroni::cluster::{PeerStatus, PgState, Progress, Role, SyncState, Work};
 use patroni::config::settings::{BasicAuth, Secret, SynchronousMode};
 use patroni::config::{StandbyCluster, yaml};
 use patroni::dcs::DcsError;
-use patroni::ha::AnswerKind;
+use patroni::ha::ResponseKind;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -109,8 +109,8 @@ fn agents() -> Vec<Arc<Fake>> {
         fake.with(|s| change(s));
         fake
     };
-    for kind in [AnswerKind::Scheduled, AnswerKind::NotFound, AnswerKind::Conflict, AnswerKind::NotDone] {
-        agents.push(with(&|s| s.answer = answer(kind, "text")));
+    for kind in [ResponseKind::Scheduled, ResponseKind::NotFound, ResponseKind::Conflict, ResponseKind::NotDone] {
+        agents.push(with(&|s| s.response = response(kind, "text")));
     }
     agents.push(with(&|s| s.write_fails = true));
     agents.push(with(&|s| {

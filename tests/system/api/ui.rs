@@ -2,10 +2,10 @@
 
 use super::client::{Reply, request, send, talk};
 use super::fixture::snapshot;
-use super::gateway::{Fake, answer};
+use super::gateway::{Fake, response};
 use super::{ask, start};
 use patroni::config::settings::{BasicAuth, RestApi, Secret};
-use patroni::ha::AnswerKind;
+use patroni::ha::ResponseKind;
 use std::io::Write;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ fn actions_are_forwarded_to_members_only_and_name_the_viewer() {
 #[apply(system_test)]
 fn a_refusal_is_recorded() {
     let fake = agent(|_| ());
-    fake.with(|s| s.answer = answer(AnswerKind::NotDone, "I am the leader"));
+    fake.with(|s| s.response = response(ResponseKind::NotDone, "I am the leader"));
     let server = start(&fake);
     for headers in [&[][..], &[PASSWORD]] {
         send(server.addresses()[0], "POST", "/reinitialize", None, headers);

@@ -9,7 +9,7 @@ use patroni::config::Store;
 use patroni::config::settings::Secret;
 use patroni::dcs::Dcs;
 use patroni::dcs::failover::Retries;
-use patroni::dcs::raft::protocol::{Action, Answer, Command, Expect, Request};
+use patroni::dcs::raft::protocol::{Action, Command, Expect, Request, Response};
 use patroni::dcs::raft::{Client, Security, Wire};
 use patroni::dcs::raft::{RaftPace, RaftSettings};
 use serde_json::json;
@@ -60,7 +60,7 @@ impl RaftBench {
     async fn write(&self, action: Action) {
         let command = Command { id: fastrand::u64(1..), writer: 0, session: None, action };
         let answer = self.client.ask(Request::Write(command), Retries::UntilTimeout, TIME_LIMIT).await;
-        assert!(matches!(answer, Ok(Answer::Applied(Ok(_)))), "{answer:?}");
+        assert!(matches!(answer, Ok(Response::Applied(Ok(_)))), "{answer:?}");
     }
 }
 
@@ -132,7 +132,7 @@ impl Bench for RaftBench {
         Box::pin(async move {
             let request = Request::Read { prefix: key.to_owned() };
             let answer = self.client.ask(request, Retries::UntilTimeout, TIME_LIMIT).await;
-            let Ok(Answer::Items { items, .. }) = answer else { panic!("{answer:?}") };
+            let Ok(Response::Items { items, .. }) = answer else { panic!("{answer:?}") };
             items.into_iter().find(|item| item.key == key).map(|item| item.value)
         })
     }

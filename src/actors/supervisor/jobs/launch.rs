@@ -67,7 +67,7 @@ pub(super) async fn launch(context: &JobContext, plan: Launch) -> Result<JobResu
 
 /// Delays the start after a manual stop, so that `pg_ctl` sees the server exit or can restart it.
 ///
-/// A postmaster that was told to stop removes its pid file in every mode. A killed one leaves it, and causes no delay.
+/// A postmaster that was asked to stop removes its pid file in every mode. A killed one leaves it, and causes no delay.
 async fn show_the_end(context: &JobContext) -> Result<(), PgError> {
     let server = &context.server;
     let Some(ended) = server.ended_unasked().filter(|_| !context.control().has_pid_file()) else { return Ok(()) };

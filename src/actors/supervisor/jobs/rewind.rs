@@ -20,7 +20,7 @@ pub(super) async fn run(context: &JobContext, leader: &Upstream) -> Result<JobRe
     match shut_down(context, stop).await {
         Ok(_) => {}
         Err(PgError::Cancelled) => return Err(PgError::Cancelled),
-        // A failed stop says nothing about the data, so the rewind is retried.
+        // A failed stop proves nothing about the data, so the rewind is retried.
         Err(error) => {
             warn!("Can not run pg_rewind because postgres is still running");
             return Ok(JobResult::TryAgain(error.to_string()));

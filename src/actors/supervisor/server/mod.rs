@@ -202,10 +202,10 @@ impl Server {
     /// Announces a primary change, and waits until it has been delivered or has failed.
     pub async fn announce(&self, change: WorkerChange) {
         let Some(announcer) = self.announcer.borrow().clone() else { return };
-        let (done, heard) = oneshot::channel();
+        let (done, acknowledged) = oneshot::channel();
         announcer.do_send(AnnounceChange { change, done });
         // An error means that the announcer has failed. It will be restarted, and the job continues.
-        drop(heard.await);
+        drop(acknowledged.await);
     }
 
     fn moved(&self) {
@@ -295,7 +295,7 @@ impl Server {
         self.inner_mut().started_as = start;
     }
 
-    /// Checked right before a server becomes a primary. If the whole agent was stalled, no cycle has cancelled the job,
+    /// Checked right before a server becomes a primary. If the agent was stalled, no cycle has cancelled the job,
     /// and another member may be the primary by now. The rules start no such job before the first lease, except in a
     /// bootstrap or in maintenance mode.
     pub fn check_lease(&self) -> Result<(), PgError> {
@@ -379,7 +379,7 @@ impl Server {
     /// Records whether the last status query succeeded. A successful query also returns the version and the last
     /// configuration load time. An external reload can change whether a restart is pending.
     pub fn set_answered(self: &Rc<Self>, answered: bool) {
-        let told = self.control.told_version().filter(|_| answered);
+        let reported = self.control.told_version().filter(|_| answered);
         if let Some(loaded) = self.control.configuration_loaded().filter(|_| answered) {
             let before = self.inner_mut().loaded.replace(loaded.clone());
             if before.is_some_and(|before| before != loaded) {
@@ -395,8 +395,8 @@ impl Server {
         let changed = {
             let mut inner = self.inner_mut();
             inner.answered = answered;
-            let changed = told.is_some() && inner.report.version != told;
-            inner.report.version = told.or(inner.report.version);
+            let changed = reported.is_some() && inner.report.version != reported;
+            inner.report.version = reported.or(inner.report.version);
             changed
         };
         if changed {

@@ -72,7 +72,7 @@ pub struct Frame<'a> {
     pub tag: u8,
     /// The beginning of the body.
     pub body: &'a [u8],
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 /// Finds the messages of a stream without storing more of each than its reader needs.
@@ -99,7 +99,7 @@ impl Framer {
     ) -> Result<(), Malformed> {
         let mut report = |tag, size: usize, message: &[u8]| {
             let body = message.get(HEADER..HEADER + size.min(wanted(tag))).unwrap_or_default();
-            found(Frame { tag, body, is_whole: body.len() == size });
+            found(Frame { tag, body, is_complete: body.len() == size });
         };
         while !bytes.is_empty() {
             if self.kept.is_empty()
@@ -112,9 +112,9 @@ impl Framer {
             self.kept.extend_from_slice(take(&mut bytes, HEADER.saturating_sub(self.kept.len())));
             let Some((tag, size)) = header(&self.kept)? else { break };
             let mut part = take(&mut bytes, size - self.passed);
-            let room = wanted(tag).saturating_sub(self.passed);
+            let capacity = wanted(tag).saturating_sub(self.passed);
             self.passed += part.len();
-            self.kept.extend_from_slice(take(&mut part, room));
+            self.kept.extend_from_slice(take(&mut part, capacity));
             if self.passed == size {
                 report(tag, size, &std::mem::take(self).kept);
             }

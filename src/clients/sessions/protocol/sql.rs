@@ -108,7 +108,7 @@ pub fn scan(text: &[u8]) -> Findings {
     found
 }
 
-/// Whether the text is one PREPARE command. The server stores the whole query string, with the commands around it.
+/// Whether the text is one PREPARE command. The server stores the entire query string, with the commands around it.
 #[must_use]
 pub fn is_lone_prepare(text: &[u8]) -> bool {
     let mut rest = Cursor(text);

@@ -23,8 +23,8 @@ fn responses(tags: &str) -> Vec<u8> {
     tags.bytes().flat_map(|tag| if tag == b'z' { message(b'Z', &[b"T"]) } else { message(tag, &[b"I"]) }).collect()
 }
 
-/// Plays requests (`>`) and responses (`<`) byte by byte. The only boundaries must be those marked with `|`.
-fn play(script: &str) -> Tracker {
+/// Runs requests (`>`) and responses (`<`) byte by byte. The only boundaries must be those marked with `|`.
+fn run(script: &str) -> Tracker {
     let mut tracker = Tracker::default();
     for step in script.split(' ') {
         let (is_request, tags) = (step.starts_with('>'), step.trim_matches(['<', '>', '|']));
@@ -54,15 +54,15 @@ fn a_boundary_follows_the_last_response() {
         ">PBES <12G >cSQ <EZZCZ|",
         ">Q <HddcCZ|",
     ] {
-        assert_eq!(play(script).traces().pin, None, "{script}");
+        assert_eq!(run(script).traces().pin, None, "{script}");
     }
-    assert_eq!(play(">PS <2").traces().pin, Some(Reason::Protocol));
+    assert_eq!(run(">PS <2").traces().pin, Some(Reason::Protocol));
 }
 
 #[test]
 fn input_is_held_only_if_the_server_needs_none() {
     for (script, expected) in [(">PBES", true), (">PBEH", false), (">PBES <12G", false), (">Q <Cz", false)] {
-        assert_eq!(play(script).awaits_ready(), expected, "{script}");
+        assert_eq!(run(script).awaits_ready(), expected, "{script}");
     }
 }
 
@@ -71,7 +71,7 @@ fn the_unnamed_statement_lives_as_long_as_on_the_server() {
     let cases =
         [(">pS <1Z|", true), (">BPCS <EZ|", true), (">PS <EZ|", false), (">Q <CZ|", false), (">CS <3Z|", false)];
     for (next, remains) in cases {
-        assert_eq!(play(&format!(">PS <1Z| {next}")).unnamed().is_some(), remains, "{next}");
+        assert_eq!(run(&format!(">PS <1Z| {next}")).unnamed().is_some(), remains, "{next}");
     }
 }
 
@@ -162,7 +162,7 @@ fn data_is_not_read_as_sql() {
 }
 
 #[test]
-fn only_whole_requests_are_cancelled_in_the_proxy() {
+fn only_complete_requests_are_cancelled_in_the_proxy() {
     let dropped = |tags| held::cancel(&requests(tags)).map(|(count, _)| count);
     assert_eq!(dropped("QPBES"), Some(requests("QPBES").len()));
     assert_eq!([dropped(""), dropped("PDH"), dropped("PBEH"), dropped("QP")], [Some(0), Some(0), None, None]);

@@ -98,15 +98,15 @@ impl Traces {
         {
             let in_strings = std::mem::replace(&mut found, sql::scan(&code.text));
             // Prose can look like names, and must not use up the limit.
-            let has_room = self.names.len() + in_strings.names.len() <= MOST_NAMES / 2;
+            let has_capacity = self.names.len() + in_strings.names.len() <= MOST_NAMES / 2;
             if in_strings.computes_names
                 || in_strings.sets_seed
                 || in_strings.parameters != found.parameters
-                || !has_room
+                || !has_capacity
             {
                 self.receivers.extend(code.calls);
             }
-            found.names.extend(in_strings.names.into_iter().filter(|_| has_room));
+            found.names.extend(in_strings.names.into_iter().filter(|_| has_capacity));
         }
         let parameters = std::mem::take(&mut found.parameters);
         self.follows_nextval = found.calls_nextval;
@@ -165,7 +165,7 @@ struct Exchange {
 impl Exchange {
     fn request(&mut self, frame: Frame<'_>) -> Result<(), Malformed> {
         let (traces, mut fields) = (&mut self.traces, Fields(frame.body));
-        if self.queue.len() >= MOST_REQUESTS || !frame.is_whole && matches!(frame.tag, b'Q' | b'P') {
+        if self.queue.len() >= MOST_REQUESTS || !frame.is_complete && matches!(frame.tag, b'Q' | b'P') {
             traces.pin = Some(Reason::TooLarge);
         }
         if traces.pin == Some(Reason::Protocol) || self.queue.len() >= MOST_REQUESTS {
@@ -180,7 +180,7 @@ impl Exchange {
                 traces.computes_names |= fields.array()? == SET_CONFIG_OID;
                 Request::Simple { is_query: false, is_answered: false }
             }
-            b'P' if frame.is_whole => traces.parse(frame.body)?,
+            b'P' if frame.is_complete => traces.parse(frame.body)?,
             b'P' => Request::Parse,
             b'B' => traces.bind(fields).map(|()| Request::Bind)?,
             b'D' => Request::Describe,
@@ -209,13 +209,13 @@ impl Exchange {
             b'E' if matches!(error_field(frame.body, b'V'), b"FATAL" | b"PANIC") => self.has_fatal_error = true,
             b'G' => self.phase = Phase::CopyIn,
             b'Z' => self.ready(frame.body),
-            _ => self.answer(frame)?,
+            _ => self.on_response(frame)?,
         }
         self.drop_ignored();
         Ok(())
     }
 
-    fn answer(&mut self, frame: Frame<'_>) -> Result<(), Malformed> {
+    fn on_response(&mut self, frame: Frame<'_>) -> Result<(), Malformed> {
         let request = self.queue.pop_front().ok_or(Malformed)?;
         if std::mem::replace(&mut self.phase, Phase::Busy) == Phase::CopyIn {
             while self.queue.pop_front_if(|next| *next == Request::Sync).is_some() {}

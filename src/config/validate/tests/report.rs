@@ -83,7 +83,7 @@ fn messages_include_locations_and_hints() {
 
 /// Patroni's validator fails on these, although the file is valid.
 #[test]
-fn unknown_keys_and_silent_stores_are_warned_of() {
+fn unknown_keys_and_unreachable_stores_are_warned_of() {
     let change = json!({"own": 1, "etcd3": {"host": null, "hosts": ["here:1", "here:2", "nowhere:2"]},
         "postgresql": {"create_replica_methods": ["mine"], "mine": {"command": "x"}, "data_dri": "x"}});
     let report = changed(&change, &Machine::default());

@@ -158,10 +158,10 @@ pub(in crate::ctl::commands) async fn old_agent(
 ) -> Result<Option<String>, CtlError> {
     let mut old = None;
     let members: Vec<_> = cluster.members.iter().collect();
-    for (member, answer) in members.iter().zip(ask::all(context, &members, "backup", ask::TIMEOUT).await) {
-        let reason = match answer.result {
-            Ok(answer) if answer.json().is_some_and(|body| body.get("archive_failing").is_some()) => continue,
-            Ok(answer) if answer.json().is_some_and(|body| body.get("enabled").is_some()) => {
+    for (member, response) in members.iter().zip(ask::all(context, &members, "backup", ask::TIMEOUT).await) {
+        let reason = match response.result {
+            Ok(response) if response.json().is_some_and(|body| body.get("archive_failing").is_some()) => continue,
+            Ok(response) if response.json().is_some_and(|body| body.get("enabled").is_some()) => {
                 old = Some(member.name.to_string());
                 continue;
             }
@@ -185,7 +185,7 @@ async fn run_check(
     let began = context.clock.mono();
     let results = loop {
         tokio::time::sleep(POLL).await;
-        let current = update(context, name, |state| message.answer(state, &check.id)).await?.check;
+        let current = update(context, name, |state| message.respond(state, &check.id)).await?.check;
         let replaced = || CtlError::message("another patronictl backup enable has begun; nothing was changed");
         let results = current.filter(|it| it.id == check.id).ok_or_else(replaced)?.results;
         let is_complete = cluster.members.iter().all(|member| results.contains_key(member.name.as_str()));

@@ -33,10 +33,11 @@ pub(super) async fn run(
 async fn read(context: &Context<'_>, cluster: &Cluster) -> Result<Catalog, CtlError> {
     let (body, mut errors) = (json!({"action": "list"}), Vec::new());
     for member in select::leader_first(cluster) {
-        let answer = context.request(member, Method::POST, "backup", Some(&body), LONG).await;
-        let catalog = answer.map_err(|error| error.to_string()).and_then(|answer| {
-            let parsed = answer.json().filter(|_| answer.status == 200).and_then(|it| serde_json::from_value(it).ok());
-            parsed.ok_or_else(|| answer.text())
+        let response = context.request(member, Method::POST, "backup", Some(&body), LONG).await;
+        let catalog = response.map_err(|error| error.to_string()).and_then(|response| {
+            let parsed =
+                response.json().filter(|_| response.status == 200).and_then(|it| serde_json::from_value(it).ok());
+            parsed.ok_or_else(|| response.text())
         });
         match catalog {
             Ok(catalog) => return Ok(catalog),

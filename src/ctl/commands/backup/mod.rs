@@ -116,13 +116,13 @@ fn primary(cluster: &Cluster) -> Result<String, CtlError> {
 }
 
 pub(super) async fn archive_last_wal(context: &mut Context<'_>, cluster: &Cluster) {
-    let answer = match cluster.leader_member() {
+    let response = match cluster.leader_member() {
         Some(leader) => {
             context.request(leader, Method::POST, "backup", Some(&json!({"action": "archive"})), QUICK).await.ok()
         }
         None => None,
     };
-    if answer.and_then(|answer| answer.json()?.get("archived")?.as_bool()) != Some(true) {
+    if response.and_then(|response| response.json()?.get("archived")?.as_bool()) != Some(true) {
         context.console.line("WARNING: the most recent WAL is not archived, so the last commits cannot be restored");
     }
 }

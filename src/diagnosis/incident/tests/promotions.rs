@@ -35,8 +35,8 @@ fn writes_do_not_resume_before_a_stop_that_was_noticed_late() {
     new.server.facts.postmaster.as_mut().unwrap().pid += 1;
     let starts = ProcessStarts { checkpointer: time(125), wal_writer: Some(time(125)) };
     new.status.as_mut().unwrap().process_starts = Some(starts);
-    let silent = View { wall: time(128), status: None, ..new.clone() };
-    for views in [vec![old.clone(), new.clone()], vec![old, silent, new]] {
+    let unreachable = View { wall: time(128), status: None, ..new.clone() };
+    for views in [vec![old.clone(), new.clone()], vec![old, unreachable, new]] {
         let resumed = notes_of(&views).into_iter().find(|note| matches!(note.fact, Fact::Resumed(_)));
         assert_eq!(resumed.map(|note| note.at), Some(time(130)));
     }
@@ -84,8 +84,8 @@ fn a_standby_that_was_promoted_beside_the_primary_has_not_led() {
     let new_agent = Note { at: time(100), ..promoted[0].clone() };
     assert_eq!(of([promoted.clone(), vec![new_agent]].concat()), []);
     // It can have led if the primary was down, or if another member has seen it with the lock.
-    for evidence in [stopped(40, Cause::Crash), vacancy(70, "b", "a", 1), vacancy(50, "b", "c", 2)] {
-        let all = of([promoted.clone(), vec![evidence]].concat());
+    for signs in [stopped(40, Cause::Crash), vacancy(70, "b", "a", 1), vacancy(50, "b", "c", 2)] {
+        let all = of([promoted.clone(), vec![signs]].concat());
         assert_eq!(all[0].new_leader.as_deref(), Some("c"), "{all:#?}");
     }
 }

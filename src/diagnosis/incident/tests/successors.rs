@@ -31,16 +31,15 @@ pub(super) fn promoted(seconds: i64, is_timed: bool) -> Note {
 #[test]
 fn any_evidence_of_a_successor_gives_two_records() {
     let end = Fact::Ended { timeline: Timeline(2), lsn: Lsn(5000), after_crash: true, last_write: None };
-    let evidence = [
+    let signs = [
         promoted(102, true),
         promoted(199, false),
         observed(103, "b", 2),
         vacancy(150, "c", "b", 2),
         note(900, "b", end),
     ];
-    for subset in 1..1 << evidence.len() {
-        let mut notes: Vec<_> =
-            (0..evidence.len()).filter(|n| subset >> n & 1 == 1).map(|n| evidence[n].clone()).collect();
+    for subset in 1..1 << signs.len() {
+        let mut notes: Vec<_> = (0..signs.len()).filter(|n| subset >> n & 1 == 1).map(|n| signs[n].clone()).collect();
         assert_eq!(changes(&returns(3, &notes)), ["a to b: unknown", "b to a: unknown"], "{notes:?}");
         notes.push(resumed(103, "b", 2));
         assert_eq!(changes(&returns(3, &notes)), ["a to b: none", "b to a: unknown"], "{notes:?}");

@@ -25,7 +25,7 @@ const PAUSE_AFTER_RELEASE: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The stop timeout for a hung server, which will not react to a signal that it has to handle.
-const SILENT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+const UNRESPONSIVE_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts a demotion. If no server is running, the lock is released at once.
 pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Result<(), EarlyExit> {
@@ -169,11 +169,11 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         mode: if immediate { StopMode::Immediate } else { StopMode::Fast },
         checkpoint: demotion.mode == DemoteMode::Graceful && !cycle.facts.starting,
         timeout: match immediate {
-            true if gives_no_answer(cycle)
+            true if is_unresponsive(cycle)
                 || postmaster::accepts_no_connection(cycle)
                 || cycle.memory.health.wal_stall.as_ref().is_some_and(|stall| stall.is_overdue) =>
             {
-                Some(lease::scaled(SILENT_STOP_TIMEOUT, cycle.view.global.ttl))
+                Some(lease::scaled(UNRESPONSIVE_STOP_TIMEOUT, cycle.view.global.ttl))
             }
             true => Some(cycle.view.global.retry_timeout),
             false => stop_timeout(cycle),
@@ -201,7 +201,7 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
 }
 
 /// Whether neither the status query nor the port probe got a response.
-pub(super) fn gives_no_answer(cycle: &Cycle<'_>) -> bool {
+pub(super) fn is_unresponsive(cycle: &Cycle<'_>) -> bool {
     cycle.view.status.is_none() && cycle.view.server.readiness == Readiness::NoResponse
 }
 
@@ -231,7 +231,7 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let survey = candidates::survey(cycle, Some(checkpoint))?;
     if survey.successors.is_empty() {
         cycle.wake_within(RETRY);
-        return switchover::replace_lost_candidate(cycle, &survey.answers, checkpoint);
+        return switchover::replace_lost_candidate(cycle, &survey.responses, checkpoint);
     }
     cycle.set_role(Role::Demoted);
     cycle.memory.switchover = None;

@@ -55,9 +55,9 @@ pub(super) fn replace_lost_candidate(
     }
     let mut others = poll::members(cycle);
     others.retain(|member| key.candidate.as_deref() != Some(member.name.as_str()));
-    let answers = poll::ask(cycle, &others)?;
+    let responses = poll::ask(cycle, &others)?;
     let can_take_over = |peer: &&PeerStatus| candidates::may_be_named(cycle, &key, peer, Some(checkpoint));
-    let Some(best) = answers.iter().filter(can_take_over).max_by_key(|peer| peer.tags.failover_priority()) else {
+    let Some(best) = responses.iter().filter(can_take_over).max_by_key(|peer| peer.tags.failover_priority()) else {
         return Ok(());
     };
     cycle.warn(format!("The candidate does not respond: switching over to {}, which has all WAL", best.name));
@@ -84,10 +84,10 @@ pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: O
         interrupt(cycle);
         return Ok(None);
     }
-    let positions = survey.answers.iter().map(|peer| peer.position).filter(|position| Some(*position) < end);
+    let positions = survey.responses.iter().map(|peer| peer.position).filter(|position| Some(*position) < end);
     let furthest = positions.chain(demotion.received.map(|before| before.lsn)).max().unwrap_or_default();
     let received = UnchangedLsn::observe(demotion.received, furthest, cycle.view.now);
-    let needs_archive = survey.answers.iter().any(|peer| peer.tags.nostream());
+    let needs_archive = survey.responses.iter().any(|peer| peer.tags.nostream());
     let timeout = ARRIVAL_TIMEOUT + if needs_archive { archive::LONG_TIMEOUT } else { Duration::ZERO };
     if received.duration(cycle.view.now) >= timeout {
         return cancel(cycle, demotion).map(Some);

@@ -17,7 +17,7 @@ pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> StageResult {
     let (saved, work) = (files.and_then(|it| it.saved.as_ref()), files.and_then(|it| it.work.as_deref()));
     match saved.map_or(Stored::Current, |saved| compare(cycle, saved, work)) {
         Stored::Behind => return correct_dcs(cycle).map(Some),
-        Stored::Disputed if time_in(cycle, "", "disputed") < cycle.view.global.usual_ttl() * 2 => {
+        Stored::Disputed if time_in(cycle, "", "disputed") < cycle.view.global.regular_ttl() * 2 => {
             return hold(cycle, "waiting for the leader to restore the record of an upgrade").map(Some);
         }
         Stored::Disputed | Stored::Current => {}

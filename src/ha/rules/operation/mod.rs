@@ -122,7 +122,7 @@ fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
     }
 }
 
-/// Renews the lock in a cycle that skips the usual rules. `Some`: the primary has lost it, and is demoted.
+/// Renews the lock in a cycle that skips the normal rules. `Some`: the primary has lost it, and is demoted.
 fn keep_lock(cycle: &mut Cycle<'_>) -> StageResult {
     // The key was lost with the DCS's data. A renewal creates it again while the lease lasts.
     let has_lease = cycle.view.memory.lease_until > Some(cycle.view.now);
@@ -139,7 +139,7 @@ fn demote_primary(cycle: &mut Cycle<'_>) -> StageResult {
     Ok(Some(Decision::LostLockDemoted))
 }
 
-/// Ends the cycle without the usual rules, outside the steps of an operation.
+/// Ends the cycle without the normal rules, outside the steps of an operation.
 fn hold(cycle: &mut Cycle<'_>, action: &str) -> Step {
     cycle.wake_within(RETRY);
     if let Some(rule) = keep_lock(cycle)? {

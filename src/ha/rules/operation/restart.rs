@@ -98,10 +98,10 @@ fn failure(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart,
     let published = cycle.cluster.member(name).map(|member| member.data.state);
     let (phase, limit) = match published {
         // After an outage of the DCS, the keys reappear one by one.
-        None => ("absent", cycle.view.global.usual_ttl()),
+        None => ("absent", cycle.view.global.regular_ttl()),
         Some(Some(PgState::Stopping | PgState::Restarting)) => ("stopping", STOP_TIMEOUT),
         Some(_) if state.postmaster.is_none() => {
-            ("waiting", Duration::from_secs(state.timeout).max(cycle.view.global.usual_ttl()))
+            ("waiting", Duration::from_secs(state.timeout).max(cycle.view.global.regular_ttl()))
         }
         // A synchronous standby first waits for its release, and a leader for a successor.
         Some(_) => ("starting", Duration::from_secs(state.timeout).saturating_add(cycle.view.global.loop_wait * 3)),

@@ -24,7 +24,7 @@ pub(super) fn progress(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count
     let is_lossless = count.election.mode() != SynchronousMode::Off || count.election.request.is_some();
     let Some(name) = count.own.source.as_deref() else { return Progress::CaughtUp };
     // Patroni would elect that standby, and keep its commits.
-    let has_given_way = count.election.answers.iter().any(|peer| peer.name == name && peer.disk_full);
+    let has_given_way = count.election.responses.iter().any(|peer| peer.name == name && peer.disk_full);
     if !is_lossless && !has_given_way && takeover.origin != Origin::ElectedToCatchUp {
         return Progress::CaughtUp;
     }
@@ -47,13 +47,13 @@ fn source(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, name: &
     if view.me.tags.nostream() {
         return None;
     }
-    let goal = count.election.answers.iter().find(|peer| peer.name == name)?.position;
+    let goal = count.election.responses.iter().find(|peer| peer.name == name)?.position;
     let position = UnchangedLsn::observe(takeover.catch_up.map(|before| before.position), position, view.now);
     takeover.catch_up.get_or_insert(CatchUp { goal, position }).position = position;
     // PostgreSQL tries `restore_command` before it streams.
     let timeout = TIMEOUT + if view.me.has_restore_command { archive::TIMEOUT } else { Duration::ZERO };
     let is_stalled = view.now.since(position.since.max(view.server.state_since)) >= timeout;
-    let is_overdue = view.now.since(takeover.since) >= view.global.primary_start_timeout.max(view.global.usual_ttl());
+    let is_overdue = view.now.since(takeover.since) >= view.global.primary_start_timeout.max(view.global.regular_ttl());
     if is_stalled || is_overdue {
         return None;
     }
@@ -65,8 +65,9 @@ fn source(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, name: &
 /// Version 0.3.0 releases the lock without a successor that has all WAL, and a later one can lose its successor.
 pub(super) fn awaits_former_leader(cycle: &Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> bool {
     let name = count.election.request.and_then(|request| request.leader);
-    let former = count.election.answers.iter().find(|peer| Some(peer.name.as_str()) == name && peer.name != cycle.me());
+    let former =
+        count.election.responses.iter().find(|peer| Some(peer.name.as_str()) == name && peer.name != cycle.me());
     let is_starting = former.is_some_and(|peer| peer.answered && (!peer.reachable || peer.replays_own_wal));
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.usual_ttl();
+    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
     is_starting && lacks_wal_of_switchover(cycle, count) && has_time && !cycle.view.me.tags.nostream()
 }

@@ -10,14 +10,14 @@ use crate::ha::takeover::Takeover;
 
 /// The holder gives the lock up to a member with more WAL. On a tie it keeps the lock.
 pub(super) fn defer_to_others(cycle: &mut Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> Option<NextStep> {
-    let responses = count.election.answers;
+    let responses = count.election.responses;
     let position = count.status.wal_end().received;
     let has_more = |peer: &&PeerStatus| {
         let is_uncertain = peer.position > position && peer.proven_position() <= position;
         count.own.ahead.contains(&peer.name) && !is_uncertain
     };
     // It waits first, because no other member can win while it holds the lock.
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.usual_ttl();
+    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
     if let Some(awaited) = responses.iter().find(|peer| has_time && may_have_led(cycle, peer)) {
         cycle.info(format!("Waiting for the position of {}, which may have been the primary", awaited.name));
         return Some(NextStep::Wait);
@@ -32,7 +32,7 @@ fn may_have_led(cycle: &Cycle<'_>, peer: &PeerStatus) -> bool {
     if has_position || peer.name == cycle.me() || cycle.cluster.kept_version(&peer.name).is_some() {
         return false;
     }
-    match peer.evidence() {
+    match peer.highest_timeline() {
         Some(timeline) => timeline > cycle.cluster.lineage().highest(),
         // Patroni reports no timeline while its server is down.
         None => peer.role == Some(Role::Demoted),

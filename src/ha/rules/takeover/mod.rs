@@ -62,7 +62,7 @@ pub(super) fn begin(cycle: &mut Cycle<'_>, origin: Origin, members: Vec<Member>,
     let responded = |member: &Member| responses.iter().any(|peer| peer.answered && member.name == peer.name.as_str());
     let members = members.into_iter().filter(responded).collect();
     cycle.memory.takeover = Some(Box::new(Takeover::new(cycle.view.now, origin, own_request(cycle), members)));
-    cycle.election_answers = Some(responses);
+    cycle.election_responses = Some(responses);
     archive::reopen(cycle);
 }
 
@@ -107,9 +107,9 @@ pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
 }
 
 fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeStatus) -> Result<NextStep, EarlyExit> {
-    let responses = match cycle.election_answers.take() {
+    let responses = match cycle.election_responses.take() {
         Some(responses) => responses,
-        None => poll::all_answers(cycle, &takeover.members, status)?,
+        None => poll::all_responses(cycle, &takeover.members, status)?,
     };
     if let Some(primary) = responses.iter().find(|peer| peer.is_primary()) {
         return Ok(NextStep::Release(format!("{} runs as a primary", primary.name)));
@@ -117,7 +117,7 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
     let (cluster, key) = (Arc::clone(&cycle.cluster), takeover.request.clone());
     let (request, ballot) = (key.as_ref().map(Request::of), ballot(cycle, takeover));
     let occasion = Occasion::Takeover { holder: cycle.me(), ballot };
-    let election = Election { cluster: &cluster, global: &cycle.view.global, answers: &responses, request, occasion };
+    let election = Election { cluster: &cluster, global: &cycle.view.global, responses: &responses, request, occasion };
     let result = elect(&election);
     let own =
         result.candidate(cycle.me()).ok_or_else(|| EarlyExit::Bug("the election omits this member".to_owned()))?;
@@ -136,7 +136,7 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
 /// The number with which voters must respond. `None`: their present positions count. After one `ttl` the lease of the
 /// former primary has long expired, so its fence or guard has stopped it.
 fn ballot(cycle: &Cycle<'_>, takeover: &Takeover) -> Option<u64> {
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.usual_ttl();
+    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
     has_time.then(|| takeover.ballot.unwrap_or(cycle.view.wall.as_millisecond().unsigned_abs().max(1)))
 }
 
@@ -150,7 +150,7 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
     }
     let (election, waited) = (&count.election, cycle.view.now.since(takeover.since));
     // The votes are requested first, so that the voters detach while this member catches up.
-    let awaits_votes = obstacle.is_some() && election.answers.iter().any(|peer| election.is_still_to_detach(peer));
+    let awaits_votes = obstacle.is_some() && election.responses.iter().any(|peer| election.is_still_to_detach(peer));
     if awaits_votes {
         takeover.ballot = ballot;
     }
@@ -163,7 +163,7 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
         return NextStep::AwaitVotes;
     }
     if let Some(obstacle) = obstacle {
-        let awaits_position = waited < election.global.loop_wait && election.answers.iter().any(|peer| peer.is_busy);
+        let awaits_position = waited < election.global.loop_wait && election.responses.iter().any(|peer| peer.is_busy);
         let reason = format!("this member is {}", election_log::limitation(obstacle));
         return if awaits_position { NextStep::Wait } else { refuse(cycle, count.status, reason) };
     }
@@ -189,7 +189,7 @@ fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
     cycle.warn(format!("Releasing the leader key: {reason}"));
     cycle.memory.takeover = None;
     if origin != Origin::Found {
-        cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.usual_ttl());
+        cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
         timelines::cancel_reservation(cycle)?;
     }
     if cycle.memory.promotion.was_down {

@@ -50,7 +50,11 @@ fn a_lost_node_is_replaced_and_comes_back_as_a_replica() {
     });
     second(&world);
     assert_eq!(settles(&world, 30), second_leader);
-    assert!(world.borrow().said.iter().any(|s| s.contains("a: running pg_rewind from")), "{:#?}", world.borrow().said);
+    assert!(
+        world.borrow().logged.iter().any(|s| s.contains("a: running pg_rewind from")),
+        "{:#?}",
+        world.borrow().logged
+    );
 }
 
 #[test]
@@ -72,8 +76,8 @@ fn a_stolen_lock_demotes_the_old_leader() {
     world.borrow_mut().store.leader = Some(stolen);
     second(&world);
     settles(&world, 20);
-    let has_said = |text| world.borrow().said.iter().any(|line| line.contains(text));
-    assert!(has_said("a: demoting self because I do not have the lock"), "{:#?}", world.borrow().said);
+    let has_logged = |text| world.borrow().logged.iter().any(|line| line.contains(text));
+    assert!(has_logged("a: demoting self because I do not have the lock"), "{:#?}", world.borrow().logged);
 }
 
 proptest::proptest! {

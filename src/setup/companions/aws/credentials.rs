@@ -22,7 +22,7 @@ const TRUSTED_HOSTS: [&str; 6] =
     ["169.254.170.2", "169.254.170.23", "[fd00:ec2::23]", "localhost", "127.0.0.1", "[::1]"];
 const ROLES: &str = "latest/meta-data/iam/security-credentials/";
 
-/// Returns the first credentials found. The error says what is missing.
+/// Returns the first credentials found. The error explains what is missing.
 pub async fn find(
     variables: &Variables,
     client: &HttpClient,
@@ -100,10 +100,11 @@ async fn by_web_identity(
         ("WebIdentityToken", token.trim()),
     ];
     let url = endpoint::url(variables, "sts", region);
-    let answer = form::post(client, &url, &form::encode(&form), &[("content-type", form::TYPE)]).await;
-    let answer = answer.map_err(|reason| format!("AssumeRoleWithWebIdentity: {reason}"))?;
-    let text =
-        |name| xml::text(&answer, name).ok_or_else(|| format!("AssumeRoleWithWebIdentity: the response lacks {name}"));
+    let response = form::post(client, &url, &form::encode(&form), &[("content-type", form::TYPE)]).await;
+    let response = response.map_err(|reason| format!("AssumeRoleWithWebIdentity: {reason}"))?;
+    let text = |name| {
+        xml::text(&response, name).ok_or_else(|| format!("AssumeRoleWithWebIdentity: the response lacks {name}"))
+    };
     Ok(Credentials { id: text("AccessKeyId")?, secret: text("SecretAccessKey")?, token: Some(text("SessionToken")?) })
 }
 
@@ -131,19 +132,19 @@ async fn of_container(variables: &Variables, client: &HttpClient, url: &str) -> 
         request = request.header("authorization", token);
     }
     let request = request.body(Full::default()).map_err(|error| failed(error.to_string()))?;
-    let answer = client.send_as_it_is(request, TIMEOUT).await.map_err(|error| failed(error.to_string()))?;
-    answer
+    let response = client.send_as_it_is(request, TIMEOUT).await.map_err(|error| failed(error.to_string()))?;
+    response
         .json()
         .as_ref()
         .and_then(of_json)
-        .ok_or_else(|| failed(format!("status {}, and no credentials", answer.status)))
+        .ok_or_else(|| failed(format!("status {}, and no credentials", response.status)))
 }
 
 async fn of_instance(metadata: &mut Metadata<'_>, log: &Log) -> Result<Credentials, String> {
     let role = metadata.get(ROLES).await?;
     let role = role.lines().next().unwrap_or_default().trim();
-    let answer = metadata.get(&format!("{ROLES}{role}")).await?;
-    let json: Value = serde_json::from_str(&answer).unwrap_or_default();
+    let response = metadata.get(&format!("{ROLES}{role}")).await?;
+    let json: Value = serde_json::from_str(&response).unwrap_or_default();
     let found = of_json(&json).ok_or_else(|| {
         let reason = json.get("Message").and_then(Value::as_str).unwrap_or("the response lacks them");
         format!("the role {role} has no credentials: {reason}")

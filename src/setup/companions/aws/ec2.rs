@@ -57,9 +57,9 @@ impl<'a> Ec2<'a> {
         for _ in 0..PAGES {
             let mut form = vec![("Filter.1.Name", "attachment.instance-id"), ("Filter.1.Value.1", instance)];
             form.extend(next.as_deref().map(|next| ("NextToken", next)));
-            let answer = self.call("DescribeVolumes", &form).await?;
-            volumes.extend(xml::texts(&answer, "volumeId"));
-            next = xml::text(&answer, "nextToken");
+            let response = self.call("DescribeVolumes", &form).await?;
+            volumes.extend(xml::texts(&response, "volumeId"));
+            next = xml::text(&response, "nextToken");
             if next.is_none() {
                 break;
             }

@@ -21,11 +21,11 @@ pub async fn post(client: &HttpClient, url: &str, form: &str, headers: &[(&str, 
         request = request.header(*name, *value);
     }
     let request = request.body(Full::from(form.to_owned())).map_err(|error| format!("{url}: {error}"))?;
-    let answer = client.send_as_it_is(request, TIMEOUT).await.map_err(|error| error.to_string())?;
-    let text = answer.text();
-    if answer.status < 300 {
+    let response = client.send_as_it_is(request, TIMEOUT).await.map_err(|error| error.to_string())?;
+    let text = response.text();
+    if response.status < 300 {
         return Ok(text);
     }
-    let code = xml::text(&text, "Code").unwrap_or_else(|| format!("status {}", answer.status));
+    let code = xml::text(&text, "Code").unwrap_or_else(|| format!("status {}", response.status));
     Err(xml::text(&text, "Message").map_or_else(|| code.clone(), |reason| format!("{code}: {reason}")))
 }

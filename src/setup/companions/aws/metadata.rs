@@ -12,7 +12,7 @@ const ADDRESS_IPV6: &str = "http://[fd00:ec2::254]";
 /// Short, because the service is local on EC2 and does not respond elsewhere.
 const TIMEOUT: Duration = Duration::from_millis(2100);
 /// The requested token lifetime, in seconds.
-const TOKEN_LIFE: &str = "21600";
+const TOKEN_TTL: &str = "21600";
 
 pub struct Metadata<'a> {
     client: &'a HttpClient,
@@ -33,8 +33,8 @@ impl<'a> Metadata<'a> {
     pub fn new(variables: &Variables, client: &'a HttpClient) -> Self {
         let is_ipv6 =
             variables.get("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE").is_some_and(|m| m.eq_ignore_ascii_case("ipv6"));
-        let usual = if is_ipv6 { ADDRESS_IPV6 } else { ADDRESS };
-        let base = variables.get("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or(usual);
+        let default = if is_ipv6 { ADDRESS_IPV6 } else { ADDRESS };
+        let base = variables.get("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or(default);
         Self {
             client,
             base: (!variables.is_true("AWS_EC2_METADATA_DISABLED")).then(|| base.trim_end_matches('/').to_owned()),
@@ -55,26 +55,26 @@ impl<'a> Metadata<'a> {
             Some(token) => token.clone(),
             None => self.token.insert(self.ask_token().await?).clone(),
         };
-        let answer =
+        let response =
             self.send(Method::GET, path, token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token))).await?;
-        let answer = answer.map_err(|error| error.to_string())?;
-        if answer.status != 200 || answer.body.is_empty() {
+        let response = response.map_err(|error| error.to_string())?;
+        if response.status != 200 || response.body.is_empty() {
             return Err(format!(
                 "the response to GET /{path} has status {} and {} bytes",
-                answer.status,
-                answer.body.len()
+                response.status,
+                response.body.len()
             ));
         }
-        Ok(answer.text())
+        Ok(response.text())
     }
 
     /// Requests an IMDSv2 token. If that fails, later requests are sent without a token, unless IMDSv1 is disabled.
     async fn ask_token(&self) -> Result<Option<String>, String> {
-        let life = ("x-aws-ec2-metadata-token-ttl-seconds", TOKEN_LIFE);
-        match self.send(Method::PUT, "latest/api/token", Some(life)).await? {
-            Ok(answer) if answer.status == 200 => Ok(Some(answer.text())),
+        let ttl = ("x-aws-ec2-metadata-token-ttl-seconds", TOKEN_TTL);
+        match self.send(Method::PUT, "latest/api/token", Some(ttl)).await? {
+            Ok(response) if response.status == 200 => Ok(Some(response.text())),
             other if self.is_token_needed => Err(match other {
-                Ok(answer) => format!("the token request failed: status {}", answer.status),
+                Ok(response) => format!("the token request failed: status {}", response.status),
                 Err(error) => format!("the token request failed: {error}"),
             }),
             _ => Ok(None),

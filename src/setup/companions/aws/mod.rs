@@ -115,12 +115,12 @@ async fn tag_volumes(ec2: &Ec2<'_>, instance: &Instance, arguments: &Arguments, 
 async fn retry(log: &Log, act: impl AsyncFn() -> Result<(), String>) -> bool {
     let clock = Clock::system();
     let end = clock.mono() + TIMEOUT;
-    let (mut pause, mut told) = (FIRST_PAUSE, String::new());
+    let (mut pause, mut logged) = (FIRST_PAUSE, String::new());
     loop {
         let Err(reason) = act().await else { return true };
-        if reason != told {
+        if reason != logged {
             log.warning(&reason);
-            told = reason;
+            logged = reason;
         }
         if clock.mono() + pause >= end {
             return false;

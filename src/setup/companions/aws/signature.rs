@@ -87,13 +87,13 @@ mod tests {
         let scope = Scope { region: "us-east-1", service: "service" };
         let stamp = "20150830T123600Z";
         let form = ("content-type", "application/x-www-form-urlencoded");
-        let usual = [("host", "example.amazonaws.com"), ("x-amz-date", stamp)];
+        let standard = [("host", "example.amazonaws.com"), ("x-amz-date", stamp)];
         for (method, headers, body, wanted) in [
-            ("GET", &usual[..], "", "5fa00fa31553b73ebf1942676e86291e8372ff2a2260956d9b8aae1d763fbf31"),
-            ("POST", &usual, "", "5da7c1a2acd57cee7505fc6676e4e544621c30862966e37dddb68e92efbe5d6b"),
+            ("GET", &standard[..], "", "5fa00fa31553b73ebf1942676e86291e8372ff2a2260956d9b8aae1d763fbf31"),
+            ("POST", &standard, "", "5da7c1a2acd57cee7505fc6676e4e544621c30862966e37dddb68e92efbe5d6b"),
             (
                 "POST",
-                &[form, usual[0], usual[1]],
+                &[form, standard[0], standard[1]],
                 "Param1=value1",
                 "ff11897932ad3f4e8b18135d722051e5ac45fc38421b1da7b9d196a0fe09473a",
             ),

@@ -34,9 +34,9 @@ pub enum Status {
 /// Why an attempt failed.
 enum Failure {
     /// No response. `again`: a retry is safe and may help.
-    NoAnswer { again: bool, reason: String },
+    NoResponse { again: bool, reason: String },
     /// The response lacks a field.
-    Odd { lacks: String, answer: String },
+    Odd { lacks: String, response: String },
 }
 
 impl<'a> Api<'a> {
@@ -52,12 +52,12 @@ impl<'a> Api<'a> {
             format!("ApiNotOk({})", python::repr(&text.into()))
         };
         let ask = async || {
-            let answer = self.send(Method::GET, "status", None).await?;
-            Ok(answer.json().unwrap_or_else(|| excerpt(&answer).into()))
+            let response = self.send(Method::GET, "status", None).await?;
+            Ok(response.json().unwrap_or_else(|| excerpt(&response).into()))
         };
         match self.retry("_ensure_api_ok", ask).await {
-            Ok(answer) if answer == "OK" => Ok(()),
-            Ok(answer) => Err(not_ok(python::text(&answer))),
+            Ok(response) if response == "OK" => Ok(()),
+            Ok(response) => Err(not_ok(python::text(&response))),
             Err(reason) => Err(not_ok(reason)),
         }
     }
@@ -66,9 +66,9 @@ impl<'a> Api<'a> {
     pub async fn create(&self, server: &str, method: &str, body: &Value) -> Result<String, String> {
         let path = format!("servers/{}/operations", segment(server));
         let order = async || {
-            let answer = self.send(Method::POST, &path, Some(body)).await?;
-            let id = answer.json().and_then(|json| json.get("operation_id").filter(|id| python::truth(id)).cloned());
-            id.map(|id| python::text(&id)).ok_or_else(|| odd("operation_id", &answer))
+            let response = self.send(Method::POST, &path, Some(body)).await?;
+            let id = response.json().and_then(|json| json.get("operation_id").filter(|id| python::truth(id)).cloned());
+            id.map(|id| python::text(&id)).ok_or_else(|| odd("operation_id", &response))
         };
         self.retry(method, order).await.map_err(|reason| format!("RetriesExceeded({})", python::repr(&reason.into())))
     }
@@ -76,13 +76,13 @@ impl<'a> Api<'a> {
     pub async fn status(&self, server: &str, id: &str) -> Result<Status, String> {
         let path = format!("servers/{}/operations/{}", segment(server), segment(id));
         let look = async || {
-            let answer = self.send(Method::GET, &path, None).await?;
-            let status = answer.json().and_then(|json| json.get("status").cloned());
+            let response = self.send(Method::GET, &path, None).await?;
+            let status = response.json().and_then(|json| json.get("status").cloned());
             match status.as_ref().map(python::text).as_deref() {
                 Some("IN_PROGRESS") => Ok(Status::InProgress),
                 Some("DONE") => Ok(Status::Done),
                 Some("FAILED") => Ok(Status::Failed),
-                other => Err(odd(other.unwrap_or("status"), &answer)),
+                other => Err(odd(other.unwrap_or("status"), &response)),
             }
         };
         self.retry("get_operation_status", look).await
@@ -92,7 +92,7 @@ impl<'a> Api<'a> {
         let url = join(self.url, path);
         let is_order = method != Method::GET;
         let request = HttpRequest { method: method.clone(), url: &url, body, timeout: TIMEOUT };
-        self.client.send(request).await.map_err(|error| Failure::NoAnswer {
+        self.client.send(request).await.map_err(|error| Failure::NoResponse {
             again: match error {
                 HttpError::Url { .. } | HttpError::Tls(_) => false,
                 HttpError::Connect { .. } | HttpError::Handshake { .. } => true,
@@ -109,11 +109,11 @@ impl<'a> Api<'a> {
         for number in 1..=self.tries {
             let shown = match ask().await {
                 Ok(result) => return Ok(result),
-                Err(Failure::NoAnswer { again: false, reason }) => return Err(reason),
-                Err(Failure::NoAnswer { reason, .. }) => format!("RetriesExceeded({})", python::repr(&reason.into())),
-                Err(Failure::Odd { lacks, answer }) => {
+                Err(Failure::NoResponse { again: false, reason }) => return Err(reason),
+                Err(Failure::NoResponse { reason, .. }) => format!("RetriesExceeded({})", python::repr(&reason.into())),
+                Err(Failure::Odd { lacks, response }) => {
                     if number == self.tries {
-                        self.log.warning(format_args!("pg-backup-api responded with {answer}"));
+                        self.log.warning(format_args!("pg-backup-api responded with {response}"));
                     }
                     format!("KeyError({})", python::repr(&lacks.into()))
                 }
@@ -128,14 +128,14 @@ impl<'a> Api<'a> {
     }
 }
 
-fn odd(lacks: &str, answer: &HttpResponse) -> Failure {
-    Failure::Odd { lacks: lacks.to_owned(), answer: excerpt(answer) }
+fn odd(lacks: &str, response: &HttpResponse) -> Failure {
+    Failure::Odd { lacks: lacks.to_owned(), response: excerpt(response) }
 }
 
 /// The status and the start of a response, on one line.
-fn excerpt(answer: &HttpResponse) -> String {
-    let text: String = answer.text().chars().take(SHOWN).map(|c| if c.is_control() { ' ' } else { c }).collect();
-    format!("{}: {}", answer.status, text.trim())
+fn excerpt(response: &HttpResponse) -> String {
+    let text: String = response.text().chars().take(SHOWN).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    format!("{}: {}", response.status, text.trim())
 }
 
 fn segment(text: &str) -> String {

@@ -59,17 +59,17 @@ fn human(bytes: f64, exact: impl Fn(f64) -> String) -> String {
 mod tests {
     use super::*;
 
-    const USUAL: Thresholds = Thresholds { megabytes: 10240, percent: 30 };
+    const DEFAULT: Thresholds = Thresholds { megabytes: 10240, percent: 30 };
 
     #[test]
     fn a_backup_is_taken_below_both_thresholds() {
         for (thresholds, size, written, taken) in [
-            (USUAL, 1_000_000_000, 299_999_999, true),
-            (USUAL, 1_000_000_000, 300_000_000, false),
-            (USUAL, 1 << 40, (10 << 30) - 1, true),
-            (USUAL, 1 << 40, 10 << 30, false),
-            (Thresholds { megabytes: 0, ..USUAL }, 1 << 40, 0, false),
-            (Thresholds { percent: 0, ..USUAL }, 1 << 40, 0, false),
+            (DEFAULT, 1_000_000_000, 299_999_999, true),
+            (DEFAULT, 1_000_000_000, 300_000_000, false),
+            (DEFAULT, 1 << 40, (10 << 30) - 1, true),
+            (DEFAULT, 1 << 40, 10 << 30, false),
+            (Thresholds { megabytes: 0, ..DEFAULT }, 1 << 40, 0, false),
+            (Thresholds { percent: 0, ..DEFAULT }, 1 << 40, 0, false),
             (Thresholds { megabytes: i64::MIN, percent: i64::MIN }, u64::MAX, u64::MAX, false),
             (Thresholds { megabytes: i64::MAX, percent: i64::MAX }, u64::MAX, u64::MAX, true),
         ] {
@@ -80,13 +80,13 @@ mod tests {
     #[test]
     fn the_line_is_as_pythons() {
         assert_eq!(
-            USUAL.judge(1_000_000_000, 0).1,
+            DEFAULT.judge(1_000_000_000, 0).1,
             "Thresholds are OK, using wal-e basebackup: threshold_size=10.0 GiB, threshold_percent=30, \
              threshold_percent_size=286.1 MiB, backup_size=953.7 MiB, backup_diff=0 Bytes, is_size_thresh_ok=True, \
              is_percentage_thresh_ok=True"
         );
         assert_eq!(
-            Thresholds { percent: 0, ..USUAL }.judge(1_000, 1_048_064).1,
+            Thresholds { percent: 0, ..DEFAULT }.judge(1_000, 1_048_064).1,
             "wal-e backup size diff is over threshold, falling back to other means of restore: threshold_size=10.0 GiB, \
              threshold_percent=0, threshold_percent_size=0.0 Bytes, backup_size=1000 Bytes, backup_diff=1.0 MiB, \
              is_size_thresh_ok=True, is_percentage_thresh_ok=False"

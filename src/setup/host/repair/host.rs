@@ -1,4 +1,4 @@
-//! What the repairs share: the host's files, the question, and the exclusion of the agent.
+//! What the repairs share: the host's files, the prompt, and the exclusion of the agent.
 
 use crate::cluster::Cluster;
 use crate::config::CtlConfig;

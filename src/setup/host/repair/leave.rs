@@ -135,7 +135,7 @@ fn rejects(node: &Found) -> bool {
     node.status.as_ref().is_err_and(|reason| reason == REMOVED)
 }
 
-/// Whether a node of the embedded store says that this host's key is revoked.
+/// Whether a node of the embedded store reports that this host's key is revoked.
 pub fn is_revoked(config: &Path) -> Result<bool, String> {
     Ok(nodes(config)?.iter().any(rejects))
 }

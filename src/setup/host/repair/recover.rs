@@ -42,7 +42,7 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     }
     // Before the refusal, so that the operator can compare survivors.
     own_position(host).or_else(|| position_in_files(host)).into_iter().for_each(say);
-    remains.require_silence(&address)?;
+    remains.require_unreachable(&address)?;
     say(missing_commits(&remains.cluster, name));
     let lost = remains.lost.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
     say("WARNING: the other hosts must stay off. One that is only cut off can still be a primary, and several can \
@@ -55,8 +55,8 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     if !host.options.confirm(&steps)? {
         return Ok(());
     }
-    // A host can have returned while the question was open.
-    remains.require_silence(&address)?;
+    // A host can have returned while the prompt was open.
+    remains.require_unreachable(&address)?;
     refuse_if_rejected(host)?;
     let (lock, state) = host.stop()?;
     let remains = Remains::read(host, &state, &file)?;
@@ -169,7 +169,7 @@ impl Remains {
     }
 
     /// An open port counts, because a host that rejects this one's certificate can still be a primary.
-    fn require_silence(&self, own: &str) -> Result<(), String> {
+    fn require_unreachable(&self, own: &str) -> Result<(), String> {
         let mut voters: BTreeSet<String> = self.contents.voters.iter().cloned().collect();
         voters.extend(self.lost.values().filter_map(Enrolled::raft_address));
         voters.remove(own);
@@ -250,7 +250,7 @@ mod tests {
     use crate::cluster::SyncState;
 
     #[test]
-    fn only_a_standby_that_every_commit_waited_for_is_said_to_have_them() {
+    fn only_a_standby_that_every_commit_waited_for_is_reported_to_have_them() {
         for (me, quorum, wanted) in
             [("a", 1, "was the leader"), ("b", 0, "confirmed the others"), ("b", 1, "last ones"), ("d", 0, "last ones")]
         {

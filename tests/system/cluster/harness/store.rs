@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use patroni::clock::Clock;
 use patroni::config::settings::Secret;
 use patroni::dcs::failover::Retries;
-use patroni::dcs::raft::protocol::{Action, Answer, Command, Request};
+use patroni::dcs::raft::protocol::{Action, Command, Request, Response};
 use patroni::dcs::raft::{Client, Security, Wire};
 use patroni::dcs::raft::{RaftPace, RaftSettings};
 use serde_json::{Value, json};
@@ -208,7 +208,7 @@ impl Store {
                 let action = Action::DeletePrefix { prefix: prefix.to_owned() };
                 let change = Command { id: 1, writer: 0, session: None, action };
                 let answer = ask(&guest(nodes.clone(), None), Request::Write(change), TIMEOUT);
-                assert!(matches!(answer, Some(Answer::Applied(Ok(_)))), "{answer:?}");
+                assert!(matches!(answer, Some(Response::Applied(Ok(_)))), "{answer:?}");
             }
         }
     }
@@ -293,13 +293,13 @@ pub fn guest(nodes: Vec<String>, password: Option<&str>) -> RaftSettings {
 /// All keys of the embedded store with this prefix, or `None` on timeout.
 pub fn read_embedded(raft: &RaftSettings, prefix: &str, time_limit: Duration) -> Option<BTreeMap<String, String>> {
     match ask(raft, Request::Read { prefix: prefix.to_owned() }, time_limit)? {
-        Answer::Items { items, .. } => Some(items.into_iter().map(|item| (item.key, item.value)).collect()),
+        Response::Items { items, .. } => Some(items.into_iter().map(|item| (item.key, item.value)).collect()),
         other => panic!("{other:?}"),
     }
 }
 
 /// Sends a request to the nodes. `None` on timeout.
-fn ask(raft: &RaftSettings, request: Request, time_limit: Duration) -> Option<Answer> {
+fn ask(raft: &RaftSettings, request: Request, time_limit: Duration) -> Option<Response> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let clock = Clock::system();

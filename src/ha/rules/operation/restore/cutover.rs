@@ -29,7 +29,7 @@ fn recover_again(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyE
     record.write(cycle, Restore::recover_again)
 }
 
-/// Until the primary has stopped, the standbys work as usual and may take over.
+/// Until the primary has stopped, the standbys work normally and may take over.
 pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let (restore, is_strict) = (record.restore, record.restore.needs_clean_stop());
     if (cycle.facts.has_lock || record.is_member(cycle)) && is_overtaken(cycle, record) {

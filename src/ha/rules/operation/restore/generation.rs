@@ -84,7 +84,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// The keys describe the discarded WAL until this has run. `timeline` comes last, because it marks that as done.
 fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> StageResult {
-    // The usual rules decide who leads in an empty DCS.
+    // The normal rules decide who leads in an empty DCS.
     let has_keys = cycle.cluster.system_id().is_some() && !cycle.cluster.is_without_past();
     let is_outdated = has_keys && cycle.cluster.timeline() < restored.timeline;
     let other_leads = !cycle.facts.unlocked && !cycle.facts.has_lock;

@@ -83,7 +83,7 @@ fn advance(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 
 /// Why a step before the point of no return cannot be completed. Every member checks this.
 fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
-    let (member, now, ttl) = (&record.restore.member, cycle.view.now, cycle.view.global.usual_ttl());
+    let (member, now, ttl) = (&record.restore.member, cycle.view.now, cycle.view.global.regular_ttl());
     let is_absent = !record.is_member(cycle) && cycle.cluster.member(member).is_none();
     let absent_since = &mut cycle.memory.operation.absent_since;
     *absent_since = is_absent.then(|| absent_since.unwrap_or(now));
@@ -133,7 +133,7 @@ impl Record<'_> {
     }
 
     fn await_primary(&self, cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-        if primary(cycle).is_some() || self.elapsed < cycle.view.global.usual_ttl() * 3 {
+        if primary(cycle).is_some() || self.elapsed < cycle.view.global.regular_ttl() * 3 {
             return Ok(());
         }
         self.complain(cycle, "the restored cluster has no primary")
@@ -252,7 +252,7 @@ fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     }
 }
 
-/// The usual rules start and promote the server. The primary ends the step.
+/// The normal rules start and promote the server. The primary ends the step.
 fn follow(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let status = cycle.view.status.as_ref();
     if !cycle.facts.has_lock || status.is_none_or(|it| it.in_recovery) || precedes_restore(cycle) {

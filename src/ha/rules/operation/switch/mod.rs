@@ -109,7 +109,7 @@ impl Record<'_> {
         self.write_as(cycle, Operation { state, error, ..self.operation.clone() }, |_| ())
     }
 
-    /// Ends the cycle without the usual rules, so no server is started or promoted and no election is held.
+    /// Ends the cycle without the normal rules, so no server is started or promoted and no election is held.
     fn hold(&self, cycle: &mut Cycle<'_>) -> StageResult {
         let mut demoted = keep_lock(cycle)?;
         if demoted.is_none() && matches!(self.switch.step, SwitchStep::Stopped | SwitchStep::Follow) {
@@ -134,5 +134,5 @@ impl Other {
 
 /// For the steps after the primary has stopped.
 fn result_timeout(cycle: &Cycle<'_>) -> Duration {
-    cycle.view.global.primary_start_timeout.max(cycle.view.global.usual_ttl())
+    cycle.view.global.primary_start_timeout.max(cycle.view.global.regular_ttl())
 }

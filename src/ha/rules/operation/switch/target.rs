@@ -29,7 +29,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 }
 
 fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
-    let limit = cycle.view.global.usual_ttl();
+    let limit = cycle.view.global.regular_ttl();
     if cycle.facts.paused {
         Some("the cluster was put into maintenance mode".to_owned())
     } else if !cycle.in_standby_cluster() {
@@ -69,7 +69,7 @@ fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let source = match record.read_other(cycle)? {
         Ok(source) => source,
         Err(error) => {
-            if record.elapsed(cycle, "unknown") >= cycle.view.global.usual_ttl() {
+            if record.elapsed(cycle, "unknown") >= cycle.view.global.regular_ttl() {
                 record.revert(cycle, format!("the state of {name} is unknown: {error}"))?;
             }
             return Ok(None);
@@ -84,7 +84,7 @@ fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
         && switch.step == SwitchStep::Stopped
     {
         return decide(cycle, record, stop);
-    } else if record.elapsed(cycle, &format!("{:?}", switch.step)) >= LONG_TIMEOUT + cycle.view.global.usual_ttl() {
+    } else if record.elapsed(cycle, &format!("{:?}", switch.step)) >= LONG_TIMEOUT + cycle.view.global.regular_ttl() {
         record.revert(cycle, format!("{name} makes no progress"))?;
     } else if !holds && switch.step == SwitchStep::Ready && replayed(cycle) >= switch.position {
         // The pools may lead to the primary of the source, which stops as soon as it reads the next step.
@@ -130,7 +130,7 @@ fn remove_section(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Ear
     })
 }
 
-/// The usual rules promote. A member that lacks the shutdown checkpoint must not lead, however long that takes.
+/// The normal rules promote. A member that lacks the shutdown checkpoint must not lead, however long that takes.
 fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let checkpoint = record.switch.stop.map(|stop| stop.checkpoint);
     if cycle.facts.is_primary && cycle.in_standby_cluster() {

@@ -1,4 +1,4 @@
-//! The checks before an upgrade. The cluster works as usual meanwhile.
+//! The checks before an upgrade. The cluster works normally meanwhile.
 
 use super::{MAX_MESSAGES, Record, backlog, note};
 use crate::cluster::operation::{Direction, MemberProgress, TaskReport, UpgradeStep, UpgradeWork, abridged};

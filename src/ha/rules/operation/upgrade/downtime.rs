@@ -15,11 +15,11 @@ const STOP_TIMEOUT: Duration = Duration::from_mins(15);
 /// A standby whose replay stands still for this long will not reach the shutdown checkpoint.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLAY_POLL: Duration = Duration::from_millis(50);
-/// A transfer of the parcel has stalled after this time without a byte.
+/// A transfer of the catalog archive has stalled after this time without a byte.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Until the primary has stopped, the standbys work as usual and may take over.
+/// Until the primary has stopped, the standbys work normally and may take over.
 pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let leader = &record.upgrade.leader;
     if cycle.facts.leader.as_ref() != Some(leader) || record.elapsed >= STOP_TIMEOUT {
@@ -97,16 +97,16 @@ pub(super) fn relink_timeout(record: Record<'_>) -> Duration {
     Duration::from_secs(20) + estimate(record) * 2
 }
 
-/// The time in the step `Relink` at which the last bytes of the parcel were reported.
+/// The time in the step `Relink` at which the last bytes of the catalog archive were reported.
 fn last_report(cycle: &Cycle<'_>, record: Record<'_>) -> Option<Duration> {
     let (_, at) = cycle.memory.operation.transfer?;
     Some(record.elapsed.saturating_sub(cycle.view.now.since(at)))
 }
 
-/// The time that a standby gets if the upgrade would be reverted without it. It grows while the parcel arrives.
+/// The time that a standby gets if the upgrade would be reverted without it. It grows during the transfer.
 fn extended_timeout(cycle: &Cycle<'_>, record: Record<'_>) -> Duration {
     let Some(reported) = last_report(cycle, record) else { return relink_timeout(record) };
-    // A complete parcel must still be unpacked and flushed.
+    // A complete catalog archive must still be unpacked and flushed.
     let unpacking = match record.upgrade.received_percent() {
         Some(100..) => (estimate(record) + record.upgrade.transfer_estimate()) * 2,
         _ => Duration::ZERO,
@@ -125,10 +125,10 @@ fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
         return Some(format!("{leader} lost the leader lock"));
     }
     let limit = match record.upgrade.step {
-        // The trial has no transaction logs to copy and to write into the parcel.
+        // The trial has no transaction logs to copy and to write into the catalog archive.
         UpgradeStep::PgUpgrade => Duration::from_mins(5) + (estimate(record) + record.upgrade.transfer_estimate()) * 10,
-        UpgradeStep::Relink => extended_timeout(cycle, record) + global.usual_ttl(),
-        _ => global.primary_start_timeout.max(global.usual_ttl()),
+        UpgradeStep::Relink => extended_timeout(cycle, record) + global.regular_ttl(),
+        _ => global.primary_start_timeout.max(global.regular_ttl()),
     };
     (record.elapsed >= limit).then(|| format!("{} took more than {} s", record.operation.progress(), limit.as_secs()))
 }
@@ -193,7 +193,7 @@ fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     hold(cycle, record)
 }
 
-/// Publishes how much of the parcel has arrived. Returns whether it has written the record.
+/// Publishes how much of the catalog archive has arrived. Returns whether it has written the record.
 fn report_transfer(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     cycle.wake_within(RETRY);
     let (me, size) = (cycle.me(), cycle.view.server.facts.upgrade_files.as_ref().and_then(|files| files.parcel_size));

@@ -1,5 +1,5 @@
 //! The steps after the point of no return, or after a rollback. Each member brings its data directory to the cluster's
-//! version, and is then left to the usual rules.
+//! version, and is then left to the normal rules.
 
 use super::{Record, awaits_standbys, held, hold, is_synchronous, note, stop_server};
 use crate::cluster::operation::{Direction, MemberProgress, Participant, UpgradeStep, UpgradeWork};
@@ -82,7 +82,7 @@ fn remove_logical_slots(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<boo
     replacement::remove_logical_slots(cycle, "rollback")
 }
 
-/// Whether the usual rules would start, or reject, a data directory that the operation has not dealt with yet.
+/// Whether the normal rules would start, or reject, a data directory that the operation has not dealt with yet.
 pub(super) fn is_unsettled(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     match record.upgrade.step {
         UpgradeStep::Check | UpgradeStep::Stop => false,
@@ -114,7 +114,7 @@ pub(super) fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     let is_restored = record.operation.upgrades().any(|it| it.replaced_system_id == cycle.cluster.initialize);
     let has_restored_data = is_restored && has_target_data(cycle, record);
     let is_due = record.upgrade.step == UpgradeStep::Follow || has_restored_data;
-    // The usual rules decide who leads in an empty DCS.
+    // The normal rules decide who leads in an empty DCS.
     is_due && cycle.cluster.initialize.is_some() && !has_identity(cycle, record)
 }
 

@@ -109,7 +109,7 @@ impl Record<'_> {
 
     /// Ends the operation once all members have finished. One whose agent is down does its part when it returns.
     fn end_if_finished(&self, cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-        let has_waited = self.elapsed >= cycle.view.global.usual_ttl();
+        let has_waited = self.elapsed >= cycle.view.global.regular_ttl();
         let is_gone = |name: &str| has_waited && cycle.cluster.member(name).is_none();
         let mut members = self.upgrade.members.iter();
         if self.operation.is_running()
@@ -160,7 +160,7 @@ fn note(upgrade: &mut Upgrade, name: &str, progress: MemberProgress, warnings: &
     participant.warnings.drain(..participant.warnings.len().saturating_sub(MAX_MESSAGES));
 }
 
-/// Ends the cycle without the usual rules. The lock is renewed, and a primary without it is demoted as usual.
+/// Ends the cycle without the normal rules. The lock is renewed, and a primary without it is demoted normally.
 fn hold(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     Ok(keep_lock(cycle)?.or_else(|| Some(held(cycle, record))))
 }
@@ -216,7 +216,7 @@ fn awaits_standbys(cycle: &mut Cycle<'_>, record: Record<'_>, expected: &[Member
     waits
 }
 
-/// Whether commits wait for standbys. The usual rules would end that while the standbys are still starting.
+/// Whether commits wait for standbys. The normal rules would end that while the standbys are still starting.
 fn is_synchronous(cycle: &Cycle<'_>) -> bool {
     let has_voters = !cycle.cluster.sync.sync_standby.is_empty();
     sync::mode(cycle) != SynchronousMode::Off && (has_voters || cycle.view.global.synchronous_mode_strict)

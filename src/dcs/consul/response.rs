@@ -49,12 +49,12 @@ pub(super) fn judge(status: StatusCode, body: &[u8]) -> Result<(), Failure> {
     }
     let body: String = String::from_utf8_lossy(body).trim().chars().take(300).collect();
     let text = format!("{} {body}", status.as_u16());
-    let says = |phrases: &[&str]| phrases.iter().any(|phrase| body.contains(phrase));
+    let contains_any = |phrases: &[&str]| phrases.iter().any(|phrase| body.contains(phrase));
     Err(if status == StatusCode::TOO_MANY_REQUESTS {
         Failure::Busy(text)
-    } else if says(&NOT_DONE) {
+    } else if contains_any(&NOT_DONE) {
         Failure::NotDone(text)
-    } else if status.is_client_error() || says(&REFUSED) {
+    } else if status.is_client_error() || contains_any(&REFUSED) {
         Failure::Refused(text)
     } else {
         Failure::Lost(text)
@@ -134,12 +134,12 @@ pub(super) fn outcome(body: &Bytes) -> Result<Result<u64, Refusal>, DcsError> {
         let last = transaction.results.unwrap_or_default().pop();
         return Ok(Ok(last.and_then(|outcome| outcome.node).map_or(0, |node| node.modify_index)));
     };
-    let says = |phrase: &str| problem.what.contains(phrase);
-    if says("lock delay") {
+    let contains_any = |phrase: &str| problem.what.contains(phrase);
+    if contains_any("lock delay") {
         Ok(Err(Refusal::LockDelay))
-    } else if says("invalid session") {
+    } else if contains_any("invalid session") {
         Ok(Err(Refusal::NoSession))
-    } else if CONDITIONS.iter().any(|phrase| says(phrase)) {
+    } else if CONDITIONS.iter().any(|phrase| contains_any(phrase)) {
         Ok(Err(Refusal::Condition))
     } else {
         Err(DcsError::Refused(format!("Consul: {}", problem.what)))

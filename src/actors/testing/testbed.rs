@@ -2,7 +2,7 @@
 
 use super::scripted_postgres::{ScriptedPostgres, settings};
 use crate::actors::PostgresSupervisor;
-use crate::actors::messages::{Execute, Executed, Observe, Observed, StatusAnswered, Ticket, Wake};
+use crate::actors::messages::{Execute, Executed, Observe, Observed, StatusResponse, Ticket, Wake};
 use crate::clock::Clock;
 use crate::cluster::{Role, StopMode, Upstream};
 use crate::config::Settings;
@@ -45,7 +45,7 @@ macro_rules! hears {
         }
     )*};
 }
-hears!(Executed, Observed, StatusAnswered, Wake);
+hears!(Executed, Observed, StatusResponse, Wake);
 
 pub fn ear<M>() -> (actix::Recipient<M>, mpsc::UnboundedReceiver<M>)
 where
@@ -56,14 +56,14 @@ where
     (Ear(send).start().recipient(), receive)
 }
 
-pub struct Stage {
+pub struct Testbed {
     pub postgres: Rc<ScriptedPostgres>,
     pub clock: Clock,
     pub supervisor: Addr<PostgresSupervisor>,
     pub wakes: mpsc::UnboundedReceiver<Wake>,
 }
 
-impl Stage {
+impl Testbed {
     pub fn with(postgres: Rc<ScriptedPostgres>, settings: Arc<Settings>) -> Self {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let (wake, wakes) = ear();
@@ -77,28 +77,28 @@ impl Stage {
         postgres.ready_after.set(Duration::ZERO);
         postgres.run();
         postgres.ready_after.set(ms(100));
-        let stage = Self::with(postgres, settings(|_| ()));
-        stage.observe().await;
-        stage
+        let testbed = Self::with(postgres, settings(|_| ()));
+        testbed.observe().await;
+        testbed
     }
 
     /// A stopped server.
     pub async fn stopped() -> Self {
-        let stage = Self::with(ScriptedPostgres::new(), settings(|_| ()));
-        stage.observe().await;
-        stage
+        let testbed = Self::with(ScriptedPostgres::new(), settings(|_| ()));
+        testbed.observe().await;
+        testbed
     }
 
     pub async fn observe(&self) -> ServerReport {
-        let (reply, mut answers) = ear();
+        let (reply, mut responses) = ear();
         self.supervisor.do_send(Observe { ticket: TICKET, reply });
-        answers.recv().await.unwrap().report
+        responses.recv().await.unwrap().report
     }
 
     pub async fn execute(&self, command: Command) -> Outcome {
-        let (reply, mut answers) = ear();
+        let (reply, mut responses) = ear();
         self.supervisor.do_send(Execute { ticket: TICKET, command, time_limit: 5 * SECOND, reply });
-        answers.recv().await.unwrap().outcome
+        responses.recv().await.unwrap().outcome
     }
 
     pub async fn start(&self, job: Job) {
@@ -124,7 +124,7 @@ impl Stage {
         panic!("the job does not end");
     }
 
-    pub fn heard(&mut self, wake: Wake) -> bool {
+    pub fn was_woken(&mut self, wake: Wake) -> bool {
         std::iter::from_fn(|| self.wakes.try_recv().ok()).filter(|w| *w == wake).count() > 0
     }
 }

@@ -7,7 +7,7 @@ const OWN_WRITES: usize = 32;
 
 /// The last revision read, and the revisions that this client wrote.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct KnownRevisions {
     /// The DCS revision at the last read, or 0.
     revision: u64,
     /// How often the revision went backwards, because the DCS was recreated or restored.
@@ -15,7 +15,7 @@ pub struct Seen {
     own: VecDeque<u64>,
 }
 
-impl Seen {
+impl KnownRevisions {
     /// Records a read. `before` is the last known revision when it was sent.
     pub fn note_read(&mut self, before: u64, revision: u64) {
         if revision > 0 && revision < before {
@@ -43,7 +43,7 @@ impl Seen {
     }
 
     /// Whether a change is newer than the last read and is not our own write.
-    pub fn is_news(&self, revision: u64) -> bool {
+    pub fn is_new(&self, revision: u64) -> bool {
         revision > self.revision && !self.own.contains(&revision)
     }
 }

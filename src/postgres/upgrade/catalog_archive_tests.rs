@@ -1,7 +1,7 @@
 use super::super::layout::tests::{contents, link_new_cluster, old_cluster, put};
 use super::*;
 
-/// A parked standby below `root`, with the parcel of a primary that has these additional data files.
+/// A parked standby below `root`, with the catalog archive of a primary that has these additional data files.
 fn standby(root: &Path, files: &[&str]) -> Layout {
     let (primary, standby) = (old_cluster(&root.join("primary")), old_cluster(&root.join("standby")));
     put(&standby.data.join("base/5/16384"), "own rows");
@@ -13,9 +13,9 @@ fn standby(root: &Path, files: &[&str]) -> Layout {
         fs::hard_link(primary.old().join(file), primary.next().join(file)).unwrap();
     }
     let (size, _) = pack(&primary, "0000000100000000000000AC").unwrap();
-    let parcel = fs::read(primary.work().join(PARCEL)).unwrap();
-    assert!(parcel.len() as u64 == size && !String::from_utf8_lossy(&parcel).contains("rows"));
-    fs::write(standby.work().join(PARCEL), parcel).unwrap();
+    let catalog_archive = fs::read(primary.work().join(CATALOG_ARCHIVE)).unwrap();
+    assert!(catalog_archive.len() as u64 == size && !String::from_utf8_lossy(&catalog_archive).contains("rows"));
+    fs::write(standby.work().join(CATALOG_ARCHIVE), catalog_archive).unwrap();
     standby
 }
 
@@ -61,8 +61,8 @@ fn no_entry_leaves_the_data_directory_or_names_a_configuration_file() {
         header.set_entry_type(kind);
         header.set_size(0);
         header.set_cksum();
-        let mut parcel = Builder::new(File::create(layout.work().join(PARCEL)).unwrap());
-        parcel.append(&header, io::empty()).and_then(|()| parcel.finish()).unwrap();
+        let mut catalog_archive = Builder::new(File::create(layout.work().join(CATALOG_ARCHIVE)).unwrap());
+        catalog_archive.append(&header, io::empty()).and_then(|()| catalog_archive.finish()).unwrap();
         assert!(unpack(&layout).is_err() && contents(&layout.next()).is_empty() && !outside.exists(), "{path} {link}");
     }
 }

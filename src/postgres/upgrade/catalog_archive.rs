@@ -1,7 +1,7 @@
-//! The parcel: what a standby needs to become a copy of the upgraded primary. It is a tar archive of the new data
+//! The catalog archive: what makes a standby a copy of the upgraded primary. It is a tar file of the new data
 //! directory in which each data file is a hard link entry that names the file's path in the old data directory.
 
-use super::layout::{Layout, PARCEL, is_of_any_version, tablespace_prefix};
+use super::layout::{CATALOG_ARCHIVE, Layout, is_of_any_version, tablespace_prefix};
 use crate::postgres::data_dir::directory;
 use crate::postgres::files;
 use crate::sys::durable;
@@ -22,10 +22,14 @@ pub(super) struct Hashed {
 }
 
 impl Hashed {
-    /// The parcel holds password hashes, so only the owner can read it.
+    /// The catalog archive holds password hashes, so only the owner can read it.
     pub fn create(layout: &Layout) -> io::Result<Self> {
-        let file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(layout.work().join(PARCEL))?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(layout.work().join(CATALOG_ARCHIVE))?;
         Ok(Self { file: BufWriter::with_capacity(1 << 18, file), digest: Sha256::new(), size: 0 })
     }
 
@@ -49,7 +53,7 @@ impl Write for Hashed {
     }
 }
 
-/// Whether a path in a data directory of this major version may be in a parcel. It cannot leave the directory and its
+/// Whether a path in a data directory of this major version may be in the archive. It cannot leave the directory and its
 /// tablespaces, and cannot name a configuration file.
 fn is_allowed(path: &Path, major: u32) -> bool {
     let name = |component| if let Component::Normal(name) = component { name.to_str() } else { None };
@@ -82,7 +86,7 @@ fn walk(
     Ok(())
 }
 
-/// Writes the parcel after `pg_upgrade --link`. Of the WAL it has only `segment`. Returns its size and SHA-256.
+/// Writes the archive after `pg_upgrade --link`. Of the WAL it has only `segment`. Returns its size and SHA-256.
 pub(super) fn pack(layout: &Layout, segment: &str) -> io::Result<(u64, String)> {
     let (old, new) = (layout.old(), layout.next());
     let mut linked: HashMap<(u64, u64), Box<Path>> = HashMap::new();
@@ -92,38 +96,42 @@ pub(super) fn pack(layout: &Layout, segment: &str) -> io::Result<(u64, String)> 
         }
         Ok(())
     })?;
-    let mut parcel = Builder::new(Hashed::create(layout)?);
+    let mut catalog_archive = Builder::new(Hashed::create(layout)?);
     let mut add = |path: &Path, found: &fs::Metadata| {
         let mut header = Header::new_gnu();
         header.set_size(0);
         if let Some(source) = linked.get(&(found.dev(), found.ino())) {
             header.set_entry_type(EntryType::Link);
-            parcel.append_link(&mut header, path, source)
+            catalog_archive.append_link(&mut header, path, source)
         } else if found.is_dir() {
             header.set_entry_type(EntryType::Directory);
-            parcel.append_data(&mut header, path, io::empty())
+            catalog_archive.append_data(&mut header, path, io::empty())
         } else {
             header.set_size(found.len());
-            parcel.append_data(&mut header, path, BufReader::with_capacity(1 << 18, File::open(new.join(path))?))
+            catalog_archive.append_data(
+                &mut header,
+                path,
+                BufReader::with_capacity(1 << 18, File::open(new.join(path))?),
+            )
         }
     };
     walk((&new, layout.to), Path::new(""), &mut add)?;
     let segment = Path::new("pg_wal").join(segment);
     add(&segment, &fs::metadata(new.join(&segment))?)?;
-    parcel.into_inner()?.finish()
+    catalog_archive.into_inner()?.finish()
 }
 
-/// Builds the new data directory from the parcel and this standby's old data files, durably. Removes the parcel.
+/// Builds the new data directory from the archive and this standby's old data files, durably. Removes the archive.
 pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
-    let (new, parcel) = (layout.next(), layout.work().join(PARCEL));
+    let (new, catalog_archive) = (layout.next(), layout.work().join(CATALOG_ARCHIVE));
     // It tells a revert that the tablespaces may have new directories.
-    durable::sync_parent(&parcel)?;
+    durable::sync_parent(&catalog_archive)?;
     layout.clear_next()?;
     layout.make_directory(&new)?;
     layout.make_directory(&layout.next_wal().join("archive_status"))?;
     symlink(layout.next_wal(), new.join("pg_wal"))?;
     let mode = files::data_file_mode(&layout.data);
-    for entry in Archive::new(BufReader::with_capacity(1 << 18, File::open(&parcel)?)).entries()? {
+    for entry in Archive::new(BufReader::with_capacity(1 << 18, File::open(&catalog_archive)?)).entries()? {
         let mut entry = entry?;
         let path = checked(&entry.path()?, layout.to)?;
         let (target, own) = (new.join(&path), layout.old().join(&path));
@@ -147,7 +155,7 @@ pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
         unpacked.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     }
     directory::sync_disks(&new)?;
-    fs::remove_file(parcel)
+    fs::remove_file(catalog_archive)
 }
 
 fn checked(path: &Path, major: u32) -> io::Result<PathBuf> {
@@ -170,5 +178,5 @@ fn link(source: &Path, target: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "parcel_tests.rs"]
+#[path = "catalog_archive_tests.rs"]
 mod tests;

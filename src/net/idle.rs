@@ -1,4 +1,4 @@
-//! Makes room on a full listener by closing the connection that has been silent for the longest time.
+//! Frees capacity on a full listener by closing the connection that has been idle for the longest time.
 
 use futures_util::FutureExt;
 use std::pin::pin;
@@ -11,9 +11,9 @@ const GRACE: Duration = Duration::from_millis(50);
 
 /// The connections of a server that have sent nothing yet, in the order of their arrival.
 #[derive(Default)]
-pub struct Silent(Notify);
+pub struct IdleConnections(Notify);
 
-impl Silent {
+impl IdleConnections {
     /// Waits for a connection's first bytes. `None` means that it was evicted and must be closed.
     pub async fn unless_evicted<T>(&self, first: impl Future<Output = T>) -> Option<T> {
         let mut first = pin!(first);
@@ -27,18 +27,18 @@ impl Silent {
         }
     }
 
-    /// Waits for `room`, evicting silent connections one by one until it is ready.
-    pub async fn make_room<T>(&self, room: impl Future<Output = T>) -> T {
-        let mut room = pin!(tokio::task::unconstrained(room));
-        if let Some(room) = (&mut room).now_or_never() {
-            return room;
+    /// Waits for `capacity`, evicting idle connections one by one until it is ready.
+    pub async fn evict_until<T>(&self, capacity: impl Future<Output = T>) -> T {
+        let mut capacity = pin!(tokio::task::unconstrained(capacity));
+        if let Some(capacity) = (&mut capacity).now_or_never() {
+            return capacity;
         }
         loop {
             self.0.notify_one();
-            if let Ok(room) = timeout(GRACE, &mut room).await {
+            if let Ok(capacity) = timeout(GRACE, &mut capacity).await {
                 // An eviction that found no connection must not hit a later one.
                 self.0.notified().now_or_never();
-                return room;
+                return capacity;
             }
         }
     }
@@ -52,14 +52,14 @@ mod tests {
     use tokio::time::sleep;
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_oldest_is_evicted_and_only_when_room_is_needed() {
-        let (silent, room) = (Arc::new(Silent::default()), Arc::new(Semaphore::new(2)));
+    async fn only_the_oldest_is_evicted_and_only_when_capacity_is_needed() {
+        let (idle, capacity) = (Arc::new(IdleConnections::default()), Arc::new(Semaphore::new(2)));
         let mut connections = Vec::new();
         for _ in 0..3 {
-            let place = silent.make_room(Arc::clone(&room).acquire_owned()).await;
-            let silent = Arc::clone(&silent);
+            let place = idle.evict_until(Arc::clone(&capacity).acquire_owned()).await;
+            let idle = Arc::clone(&idle);
             connections.push(tokio::spawn(async move {
-                silent.unless_evicted(std::future::pending::<()>()).await;
+                idle.unless_evicted(std::future::pending::<()>()).await;
                 drop(place);
             }));
             sleep(GRACE * 2).await;
@@ -69,8 +69,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unused_eviction_does_not_affect_a_later_connection() {
-        let silent = Silent::default();
-        silent.make_room(sleep(GRACE * 3)).await;
-        assert_eq!(silent.unless_evicted(sleep(GRACE * 3)).await, Some(()));
+        let idle = IdleConnections::default();
+        idle.evict_until(sleep(GRACE * 3)).await;
+        assert_eq!(idle.unless_evicted(sleep(GRACE * 3)).await, Some(()));
     }
 }
