@@ -270,7 +270,7 @@ fn a_standby_with_a_replication_fault_gets_no_readers() {
         let facts = facts(snapshot, Some(standby_status()));
         assert_eq!(fits(&facts), ["/health", "/patroni-health"], "{name}");
         assert!(readiness(&Target::new("/readiness", ""), &facts).unwrap_err().starts_with("Replication fault"));
-        assert_eq!(crate::api::status::status(&facts)["replication_fault"], name);
+        assert_eq!(serde_json::json!(crate::api::status::status(&facts))["replication_fault"], name);
     }
     let detached = NodeStatus { receiver: None, control_timeline: Some(timeline), ..standby_status() };
     assert_eq!(facts(left.clone(), Some(detached)).replication_fault(), Some(ReplicationFault::Diverged));

@@ -1,89 +1,67 @@
-//! The status JSON that `/patroni` and the health checks return, and that members read in the leader race. Field order
-//! and formats must match Patroni's.
+//! Builds the status that `/patroni` and the health checks return, and that members read in the leader race.
 
 use super::Facts;
-use crate::cluster::{Progress, ReplicationConnection, ScheduleTime};
+use crate::cluster::{AgentInfo, MemberStatus, Progress, ReplicationConnection, ReplicationRow, ScheduleTime, Xlog};
 use crate::config::settings::SynchronousMode;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 /// `logger_queue_size` is shown only above this number of queued log lines, which a quiet cycle writes.
 const NORMAL_LOG_QUEUE: usize = 2;
 
 #[must_use]
-pub fn status(facts: &Facts) -> Map<String, Value> {
-    let mut out = Map::new();
-    add_server(&mut out, facts);
-    let mut add = |key: &str, value: Value| drop(out.insert(key.to_owned(), value));
+pub fn status(facts: &Facts) -> MemberStatus {
     let snapshot = &facts.snapshot;
-    if facts.paused() {
-        add("pause", json!(true));
-    }
-    if facts.cluster.as_ref().is_none_or(|c| c.is_unlocked()) {
-        add("cluster_unlocked", json!(true));
-    }
-    if facts.failsafe_active() {
-        add("failsafe_mode_is_active", json!(true));
-    }
-    add("dcs_last_seen", json!(dcs_last_seen(facts)));
-    let tags = facts.tags();
-    if !tags.is_empty() {
-        add("tags", Value::Object(tags));
-    }
-    if let Some(id) = snapshot.server.facts.control.as_ref().and_then(|c| c.system_id) {
-        add("database_system_identifier", json!(id.to_string()));
-    }
-    if !snapshot.server.pending_restart.is_empty() {
-        add("pending_restart", json!(true));
-        add("pending_restart_reason", json!(snapshot.server.pending_restart));
-    }
-    let settings = &snapshot.settings;
-    add("patroni", json!({"version": crate::PATRONI_VERSION, "scope": settings.scope, "name": settings.name}));
-    if let Some(site) = &settings.site {
-        add("site", json!(site));
-    }
-    if let Some(restart) = &snapshot.scheduled_restart {
-        let mut entry = Map::new();
-        entry.insert("schedule".to_owned(), json!(restart.data.schedule));
-        entry.extend(restart.data.rest.clone());
-        add("scheduled_restart", Value::Object(entry));
-    }
-    if super::facts::serving_period(snapshot).is_some_and(|period| period.contains(&facts.now)) {
-        add("checkpoint_before_stop", json!(true));
-    }
-    if snapshot.watchdog_failed {
-        add("watchdog_failed", json!(true));
-    }
-    if snapshot.server.facts.disk_full {
-        add("disk_full", json!(true));
-    }
-    if let Some(progress) = &facts.progress {
-        let Progress { work, bytes, total_bytes } = progress;
-        let percent = progress.percent();
-        add("progress", json!({"work": work, "bytes": bytes, "total_bytes": total_bytes, "percent": percent}));
-    }
-    for (name, value) in election_fields(facts) {
-        add(name, value);
-    }
-    if let Some(fault) = facts.replication_fault() {
-        add("replication_fault", json!(fault));
-    }
-    if let Some(name) = &snapshot.unfenced_primary {
-        add("unfenced_primary", json!(name));
-    }
-    if !snapshot.foreign_standby_names.is_empty() {
-        add("foreign_standby_names", json!(snapshot.foreign_standby_names));
-    }
-    if let Some(guard) = facts.guard {
-        add("guard", json!(guard));
-    }
+    let server = &snapshot.server;
     let (waiting, lost) = snapshot.log_queue;
-    if waiting > NORMAL_LOG_QUEUE {
-        add("logger_queue_size", json!(waiting));
-        if lost > 0 {
-            add("logger_records_lost", json!(lost));
-        }
-    }
-    out
+    let is_log_behind = waiting > NORMAL_LOG_QUEUE;
+    let needs_restart = !server.pending_restart.is_empty();
+    let reasons = server.pending_restart.iter().map(|(name, change)| (name.clone(), json!(change)));
+    let mut status = MemberStatus {
+        state: Some(facts.state().map_or("unknown", |s| s.as_str()).to_owned()),
+        role: Some(facts.role().as_str().to_owned()),
+        pause: flag(facts.paused()),
+        cluster_unlocked: flag(facts.cluster.as_ref().is_none_or(|c| c.is_unlocked())),
+        failsafe_mode_is_active: flag(facts.failsafe_active()),
+        dcs_last_seen: Some(dcs_last_seen(facts)),
+        tags: Some(facts.tags()).filter(|tags| !tags.is_empty()),
+        database_system_identifier: server.facts.control.as_ref().and_then(|c| Some(c.system_id?.to_string())),
+        pending_restart: flag(needs_restart),
+        pending_restart_reason: needs_restart.then(|| reasons.collect()),
+        patroni: Some(AgentInfo {
+            version: Some(crate::PATRONI_VERSION.to_owned()),
+            scope: Some(snapshot.settings.scope.clone()),
+            name: Some(snapshot.settings.name.clone()),
+        }),
+        site: snapshot.settings.site.clone(),
+        scheduled_restart: snapshot.scheduled_restart.as_ref().map(|restart| {
+            let schedule = ("schedule".to_owned(), json!(restart.data.schedule));
+            std::iter::once(schedule).chain(restart.data.rest.clone()).collect()
+        }),
+        checkpoint_before_stop: flag(super::facts::serving_period(snapshot).is_some_and(|it| it.contains(&facts.now))),
+        watchdog_failed: flag(snapshot.watchdog_failed),
+        disk_full: flag(server.facts.disk_full),
+        progress: facts.progress.map(|progress @ Progress { work, bytes, total_bytes }| {
+            json!({"work": work, "bytes": bytes, "total_bytes": total_bytes, "percent": progress.percent()})
+        }),
+        replication_fault: facts.replication_fault(),
+        unfenced_primary: snapshot.unfenced_primary.clone(),
+        foreign_standby_names: unless_empty(snapshot.foreign_standby_names.clone()),
+        guard: facts.guard.map(str::to_owned),
+        logger_queue_size: is_log_behind.then_some(waiting),
+        logger_records_lost: (is_log_behind && lost > 0).then_some(lost),
+        ..server_fields(facts)
+    };
+    add_election_fields(&mut status, facts);
+    status
+}
+
+/// A flag that is not set is absent.
+fn flag(is_set: bool) -> Option<bool> {
+    is_set.then_some(true)
+}
+
+fn unless_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
+    (!list.is_empty()).then_some(list)
 }
 
 /// Unix time of the last successful DCS read; 0 if there was none.
@@ -98,70 +76,54 @@ pub fn moment_text(postgres: &str) -> String {
     ScheduleTime::parse(postgres).map_or_else(|| postgres.to_owned(), |t| t.to_string())
 }
 
-fn add_server(out: &mut Map<String, Value>, facts: &Facts) {
-    let mut add = |key: &str, value: Value| drop(out.insert(key.to_owned(), value));
-    add("state", json!(facts.state().map_or("unknown", |s| s.as_str())));
-    let Some(status) = &facts.status else {
-        return add("role", json!(facts.role()));
+/// The fields that need a response of PostgreSQL.
+fn server_fields(facts: &Facts) -> MemberStatus {
+    let Some(status) = &facts.status else { return MemberStatus::default() };
+    let xlog = match facts.standby() {
+        Some(standby) => Xlog {
+            location: None,
+            received_location: Some(facts.received()),
+            replayed_location: Some(facts.replayed()),
+            replayed_timestamp: Some(standby.replayed_timestamp.as_deref().map(moment_text)),
+            paused: Some(standby.replay_paused),
+        },
+        None => Xlog { location: Some(Some(status.write_lsn)), ..Xlog::default() },
     };
-    add("postmaster_start_time", json!(status.postmaster_start_time.as_deref().map(moment_text)));
-    add("role", json!(facts.role()));
-    add("server_version", json!(facts.snapshot.server.version));
-    add("xlog", xlog(facts));
-    match facts.synchronous_standby() {
-        SynchronousMode::Off => {}
-        SynchronousMode::On => add("sync_standby", json!(true)),
-        SynchronousMode::Quorum => add("quorum_standby", json!(true)),
-    }
-    add("timeline", json!(facts.timeline()));
-    if let Some(state) = facts.replication_state() {
-        add("replication_state", json!(state));
-    }
-    if !status.replication.is_empty() {
-        add("replication", status.replication.iter().map(connection).collect());
-    }
-    if status.replays_own_wal {
-        add("replays_own_wal", json!(true));
+    MemberStatus {
+        postmaster_start_time: Some(status.postmaster_start_time.as_deref().map(moment_text)),
+        server_version: Some(facts.snapshot.server.version),
+        xlog: Some(xlog),
+        sync_standby: flag(facts.synchronous_standby() == SynchronousMode::On),
+        quorum_standby: flag(facts.synchronous_standby() == SynchronousMode::Quorum),
+        timeline: Some(facts.timeline()),
+        replication_state: facts.replication_state().map(str::to_owned),
+        replication: unless_empty(status.replication.iter().map(connection).collect()),
+        replays_own_wal: flag(status.replays_own_wal),
+        ..MemberStatus::default()
     }
 }
 
-fn xlog(facts: &Facts) -> Value {
-    match (&facts.status, facts.standby()) {
-        (_, Some(standby)) => json!({
-            "received_location": facts.received(),
-            "replayed_location": facts.replayed(),
-            "replayed_timestamp": standby.replayed_timestamp.as_deref().map(moment_text),
-            "paused": standby.replay_paused,
-        }),
-        (Some(status), None) => json!({"location": status.write_lsn}),
-        (None, None) => Value::Null,
+fn connection(row: &ReplicationConnection) -> ReplicationRow {
+    ReplicationRow {
+        usename: Some(row.usename.clone()),
+        application_name: Some(row.application_name.clone()),
+        client_addr: Some(row.client_addr.clone()),
+        state: Some(row.state.clone()),
+        sync_state: Some(row.sync_state.clone()),
+        sync_priority: Some(row.sync_priority),
     }
 }
 
-fn connection(row: &ReplicationConnection) -> Value {
-    json!({
-        "usename": row.usename,
-        "application_name": row.application_name,
-        "client_addr": row.client_addr,
-        "state": row.state,
-        "sync_state": row.sync_state,
-        "sync_priority": row.sync_priority,
-    })
-}
-
-fn election_fields(facts: &Facts) -> Vec<(&'static str, Value)> {
-    let Some(election) = facts.for_election else { return Vec::new() };
-    let status = facts.status.as_deref();
-    let fields = [
-        ("newest_timeline", json!(facts.newest_on_disk())),
-        ("timeline_start", json!(status.and_then(|status| status.timeline_start))),
-        ("switch_points", json!(status.map(|status| &status.switch_points).filter(|points| !points.is_empty()))),
-        ("complete_location", json!(status.and_then(|status| status.complete_lsn))),
-        ("ballot", json!(election.ballot)),
-        ("last_switchover", json!(facts.snapshot.last_switchover)),
-        ("shutdown_checkpoint", json!(facts.snapshot.server.shutdown_checkpoint)),
-    ];
-    fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
+fn add_election_fields(out: &mut MemberStatus, facts: &Facts) {
+    let Some(election) = facts.for_election else { return };
+    out.newest_timeline = facts.newest_on_disk();
+    out.ballot = election.ballot;
+    out.last_switchover = facts.snapshot.last_switchover;
+    out.shutdown_checkpoint = facts.snapshot.server.shutdown_checkpoint;
+    let Some(status) = &facts.status else { return };
+    out.timeline_start = status.timeline_start;
+    out.switch_points = unless_empty(status.switch_points.clone());
+    out.complete_location = status.complete_lsn;
 }
 
 #[cfg(test)]

@@ -3,7 +3,12 @@ use crate::api::fixture::{NOW, leader, object, primary_status, snapshot, standby
 use crate::cluster::{PendingRestartValue, PgState, Role, ScheduledRestartData, SyncState, json_text};
 use crate::ha::memory::ScheduledRestart;
 use crate::types::Timeline;
+use serde_json::{Map, Value};
 use std::sync::Arc;
+
+fn status(facts: &Facts) -> Map<String, Value> {
+    object(json!(super::status(facts)))
+}
 
 #[test]
 fn progress_is_shown_only_while_there_is_some() {

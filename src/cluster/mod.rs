@@ -25,6 +25,7 @@ mod lineage;
 mod load;
 mod member;
 mod member_json;
+mod member_status;
 pub mod membership;
 mod name_set;
 mod node;
@@ -67,6 +68,7 @@ pub use member::{
     Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
     ScheduledRestartData,
 };
+pub use member_status::{AgentInfo, MemberStatus, PageStatus, ReplicationRow, Xlog};
 pub use name_set::NameSet;
 pub use node::{
     ArchiveAccess, CallbackEvent, CommitWait, ControlData, ControlState, DataDir, NodeStatus, Postmaster,

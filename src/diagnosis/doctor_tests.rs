@@ -8,6 +8,7 @@ use crate::dcs::{DcsError, StoreServer};
 use crate::ha::election::Obstacle;
 use crate::ha::forecast::{Candidate, Standstill};
 use crate::types::Lsn;
+use serde_json::Map;
 
 const GB: u64 = 1 << 30;
 
@@ -34,10 +35,17 @@ fn object(value: Value) -> Map<String, Value> {
     value.as_object().cloned().unwrap()
 }
 
-fn status(version: &str) -> Map<String, Value> {
+fn status(version: &str) -> MemberStatus {
     object(json!({"state": "running", "replication_state": "streaming", "server_version": 150_018,
         "xlog": {"received_location": 10_000_000, "replayed_location": 10_000_000, "paused": false},
         "patroni": {"version": version}}))
+    .into()
+}
+
+/// Replaces fields of a member's status, in the form in which an agent sends them.
+pub(super) fn set_status(report: &mut ClusterReport<'_>, member: usize, fields: Value) {
+    let status = report.members[member].status.as_mut().unwrap();
+    *status = object(json!(status)).into_iter().chain(object(fields)).collect::<Map<_, _>>().into();
 }
 
 fn checkup() -> Checkup {
@@ -130,7 +138,7 @@ fn one(wanted: &str, change: impl FnOnce(&mut ClusterReport<'_>)) {
 fn an_interrupted_rewind_is_named() {
     for is_unfinished in [true, false] {
         let found = sick(|report| {
-            report.members[1].status.as_mut().unwrap().insert("state".into(), json!("start failed"));
+            set_status(report, 1, json!({"state": "start failed"}));
             server(report, 1).rewind_unfinished = is_unfinished;
         });
         assert_eq!(found.concat().contains("member b: pg_rewind was interrupted"), is_unfinished, "{found:?}");
@@ -148,39 +156,39 @@ fn members_are_examined() {
         [("diverged", "the standby has diverged"), ("missing_wal", "the WAL that it needs has been removed")]
     {
         one(&format!("CRITICAL replication b: {text}"), |w| {
-            w.members[1].status.as_mut().unwrap().insert("replication_fault".into(), json!(fault));
+            set_status(w, 1, json!({"replication_fault": fault}));
         });
     }
     one("CRITICAL standby name b: another standby is connected to a under its name", |w| {
-        w.members[0].status.as_mut().unwrap().insert("foreign_standby_names".into(), json!(["b"]));
+        set_status(w, 0, json!({"foreign_standby_names": ["b"]}));
     });
     one("WARNING pause: the cluster is paused", |w| w.global.pause = true);
     one("WARNING member b: its REST API does not respond: refused", |w| w.members[1].status = Err("refused".into()));
     one("CRITICAL member a: its REST API does not respond: refused", |w| w.members[0].status = Err("refused".into()));
     one("CRITICAL replication b: the standby is running but receives no WAL", |w| {
-        w.members[1].status.as_mut().unwrap().remove("replication_state");
+        w.members[1].status.as_mut().unwrap().replication_state = None;
     });
     one("WARNING replication b: the standby has not replayed the last 4.8 MB", |w| {
-        w.members[1].status.as_mut().unwrap()["xlog"]["replayed_location"] = json!(5_000_000);
+        w.members[1].status.as_mut().unwrap().xlog.as_mut().unwrap().replayed_location = Some(Lsn(5_000_000));
     });
     one("WARNING replication b: WAL replay is paused", |w| {
-        w.members[1].status.as_mut().unwrap()["xlog"]["paused"] = json!(true);
+        w.members[1].status.as_mut().unwrap().xlog.as_mut().unwrap().paused = Some(true);
     });
     one("WARNING pending restart a: changed parameters require a restart: max_connections", |w| {
         let more = json!({"pending_restart": true, "pending_restart_reason": {"max_connections": {}}});
-        w.members[0].status.as_mut().unwrap().extend(object(more));
+        set_status(w, 0, more);
     });
     one("WARNING agent versions: agent versions differ: 4.1.4 on b; 4.1.5 on a", |w| {
         w.members[1].status = Ok(status("4.1.4"))
     });
     one("WARNING PostgreSQL versions: PostgreSQL versions differ: 15.18 on a; 16.1 on b", |w| {
-        w.members[1].status.as_mut().unwrap()["server_version"] = json!(160_001);
+        set_status(w, 1, json!({"server_version": 160_001}));
     });
     for (state, severity, member) in
         [("stopped", "CRITICAL", 0), ("stopped", "WARNING", 1), ("creating replica", "WARNING", 1)]
     {
         let wanted = format!("{severity} member {}: its ", ["a", "b"][member]);
-        one(&wanted, |w| w.members[member].status.as_mut().unwrap()["state"] = json!(state));
+        one(&wanted, |w| set_status(w, member, json!({"state": state})));
     }
 }
 
@@ -443,8 +451,7 @@ fn a_skipped_timeline_is_reported_for_a_week_if_an_archive_is_streamed() {
         let history = crate::cluster::History::parse(lines.as_bytes()).map(Into::into);
         let found = sick(|report| {
             report.cluster = Box::leak(Box::new(Cluster { history, ..cluster() }));
-            let status = report.members[0].status.as_mut().unwrap();
-            status.insert("replication".to_owned(), json!([{"application_name": receiver}]));
+            set_status(report, 0, json!({"replication": [{"application_name": receiver}]}));
         });
         let expected = "WARNING archive: a promotion skipped from timeline 1 to 3";
         assert_eq!(found.iter().any(|text| text.starts_with(expected)), is_reported, "{found:?}");
@@ -456,7 +463,7 @@ fn the_first_copy_is_not_critical() {
     for (state, wanted) in [("creating replica", "WARNING failover"), ("stopped", "CRITICAL failover")] {
         let found = sick(|report| {
             report.succession.standstill = Some(Standstill::NobodyFit);
-            report.members[1].status = Ok(object(json!({"state": state})));
+            report.members[1].status = Ok(object(json!({"state": state})).into());
         });
         assert!(found.iter().any(|line| line.starts_with(wanted)), "{found:?}");
     }

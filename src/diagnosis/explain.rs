@@ -2,7 +2,7 @@
 
 use super::succession::{loss, reason, successor};
 use super::units::span;
-use crate::cluster::{Cluster, ClusterView, Member, Operation};
+use crate::cluster::{Cluster, ClusterView, Member, MemberStatus, Operation};
 use crate::ha::explanation::Explanation;
 use crate::ha::forecast::{Candidate, Standstill, Succession};
 use crate::ha::site_loss::SiteLoss;
@@ -19,7 +19,7 @@ pub struct MemberExplanation<'a> {
     /// `None` for Python Patroni and older agents.
     pub explanation: Option<Explanation>,
     /// The response to GET /patroni.
-    pub status: Option<Map<String, Value>>,
+    pub status: Option<MemberStatus>,
     /// Why its REST API did not respond.
     pub error: Option<String>,
 }
@@ -102,7 +102,7 @@ impl ClusterExplanation<'_> {
     }
 
     fn heading(&self, explained: &MemberExplanation<'_>) -> String {
-        let reported = explained.status.as_ref().and_then(|s| s.get("state")?.as_str());
+        let reported = explained.status.as_ref().and_then(|s| s.state.as_deref());
         let stored = explained.member.data.state.map_or("state unknown", |s| s.as_str());
         format!(
             "{} ({}, {})",

@@ -1,11 +1,10 @@
 //! A response from a member's REST API.
 
-use crate::cluster::PeerStatus;
+use crate::cluster::{MemberStatus, PeerStatus};
 use crate::net::http::HttpResponse;
 use crate::types::Wall;
 use jiff::SignedDuration;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 /// The result and timing of one request.
 #[derive(Clone)]
@@ -42,8 +41,7 @@ impl Response {
     /// A primary's current WAL position.
     #[must_use]
     pub fn location(&self) -> Option<crate::types::Lsn> {
-        let status: Value = self.read()?;
-        status.get("xlog")?.get("location")?.as_u64().map(crate::types::Lsn)
+        self.read::<MemberStatus>()?.location()
     }
 }
 

@@ -257,11 +257,9 @@ impl Call<'_> {
         let mut status = status::status(&facts);
         if self.target.parameter("check") == Some("disk") && facts.standby().is_some() {
             let age = WAL_DISK.poll(facts.snapshot.settings.postgresql.data_dir.clone(), facts.now);
-            status.insert("disk_write_age".to_owned(), age.map(|age| age.as_secs_f64()).into());
+            status.disk_write_age = Some(age.map(|age| age.as_secs_f64()));
         }
-        if WAL_DISK.is_stalled(facts.now) {
-            status.insert("disk_stalled".to_owned(), true.into());
-        }
+        status.disk_stalled = WAL_DISK.is_stalled(facts.now).then_some(true);
         Reply::json(200, &status)
     }
 

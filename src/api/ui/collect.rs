@@ -3,7 +3,7 @@
 use super::cache::{Cache, Timing};
 use super::{origin, overview};
 use crate::api::{Facts, Freshness, Gateway, MemberRequest, facts, status};
-use crate::cluster::{Cluster, Groups, Member};
+use crate::cluster::{Cluster, Groups, Member, MemberStatus, PageStatus};
 use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::{FindingReports, incidents};
@@ -260,7 +260,7 @@ async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, query: Query
 }
 
 /// The body of GET /ui/member: the status of GET /patroni, and under `ui` what only the page needs.
-pub async fn own_status(gateway: &dyn Gateway) -> Value {
+pub async fn own_status(gateway: &dyn Gateway) -> MemberStatus {
     let mut server = None;
     if facts::may_answer(gateway.snapshot().server.state) {
         let response = gateway.live_status(Freshness::Recent(SERVER_AGE), SERVER_TIMEOUT);
@@ -268,13 +268,11 @@ pub async fn own_status(gateway: &dyn Gateway) -> Value {
     }
     let facts =
         Facts { progress: gateway.progress(), ..Facts::new(gateway.snapshot(), server, gateway.clock().mono()) };
-    let mut status = status::status(&facts);
-    let ui = json!({
-        "latest": gateway.latest(),
-        "lease": facts.snapshot.lease_until.map(|until| until.since(facts.now).as_secs()),
-        "synchronous_standby_names": facts.status.as_ref().map(|s| &s.synchronous_standby_names),
-        "synchronous_commit": facts.status.as_ref().map(|s| &s.synchronous_commit),
-    });
-    status.insert("ui".to_owned(), ui);
-    Value::Object(status)
+    let ui = PageStatus {
+        latest: Some(json!(gateway.latest())),
+        lease: Some(facts.snapshot.lease_until.map(|until| until.since(facts.now).as_secs())),
+        synchronous_standby_names: Some(facts.status.as_ref().map(|s| s.synchronous_standby_names.clone())),
+        synchronous_commit: Some(facts.status.as_ref().map(|s| s.synchronous_commit.clone())),
+    };
+    MemberStatus { ui: Some(ui), ..status::status(&facts) }
 }

@@ -3,7 +3,8 @@
 //! Fields are picked one by one: connection strings and the values of parameters may hold passwords.
 
 use super::origin;
-use crate::cluster::{Cluster, ClusterView, Driver, MemberTags, MemberView, PeerStatus, connection_string};
+use crate::cluster::{Cluster, ClusterView, Driver, MemberStatus, MemberTags, MemberView, PeerStatus};
+use crate::cluster::{ReplicationRow, connection_string};
 use crate::config::DynamicConfig;
 use crate::diagnosis::backups::BackupStatus;
 use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, MemberReport, Severity};
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The status of each member that responds, by name.
-type Statuses<'a> = BTreeMap<&'a str, Value>;
+type Statuses<'a> = BTreeMap<&'a str, MemberStatus>;
 
 /// `responses` and `checkups` are in the order of `cluster.members`.
 pub fn group(
@@ -34,11 +35,10 @@ pub fn group(
     let voters = &dcs.quorum.clone().unwrap_or_default().states();
     let members: Vec<_> = cluster.members.iter().collect();
     let named = || members.iter().map(|member| member.name.as_str()).zip(responses);
-    let statuses: Statuses =
-        named().filter_map(|(name, response)| Some((name, Value::Object(response.read()?)))).collect();
+    let statuses: Statuses = named().filter_map(|(name, response)| Some((name, response.read()?))).collect();
     let peers: Vec<PeerStatus> = named().map(|(name, response)| response.peer(name)).collect();
-    let leader = cluster.leader_name().and_then(|name| statuses.get(name.as_str())).unwrap_or(&Value::Null);
-    let written = leader["xlog"]["location"].as_u64().or(leader["xlog"]["received_location"].as_u64()).map(Lsn);
+    let leader = &cluster.leader_name().and_then(|name| statuses.get(name.as_str())).cloned().unwrap_or_default();
+    let written = leader.location().or(leader.xlog.as_ref().and_then(|xlog| xlog.received_location));
     let position = written.unwrap_or(cluster.last_lsn());
     let (global, complaints) =
         DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
@@ -86,7 +86,7 @@ pub fn group(
         "scheduled_switchover": view.scheduled_switchover.as_ref().map(|s| json!({"at": s.at, "to": s.to})),
         "operation": view.operation,
         "backup": BackupStatus::of(cluster, now),
-        "commits": commits(leader),
+        "commits": doctor::Commits::of(leader, leader.synchronous_standby_names(), leader.synchronous_commit()),
         "next": report.succession.next,
         "successor": successor(&report.succession),
         "loss": loss(&report.succession, leader),
@@ -108,12 +108,12 @@ fn witnesses(cluster: &Cluster, voters: &Voters) -> Vec<Value> {
     shown.collect()
 }
 
-fn loss(succession: &Succession, leader: &Value) -> Vec<String> {
+fn loss(succession: &Succession, leader: &MemberStatus) -> Vec<String> {
     let commits_are_safe = succession.commits_are_safe && local_commit(leader).is_none();
     crate::diagnosis::succession::loss(&Succession { commits_are_safe, ..succession.clone() })
 }
 
-fn site_loss(site: &SiteLoss, cluster: &Cluster, leader: &Value) -> Value {
+fn site_loss(site: &SiteLoss, cluster: &Cluster, leader: &MemberStatus) -> Value {
     let mut site = site.clone();
     site.failover.iter_mut().for_each(|failover| failover.commits_are_safe &= local_commit(leader).is_none());
     let text = sites::lines(&site, cluster.leader_name().map(|name| name.as_str()));
@@ -128,11 +128,11 @@ fn member(
     position: Lsn,
     now: Wall,
 ) -> Value {
-    let status = statuses.get(view.name.as_str()).unwrap_or(&Value::Null);
-    let xlog = &status["xlog"];
-    let replayed = xlog["replayed_location"].as_u64().map(Lsn);
+    let status = statuses.get(view.name.as_str()).cloned().unwrap_or_default();
+    let xlog = status.xlog.clone().unwrap_or_default();
+    let replayed = xlog.replayed_location;
     let lag = replayed.filter(|_| !view.is_leader()).map(|replayed| position.ahead_of(replayed));
-    let last_commit = xlog["replayed_timestamp"].as_str().and_then(|text| text.parse::<Wall>().ok());
+    let last_commit = xlog.replayed_timestamp.flatten().and_then(|text| text.parse::<Wall>().ok());
     let lag_seconds =
         lag.and_then(|lag| if lag == 0 { Some(0) } else { Some(now.duration_since(last_commit?).as_secs().max(0)) });
     let sender = sender(&view.name, statuses);
@@ -143,51 +143,42 @@ fn member(
     json!({
         "name": view.name,
         "role": view.role,
-        "server_role": status["role"].as_str(),
-        "state": status["replication_state"].as_str().or(status["state"].as_str()).unwrap_or(&view.state),
-        "reachable": !status.is_null(),
+        "server_role": status.role,
+        "state": status.replication_state.as_ref().or(status.state.as_ref()).unwrap_or(&view.state),
+        "reachable": statuses.contains_key(view.name.as_str()),
         "origin": view.api_url.as_deref().and_then(origin::of_api_url),
         "site": view.site,
         "host": view.host,
         "port": view.port,
-        "timeline": status["timeline"].as_u64().or(view.timeline.map(|timeline| timeline.0.into())),
-        "lsn": xlog["location"].as_u64().map(Lsn).or(replayed).map(|lsn| lsn.to_string()),
+        "timeline": status.timeline.flatten().or(view.timeline),
+        "lsn": status.location().or(replayed).map(|lsn| lsn.to_string()),
         "lag": lag,
         "lag_seconds": lag_seconds,
         "upstream": upstream.filter(|_| !view.is_leader()),
-        "sync_state": sender.and_then(|(_, row)| row["sync_state"].as_str()),
+        "sync_state": sender.and_then(|(_, row)| row.sync_state.as_ref()),
         "obstacle": candidate.and_then(|candidate| candidate.obstacle).map(reason),
-        "replication_fault": status["replication_fault"].as_str(),
-        "pending_restart": status["pending_restart"] == true,
+        "replication_fault": status.replication_fault,
+        "pending_restart": status.pending_restart == Some(true),
         "scheduled_restart": view.scheduled_restart.as_ref().map(|restart| &restart.schedule),
-        "progress": status["progress"],
+        "progress": status.progress,
         "tags": view.tags,
-        "lease": status["ui"]["lease"].as_u64(),
-        "latest": status["ui"]["latest"],
+        "lease": status.ui.as_ref().and_then(|ui| ui.lease?),
+        "latest": status.ui.as_ref().map(|ui| &ui.latest),
     })
 }
 
-/// The rows of `pg_stat_replication` in a status.
-fn standbys(status: &Value) -> impl Iterator<Item = &Value> {
-    status["replication"].as_array().into_iter().flatten()
-}
-
 /// The member that sends WAL to this one, and its row in `pg_stat_replication`.
-fn sender<'a>(name: &str, statuses: &'a Statuses<'_>) -> Option<(&'a str, &'a Value)> {
+fn sender<'a>(name: &str, statuses: &'a Statuses<'_>) -> Option<(&'a str, &'a ReplicationRow)> {
     statuses.iter().find_map(|(sender, status)| {
-        let listed = appearance::listed(name, serde_json::from_value(status["server_version"].clone()).ok());
-        Some((*sender, standbys(status).find(|row| row["application_name"] == listed)?))
+        let listed = appearance::listed(name, status.server_version.flatten());
+        let mut rows = status.replication.iter().flatten();
+        Some((*sender, rows.find(|row| row.application_name.as_ref() == Some(&listed))?))
     })
 }
 
 /// The leader's `synchronous_commit`, if it lets commits return without a standby.
-fn local_commit(leader: &Value) -> Option<&str> {
-    leader["ui"]["synchronous_commit"].as_str().filter(|level| matches!(*level, "off" | "local"))
-}
-
-fn commits(leader: &Value) -> Value {
-    let setting = |name: &str| leader["ui"][name].as_str();
-    json!(doctor::Commits::of(leader, setting("synchronous_standby_names"), setting("synchronous_commit")))
+fn local_commit(leader: &MemberStatus) -> Option<&str> {
+    leader.synchronous_commit().filter(|level| matches!(*level, "off" | "local"))
 }
 
 #[cfg(test)]

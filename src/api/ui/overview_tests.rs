@@ -2,6 +2,11 @@ use super::*;
 use crate::api::fixture;
 use crate::net::HttpResponse;
 
+fn commits(leader: &Value) -> Value {
+    let leader: MemberStatus = serde_json::from_value(leader.clone()).unwrap_or_default();
+    json!(doctor::Commits::of(&leader, leader.synchronous_standby_names(), leader.synchronous_commit()))
+}
+
 fn rows(standbys: &[(&str, &str)]) -> Value {
     standbys.iter().map(|(name, state)| json!({"application_name": name, "sync_state": state})).collect()
 }

@@ -12,7 +12,7 @@ use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
 use crate::diagnosis::response::Response;
 use crate::ha::forecast::succession;
 use crate::ha::site_loss::site_losses;
-use serde_json::{Map, Value};
+use serde_json::Map;
 
 /// The cluster to explain and, optionally, a single member.
 struct Asked<'a> {
@@ -87,7 +87,7 @@ async fn explain<'a>(
         members.iter().zip(statuses.iter().zip(&explanations)).map(|(member, (status, body))| MemberExplanation {
             member,
             explanation: body.read(),
-            status: status.read::<Map<String, Value>>(),
+            status: status.read(),
             error: status.result.as_ref().err().cloned(),
         });
     ClusterExplanation {

@@ -33,8 +33,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 /// Whether archiving is prepared, as by `patroni init`, but no tool archives or streams the WAL. Without `archive_mode`,
 /// the operator may rely on dumps or snapshots, of which nothing is known.
 fn keeps_no_wal(report: &ClusterReport<'_>) -> bool {
-    let rows = report.members.iter().filter_map(|member| member.reported("replication")?.as_array()).flatten();
-    let mut clients = rows.filter_map(|row| row.get("application_name")?.as_str());
+    let mut clients = report.members.iter().flat_map(|member| member.replication_clients());
     let known =
         || report.members.iter().filter_map(|it| Some((&it.member.name, it.checkup.as_ref()?.server.archives?)));
     known().any(|(name, _)| Some(name) == report.cluster.leader_name())
@@ -220,7 +219,7 @@ mod tests {
                     checkup.server.settings.insert("archive_mode".to_owned(), "on".to_owned());
                 }
                 let status = report.members[0].status.as_mut().unwrap();
-                status.insert("replication".to_owned(), json!([{"application_name": client}]));
+                status.replication = serde_json::from_value(json!([{"application_name": client}])).unwrap();
                 assert_eq!(
                     super::super::examine(report).iter().any(|finding| finding.check == Check::Backup),
                     is_mentioned

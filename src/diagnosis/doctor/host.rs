@@ -3,7 +3,6 @@
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
 use crate::cluster::{HostCheckup, HostProblemKind as Kind};
 use crate::diagnosis::units::server_version;
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -101,7 +100,7 @@ fn missing_secrets<'h>(
 
 fn installed(member: &MemberReport<'_>, out: &mut Findings) {
     let Some(versions) = member.checkup.as_ref().map(|checkup| &checkup.server.versions) else { return };
-    let running_server = member.reported("server_version").and_then(Value::as_u64).map(server_version);
+    let running_server = member.server_version();
     let installed_server = versions.installed_server.map(|version| server_version(version.0.into()));
     for (program, running, installed, advice) in [
         (

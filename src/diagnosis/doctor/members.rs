@@ -3,11 +3,9 @@
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
 use crate::cluster::{HistoryLine, ReplicationFault};
 use crate::diagnosis::succession::reason;
-use crate::diagnosis::units::{bytes, server_version};
+use crate::diagnosis::units::bytes;
 use crate::ha::forecast::Standstill;
 use crate::types::Wall;
-use serde::Deserialize;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -74,7 +72,7 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
     }
     let can_copy = !leads && report.cluster.leader_name().is_some();
     let is_rewinding = member_report.checkup.as_ref().is_some_and(|checkup| checkup.server.rewind_unfinished);
-    match member_report.reported("state").and_then(Value::as_str) {
+    match member_report.state() {
         Some("start failed") if is_rewinding && can_copy => {
             let advice = format!(
                 "Unless its log shows that pg_rewind is running again, run `patronictl reinit CLUSTER {}`, which \
@@ -112,30 +110,29 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
     if let Some((text, advice)) = replication_fault(report, member_report) {
         return out.add(Severity::Critical, Check::Replication, name, text, advice);
     }
-    if member_report.reported("state").and_then(Value::as_str) != Some("running") {
+    let Ok(status) = &member_report.status else { return };
+    if member_report.state() != Some("running") {
         return;
     }
-    let state = member_report.reported("replication_state").and_then(Value::as_str);
+    let state = status.replication_state.as_deref();
     // Servers before 9.6 do not report it.
-    let tells =
-        member_report.reported("server_version").and_then(Value::as_u64).is_none_or(|version| version >= 90_600);
-    if state.is_none() && tells {
+    let reports_state = status.server_version.flatten().is_none_or(|version| version.at_least(90_600));
+    if state.is_none() && reports_state {
         let text = "the standby is running but receives no WAL";
         let advice = "Check its PostgreSQL log for the cause. Its slot may be missing, or it may have diverged.";
         return out.add(Severity::Critical, Check::Replication, name, text, advice);
     }
-    let position = |key: &str| member_report.reported("xlog")?.get(key)?.as_u64();
-    let leader = report.cluster.last_lsn().0;
-    for (what, position) in [("received", position("received_location")), ("replayed", position("replayed_location"))] {
+    let xlog = status.xlog.clone().unwrap_or_default();
+    for (what, position) in [("received", xlog.received_location), ("replayed", xlog.replayed_location)] {
         let Some(position) = position else { continue };
-        let behind = leader.saturating_sub(position);
+        let behind = report.cluster.last_lsn().ahead_of(position);
         if behind > report.global.maximum_lag_on_failover {
             let text = format!("the standby has not {what} the last {} of WAL", bytes(behind));
             let advice = "Check for a slow network or disk, and for long queries that block replay.";
             return out.add(Severity::Warning, Check::Replication, name, text, advice);
         }
     }
-    if member_report.reported("xlog").and_then(|x| x.get("paused")) == Some(&Value::Bool(true)) {
+    if xlog.paused == Some(true) {
         let advice = "Resume it with `SELECT pg_wal_replay_resume()`, or raise the parameters that its log names.";
         return out.add(Severity::Warning, Check::Replication, name, "WAL replay is paused", advice);
     }
@@ -150,7 +147,7 @@ fn replication_fault(
     let unverified = report.cluster.timeline_key().and_then(|key| key.unverified_until);
     let is_unverified = unverified.is_some_and(|(limit, _)| member_report.member.data.timeline <= Some(limit));
     let fault = match &member_report.status {
-        Ok(status) => ReplicationFault::deserialize(status.get("replication_fault")?).ok(),
+        Ok(status) => status.replication_fault,
         Err(_) => member_report.member.data.replication_fault,
     };
     Some(match fault? {
@@ -171,8 +168,7 @@ fn replication_fault(
 }
 
 fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {
-    let names = primary.reported("foreign_standby_names").and_then(Value::as_array);
-    for name in names.into_iter().flatten().filter_map(Value::as_str) {
+    for name in primary.status.iter().flat_map(|status| status.foreign_standby_names.iter().flatten()) {
         let text =
             format!("another standby is connected to {} under its name, so it cannot be synchronous", primary.name());
         let advice =
@@ -182,11 +178,11 @@ fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {
 }
 
 fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
-    if member_report.reported("pending_restart") != Some(&Value::Bool(true)) {
+    let Ok(status) = &member_report.status else { return };
+    if status.pending_restart != Some(true) {
         return;
     }
-    let reasons = member_report.reported("pending_restart_reason").and_then(Value::as_object);
-    let names: Vec<&str> = reasons.into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = status.pending_restart_reason.iter().flatten().map(|(name, _)| name.as_str()).collect();
     let text = format!("changed parameters require a restart: {}", names.join(", "));
     out.add(
         Severity::Warning,
@@ -261,7 +257,7 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
 fn are_all_being_cloned(report: &ClusterReport<'_>) -> bool {
     let Some(leader) = report.cluster.leader_name() else { return false };
     let mut others = report.members.iter().filter(|it| it.member.name != *leader).peekable();
-    others.peek().is_some() && others.all(|it| it.reported("state").and_then(Value::as_str) == Some("creating replica"))
+    others.peek().is_some() && others.all(|it| it.state() == Some("creating replica"))
 }
 
 /// `pg_receivewal` never gets the history file of a number that a promotion has skipped.
@@ -275,8 +271,7 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
     };
     let gaps = lines.iter().zip(next).filter(|(line, next)| line.timeline.0.saturating_add(1) < next.0);
     let Some((line, next)) = gaps.filter(|(line, _)| is_recent(line)).last() else { return };
-    let connections = report.members.iter().filter_map(|member| member.reported("replication")?.as_array()).flatten();
-    let mut names = connections.filter_map(|connection| connection["application_name"].as_str());
+    let mut names = report.members.iter().flat_map(MemberReport::replication_clients);
     let Some(name) = names.find(|name| WAL_STREAMERS.iter().any(|streamer| name.contains(streamer))) else { return };
     let text = format!(
         "a promotion skipped from timeline {} to {next}, so a restore of an earlier backup from the archive of {name} \
@@ -288,7 +283,7 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
 }
 
 fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
-    let agent = |p: &MemberReport<'_>| Some(p.reported("patroni")?.get("version")?.as_str()?.to_owned());
+    let agent = |p: &MemberReport<'_>| p.status.as_ref().ok()?.patroni.as_ref()?.version.clone();
     let reported = |p: &MemberReport<'_>| p.checkup.as_ref()?.server.versions.running_agent.clone();
     let is_any_reported = report.members.iter().any(|member| reported(member).is_some());
     let build = |p: &MemberReport<'_>| {
@@ -296,7 +291,7 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
         let is_earlier = is_any_reported && p.checkup.as_ref()?.server.missing.is_empty();
         reported(p).or_else(|| is_earlier.then(|| "0.2.0 or earlier".to_owned()))
     };
-    let server = |p: &MemberReport<'_>| p.reported("server_version")?.as_u64().map(server_version);
+    let server = |p: &MemberReport<'_>| p.server_version();
     for (what, check, of) in [
         ("agent", Check::AgentVersions, &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),
         ("agent", Check::AgentBuilds, &build),

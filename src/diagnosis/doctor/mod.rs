@@ -24,14 +24,14 @@ pub use host::takeover_warnings;
 pub use service::Commits;
 
 use super::response::{Response, by_date, exact};
-use crate::cluster::{Checkup, Cluster, Member};
+use crate::cluster::{Checkup, Cluster, Member, MemberStatus};
 use crate::config::DynamicConfig;
 use crate::ha::forecast::Succession;
 use crate::ha::site_loss::SiteLoss;
 use crate::types::Wall;
 use indexmap::{IndexMap, IndexSet};
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The severity of a finding.
@@ -111,7 +111,7 @@ impl Findings {
 pub struct MemberReport<'a> {
     pub member: &'a Member,
     /// The response to GET /patroni, or the error message.
-    pub status: Result<Map<String, Value>, String>,
+    pub status: Result<MemberStatus, String>,
     /// The response to GET /doctor; `None` if the agent does not support it.
     pub checkup: Option<Checkup>,
     /// The certificate that its REST API presents; `None` without TLS.
@@ -144,9 +144,18 @@ impl<'a> MemberReport<'a> {
         self.member.name.as_str()
     }
 
-    /// A field of its status.
-    fn reported(&self, key: &str) -> Option<&Value> {
-        self.status.as_ref().ok()?.get(key)
+    fn state(&self) -> Option<&str> {
+        self.status.as_ref().ok()?.state.as_deref()
+    }
+
+    fn server_version(&self) -> Option<String> {
+        Some(super::units::server_version(self.status.as_ref().ok()?.server_version??.0.into()))
+    }
+
+    /// The `application_name` of each replication connection to its server.
+    fn replication_clients(&self) -> impl Iterator<Item = &str> {
+        let rows = self.status.iter().flat_map(|status| status.replication.iter().flatten());
+        rows.filter_map(|row| row.application_name.as_deref())
     }
 
     fn setting(&self, name: &str) -> Option<&str> {

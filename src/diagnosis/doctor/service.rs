@@ -1,9 +1,9 @@
 //! Checks whether applications can log in and commit.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
+use crate::cluster::MemberStatus;
 use crate::ha::sync::names;
 use serde::Serialize;
-use serde_json::Value;
 
 const BLOCKS_DIRECT_CLIENTS: &str =
     "; with the direct URI, libpq and asyncpg stop at this standby if it is listed before the primary";
@@ -23,21 +23,21 @@ pub struct Commits {
 impl Commits {
     /// Takes the leader's status, and its `synchronous_standby_names` and `synchronous_commit` if they are known.
     #[must_use]
-    pub fn of(leader: &Value, standby_names: Option<&str>, level: Option<&str>) -> Self {
+    pub fn of(leader: &MemberStatus, standby_names: Option<&str>, level: Option<&str>) -> Self {
         let verdict = |severity, title, text: &str| Self { severity, title, text: text.to_owned() };
-        if leader["role"] == "standby_leader" {
+        if leader.role.as_deref() == Some("standby_leader") {
             return verdict(Severity::Ok, "Read-only", "This is a standby cluster.");
         }
-        if leader["xlog"]["location"].is_null() {
+        if leader.location().is_none() {
             return verdict(
                 Severity::Critical,
                 "No primary responds",
                 "No member with the leader key responds as a primary.",
             );
         }
-        let standbys = leader["replication"].as_array().into_iter().flatten();
-        let synchronous = standbys.filter(|row| row["sync_state"] == "sync" || row["sync_state"] == "quorum");
-        let synchronous: Vec<&str> = synchronous.filter_map(|row| row["application_name"].as_str()).collect();
+        let standbys = leader.replication.iter().flatten();
+        let synchronous = standbys.filter(|row| matches!(row.sync_state.as_deref(), Some("sync" | "quorum")));
+        let synchronous: Vec<&str> = synchronous.filter_map(|row| row.application_name.as_deref()).collect();
         let (present, list) = (synchronous.len(), synchronous.join(", "));
         let listed = standby_names.and_then(|text| names::parse(text).ok());
         match (listed.map(|listed| listed.num), level.filter(|level| matches!(*level, "off" | "local"))) {
@@ -67,9 +67,7 @@ impl Commits {
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     // The check `member` reports the others.
-    for member in
-        report.members.iter().filter(|member| member.reported("state").is_some_and(|state| state == "running"))
-    {
+    for member in report.members.iter().filter(|member| member.state() == Some("running")) {
         let leads = report.cluster.leader_name() == Some(&member.member.name);
         logins(report, member, leads, out);
         if leads {
@@ -161,13 +159,13 @@ fn passwords(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Fi
 }
 
 fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Findings) {
-    let status = Value::Object(leader.status.clone().unwrap_or_default());
-    if status.pointer("/xlog/location").is_none() {
+    let Ok(status) = &leader.status else { return };
+    if status.xlog.as_ref().is_none_or(|xlog| xlog.location.is_none()) {
         return;
     }
     // The page has a newer status than checkup.
-    let setting = |name: &str| status["ui"][name].as_str().or(leader.setting(name));
-    let commits = Commits::of(&status, setting("synchronous_standby_names"), setting("synchronous_commit"));
+    let names = status.synchronous_standby_names().or(leader.setting("synchronous_standby_names"));
+    let commits = Commits::of(status, names, status.synchronous_commit().or(leader.setting("synchronous_commit")));
     let advice = if report.global.synchronous_mode_strict {
         "Start, repair or add a standby. To accept commits that only the primary has, run `patronictl edit-config -s \
          synchronous_mode_strict=false`."
@@ -188,7 +186,7 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{server, sick};
+    use super::super::tests::{server, set_status, sick};
     use serde_json::json;
 
     #[test]
@@ -197,9 +195,8 @@ mod tests {
             [("sync", false, ""), ("async", false, "0 of 1"), ("sync", true, "confirm nothing")]
         {
             let found = sick(|report| {
-                let status = report.members[0].status.as_mut().unwrap();
-                status.insert("xlog".into(), json!({"location": 1}));
-                status.insert("replication".into(), json!([{"application_name": "b", "sync_state": state}]));
+                set_status(report, 0, json!({"xlog": {"location": 1}}));
+                set_status(report, 0, json!({"replication": [{"application_name": "b", "sync_state": state}]}));
                 server(report, 0).settings.insert("synchronous_standby_names".into(), "b".into());
                 server(report, 0).service.commits_stall = stalls;
             })
