@@ -42,7 +42,8 @@ pub enum Next {
 #[must_use]
 pub fn next(situation: &Situation<'_>) -> Option<Next> {
     let Situation { cluster, state, me, leads_for, .. } = *situation;
-    let is_possible = |run: &Run| run.member == me && (run.job == Job::Verify || leads_for.is_some());
+    let may_run = |job| job == Job::Verify || leads_for.is_some();
+    let is_possible = |run: &Run| run.member == me && may_run(run.job);
     match (situation.running, &state.run) {
         (Some(id), Some(run)) if run.id == id && is_possible(run) => None,
         (Some(_), _) => Some(Next::Cancel),
@@ -156,7 +157,8 @@ fn due(situation: &Situation<'_>, catalog: &Catalog) -> Option<Job> {
 }
 
 fn is_past_interval(policy: &Policy, last: &Backup, now: Wall) -> bool {
-    let (every, age) = (policy.every.min(policy.full_every), age(last.started_at, now));
+    let every = policy.every.min(policy.full_every);
+    let age = age(last.started_at, now);
     let Some(at) = policy.at else { return age >= every };
     let since_anchor = now.as_second().unsigned_abs().saturating_sub(at.as_secs());
     age.as_secs() > since_anchor % every.as_secs().max(1)

@@ -105,15 +105,13 @@ pub fn succession(
         Obstacle::NoQuorum { votes, quorum } => Some((votes, quorum)),
         _ => None,
     });
-    let standstill = match (result.choice.clone(), most_votes.max()) {
-        (Choice::One(_) | Choice::Tie(_), _) => global.pause.then_some(Standstill::Paused),
-        (Choice::Wait { member, reason: WaitReason::Starting { .. } }, _) => {
-            Some(Standstill::MemberStarting { member })
-        }
-        (Choice::Wait { member, .. }, _) => Some(Standstill::PrimaryAlive { member }),
-        (Choice::Nobody, _) if responses.is_empty() => Some(Standstill::Alone),
-        (Choice::Nobody, Some((votes, quorum))) => Some(Standstill::NoQuorum { votes, quorum }),
-        (Choice::Nobody, None) => Some(Standstill::NobodyFit),
+    let standstill = match result.choice.clone() {
+        Choice::One(_) | Choice::Tie(_) => global.pause.then_some(Standstill::Paused),
+        Choice::Wait { member, reason: WaitReason::Starting { .. } } => Some(Standstill::MemberStarting { member }),
+        Choice::Wait { member, .. } => Some(Standstill::PrimaryAlive { member }),
+        Choice::Nobody if responses.is_empty() => Some(Standstill::Alone),
+        Choice::Nobody if let Some((votes, quorum)) = most_votes.max() => Some(Standstill::NoQuorum { votes, quorum }),
+        Choice::Nobody => Some(Standstill::NobodyFit),
     };
     let winners = result.winners();
     let least = winners.iter().map(|name| result.candidate(name)?.shared).min().flatten();

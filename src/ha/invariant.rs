@@ -129,6 +129,7 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
 #[must_use]
 pub fn forbids(view: &View, job: &Job) -> Option<Violation> {
     let kind = job.kind();
+    let is_own_source = |name: &str| name == view.me.name || lease_in(view);
     let (invariant, detail) = match job {
         _ if kind.is_part_of_promotion() && !lease_in(view) => {
             (Invariant::PromotesOnlyWithLease, "a promotion without a lease from this cycle".to_owned())
@@ -139,7 +140,7 @@ pub fn forbids(view: &View, job: &Job) -> Option<Violation> {
         Job::Promote { .. } | Job::StartPrimary { .. } | Job::Bootstrap if view.global.standby_cluster.is_some() => {
             (Invariant::StandbyClusterHasNoPrimary, format!("{kind:?}"))
         }
-        Job::Rewind { upstream } if upstream.is_member && (upstream.name == view.me.name || lease_in(view)) => {
+        Job::Rewind { upstream } if upstream.is_member && is_own_source(&upstream.name) => {
             (Invariant::RewindsFromAnotherLeader, format!("from {}", upstream.name))
         }
         _ if !may_destroy(view, job) => (Invariant::KeepsData, format!("{kind:?} on existing data")),
@@ -193,11 +194,11 @@ fn touches_server(view: &View, job: &Job) -> bool {
 fn may_destroy(view: &View, job: &Job) -> bool {
     let empty = view.server.facts.data_dir == DataDir::Empty;
     let asked = view.requests.iter().any(|r| matches!(r.request, super::Request::Reinitialize { .. }));
-    let (global, unfinished) = (&view.global, view.server.facts.unfinished);
+    let unfinished = view.server.facts.unfinished;
     match job {
         Job::Clone { .. } | Job::Bootstrap => empty,
         Job::Reinitialize { .. } => {
-            let allowed = global.remove_data_directory_on_diverged_timelines || wal_is_missing(view);
+            let allowed = view.global.remove_data_directory_on_diverged_timelines || wal_is_missing(view);
             empty || asked || allowed || is_left_behind_by_upgrade(view) || is_left_behind_by_restore(view)
         }
         Job::MoveDataAside => {

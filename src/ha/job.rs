@@ -152,7 +152,8 @@ impl Job {
     #[must_use]
     pub fn is_stop_in_order(&self) -> bool {
         let Self::Stop { mode, checkpoint, role, .. } = self else { return false };
-        *mode == StopMode::Fast && (*checkpoint || role.is_none())
+        let skips_checkpoint = !*checkpoint && role.is_some();
+        *mode == StopMode::Fast && !skips_checkpoint
     }
 
     /// Whether this is the stop of a primary for an upgrade, a restore or `switch-cluster`, which need its last WAL in

@@ -68,13 +68,14 @@ impl QuorumState {
         let sync = self.sync.with(leader);
         let nodes = int(voters.union(&sync).len());
         if !self.voters.is_empty() && nodes > self.quorum + self.numsync + 1 {
-            let (quorum, numsync) = (self.quorum, self.numsync);
+            let Self { quorum, numsync, .. } = self;
             return Err(format!(
                 "Quorum and sync not guaranteed to overlap: nodes {nodes} >= quorum {quorum} + sync {numsync} + 1"
             ));
         }
         if !voters.is_subset(&sync) && !sync.is_subset(&voters) {
-            let (voters_only, sync_only) = (voters.difference(&sync).as_list(), sync.difference(&voters).as_list());
+            let voters_only = voters.difference(&sync).as_list();
+            let sync_only = sync.difference(&voters).as_list();
             return Err(format!("Mismatched sets: voter only={voters_only} sync only={sync_only}"));
         }
         Ok(())
@@ -209,8 +210,7 @@ impl Resolver {
             self.state.leader.clone_from(&self.goal.leader);
             self.state.quorum = 0;
             self.state.voters = NameSet::default();
-            let (leader, voters) = (self.state.leader.clone(), NameSet::default());
-            self.push(Transition::Quorum { leader, quorum: 0, voters });
+            self.push(Transition::Quorum { leader: self.state.leader.clone(), quorum: 0, voters: NameSet::default() });
         }
         let names = self.goal.active.clone();
         let num = self.goal.sync_wanted.min(int(names.len()));
@@ -312,7 +312,8 @@ impl Resolver {
 
     /// Relaxes a state that guarantees more than is needed.
     fn release_surplus(&mut self) -> Done {
-        let (numsync, listed) = (self.state.numsync, int(self.state.sync.len()));
+        let numsync = self.state.numsync;
+        let listed = int(self.state.sync.len());
         let certain = self.state.quorum + numsync.min(self.goal.confirmed) - listed;
         if certain > 0 {
             if numsync > self.goal.sync_wanted {

@@ -118,11 +118,10 @@ pub fn compare(local: LocalPoint, leader: LeaderHistory<'_>) -> Option<Verdict> 
     let line = leader.lines.iter().find(|(timeline, _)| *timeline == local.timeline);
     let Some((_, switch_point)) = line else { return Some(Verdict::Need) };
     let ahead = if local.in_recovery { local.lsn > *switch_point } else { local.lsn >= *switch_point };
-    Some(match (ahead, local.in_recovery) {
-        (true, _) => Verdict::Need,
-        (false, true) => Verdict::NotNeed,
-        (false, false) => Verdict::IfCheckpointEndsAt(*switch_point),
-    })
+    if ahead {
+        return Some(Verdict::Need);
+    }
+    Some(if local.in_recovery { Verdict::NotNeed } else { Verdict::IfCheckpointEndsAt(*switch_point) })
 }
 
 /// A position in a timeline history.

@@ -81,7 +81,8 @@ pub fn site_losses(
         let next = failover.as_ref().map_or(leader, |failover| failover.next.as_deref());
         let can_confirm = |member: &Member| {
             let policy = SitePolicy::new(global.synchronous_cross_site, next.and_then(|next| cluster.site_of(next)));
-            let (name, data) = (member.name.as_str(), &member.data);
+            let name = member.name.as_str();
+            let data = &member.data;
             survives(name) && Some(name) != next && !data.tags.nosync() && policy.allows(data.site.as_deref())
         };
         let is_strict = is_synchronous(global) && global.synchronous_mode_strict;

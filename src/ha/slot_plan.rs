@@ -232,7 +232,8 @@ pub fn is_permanent_physical(view: &View, name: &str) -> bool {
 /// its cascade. `None` if a member in the cascade does not stream, or the cascade is a cycle.
 #[must_use]
 pub fn slot_on_primary(cluster: &Cluster, name: &str, member_tags: &MemberTags) -> Option<String> {
-    let (mut name, mut member_tags) = (name, member_tags);
+    let mut name = name;
+    let mut member_tags = member_tags;
     let mut seen = vec![name];
     loop {
         if member_tags.nostream() {

@@ -58,7 +58,8 @@ pub fn to_follow(view: &View, cluster: &Cluster) -> Option<Upstream> {
     }
     let i_lead = cluster.leader_name().is_some_and(|name| *name == view.me.name.as_str());
     let nobody_leads = cluster.leader_name().is_none() && !view.global.pause;
-    if view.global.standby_cluster.is_some() && (i_lead || nobody_leads) {
+    let has_no_other_leader = i_lead || nobody_leads;
+    if view.global.standby_cluster.is_some() && has_no_other_leader {
         return to_remote(view);
     }
     let preferred = view.me.tags.replicatefrom().filter(|name| *name != view.me.name);

@@ -108,7 +108,8 @@ impl Election<'_> {
     /// `check_timeline`.
     fn is_on_current_timeline(&self, entry: &Entry<'_>) -> Check {
         let applies = self.global.check_timeline && self.global.standby_cluster.is_none();
-        let (own, cluster) = (entry.peer.wal_end().timeline(), self.cluster.timeline());
+        let own = entry.peer.wal_end().timeline();
+        let cluster = self.cluster.timeline();
         let is_old = own.is_none_or(|own| own < cluster);
         refuse(applies && is_old, Obstacle::OldTimeline { own: own.unwrap_or_default(), cluster })
     }

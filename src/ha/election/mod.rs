@@ -142,14 +142,15 @@ impl<'a> Election<'a> {
         let mut verdicts: Vec<Verdict> = entries.iter().map(|entry| self.eligibility(entry, &entries)).collect();
         let choice = self.choose(&entries, &mut verdicts);
         let name = |entry: &Entry<'_>| entry.peer.name.clone();
+        let is_synchronous = self.mode() != SynchronousMode::Off;
+        let has_confirmed_commits = |entry: &Entry<'_>| is_synchronous && !entry.is_on_unproven_timeline();
         let candidate = |(entry, verdict): (&Entry<'_>, Verdict)| Candidate {
             name: name(entry),
             shared: (entry.branch() == Some(Branch::Published)).then(|| self.shared_with_leader(entry)),
             votes: self.votes(entry, &entries).map(name).collect(),
             source: self.source_for(entry, &entries).map(name),
             must_catch_up: false,
-            has_all_commits: self.has_shutdown_checkpoint(entry, &entries)
-                || self.mode() != SynchronousMode::Off && !entry.is_on_unproven_timeline(),
+            has_all_commits: self.has_shutdown_checkpoint(entry, &entries) || has_confirmed_commits(entry),
             has_shutdown_checkpoint: self.has_shutdown_checkpoint(entry, &entries),
             ahead: entries.iter().filter(|other| other.is_ahead_of(entry)).map(name).collect(),
             verdict,
@@ -240,7 +241,8 @@ impl<'a> Election<'a> {
         let finalists = || entries.iter().enumerate().filter(|(at, _)| is_finalist(at));
         let mut winners = Vec::new();
         for (at, entry) in finalists() {
-            match (finalists().find_map(|(_, rival)| self.outranks(rival, entry)), verdicts.get_mut(at)) {
+            let lost = finalists().find_map(|(_, rival)| self.outranks(rival, entry));
+            match (lost, verdicts.get_mut(at)) {
                 (Some(lost), Some(verdict)) => *verdict = lost,
                 _ => winners.push(entry),
             }
@@ -279,14 +281,15 @@ impl<'a> Election<'a> {
         let is_selective = self.request.is_some_and(|r| r.candidate.or(r.site).is_some());
         let is_selective_handover = !is_vacancy && is_selective;
         let only_requested = self.global.pause || is_selective_handover;
-        // The member that a request prefers may answer its peers and still be unable to reach the DCS.
+        let seeks_leader = is_vacancy || self.request.is_some();
+        // The member that a request prefers may respond to its peers and still be unable to reach the DCS.
         let is_overdue = is_vacancy && self.left_of(self.global.regular_ttl()).is_none();
         let is_absent = is_overdue && self.cluster.member(&entry.peer.name).is_none();
         let has_stepped_down = self.request.is_some_and(|r| r.leader == Some(&entry.peer.name));
         match verdict {
             Verdict::Eligible if entry.is_primary() => Some(Rank::Primary),
             Verdict::Eligible if self.is_requested(entry) && !is_absent => Some(Rank::Requested),
-            _ if only_requested && (is_vacancy || self.request.is_some()) => None,
+            _ if only_requested && seeks_leader => None,
             Verdict::Eligible if has_stepped_down && !is_overdue => Some(Rank::SteppedDown),
             Verdict::Eligible => Some(Rank::Standby),
             Verdict::Ineligible(Obstacle::DiskFull) if is_vacancy => Some(Rank::DiskFull),
@@ -296,7 +299,8 @@ impl<'a> Election<'a> {
 
     /// The verdict for `entry` if `rival` comes before it.
     fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>) -> Option<Verdict> {
-        let (member, is_former) = (rival.peer.name.clone(), self.is_former_leader(&rival.peer.name));
+        let member = rival.peer.name.clone();
+        let is_former = self.is_former_leader(&rival.peer.name);
         // Python Patroni and earlier agents go on deferring to a stalled member, so it must not defer to them forever.
         let avoids_stalled_disks = self.left_of(self.global.regular_ttl()).is_some();
         let preference = |Entry { peer, .. }: &Entry<'_>| {
@@ -333,12 +337,14 @@ impl<'a> Election<'a> {
     /// Whether `other` may be restarting as a standby after it was the primary of a timeline that the DCS does not
     /// know. A restored DCS demotes the real primary in this way.
     fn may_have_led_unrecorded(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
-        let (peer, theirs) = (other.peer, other.peer.highest_timeline());
+        let peer = other.peer;
+        let theirs = peer.highest_timeline();
         let is_unrecorded = theirs > Some(self.cluster.lineage().highest()) && self.global.standby_cluster.is_none();
         let was_followed = winner.is_on_unproven_timeline() && winner.peer.wal_end().timeline() == theirs;
         let still_replays = peer.replays_own_wal && peer.name != winner.peer.name;
         let is_starting = !peer.reachable || still_replays;
-        is_starting && is_unrecorded && (was_followed || peer.role == Some(Role::Demoted))
+        let may_have_led = was_followed || peer.role == Some(Role::Demoted);
+        is_starting && is_unrecorded && may_have_led
     }
 
     /// Whether `other` is starting on the winner's timeline, while the DCS has no position that the winner must reach.
@@ -349,13 +355,15 @@ impl<'a> Election<'a> {
         }
         let has_same_timeline =
             peer.highest_timeline().is_some() && peer.highest_timeline() == winner.peer.highest_timeline();
-        has_same_timeline && (!peer.reachable || peer.replays_own_wal)
+        let is_starting = !peer.reachable || peer.replays_own_wal;
+        has_same_timeline && is_starting
     }
 
     /// Whether `other` cannot report its position yet, and has the cluster's or the reserved timeline on its disk while
     /// `winner` is on an earlier one.
     fn may_have_more(&self, other: &Entry<'_>, winner: &Entry<'_>) -> bool {
-        let (peer, lineage) = (other.peer, self.cluster.lineage());
+        let peer = other.peer;
+        let lineage = self.cluster.lineage();
         let (Some(theirs), Some(own)) = (peer.highest_timeline(), winner.peer.wal_end().timeline()) else {
             return false;
         };

@@ -26,7 +26,8 @@ impl Election<'_> {
     /// The verdict if a later timeline exists. A member reserves its timeline before it is promoted.
     fn later_history(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Option<Verdict> {
         let lineage = self.cluster.lineage();
-        let (own, cluster) = (entry.peer.timeline.unwrap_or_default(), lineage.timeline());
+        let own = entry.peer.timeline.unwrap_or_default();
+        let cluster = lineage.timeline();
         if own < cluster {
             return Some(Verdict::Ineligible(Obstacle::OldTimeline { own, cluster }));
         }

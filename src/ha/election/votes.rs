@@ -68,7 +68,10 @@ impl Election<'_> {
             || self.may_be_on_newer_timeline(voter, entry)
             || self.lost_own_wal(voter, all) > 0;
         let is_contained = voter.shares_history(entry) && !voter.is_ahead_of(entry);
-        !may_have_more && (is_contained || self.ends_before_promotion_of(voter, entry, all))
+        if may_have_more {
+            return false;
+        }
+        is_contained || self.ends_before_promotion_of(voter, entry, all)
     }
 
     /// Whether `entry` was promoted outside an election, with all WAL of `voter`.
@@ -76,9 +79,9 @@ impl Election<'_> {
     /// A promotion keeps all local WAL. A standby that has only followed such a timeline can have dropped commits that
     /// it had confirmed, so it gets no such vote. Nor does a member beside the cluster's own primary.
     fn ends_before_promotion_of(&self, voter: &Entry<'_>, entry: &Entry<'_>, all: &[Entry<'_>]) -> bool {
-        let (lineage, name) = (self.cluster.lineage(), &entry.peer.name);
+        let lineage = self.cluster.lineage();
         let Some(Branch::Unproven(timeline, _)) = entry.branch() else { return false };
-        let was_promoted = entry.is_primary() || lineage.promoted_by_hand(name) == Some(timeline);
+        let was_promoted = entry.is_primary() || lineage.promoted_by_hand(&entry.peer.name) == Some(timeline);
         let is_cluster_primary = |other: &Entry<'_>| other.is_primary() && !other.is_on_unproven_timeline();
         let has_rival = all.iter().any(|other| is_cluster_primary(other) || other.peer.unfenced_primary.is_some());
         let end = voter.position.filter(|at| at.branch == Branch::Published);

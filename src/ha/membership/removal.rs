@@ -92,10 +92,10 @@ pub(super) fn step(
         None => Task::Record(Box::new(next)),
     };
     let entry = membership.members.get(name);
-    match (removal.step, entry) {
-        (RemovalStep::Switchover, _) => Ok(Task::Record(Box::new(at(RemovalStep::Vote)))),
-        (RemovalStep::Vote, _) => Ok(without_vote(at(RemovalStep::Stop))),
-        (RemovalStep::Stop, _) => {
+    match removal.step {
+        RemovalStep::Switchover => Ok(Task::Record(Box::new(at(RemovalStep::Vote)))),
+        RemovalStep::Vote => Ok(without_vote(at(RemovalStep::Stop))),
+        RemovalStep::Stop => {
             let limit = match cluster.member(name) {
                 Some(member) if member.data.state != Some(PgState::Stopped) => global(cluster).regular_ttl() * 2,
                 // A witness has no member key that shows whether it has stopped.
@@ -105,15 +105,15 @@ pub(super) fn step(
             let next = Task::Record(Box::new(at(RemovalStep::Revoke)));
             if me.waited >= limit { Ok(next) } else { Err(format!("{name} has not stopped")) }
         }
-        (RemovalStep::Revoke, Some(entry)) => {
+        RemovalStep::Revoke => {
+            let Some(entry) = entry else { return Ok(Task::Record(Box::new(at(RemovalStep::CleanUp)))) };
             let mut next = membership.next_version();
             next.members.remove(name);
             entry.certificates().for_each(|certificate| next.revoke(certificate, me.now));
             Ok(Task::Write(Box::new(next)))
         }
-        (RemovalStep::Revoke, None) => Ok(Task::Record(Box::new(at(RemovalStep::CleanUp)))),
         // The vote is removed again, because a node that restarted before the revocation has rejoined.
-        (RemovalStep::CleanUp, _) => match remainder(cluster, membership, name) {
+        RemovalStep::CleanUp => match remainder(cluster, membership, name) {
             Some(reason) => Err(reason),
             None => Ok(without_vote(Operation { state: OperationState::Done, ..operation.clone() })),
         },
@@ -122,7 +122,8 @@ pub(super) fn step(
 
 /// What still refers to the removed member. The HA rules clear these keys once its member key has expired.
 fn remainder(cluster: &Cluster, membership: &Membership, name: &str) -> Option<String> {
-    let (global, lagging) = (global(cluster), lagging(cluster, membership));
+    let global = global(cluster);
+    let lagging = lagging(cluster, membership);
     let has_slot = cluster.status.retain_slots.iter().flatten().any(|slot| *slot == slot_name(name));
     let is_synchronous = global.synchronous_mode != SynchronousMode::Off && cluster.sync.matches(name, true);
     let is_failsafe = global.failsafe_mode && cluster.failsafe.as_ref().is_some_and(|map| map.contains_key(name));

@@ -108,10 +108,10 @@ impl Memory {
 
     /// Records the right to lead that an outcome gives, if any.
     pub fn note_right(&mut self, outcome: &Outcome) {
-        match (outcome, outcome.right_to_lead()) {
-            (Outcome::Failsafe { .. }, Some(until)) => self.failsafe.until = Some(until),
-            (_, Some(until)) => self.lease_until = Some(until),
-            (_, None) => {}
+        match outcome.right_to_lead() {
+            Some(until) if matches!(outcome, Outcome::Failsafe { .. }) => self.failsafe.until = Some(until),
+            Some(until) => self.lease_until = Some(until),
+            None => {}
         }
     }
 }

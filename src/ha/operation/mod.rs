@@ -110,17 +110,15 @@ fn plan(situation: &Situation<'_>, requested: &OperationRequest) -> Result<Opera
         return Err(Refusal::NoLeader);
     }
     // A rotation and a removal restart no server, and are needed when a member is broken.
-    let restarts = matches!(
-        requested,
-        OperationRequest::Restart { .. } | OperationRequest::Upgrade { .. } | OperationRequest::Switch(_)
-    );
-    for member in cluster.members.iter().filter(|_| restarts) {
-        let name = &member.name;
-        if member.data.scheduled_restart.is_some() {
-            return Err(Refusal::RestartScheduled(name.to_string()));
-        }
-        if !is_in_service(cluster, member) {
-            return Err(Refusal::OutOfService(name.to_string()));
+    if let OperationRequest::Restart { .. } | OperationRequest::Upgrade { .. } | OperationRequest::Switch(_) = requested
+    {
+        for member in &cluster.members {
+            if member.data.scheduled_restart.is_some() {
+                return Err(Refusal::RestartScheduled(member.name.to_string()));
+            }
+            if !is_in_service(cluster, member) {
+                return Err(Refusal::OutOfService(member.name.to_string()));
+            }
         }
     }
     let enrolled = cluster.enrolled().ok_or(MembershipRefusal::NotEnrolled);
@@ -148,7 +146,8 @@ fn plan(situation: &Situation<'_>, requested: &OperationRequest) -> Result<Opera
 #[must_use]
 pub fn is_in_service(cluster: &Cluster, member: &Member) -> bool {
     let streams = member.data.replication_state.as_deref() == Some("streaming");
-    member.is_running() && (streams || member.data.tags.nostream() || cluster.leader_name() == Some(&member.name))
+    let is_current = streams || member.data.tags.nostream() || cluster.leader_name() == Some(&member.name);
+    member.is_running() && is_current
 }
 
 /// A request about the operation that is under way.

@@ -47,9 +47,10 @@ pub fn turns(cluster: &Cluster, members: &[&str], leader: &Member, pending: &Pen
     let pending = pending.iter().filter(|(name, _)| LIMITS.contains(&name.as_str()));
     let number = |text: &str| text.parse::<u64>().ok();
     let lowered: Vec<bool> = pending.map(|(_, value)| number(&value.new_value) < number(&value.old_value)).collect();
-    match (lowered.contains(&true) && leader.is_primary(), lowered.contains(&false)) {
-        (false, _) => [others, vec![turn(leader, false)]].concat(),
-        (true, false) => [vec![turn(leader, true)], others].concat(),
-        (true, true) => [others.clone(), vec![turn(leader, true)], others].concat(),
+    let is_primary_first = lowered.contains(&true) && leader.is_primary();
+    if !is_primary_first {
+        return [others, vec![turn(leader, false)]].concat();
     }
+    let before_primary = if lowered.contains(&false) { others.clone() } else { Vec::new() };
+    [before_primary, vec![turn(leader, true)], others].concat()
 }

@@ -95,22 +95,25 @@ pub(super) fn act(
     restore: &Restore,
     action: Action,
 ) -> Result<Operation, RestoreRefusal> {
-    let (mut next, mut state) = (restore.clone(), OperationState::Running);
-    match (action, restore.can_be_undone()) {
-        (Action::Confirm, _) if restore.step == RestoreStep::Confirm => {
+    let mut next = restore.clone();
+    let mut state = OperationState::Running;
+    let can_be_undone = restore.can_be_undone();
+    match action {
+        Action::Confirm if restore.step == RestoreStep::Confirm => {
             next.is_confirmed = true;
             next.go_to(RestoreStep::Prepare);
         }
-        (Action::Rollback, true) if restore.is_rollback => return Err(RestoreRefusal::OtherStep),
-        (Action::Abort | Action::Rollback, true) => return Ok(operation.cancel_restore(None)),
-        (Action::Abort, false) => return Err(RestoreRefusal::Started),
-        (Action::Rollback, false) => {
+        Action::Rollback if can_be_undone && restore.is_rollback => return Err(RestoreRefusal::OtherStep),
+        Action::Abort | Action::Rollback if can_be_undone => return Ok(operation.cancel_restore(None)),
+        Action::Abort => return Err(RestoreRefusal::Started),
+        Action::Rollback => {
             restore.way_back.ok_or(RestoreRefusal::NoWayBack)?;
             (next.member, next.is_rollback) = (choose_member(cluster, None, Some(&restore.member))?, true);
             next.recover_again();
         }
+        Action::Finish if can_be_undone => return Err(RestoreRefusal::OtherStep),
         // In `Install` this would remove the recovered data, so it is accepted only after that step has failed.
-        (Action::Finish, false) if restore.step != RestoreStep::Install || operation.error.is_some() => {
+        Action::Finish if restore.step != RestoreStep::Install || operation.error.is_some() => {
             state = OperationState::Done;
             next.go_to(RestoreStep::Wait);
         }

@@ -83,11 +83,12 @@ pub(super) fn abort(cluster: &Cluster, switch: &mut Switch) -> Result<OperationS
 fn check_slot(cluster: &Cluster, global: &DynamicConfig, side: Side, slot: &str) -> Result<(), SwitchRefusal> {
     let is_of_member = cluster.members.iter().any(|member| slot_name(member.name.as_str()) == slot);
     let is_unfit = |value| kind(value) != Some(SlotKind::Physical) || !fits_cluster(value, false);
+    let is_in_use = is_of_member || global.slots.get(slot).is_some_and(is_unfit);
     if !global.use_slots {
         Err(SwitchRefusal::SlotsOff)
     } else if !is_valid_name(slot) {
         Err(SwitchRefusal::InvalidSlot)
-    } else if side == Side::Target && (is_of_member || global.slots.get(slot).is_some_and(is_unfit)) {
+    } else if side == Side::Target && is_in_use {
         Err(SwitchRefusal::SlotInUse(slot.to_owned()))
     } else {
         Ok(())
@@ -108,7 +109,8 @@ pub struct SwitchFacts<'a> {
 #[must_use]
 pub fn obstacles(side: Side, switch_facts: SwitchFacts<'_>) -> Vec<String> {
     let of_server = |probe: &ServerProbe| {
-        let (address, error) = (probe.address(), probe.error.as_deref().unwrap_or_default());
+        let address = probe.address();
+        let error = probe.error.as_deref().unwrap_or_default();
         let advice = "check the network, pg_hba.conf and the password";
         match &probe.identity {
             None => Some(format!("the replication user cannot log in to {address} ({error}); {advice}")),

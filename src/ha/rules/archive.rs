@@ -151,7 +151,8 @@ fn watch_progress(cycle: &mut Cycle<'_>) {
         }
     } else {
         if !timeout.is_zero() {
-            let (seconds, has_lock) = (now.since(stall.since).as_secs(), cycle.facts.has_lock);
+            let seconds = now.since(stall.since).as_secs();
+            let has_lock = cycle.facts.has_lock;
             let effect =
                 if has_lock { "The promotion can miss WAL that only the archive has" } else { "Trying to stream" };
             cycle.warn(format!(
@@ -167,24 +168,26 @@ fn watch_progress(cycle: &mut Cycle<'_>) {
 
 /// The state of a standby that should start, stream or be promoted, and does not stream.
 fn stall(cycle: &Cycle<'_>) -> Option<ArchiveStall> {
-    let (view, leader) = (cycle.view, cycle.facts.leader.clone());
+    let view = cycle.view;
     let reads_only_archive = view.me.tags.nostream() && !cycle.facts.has_lock;
     if cycle.in_standby_cluster() || reads_only_archive {
         return None;
     }
     let facts = &view.server.facts;
     let (leader, replayed) = match &view.status {
+        Some(status) if !status.in_recovery => return None,
         // The lock holder may still stream from the member that it has caught up with.
-        Some(status) if !status.in_recovery || status.is_streaming() && !cycle.facts.has_lock => return None,
-        Some(status) => (leader?, status.replay_lsn.unwrap_or_default()),
+        Some(status) if status.is_streaming() && !cycle.facts.has_lock => return None,
+        Some(status) => (cycle.facts.leader.clone()?, status.replay_lsn.unwrap_or_default()),
         // A server that is not consistent yet tries the archive even for the WAL that it has.
         None if view.server.state == PgState::Starting && facts.recovery_files && !cycle.cluster.is_without_past() => {
-            (leader.unwrap_or_default(), facts.control.as_ref()?.min_recovery_lsn)
+            (cycle.facts.leader.clone().unwrap_or_default(), facts.control.as_ref()?.min_recovery_lsn)
         }
         None => return None,
     };
     let before = cycle.memory.archive.stall.as_ref().filter(|before| before.leader == leader);
-    let (fetched, fetch_pid) = (facts.fetched_bytes, facts.fetch_pid);
+    let fetched = facts.fetched_bytes;
+    let fetch_pid = facts.fetch_pid;
     // Only a running fetch is timed: replay also stands still during a long record.
     let running = before.filter(|before| before.fetch_pid.is_some() && fetch_pid.is_some());
     // PostgreSQL repeats a failed fetch several times in a promotion. The runs add up if no commit depends on them.

@@ -233,7 +233,8 @@ fn ask_holder(cycle: &mut Cycle<'_>, holder: &Upstream) -> Result<Verdict, Early
 /// The leader's WAL according to the DCS, for a login that libpq supports and the agent does not. A primary has all WAL
 /// up to each switch point that it has published.
 fn published_wal(cycle: &Cycle<'_>) -> Option<SenderWal> {
-    let (leader, lineage) = (cycle.cluster.leader_member()?, cycle.cluster.lineage());
+    let leader = cycle.cluster.leader_member()?;
+    let lineage = cycle.cluster.lineage();
     let timeline = lineage.timeline();
     let is_publisher = lineage.published().is_none_or(|current| leader.name == current.leader.as_str());
     let is_current = is_publisher && !lineage.is_history_pending() && writes_to(leader, Some(timeline));
@@ -270,8 +271,8 @@ fn own_wal(cycle: &Cycle<'_>, status: Option<&NodeStatus>) -> (Option<Timeline>,
         return (end.timeline(), (!status.replays_own_wal).then_some(end));
     }
     let Some(control) = &cycle.view.server.facts.control else { return (None, None) };
-    let (timeline, lsn) =
-        (Some(control.timeline.max(control.min_recovery_timeline)), Lsn(control.checkpoint_lsn.0 + 1));
+    let timeline = Some(control.timeline.max(control.min_recovery_timeline));
+    let lsn = Lsn(control.checkpoint_lsn.0 + 1);
     let end = WalEnd { timeline, start: None, received: lsn, replayed: lsn };
     (timeline, (control.state == ControlState::ShutDown).then_some(end))
 }

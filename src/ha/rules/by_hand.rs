@@ -56,7 +56,8 @@ fn forget_replaced_data(cycle: &mut Cycle<'_>) {
 /// longer shows that it was one.
 fn remember_primary(cycle: &mut Cycle<'_>) {
     use ControlState::{InCrashRecovery, InProduction, ShutDown, ShuttingDown};
-    let (facts, known) = (&cycle.view.server.facts, &mut cycle.memory.repair.primary_timeline);
+    let facts = &cycle.view.server.facts;
+    let known = &mut cycle.memory.repair.primary_timeline;
     let is_stopped_primary = !cycle.facts.running && !facts.recovery_files && !facts.backup_label;
     let stopped = if is_stopped_primary { facts.control.as_ref() } else { None };
     match (&cycle.view.status, stopped) {

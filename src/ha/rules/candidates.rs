@@ -35,12 +35,12 @@ pub(super) fn survey_among(
     mut members: Vec<Member>,
     reached: Option<Lsn>,
 ) -> Result<Survey, EarlyExit> {
-    let (cluster, global) = (Arc::clone(&cycle.cluster), &cycle.view.global);
-    let request = Request::due(&cluster, global, cycle.view.wall);
+    let cluster = Arc::clone(&cycle.cluster);
+    let request = Request::due(&cluster, &cycle.view.global, cycle.view.wall);
     members.retain(|member| request.and_then(|request| request.candidate).is_none_or(|name| member.name == name));
     let responses = poll::ask(cycle, &members)?;
     let occasion = Occasion::Handover { reached };
-    let election = Election { cluster: &cluster, global, responses: &responses, request, occasion };
+    let election = Election { cluster: &cluster, global: &cycle.view.global, responses: &responses, request, occasion };
     let result = elect(&election);
     election_log::handover(cycle, &election, &result);
     let successors = responses.iter().filter(|peer| result.winners().contains(&peer.name)).cloned().collect();
@@ -52,7 +52,9 @@ pub(super) fn survey_among(
 /// Whether this member could take over if the request named it.
 pub(super) fn may_be_named(cycle: &Cycle<'_>, key: &Failover, peer: &PeerStatus, reached: Option<Lsn>) -> bool {
     let request = Some(Request { candidate: Some(&peer.name), ..Request::of(key) });
-    let (responses, occasion) = (std::slice::from_ref(peer), Occasion::Handover { reached });
+    let responses = std::slice::from_ref(peer);
+    let occasion = Occasion::Handover { reached };
     let election = Election { cluster: &cycle.cluster, global: &cycle.view.global, responses, request, occasion };
-    (key.site.is_none() || key.site == peer.site) && !elect(&election).winners().is_empty()
+    let is_in_site = key.site.is_none() || key.site == peer.site;
+    is_in_site && !elect(&election).winners().is_empty()
 }

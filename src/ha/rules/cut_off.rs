@@ -25,8 +25,8 @@ pub(super) fn hold_commits(cycle: &mut Cycle<'_>) {
     }
     let Some(cluster) = cycle.memory.last_led.clone() else { return };
     let renamed = Changed::of(&cluster, cycle.facts.version);
-    let (me, version) = (cycle.me(), cycle.facts.version);
-    let context = Context { cluster: &cluster, global: &view.global, version, me, now: view.now };
+    let me = cycle.me();
+    let context = Context { cluster: &cluster, global: &view.global, version: cycle.facts.version, me, now: view.now };
     let is_member = |row: &ReplicationConnection| {
         let name = renamed.member(&row.application_name);
         let is_fit = cluster.member(name).is_some_and(|member| member.data.replication_fault.is_none());

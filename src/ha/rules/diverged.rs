@@ -57,7 +57,8 @@ pub(super) fn is_at_issue(cycle: &Cycle<'_>) -> bool {
 /// before pg_rewind, it would stream for a moment and confirm WAL that it does not have. The same applies before the
 /// first checkpoint after its own promotion, without which pg_rewind would take it for a server on the old timeline.
 pub(super) fn is_superseded(cycle: &Cycle<'_>) -> bool {
-    let (server, facts) = (&cycle.view.server, &cycle.facts);
+    let server = &cycle.view.server;
+    let facts = &cycle.facts;
     let is_behind = |control: &ControlData| {
         let newest = facts.cluster_timeline.max(server.facts.newest_timeline.unwrap_or_default());
         control.state == ControlState::InProduction && control.timeline < newest
@@ -84,7 +85,8 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
     let rewind = cycle.memory.rewind;
     let awaits_rewind = rewind == RewindState::Need && !streams;
     let is_known = matches!(rewind, RewindState::Twin | RewindState::Kept) || awaits_rewind;
-    if !cycle.facts.is_primary && (is_known || is_off_lineage(cycle)) {
+    let has_diverged = is_known || is_off_lineage(cycle);
+    if !cycle.facts.is_primary && has_diverged {
         cycle.memory.repair.replication_fault = Some(ReplicationFault::Diverged);
     } else {
         cycle.memory.repair.replication_fault.take_if(|fault| *fault == ReplicationFault::Diverged);
@@ -93,13 +95,13 @@ pub(super) fn note_fault(cycle: &mut Cycle<'_>) {
 
 /// A former primary is not started before it is known whether pg_rewind can repair it.
 pub(super) fn awaits_pg_rewind(cycle: &mut Cycle<'_>) -> Option<Decision> {
-    let (server, global) = (&cycle.view.server, &cycle.view.global);
+    let crate::ha::View { server, global, now, .. } = cycle.view;
     let is_unknown = global.use_pg_rewind && cycle.facts.rewindable && server.pg_rewind_works.is_none();
     let other_leads = cycle.facts.leader.is_some() && !cycle.facts.has_lock;
     if !is_unknown || !other_leads || server.facts.recovery_files {
         return None;
     }
-    let until = Some(server.state_since + global.retry_timeout).filter(|until| *until > cycle.view.now)?;
+    let until = Some(server.state_since + global.retry_timeout).filter(|until| until > now)?;
     cycle.info("Waiting for the check of whether pg_rewind can be executed");
     cycle.wake_at(until);
     Some(Decision::CheckingPgRewind)
@@ -199,7 +201,8 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
 
 /// Crash recovery in single-user mode runs once per outage, before an election or pg_rewind.
 pub(super) fn is_crash_recovery_due(cycle: &Cycle<'_>) -> bool {
-    cycle.memory.start.crash_recovery.is_none() && (cycle.facts.unlocked || cycle.facts.can_rewind)
+    let is_useful = cycle.facts.unlocked || cycle.facts.can_rewind;
+    cycle.memory.start.crash_recovery.is_none() && is_useful
 }
 
 /// Starts crash recovery in single-user mode if it is due.

@@ -65,7 +65,8 @@ fn rival(
     other: (&Candidate, &PeerStatus),
     own: (&Candidate, &PeerStatus),
 ) {
-    let (name, obstacle) = (&other.0.name, other.0.obstacle());
+    let name = &other.0.name;
+    let obstacle = other.0.obstacle();
     let request = election.request.filter(|request| request.candidate == Some(name));
     if let Some((request, obstacle)) = request.zip(obstacle) {
         cycle.warn(format!("{}: member {name} is {}", request.action(), limitation(obstacle)));
@@ -74,7 +75,8 @@ fn rival(
     {
         cycle.info(format!("Ignoring {name}: it is {}", limitation(obstacle)));
     } else if election.is_former_leader(name) && obstacle.is_none() && own.0.verdict == Verdict::Eligible {
-        let (theirs, mine) = (other.1.tags.failover_priority(), own.1.tags.failover_priority());
+        let theirs = other.1.tags.failover_priority();
+        let mine = own.1.tags.failover_priority();
         if other.1.position > own.1.position {
             cycle.info(format!("Wal position of {name} is ahead of my wal position"));
             cycle.info("Ignoring the former leader being ahead of us");
@@ -87,7 +89,8 @@ fn rival(
 }
 
 fn own_verdict(cycle: &mut Cycle<'_>, election: &Election<'_>, verdict: &Verdict, response: &PeerStatus) {
-    let (own, cluster) = (response.wal_end().timeline().unwrap_or_default(), election.cluster.timeline());
+    let own = response.wal_end().timeline().unwrap_or_default();
+    let cluster = election.cluster.timeline();
     match verdict {
         Verdict::Eligible => {}
         Verdict::Behind { member, .. } | Verdict::OnOlderTimeline { member } => {
@@ -131,12 +134,12 @@ pub(super) fn handover(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &
     if result.candidates.iter().all(is_excluded) {
         let is_synchronous = election.global.synchronous_mode != crate::config::settings::SynchronousMode::Off;
         let standbys = Some(election.cluster.sync.sync_standby.join(",")).filter(|names| !names.is_empty());
-        cycle.warn(match election.request.and_then(|request| request.candidate).filter(|_| is_synchronous) {
-            Some(name) => {
+        cycle.warn(match election.request.and_then(|request| request.candidate) {
+            Some(name) if is_synchronous => {
                 let standbys = standbys.as_deref().unwrap_or("None");
                 format!("{} candidate={name} does not match with sync_standbys={standbys}", title(action))
             }
-            None => format!("{action}: candidates list is empty"),
+            _ => format!("{action}: candidates list is empty"),
         });
     }
     for (name, obstacle) in result.candidates.iter().filter_map(|c| Some((&c.name, c.obstacle()?))) {

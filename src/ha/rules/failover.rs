@@ -84,7 +84,8 @@ fn awaits_reconnection(cycle: &Cycle<'_>, key: &Failover) -> bool {
     let view = cycle.view;
     let Some(status) = view.status.as_ref().filter(|status| !status.in_recovery) else { return false };
     let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
-    let fits = |data: &MemberData| !data.tags.nofailover() && (key.site.is_none() || key.site == data.site);
+    let is_in_site = |data: &MemberData| key.site.is_none() || key.site == data.site;
+    let fits = |data: &MemberData| !data.tags.nofailover() && is_in_site(data);
     let is_successor = |name: &str| match key.candidate.as_deref() {
         Some(candidate) => name == candidate,
         None => cycle.cluster.member(name).is_some_and(|member| fits(&member.data)),

@@ -86,7 +86,7 @@ fn resolve_names(cycle: &mut Cycle<'_>, map: &IndexMap<String, String>) {
 /// Only members in the map may take over. A member whose key has expired stays in it for three times the regular `ttl`
 /// while its server streams from this primary, because its agent may only be slow.
 fn keep_streaming_members(cycle: &mut Cycle<'_>, map: &mut IndexMap<String, String>) {
-    let (now, timeout) = (cycle.view.now, cycle.view.global.regular_ttl() * 3);
+    let timeout = cycle.view.global.regular_ttl() * 3;
     let renamed = Changed::of(&cycle.cluster, cycle.facts.version);
     let rows = cycle.view.status.iter().flat_map(|status| &status.replication);
     let streaming: Vec<&str> = rows.map(|row| renamed.member(&row.application_name)).collect();
@@ -94,7 +94,7 @@ fn keep_streaming_members(cycle: &mut Cycle<'_>, map: &mut IndexMap<String, Stri
     absent_since.retain(|name, _| !map.contains_key(name) && streaming.contains(&name.as_str()));
     for (name, url) in cycle.cluster.failsafe.iter().flatten() {
         let is_absent = !map.contains_key(name) && streaming.contains(&name.as_str());
-        if is_absent && now.since(*absent_since.entry(name.clone()).or_insert(now)) < timeout {
+        if is_absent && cycle.view.now.since(*absent_since.entry(name.clone()).or_insert(cycle.view.now)) < timeout {
             map.insert(name.clone(), url.clone());
         }
     }

@@ -8,7 +8,8 @@ use crate::ha::cycle::{Cycle, EarlyExit};
 
 /// Writes `history` and `timeline` when they do not describe the primary's timeline.
 pub(super) fn maintain(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<(), EarlyExit> {
-    let (stored, timeline) = (cycle.cluster.history.clone().unwrap_or_default(), status.timeline);
+    let stored = cycle.cluster.history.clone().unwrap_or_default();
+    let timeline = status.timeline;
     let lineage = cycle.cluster.lineage();
     let published = if lineage.is_history_pending() { None } else { lineage.published() };
     let is_mine =

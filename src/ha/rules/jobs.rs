@@ -292,9 +292,8 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
         cycle.memory.candidacy.backing_off_since = None;
     }
     // Use the state from the DCS, without the failsafe caller: that one may have fewer members.
-    if let Ok(cluster) = &cycle.view.cluster
-        && (!cluster.is_unlocked() || cycle.memory.last_led.is_none())
-    {
+    let is_first = cycle.memory.last_led.is_none();
+    if let Some(cluster) = cycle.view.cluster.as_ref().ok().filter(|cluster| is_first || !cluster.is_unlocked()) {
         super::poll::remember_expired(cycle, cluster);
         cycle.memory.last_led = Some(std::sync::Arc::clone(cluster));
     }

@@ -50,7 +50,8 @@ pub(super) fn may_discard(
         Reason::UnknownOrigin => format!("This member may have WAL that {leader} lacks."),
         _ => format!("This member has WAL that {leader} lacks."),
     };
-    let (me, reason) = (cycle.me(), reason.text());
+    let me = cycle.me();
+    let reason = reason.text();
     let text = format!(
         "{finding} {reason}, so the WAL can hold acknowledged commits, and the data \
          directory is kept. Decide before you reinitialize it: `patronictl failover --candidate {me}` continues from its \
@@ -137,7 +138,10 @@ pub(super) fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, EarlyExit>
     let unverified = unverified_timeline(cycle);
     let has_reason =
         unverified.is_some() || unverified_until(cycle).is_some() || former_primary::by_hand(cycle).is_some();
-    if has_reason && (ancestry::is_off_lineage(cycle) || ancestry::is_twin(cycle, own)?) {
+    if !has_reason {
+        return Ok(Protection::None);
+    }
+    if ancestry::is_off_lineage(cycle) || ancestry::is_twin(cycle, own)? {
         return Ok(Protection::Kept);
     }
     Ok(unverified.map_or(Protection::None, Protection::Unverified))

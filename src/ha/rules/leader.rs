@@ -27,10 +27,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(lease) = cycle.renew()? else { return lost(cycle).map(Some) };
     upkeep(cycle);
     retention::write_status_later(cycle);
-    if waiting
-        && !standby_cluster
-        && (cycle.view.status.is_none() || matches!(cycle.role, Role::Primary | Role::Promoted))
-    {
+    let may_be_promoted = cycle.view.status.is_none() || matches!(cycle.role, Role::Primary | Role::Promoted);
+    if waiting && !standby_cluster && may_be_promoted {
         return Ok(Some(Decision::WaitingForPromotion));
     }
     if let Some(rule) = failover::from_leader(cycle)? {

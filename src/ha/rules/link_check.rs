@@ -25,7 +25,8 @@ pub(super) fn check(cycle: &mut Cycle<'_>, candidates: &[&PeerStatus]) -> Links 
     let Some(received) = received(cycle, status, candidates) else { return Links::Usable };
     let now = cycle.view.now;
     let check = cycle.memory.link_check.get_or_insert_with(|| LinkCheck { since: now, received: BTreeMap::new() });
-    let (mut is_new, mut has_advanced) = (false, false);
+    let mut is_new = false;
+    let mut has_advanced = false;
     for (name, position) in &received {
         match check.received.get(name) {
             Some(before) => has_advanced |= position > before,

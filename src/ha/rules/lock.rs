@@ -59,12 +59,14 @@ fn serves(cycle: &Cycle<'_>) -> bool {
     let sends_errors =
         view.server.status_error.is_some_and(|error| view.now.since(error.at) < view.global.regular_ttl());
     let responds = view.status.is_some() || sends_errors || view.server.readiness == Readiness::Accepting;
-    cycle.facts.running && responds && (cycle.facts.is_primary || cycle.in_standby_cluster())
+    let has_leader_role = cycle.facts.is_primary || cycle.in_standby_cluster();
+    cycle.facts.running && responds && has_leader_role
 }
 
 /// Runs at the end of every cycle. It issues no command, so it also covers a cycle that has failed.
 pub(super) fn record(cycle: &mut Cycle<'_>, rule: &Decision) {
-    let (before, now) = (std::mem::take(&mut cycle.memory.lock), cycle.view.now);
+    let before = std::mem::take(&mut cycle.memory.lock);
+    let now = cycle.view.now;
     if !cycle.facts.has_lock {
         return;
     }
@@ -89,7 +91,8 @@ pub(super) fn record(cycle: &mut Cycle<'_>, rule: &Decision) {
 /// for ever without coming closer to its promotion.
 fn has_progress(cycle: &Cycle<'_>, memory: &LockMemory) -> bool {
     let Some(status) = &cycle.view.status else { return false };
-    status.replay_lsn > memory.replayed && (memory.replayed.is_none() || status.replays_own_wal || cycle.is_promoting())
+    let replay_counts = memory.replayed.is_none() || status.replays_own_wal || cycle.is_promoting();
+    status.replay_lsn > memory.replayed && replay_counts
 }
 
 fn is_unattended(cycle: &Cycle<'_>, memory: &LockMemory) -> bool {

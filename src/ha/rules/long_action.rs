@@ -62,7 +62,8 @@ fn leave_lost_source(cycle: &mut Cycle<'_>, job: &JobReport) {
 fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     if cycle.in_standby_cluster() && !job.cancelled {
         let restarts = job.job.kind() == JobKind::Restart && !cycle.view.server.facts.recovery_files;
-        if (restarts || job.job.kind() == JobKind::StartPrimary) && !cycle.facts.paused {
+        let starts_primary = restarts || job.job.kind() == JobKind::StartPrimary;
+        if starts_primary && !cycle.facts.paused {
             demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?;
             return Ok(Decision::DemotingCluster);
         }

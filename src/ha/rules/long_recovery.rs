@@ -24,12 +24,12 @@ fn own_backlog(cycle: &Cycle<'_>) -> Option<u64> {
 
 /// For the holder of a renewed lock, whose server is down or has just begun its recovery.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
-    let (global, sync) = (&cycle.view.global, &cycle.cluster.sync);
-    let is_synchronous = global.synchronous_mode != SynchronousMode::Off
+    let sync = &cycle.cluster.sync;
+    let is_synchronous = cycle.view.global.synchronous_mode != SynchronousMode::Off
         && sync.leader.as_deref() == Some(cycle.me())
         && !sync.sync_standby.is_empty()
         && !cycle.in_standby_cluster();
-    let limit = if is_synchronous { global.maximum_wal_on_crash_recovery } else { None };
+    let limit = if is_synchronous { cycle.view.global.maximum_wal_on_crash_recovery } else { None };
     let Some((own, limit)) = own_backlog(cycle).zip(limit).filter(|(own, limit)| own > limit) else { return Ok(None) };
     let candidates::Survey { responses, successors, .. } = candidates::survey(cycle, None)?;
     if successors.is_empty() {

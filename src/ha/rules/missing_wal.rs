@@ -113,30 +113,34 @@ fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {
 
 /// The data directory is discarded only if the leader has shown in this cycle that it has all of its contents.
 fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageResult {
-    let (view, cluster) = (cycle.view, cycle.cluster.clone());
+    let cluster = cycle.cluster.clone();
     let allowed =
-        view.global.remove_data_directory_on_missing_wal && !cycle.facts.paused && !cycle.in_standby_cluster();
-    let too_early = cycle.memory.repair.copied_for_wal_at.is_some_and(|at| view.now.since(at) < COPY_INTERVAL);
+        cycle.view.global.remove_data_directory_on_missing_wal && !cycle.facts.paused && !cycle.in_standby_cluster();
+    let too_early = cycle.memory.repair.copied_for_wal_at.is_some_and(|at| cycle.view.now.since(at) < COPY_INTERVAL);
     // A member in the `sync` key may be the only one that can take over.
     if !allowed || too_early || diverged::too_early(cycle).is_some() || cluster.sync.matches(cycle.me(), true) {
         return Ok(None);
     }
-    let Some((leader, to_leader)) = upstream::to_leader(view, &cluster) else { return Ok(None) };
+    let Some((leader, to_leader)) = upstream::to_leader(cycle.view, &cluster) else { return Ok(None) };
     let is_primary = (leader.data.role, leader.data.state) == (Some(Role::Primary), Some(PgState::Running));
-    if !is_primary || asked.name != to_leader.name && probe(cycle, &to_leader, position)?.is_none() {
+    if !is_primary {
+        return Ok(None);
+    }
+    if asked.name != to_leader.name && probe(cycle, &to_leader, position)?.is_none() {
         return Ok(None);
     }
     let Some(relation) = ancestry::compare(cycle, LeaderWal::Continues)? else { return Ok(None) };
     if !last_copy::may_discard(cycle, &to_leader.name, relation, LeaderWal::Continues)? {
         return Ok(None);
     }
-    let Some((_, source)) = upstream::to_clone(view, &cluster, false) else { return Ok(None) };
-    let (source, upstream) = (Some(Box::new(source)), Some(Box::new(asked.clone())));
+    let Some((_, source)) = upstream::to_clone(cycle.view, &cluster, false) else { return Ok(None) };
+    let source = Some(Box::new(source));
+    let upstream = Some(Box::new(asked.clone()));
     // A backup can lead to the same missing WAL. In a cluster from `patroni init`, pg_basebackup is always possible.
     let job = Job::Reinitialize { source, upstream, basebackup_only: cluster.enrolled().is_some() };
     let refused = cycle.start("reinitializing due to missing WAL", job)?.err();
     if refused.is_none() {
-        cycle.memory.repair.copied_for_wal_at = Some(view.now);
+        cycle.memory.repair.copied_for_wal_at = Some(cycle.view.now);
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }

@@ -10,7 +10,8 @@ use indexmap::IndexMap;
 /// A slow DCS lets the short leases of running members expire. They are asked until a regular lease would have expired
 /// too and a primary runs without them.
 pub(super) fn remember_expired(cycle: &mut Cycle<'_>, cluster: &Cluster) {
-    let (view, memory) = (cycle.view, &mut cycle.memory);
+    let view = cycle.view;
+    let memory = &mut cycle.memory;
     let is_gone = |member: &Member| view.global.has_short_lease() && cluster.member(member.name.as_str()).is_none();
     let has_primary = cluster.leader_member().is_some_and(Member::is_primary);
     let is_over = |since| has_primary && view.now.since(since) >= view.global.regular_ttl();
@@ -37,7 +38,8 @@ pub(super) fn members_with_earlier(cycle: &Cycle<'_>) -> Vec<Member> {
         own_session: false,
         data: MemberData { api_url: Some(url.clone()), ..MemberData::default() },
     };
-    let map = cycle.cluster.failsafe.iter().flatten().filter(|_| cycle.view.global.failsafe_mode).map(in_map);
+    let map = if cycle.view.global.failsafe_mode { cycle.cluster.failsafe.as_ref() } else { None };
+    let map = map.into_iter().flatten().map(in_map);
     let expired = cycle.memory.expired_members.iter().map(|(member, _)| member.clone());
     let before = cycle.view.memory.last_led.iter().flat_map(|led| led.members.iter().cloned());
     to_ask(cycle, map.chain(expired).chain(before).chain(cycle.cluster.members.iter().cloned()))
@@ -50,7 +52,8 @@ fn to_ask(cycle: &Cycle<'_>, all: impl Iterator<Item = Member>) -> Vec<Member> {
     let needs_all = sync::is_active(cycle) || cycle.view.global.failsafe_mode;
     let is_asked = |member: &Member| {
         let has_api = member.data.api_url.as_deref().is_some_and(|url| !url.is_empty());
-        member.name != cycle.me() && has_api && (needs_all || !member.data.tags.nofailover())
+        let is_needed = needs_all || !member.data.tags.nofailover();
+        member.name != cycle.me() && has_api && is_needed
     };
     known.into_values().filter(is_asked).collect()
 }
@@ -151,7 +154,8 @@ fn own_wal_end(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus])
 /// The status that this member's REST API would return. A standby queries its server for the timeline if the known one
 /// may be out of date.
 fn own_response(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]) -> Result<PeerStatus, EarlyExit> {
-    let (view, end) = (cycle.view, own_wal_end(cycle, status, peers)?);
+    let view = cycle.view;
+    let end = own_wal_end(cycle, status, peers)?;
     let newest_timeline = view.server.facts.newest_timeline;
     let seen = peers.iter().filter_map(PeerStatus::highest_timeline).max().max(Some(cycle.facts.cluster_timeline));
     let remembered = cycle.memory.last_timeline.filter(|timeline| Some(*timeline) >= newest_timeline);

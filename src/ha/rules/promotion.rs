@@ -21,9 +21,10 @@ const MAX_ATTEMPTS: u32 = 2;
 pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
     // The election compares with the last primary's position, so a holder that may still release the lock keeps that.
     let publishes_status = std::mem::take(&mut cycle.publish_status);
-    let Some(status) = cycle.view.status.as_ref().filter(|_| !cycle.facts.starting) else {
+    let status = match &cycle.view.status {
+        Some(status) if !cycle.facts.starting => status,
         // A server that does not respond cannot be promoted.
-        return unresponsive::rule(cycle);
+        _ => return unresponsive::rule(cycle),
     };
     if full_disk::gives_way(cycle)? {
         cycle.release(None)?;
@@ -39,7 +40,8 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
         cycle.wake_at(moment);
         return Ok(Decision::JobInProgress("promote".to_owned()));
     }
-    let (me, takeover) = (&cycle.view.me, cycle.memory.takeover.as_deref());
+    let me = &cycle.view.me;
+    let takeover = cycle.memory.takeover.as_deref();
     let is_elected = takeover.is_some_and(|takeover| takeover.origin != Origin::Found);
     let announcement = if is_elected { Decision::Promoted } else { Decision::PromotedWithLock };
     let (archived, rule) = match takeover.and_then(|takeover| takeover.prepared) {

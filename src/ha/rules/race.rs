@@ -69,7 +69,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 /// waits one `ttl`.
 pub(super) fn await_members(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.candidacy.members_awaited.is_none() && cycle.view.cluster.is_ok() {
-        let (cluster, global) = (&cycle.cluster, &cycle.view.global);
+        let cluster = &cycle.cluster;
+        let global = &cycle.view.global;
         let exists = cluster.initialize.as_ref().is_some_and(|text| !text.is_empty())
             || cluster.history.as_ref().is_some_and(|history| !history.lines.is_empty());
         let alone = cluster.members.iter().all(|m| m.name == cycle.me());
@@ -82,14 +83,15 @@ pub(super) fn await_members(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// Whether this member skips the election for a reason that only it knows.
 fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
-    let (now, facts) = (cycle.view.now, &cycle.facts);
+    let facts = &cycle.facts;
     let is_chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
-    if cycle.memory.candidacy.no_race_until.is_some_and(|until| now < until) {
+    if cycle.memory.candidacy.no_race_until.is_some_and(|until| cycle.view.now < until) {
         cycle.info("backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily");
         return Ok(true);
     }
     let awaits_operator = facts.paused && !is_chosen;
-    let stays_standby = !facts.is_primary && (facts.nofailover || awaits_operator);
+    let may_not_lead = facts.nofailover || awaits_operator;
+    let stays_standby = !facts.is_primary && may_not_lead;
     if facts.starting || stays_standby {
         return Ok(true);
     }
@@ -102,7 +104,8 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
         cycle.info("This member has not reached the timeline of the last restore, so it cannot become the leader");
         return Ok(true);
     }
-    let Some(until) = cycle.memory.candidacy.members_awaited.filter(|until| now < *until && !is_chosen) else {
+    let Some(until) = cycle.memory.candidacy.members_awaited.filter(|until| cycle.view.now < *until && !is_chosen)
+    else {
         return Ok(false);
     };
     cycle.info("No other member was registered when this agent started, waiting for their keys before the leader race");
@@ -120,20 +123,21 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     if abstains(cycle)? {
         return Ok(Action::StandBack);
     }
-    let (view, me) = (cycle.view, cycle.me());
+    let view = cycle.view;
     let Some(status) = &view.status else { return Err(EarlyExit::End(Box::new(Decision::ServerSilent))) };
     let members = poll::members(cycle);
     let responses = poll::all_responses(cycle, &members, status)?;
 
-    let (cluster, last_led) = (Arc::clone(&cycle.cluster), cycle.memory.last_led.clone());
+    let cluster = Arc::clone(&cycle.cluster);
+    let last_led = cycle.memory.last_led.clone();
     let former_leader = last_led.as_ref().and_then(|led| led.leader_name()).map(|name| name.as_str());
     let elapsed = view.now.since(*cycle.memory.race.since.get_or_insert(view.now));
-    let (request, occasion) =
-        (Request::due(&cluster, &view.global, view.wall), Occasion::Vacancy { former_leader, elapsed });
+    let request = Request::due(&cluster, &view.global, view.wall);
+    let occasion = Occasion::Vacancy { former_leader, elapsed };
     let election = Election { cluster: &cluster, global: &view.global, responses: &responses, request, occasion };
     let result = elect(&election);
     election_log::race(cycle, &election, &result);
-    let Some(own) = result.candidate(me) else { return Ok(Action::StandBack) };
+    let Some(own) = result.candidate(cycle.me()) else { return Ok(Action::StandBack) };
     if let Verdict::Undecided { left, .. } = own.verdict {
         cycle.wake_within(RETRY.min(left));
         return Err(EarlyExit::End(Box::new(Decision::AwaitingMembers)));
@@ -151,8 +155,8 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
         return Ok(Action::StandBack);
     }
     let origin = if own.must_catch_up { Origin::ElectedToCatchUp } else { Origin::Elected };
-    cycle.memory.sync.ahead = result.ahead_of(me);
-    let victory = Box::new(victory(&election, result, me));
+    cycle.memory.sync.ahead = result.ahead_of(cycle.me());
+    let victory = Box::new(victory(&election, result, cycle.me()));
     takeover::begin(cycle, origin, members, responses);
     Ok(Action::TakeLock(Some(victory)))
 }
@@ -211,8 +215,9 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     let since = *cycle.memory.candidacy.backing_off_since.get_or_insert(cycle.view.now);
     let left = wanted.saturating_sub(cycle.view.now.since(since));
     let moves = cycle.view.status.as_ref().is_some_and(NodeStatus::is_streaming) && cycle.facts.position > Some(before);
-    let first = left > wanted.saturating_sub(global.loop_wait);
-    (!left.is_zero() && (moves || first)).then_some(left)
+    let is_first_cycle = left > wanted.saturating_sub(global.loop_wait);
+    let waits = moves || is_first_cycle;
+    (waits && !left.is_zero()).then_some(left)
 }
 
 fn stand_back(cycle: &mut Cycle<'_>) -> Step {
@@ -243,7 +248,9 @@ fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
 /// Clears the `failover` key, unless a primary has taken its lock back and still has to hand over.
 fn settle_request(cycle: &mut Cycle<'_>) {
     let Some(key) = cycle.cluster.failover.clone().filter(|key| !key.is_empty()) else { return };
-    let (me, expect, is_primary) = (cycle.me(), Some(key.revision), cycle.facts.is_primary);
+    let me = cycle.me();
+    let expect = Some(key.revision);
+    let is_primary = cycle.facts.is_primary;
     let is_running = key.candidate.as_deref().is_some_and(|name| cycle.cluster.member(name).is_some());
     let is_open = match key.leader.as_deref() {
         Some(leader) => leader == me && !cycle.facts.paused,
@@ -261,7 +268,7 @@ fn settle_request(cycle: &mut Cycle<'_>) {
     } else if cycle.facts.paused && !cycle.in_standby_cluster() && key.leader.is_some() && key.candidate.is_some() {
         cycle.info("Updating failover key after acquiring leader lock...");
         // Without its time a scheduled request would be due at once.
-        let (candidate, scheduled_at) = (key.candidate, key.scheduled_text);
+        let crate::cluster::Failover { candidate, scheduled_text: scheduled_at, .. } = key;
         return cycle.defer(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at, expect });
     }
     cycle.info("Cleaning up failover key after acquiring leader lock...");

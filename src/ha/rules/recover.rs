@@ -20,7 +20,8 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> StageResult {
     // The remote server may be unavailable for a long time. A standby leader does not keep the lock while waiting for
     // it.
     let open = cycle.facts.has_lock && cycle.memory.rewind == RewindState::Check;
-    if (open || !diverged::is_at_issue(cycle)) && !cycle.facts.running {
+    let may_start = open || !diverged::is_at_issue(cycle);
+    if may_start && !cycle.facts.running {
         cycle.disable_watchdog();
         if !cycle.facts.has_lock {
             return Ok(Some(Decision::FailedStart));

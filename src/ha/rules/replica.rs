@@ -41,7 +41,8 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Decision, followed: Decisio
     attachment::vote(cycle)?;
     diverged::arm_by_lineage(cycle);
     let repairs = diverged::is_at_issue(cycle);
-    if cycle.facts.paused && (!repairs || cycle.facts.unlocked) {
+    let can_repair = repairs && !cycle.facts.unlocked;
+    if cycle.facts.paused && !can_repair {
         if cycle.role != Role::StandbyLeader {
             cycle.set_role(Role::Replica);
         }
@@ -63,7 +64,8 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Decision, followed: Decisio
     // While there is no leader, a standby keeps its upstream: it may still receive WAL, and before PostgreSQL 13 each
     // change needs a restart. The same applies until a returning leader has written its member key.
     let is_leader_unknown = cycle.cluster.leader_member().is_none() && !cycle.in_standby_cluster();
-    if (cycle.facts.unlocked || is_leader_unknown) && whom.is_none() && !cycle.view.me.tags.nostream() {
+    let has_no_leader = cycle.facts.unlocked || is_leader_unknown;
+    if has_no_leader && whom.is_none() && !cycle.view.me.tags.nostream() {
         cycle.set_role(Role::Replica);
         return Ok(followed);
     }
@@ -162,9 +164,7 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     cycle.memory.attachment.waiting_since = None;
     // The configuration files of a server that was already running are rewritten once.
     let adopt = !cycle.memory.callbacks.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
-    if let Some(call::RecoveryCheck { change, restart }) = wanted
-        && (change || adopt)
-    {
+    if let Some(call::RecoveryCheck { restart, .. }) = wanted.filter(|check| check.change || adopt) {
         change_recovery(cycle, whom, role, restart)?;
         return Ok(true);
     }
@@ -206,10 +206,11 @@ fn change_recovery(
 /// differs from the leader's, and on a standby leader that has restored the history file of a later one.
 fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
     let receiving = |s: &crate::cluster::NodeStatus| s.receiver.as_ref().is_some_and(|r| r.timeline.0 > 0);
-    let is_not_receiving = cycle.facts.starting || cycle.view.status.as_ref().is_none_or(receiving);
+    let needs_no_query = cycle.facts.starting || cycle.view.status.as_ref().is_none_or(receiving);
     let known = cycle.memory.last_timeline;
     let has_newer_history = cycle.facts.has_lock && known < cycle.view.server.facts.newest_timeline;
-    !is_not_receiving && (known.is_none() || has_newer_history || known != cycle.facts.leader_timeline)
+    let may_be_outdated = known.is_none() || has_newer_history || known != cycle.facts.leader_timeline;
+    !needs_no_query && may_be_outdated
 }
 
 /// The local timeline, if the leader is on a later one.

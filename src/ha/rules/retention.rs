@@ -41,7 +41,8 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
 /// The position that enough standbys of the `sync` key have for every election to find it. `None` leaves the published
 /// one. Replay positions are used because they end at a record: a restarted standby does not report a partial one.
 fn confirmed(cycle: &Cycle<'_>) -> Option<Confirmed> {
-    let (key, published) = (&cycle.cluster.sync, cycle.cluster.status.confirmed);
+    let key = &cycle.cluster.sync;
+    let published = cycle.cluster.status.confirmed;
     let withdrawn = published.map(|published| Confirmed { lsn: Lsn(0), ..published });
     if !sync::is_active(cycle) {
         return withdrawn;
@@ -102,7 +103,7 @@ pub(super) fn all_positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String
 
 /// The names of member slots to retain, each until `member_slots_ttl` after its member was last present.
 fn retained(cycle: &mut Cycle<'_>, slots: &IndexMap<String, Lsn>) -> Vec<String> {
-    let (now, ttl) = (cycle.view.now, cycle.view.global.member_slots_ttl);
+    let ttl = cycle.view.global.member_slots_ttl;
     let cluster = Arc::clone(&cycle.cluster);
     let mut members: Vec<String> = Vec::new();
     let streaming = cluster.members.iter().filter(|m| !m.data.tags.nostream());
@@ -112,13 +113,13 @@ fn retained(cycle: &mut Cycle<'_>, slots: &IndexMap<String, Lsn>) -> Vec<String>
     }
     let view = cycle.view;
     let kept = &mut cycle.memory.slots.retained;
-    kept.extend(slots.keys().filter(|name| members.contains(name)).map(|name| (name.clone(), now)));
+    kept.extend(slots.keys().filter(|name| members.contains(name)).map(|name| (name.clone(), view.now)));
     kept.retain(|name, _| !is_permanent_physical(view, name));
     let removal = cluster.running_operation().and_then(Operation::removal).filter(|it| it.step >= RemovalStep::Revoke);
     let removed = removal.map(|removal| slot_name(&removal.member)).filter(|slot| !members.contains(slot));
     kept.retain(|name, _| Some(name) != removed.as_ref());
     let expired: Vec<String> =
-        kept.iter().filter(|(_, seen)| now.since(**seen) >= ttl).map(|(n, _)| n.clone()).collect();
+        kept.iter().filter(|(_, seen)| view.now.since(**seen) >= ttl).map(|(n, _)| n.clone()).collect();
     kept.retain(|name, _| !expired.contains(name));
     let mut names: Vec<String> = kept.keys().cloned().collect();
     names.sort_unstable();

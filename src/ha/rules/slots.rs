@@ -37,7 +37,8 @@ pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let Some(last) = cycle.memory.last_led.clone() else { return Ok(()) };
     let known = Arc::new(failsafe::without_store(cycle.view, &cycle.memory.failsafe, &last));
     let facts = Facts::new(cycle.view, &known, cycle.role);
-    let (cluster, facts) = (std::mem::replace(&mut cycle.cluster, known), std::mem::replace(&mut cycle.facts, facts));
+    let cluster = std::mem::replace(&mut cycle.cluster, known);
+    let facts = std::mem::replace(&mut cycle.facts, facts);
     let call = pass(cycle);
     (cycle.cluster, cycle.facts) = (cluster, facts);
     if let Some(Ok(report)) = cycle.ask(call)? {
@@ -87,7 +88,8 @@ fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
         cycle.log(Level::Error, error);
     }
     let primary = cycle.facts.is_primary;
-    let leads = !cycle.facts.unlocked && (!cycle.facts.has_lock || primary);
+    let awaits_promotion = cycle.facts.has_lock && !primary;
+    let leads = !cycle.facts.unlocked && !awaits_promotion;
     let follows = !primary && wanted.slots.iter().any(WantedSlot::is_logical);
     let leader = if follows { upstream::to_leader(view, &cluster).map(|(_, leader)| Box::new(leader)) } else { None };
     let slot = slot_plan::slot_on_primary(&cluster, cycle.me(), &view.me.tags);

@@ -46,7 +46,8 @@ pub(super) fn is_active(cycle: &Cycle<'_>) -> bool {
 
 /// Whether an election needs a quorum. The mode that the key was written in applies until a leader rewrites it.
 pub(super) fn quorum_is_active(cycle: &Cycle<'_>) -> bool {
-    is_active(cycle) && (mode(cycle) == SynchronousMode::Quorum || cycle.cluster.sync.quorum > 0)
+    let uses_quorum = mode(cycle) == SynchronousMode::Quorum || cycle.cluster.sync.quorum > 0;
+    is_active(cycle) && uses_quorum
 }
 
 /// Voters and leader of the key.
@@ -216,13 +217,13 @@ pub(super) fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
 
 /// Checks which connections belong to the members whose names they use.
 pub(super) fn examine_senders(cycle: &mut Cycle<'_>, status: &NodeStatus) {
-    let (cluster, view) = (Arc::clone(&cycle.cluster), cycle.view);
+    let cluster = Arc::clone(&cycle.cluster);
     let context = Context {
         cluster: &cluster,
-        global: &view.global,
+        global: &cycle.view.global,
         version: cycle.facts.version,
         me: cycle.me(),
-        now: view.now,
+        now: cycle.view.now,
     };
     let findings = cycle.memory.sync.tracker.senders.examine(&status.replication, status.write_lsn, context);
     for warning in findings.warnings {
@@ -285,8 +286,8 @@ pub(super) fn must_wait_for_release(cycle: &mut Cycle<'_>) -> bool {
     if !led || !cycle.cluster.sync.matches(cycle.me(), false) {
         return false;
     }
-    let (now, loop_wait) = (cycle.view.now, cycle.view.global.loop_wait);
-    let until: Mono = *cycle.memory.sync.leaving_until.get_or_insert(now + loop_wait * 2);
+    let now = cycle.view.now;
+    let until: Mono = *cycle.memory.sync.leaving_until.get_or_insert(now + cycle.view.global.loop_wait * 2);
     if now >= until {
         return false;
     }

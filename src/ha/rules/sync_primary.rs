@@ -36,8 +36,7 @@ fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let is_listed = |name: &str| listed.star || named.contains(renamed.member(name));
     let there = status.replication.iter().filter(|row| is_listed(&row.application_name));
     let in_vain = there.count() < listed.num && !cycle.view.global.synchronous_mode_strict;
-    let (now, loop_wait) = (cycle.view.now, cycle.view.global.loop_wait);
-    if now < *cycle.memory.sync.confirm_until.get_or_insert(now + loop_wait) {
+    if cycle.view.now < *cycle.memory.sync.confirm_until.get_or_insert(cycle.view.now + cycle.view.global.loop_wait) {
         cycle.wake_within(sync::RETRY);
     }
     // Names that an earlier agent process wrote to the key were valid, so they stay.
@@ -72,7 +71,8 @@ pub(super) fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit>
     } else if mode(cycle) == SynchronousMode::Quorum {
         // A former standby cluster has no key, and without one any standby could take over after the first commits.
         let is_switching = cycle.cluster.running_operation().is_some_and(|operation| operation.switch().is_some());
-        let (needs_key, key) = (is_switching || cycle.role == crate::cluster::Role::StandbyLeader, alone(cycle));
+        let needs_key = is_switching || cycle.role == crate::cluster::Role::StandbyLeader;
+        let key = alone(cycle);
         let may_go_on = !needs_key || write(cycle, key)?;
         may_go_on.then(|| names::any_of(usize::from(strict), &NameSet::default(), version, filler(cycle)))
     } else {

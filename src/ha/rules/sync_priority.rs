@@ -21,7 +21,8 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let strict = cycle.view.global.synchronous_mode_strict;
     let star = picked.is_empty() && strict;
     let settled = *picked == voters && *picked == observed.listed && observed.num == picked.len();
-    if settled && (observed.star || !star) {
+    let lacks_star = star && !observed.star;
+    if settled && !lacks_star {
         cycle.memory.sync.confirm_until = None;
         return Ok(());
     }
@@ -42,7 +43,8 @@ fn correct(cycle: &mut Cycle<'_>, observed: &Observed) -> Result<Option<NameSet>
     let state = cycle.cluster.sync.clone();
     let mut voters = sync::voters(&state);
     if !state.leader_matches(cycle.me()) {
-        let (leader, me) = (state.leader.unwrap_or_default(), cycle.me());
+        let leader = state.leader.unwrap_or_default();
+        let me = cycle.me();
         cycle.warn(format!(
             "Inconsistent state of /sync key detected, leader = {leader} doesn't match {me}, \
              updating synchronous replication key"

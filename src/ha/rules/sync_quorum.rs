@@ -16,12 +16,12 @@ const RESTART: Duration = Duration::from_secs(1);
 
 /// Adapts the list and the key to the active standbys. After a promotion they get `loop_wait` to reconnect.
 pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-    let (now, loop_wait) = (cycle.view.now, cycle.view.global.loop_wait);
+    let now = cycle.view.now;
     let since = *cycle.memory.sync.quorum_since.get_or_insert(now);
     let confirming = cycle.memory.sync.confirm_until.take().filter(|until| now < *until);
     // If names are kept, standbys that have not reconnected are not dropped, so there is no need to wait.
     let patient = !cycle.view.global.keeps_sync_names();
-    if patient && since != now && now.since(since) <= loop_wait && confirming.is_none() {
+    if patient && since != now && now.since(since) <= cycle.view.global.loop_wait && confirming.is_none() {
         return Ok(());
     }
     if !sync::activate(cycle)? {
@@ -39,14 +39,15 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
             return Ok(());
         }
     }
-    let (mut confirm_until, mut changed) = (confirming, false);
+    let mut confirm_until = confirming;
+    let mut changed = false;
     loop {
-        match take_steps(cycle, &observed, confirm_until.unwrap_or(now + loop_wait))? {
+        match take_steps(cycle, &observed, confirm_until.unwrap_or(now + cycle.view.global.loop_wait))? {
             // Confirmations under the previous list do not apply to this one. Standbys that connected or left since are
             // handled in the next cycle.
             Taken::List(seen) => {
                 observed = Observed { active: observed.active, ..*seen };
-                (changed, confirm_until) = (true, Some(now + loop_wait));
+                (changed, confirm_until) = (true, Some(now + cycle.view.global.loop_wait));
             }
             Taken::Some => return Ok(()),
             Taken::All if changed => break,
@@ -132,8 +133,7 @@ fn goal(cycle: &Cycle<'_>, observed: &Observed) -> Goal {
 }
 
 pub(super) fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &NameSet) -> Result<bool, EarlyExit> {
-    let (count, joined) = (voters.len(), voters.joined());
-    cycle.info(format!("Setting leader to {leader}, quorum to {quorum} of {count} ({joined})"));
+    cycle.info(format!("Setting leader to {leader}, quorum to {quorum} of {} ({})", voters.len(), voters.joined()));
     let state = SyncState {
         leader: Some(leader.to_owned()),
         sync_standby: voters.to_vec(),
@@ -149,8 +149,7 @@ pub(super) fn write(cycle: &mut Cycle<'_>, leader: &str, quorum: i64, voters: &N
 
 /// `None`: the list is not in effect.
 fn set_list(cycle: &mut Cycle<'_>, num: i64, of: &NameSet) -> Result<Option<Observed>, EarlyExit> {
-    let (count, joined) = (of.len(), of.joined());
-    cycle.info(format!("Setting synchronous replication to {num} of {count} ({joined})"));
+    cycle.info(format!("Setting synchronous replication to {num} of {} ({})", of.len(), of.joined()));
     let mut num = usize::try_from(num).unwrap_or(0);
     if cycle.view.global.synchronous_mode_strict && num < 1 {
         cycle.warn(format!(
@@ -207,7 +206,8 @@ fn plan_promotion(cycle: &Cycle<'_>) -> (SyncState, String) {
     let quorum = state.quorum + u32::from(!members.contains(cycle.me()));
     let num = i64::try_from(others.len()).unwrap_or(i64::MAX) - i64::from(quorum);
     let strict = cycle.view.global.synchronous_mode_strict;
-    let must_block = strict && (others.is_empty() || cycle.view.global.strict_placeholder);
+    let needs_placeholder = others.is_empty() || cycle.view.global.strict_placeholder;
+    let must_block = strict && needs_placeholder;
     let least = i64::from(was_waiting || must_block);
     let num = usize::try_from(num.max(least)).unwrap_or(0);
     // A shorter list keeps that overlap. If too few names are left, no other member may take over.

@@ -17,7 +17,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(7);
 /// connection that cannot be trusted is no standby, and only its name is removed.
 pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let cluster = Arc::clone(&cycle.cluster);
-    let (key, now) = (&cluster.sync, cycle.view.now);
+    let key = &cluster.sync;
+    let now = cycle.view.now;
     if !key.leader_matches(cycle.me()) {
         return Ok(false);
     }
@@ -41,7 +42,8 @@ pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
         return Ok(false);
     }
     let is_in_key = !sync::voters(key).intersection(&untrusted).is_empty();
-    if can_shorten && (rest != named || is_in_key) {
+    let has_untrusted = rest != named || is_in_key;
+    if can_shorten && has_untrusted {
         cycle.wake_within(sync::LOOK);
         let is_shortened = rest == named || shorten_list(cycle, listed.num, &rest)?;
         if !sync::voters(key).is_empty() {
@@ -52,9 +54,9 @@ pub(super) fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
         return Ok(true);
     }
     let is_expected = |member: &&Member| {
-        let (data, tags) = (&member.data, &member.data.tags);
+        let crate::cluster::MemberData { tags, replication_fault, .. } = &member.data;
         let is_cascading = tags.replicatefrom().is_some_and(|name| name != cycle.me());
-        member.is_running() && data.replication_fault.is_none() && !tags.nosync() && !tags.nostream() && !is_cascading
+        member.is_running() && replication_fault.is_none() && !tags.nosync() && !tags.nostream() && !is_cascading
     };
     let members = missing.into_iter().filter_map(|name| cycle.cluster.member(name));
     let expected: Vec<Member> = members.filter(is_expected).cloned().collect();
@@ -80,7 +82,8 @@ fn shorten_list(cycle: &mut Cycle<'_>, num: usize, rest: &NameSet) -> Result<boo
 /// under a removed name.
 fn have_all_commits(cycle: &mut Cycle<'_>, num: usize, standbys: &NameSet) -> Result<bool, EarlyExit> {
     let Some(status) = cycle.latest_status.as_deref().or(cycle.view.status.as_ref()) else { return Ok(false) };
-    let (timeline, written) = (status.timeline, status.commits_end.unwrap_or(status.write_lsn));
+    let timeline = status.timeline;
+    let written = status.commits_end.unwrap_or(status.write_lsn);
     let members: Vec<Member> = standbys.iter().filter_map(|name| cycle.cluster.member(name)).cloned().collect();
     let responses = poll::ask(cycle, &members)?;
     let has_all = |peer: &&PeerStatus| {

@@ -49,7 +49,9 @@ pub(super) fn reserve(
     status: &NodeStatus,
     archived: Timeline,
 ) -> Result<Option<Timeline>, EarlyExit> {
-    let (mut state, lineage, me) = (stored(cycle), cycle.cluster.lineage(), cycle.me());
+    let mut state = stored(cycle);
+    let lineage = cycle.cluster.lineage();
+    let me = cycle.me();
     let number = next_number(cycle, status, archived);
     let is_reserved = state.reserved == number && state.reserved_by.as_deref() == Some(me);
     if is_reserved && state.reserved_at <= status.replay_lsn {
@@ -117,7 +119,8 @@ pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit>
 
 /// The primary publishes its timeline, with `history` as it is about to be in the DCS.
 pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &History) {
-    let (state, timeline) = (stored(cycle), status.timeline);
+    let state = stored(cycle);
+    let timeline = status.timeline;
     let on_disk = cycle.view.server.facts.newest_timeline.unwrap_or_default();
     let highest = state.reserved.max(timeline).max(on_disk).max(newest_of_members(cycle, timeline));
     let unverified_until = state.unverified_until.or(unverified_in_empty_dcs(cycle, status));
@@ -125,12 +128,14 @@ pub(super) fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &Hist
         return;
     }
     let own = status.timeline_start.filter(|start| start.timeline == timeline);
-    let is_kept =
-        |number| history.lines.iter().any(|line| line.timeline == number) || own.is_none() && number == timeline;
+    let is_in_history = |number| history.lines.iter().any(|line| line.timeline == number);
+    let is_unread = |number| own.is_none() && number == timeline;
+    let is_kept = |number| is_in_history(number) || is_unread(number);
     let before = cycle.cluster.lineage().published().into_iter().flat_map(|current| current.starts.iter().copied());
     let mut starts: Vec<_> = before.filter(|start| is_kept(start.timeline)).chain(own).collect();
     starts.drain(..starts.len().saturating_sub(KEPT_IDENTITIES));
-    let (parent, stored_end) = (history.end(), cycle.cluster.history.as_deref().and_then(History::end));
+    let parent = history.end();
+    let stored_end = cycle.cluster.history.as_deref().and_then(History::end);
     let replaces = match stored_end == parent {
         true => {
             state.current.as_ref().filter(|current| current.timeline == timeline).and_then(|current| current.replaces)

@@ -10,7 +10,7 @@ use crate::types::lease;
 /// Records when the server last responded. An error counts as a response: a server that rejects the agent (wrong
 /// password, no free connection, a locked catalog) may still serve other clients.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    let (server, now) = (&cycle.view.server, cycle.view.now);
+    let crate::ha::View { ref server, now, .. } = *cycle.view;
     let runs_with_lock = cycle.facts.has_lock && cycle.facts.running;
     let leads = cycle.facts.is_primary || runs_with_lock;
     let idle = server.job.is_none() && leads && !cycle.facts.starting && !cycle.facts.paused;

@@ -61,7 +61,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         cycle.defer(Command::ProduceWal);
         cycle.wake_within(RECHECK);
     }
-    let (left, standstill) = (deadline(cycle, &stall).map(|deadline| deadline.since(now)), stall.flush.duration(now));
+    let left = deadline(cycle, &stall).map(|deadline| deadline.since(now));
+    let standstill = stall.flush.duration(now);
     let may_fail_over = !cycle.facts.paused && cycle.view.global.primary_stall_timeout != Some(Duration::ZERO);
     let has_successor = may_fail_over && left.is_some_and(|left| left <= NOTICE) && has_successor(cycle, standstill)?;
     stall.successor_since = has_successor.then(|| stall.successor_since.unwrap_or(cycle.view.now));

@@ -61,7 +61,8 @@ impl<'a> Changed<'a> {
             return changed;
         }
         for name in &all {
-            let (shown, same) = (shown(name, version), name.to_lowercase());
+            let shown = shown(name, version);
+            let same = name.to_lowercase();
             if twin(name, all.iter().copied(), version).is_some() {
                 if !changed.twins.contains(name) {
                     changed.twins.push(name);

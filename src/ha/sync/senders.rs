@@ -157,7 +157,8 @@ fn is_pending(member: &Member, context: Context<'_>) -> bool {
 
 fn warning(name: &str, rows: &[&ReplicationConnection]) -> String {
     let describe = |row: &&ReplicationConnection| {
-        let (address, slot) = (row.client_addr.as_deref(), row.slot_name.as_deref());
+        let address = row.client_addr.as_deref();
+        let slot = row.slot_name.as_deref();
         format!("pid {} from {}, slot {}", row.pid, address.unwrap_or("a local socket"), slot.unwrap_or("none"))
     };
     format!(

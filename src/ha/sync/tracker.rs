@@ -122,7 +122,8 @@ impl Tracker {
             active,
             untrusted,
         };
-        (observed, changed, error.filter(|_| changed).or_else(|| self.new_twins(&renamed)))
+        let new_error = if changed { error } else { None };
+        (observed, changed, new_error.or_else(|| self.new_twins(&renamed)))
     }
 
     fn new_twins(&mut self, renamed: &Changed<'_>) -> Option<String> {
@@ -144,11 +145,13 @@ impl Tracker {
     ///
     /// A priority list that waits for all of its names is equivalent to `ANY`, and is kept on a switch to quorum mode.
     fn is_ready(&self, standby: &Standby<'_>, cluster: &Cluster, wanted: Wanted<'_>, waits_for_all: bool) -> bool {
-        let (state, reached) = (standby.row.sync_state.as_str(), standby.lsn >= self.since);
+        let state = standby.row.sync_state.as_str();
+        let reached = standby.lsn >= self.since;
         if wanted.quorum {
             let by_priority = !wanted.knows_any && matches!(state, "sync" | "potential");
             let is_like_any = state == "sync" && waits_for_all;
-            reached && (state == "quorum" || by_priority || is_like_any)
+            let counts = state == "quorum" || by_priority || is_like_any;
+            reached && counts
         } else {
             let key = &cluster.sync;
             let named = key.leader_matches(wanted.me) && key.matches(standby.name, false);
@@ -163,7 +166,8 @@ impl Tracker {
             [_, _, ..] => standbys.iter().map(|s| s.lsn).max().unwrap_or_default(),
             _ => status.write_lsn,
         };
-        let (mut active, mut confirmed) = (NameSet::default(), NameSet::default());
+        let mut active = NameSet::default();
+        let mut confirmed = NameSet::default();
         let near = |s: &&Standby<'_>| wanted.max_lag.is_none_or(|limit| furthest.ahead_of(s.lsn) <= limit);
         let is_stalled = |s: &Standby<'_>| status.stalled_senders.contains(&s.row.pid);
         let is_overtaken =
@@ -185,7 +189,8 @@ impl Tracker {
             others += usize::from(is_other);
             let name = standby.name;
             active.insert(name);
-            if self.ready.contains(name) && (wanted.quorum || standby.row.sync_state == "sync") {
+            let counts = wanted.quorum || standby.row.sync_state == "sync";
+            if self.ready.contains(name) && counts {
                 confirmed.insert(name);
             }
         }

@@ -35,7 +35,8 @@ struct Suspect {
 impl Waits {
     /// Records a status and sets its `commit_waits`. Returns how soon the primary has to be queried again.
     pub fn note(&mut self, status: &mut NodeStatus, now: Wall) -> Option<Duration> {
-        let (confirmed, before) = (status.confirmed(), self.last_status_at.replace(now));
+        let confirmed = status.confirmed();
+        let before = self.last_status_at.replace(now);
         if let Some(wait) = self.waits.last_mut().filter(|wait| wait.until.is_none()) {
             // The clock can be set back, but a wait never ends before it began.
             let end = now.max(wait.since + MIN_WAIT);

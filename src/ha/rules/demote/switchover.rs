@@ -31,7 +31,8 @@ fn is_pending(cycle: &Cycle<'_>) -> bool {
 pub(in crate::ha::rules) fn bookkeeping(cycle: &mut Cycle<'_>) {
     let is_graceful = cycle.memory.demotion.as_ref().is_some_and(|demotion| demotion.mode == DemoteMode::Graceful);
     let is_forced = candidates::request(cycle).is_some_and(|request| request.leader.is_none());
-    if is_pending(cycle) && (!is_graceful || is_forced) {
+    let may_interrupt = !is_graceful || is_forced;
+    if is_pending(cycle) && may_interrupt {
         interrupt(cycle);
     }
 }
@@ -61,8 +62,9 @@ pub(super) fn replace_lost_candidate(
         return Ok(());
     };
     cycle.warn(format!("The candidate does not respond: switching over to {}, which has all WAL", best.name));
-    let (leader, candidate, expect) = (key.leader, Some(best.name.clone()), Some(key.revision));
-    cycle.defer(Command::WriteFailover { leader, candidate, site: None, scheduled_at: None, expect });
+    let candidate = Some(best.name.clone());
+    let expect = Some(key.revision);
+    cycle.defer(Command::WriteFailover { leader: key.leader, candidate, site: None, scheduled_at: None, expect });
     Ok(())
 }
 

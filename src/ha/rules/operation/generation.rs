@@ -14,7 +14,8 @@ use crate::ha::{Cause, Decision, Job, JobKind};
 /// `Some`: nothing else may be done in this cycle.
 pub(super) fn reconcile(cycle: &mut Cycle<'_>) -> StageResult {
     let files = cycle.view.server.facts.upgrade_files.as_deref();
-    let (saved, work) = (files.and_then(|it| it.saved.as_ref()), files.and_then(|it| it.work.as_deref()));
+    let saved = files.and_then(|it| it.saved.as_ref());
+    let work = files.and_then(|it| it.work.as_deref());
     match saved.map_or(Stored::Current, |saved| compare(cycle, saved, work)) {
         Stored::Behind => return correct_dcs(cycle).map(Some),
         Stored::Disputed if time_in(cycle, "", "disputed") < cycle.view.global.regular_ttl() * 2 => {
@@ -109,14 +110,16 @@ fn correct_dcs(cycle: &mut Cycle<'_>) -> Step {
 /// The upgrade that `initialize` is from, if the saved record does not name it. An earlier restore of the DCS can have
 /// dropped it, and then nothing would show that this identifier is out of date.
 fn forgotten(cycle: &Cycle<'_>, saved: &Operation) -> Option<EarlierUpgrade> {
-    let (stored, id) = (cycle.cluster.operation.as_deref()?, cycle.cluster.initialize.as_deref()?);
+    let stored = cycle.cluster.operation.as_deref()?;
+    let id = cycle.cluster.initialize.as_deref()?;
     let replaces = |upgrade: &EarlierUpgrade| upgrade.replaced_system_id.as_deref() == Some(id);
     let own = saved.upgrade()?;
     if own.old_system_id == id || own.target_system_id() == Some(id) || saved.upgrades().any(|it| replaces(&it)) {
         return None;
     }
     let has_made = stored.upgrade().and_then(|upgrade| upgrade.new.as_ref()).is_some_and(|new| new.system_id == id);
-    let found = stored.upgrades().find(|it| replaces(it) || has_made && it.id == stored.id)?;
+    let is_maker = |it: &EarlierUpgrade| has_made && it.id == stored.id;
+    let found = stored.upgrades().find(|it| replaces(it) || is_maker(it))?;
     Some(EarlierUpgrade { replaced_system_id: Some(id.to_owned()), ..found })
 }
 
@@ -137,13 +140,15 @@ fn save(cycle: &mut Cycle<'_>, operation: &Operation, saved: Option<&SavedUpgrad
 }
 
 fn is_outdated(cycle: &Cycle<'_>, operation: &Operation) -> bool {
-    let (own, current) = (own_system_id(cycle), cycle.cluster.system_id());
+    let own = own_system_id(cycle);
+    let current = cycle.cluster.system_id();
     let is_replaced = own.is_some() && operation.upgrades().any(|upgrade| upgrade.replaced_system_id == own);
     // `initialize` changes after the record, and this member must not take the lock in between.
     let running = operation.upgrade().filter(|upgrade| operation.is_running() && upgrade.has_started());
     let is_being_replaced = running.is_some_and(|upgrade| upgrade.replaced_system_id() == own.as_deref());
     let dcs_has_other = current.is_some() && current != cycle.facts.system_id;
-    is_replaced && (is_being_replaced || dcs_has_other)
+    let has_newer_generation = is_being_replaced || dcs_has_other;
+    is_replaced && has_newer_generation
 }
 
 /// The data is moved only when a primary with the current data runs.

@@ -57,7 +57,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// For how long this member has seen the operation at this step.
 fn time_in(cycle: &mut Cycle<'_>, id: &str, step: &str) -> Duration {
-    let (name, now) = (format!("{id} {step}"), cycle.view.now);
+    let name = format!("{id} {step}");
+    let now = cycle.view.now;
     let known = cycle.memory.operation.step.take().filter(|(known, _)| *known == name);
     now.since(cycle.memory.operation.step.insert(known.unwrap_or((name, now))).1)
 }
@@ -66,7 +67,8 @@ fn time_in(cycle: &mut Cycle<'_>, id: &str, step: &str) -> Duration {
 fn hand_over(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let key = cycle.cluster.failover.clone();
     if key.as_ref().is_none_or(|key| key.is_empty()) && candidates::exists(cycle, None)? {
-        let (leader, expect) = (Some(cycle.me().to_owned()), key.map(|key| key.revision));
+        let leader = Some(cycle.me().to_owned());
+        let expect = key.map(|key| key.revision);
         cycle.defer(Command::WriteFailover { leader, candidate: None, site: None, scheduled_at: None, expect });
     }
     Ok(())
@@ -122,12 +124,19 @@ fn set_slot(config: &mut Map<String, Value>, name: &str, value: Value) {
     }
 }
 
+/// The checkpoint of the stopped server, if it was a primary and shut down cleanly.
+fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<crate::types::Lsn> {
+    let control = cycle.view.server.facts.control.as_ref()?;
+    (!cycle.facts.running && control.state == crate::cluster::ControlState::ShutDown).then_some(control.checkpoint_lsn)
+}
+
 /// Renews the lock in a cycle that skips the normal rules. `Some`: the primary has lost it, and is demoted.
 fn keep_lock(cycle: &mut Cycle<'_>) -> StageResult {
     // The key was lost with the DCS's data. A renewal creates it again while the lease lasts.
     let has_lease = cycle.view.memory.lease_until > Some(cycle.view.now);
     let has_lost_key = cycle.facts.unlocked && cycle.facts.is_primary && has_lease;
-    let leads = (cycle.facts.has_lock || has_lost_key) && cycle.renew()?.is_some();
+    let may_renew = cycle.facts.has_lock || has_lost_key;
+    let leads = may_renew && cycle.renew()?.is_some();
     if leads { Ok(None) } else { demote_primary(cycle) }
 }
 

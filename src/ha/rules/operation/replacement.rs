@@ -61,10 +61,12 @@ pub(super) fn take_lock(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     // A restarted agent may have promised a primary in failsafe mode not to take over.
     let may_have_promised =
         cycle.view.global.failsafe_mode && cycle.memory.failsafe.promised_until > Some(cycle.view.now);
-    let lease = match (cycle.facts.has_lock, cycle.facts.unlocked && !may_have_promised) {
-        (true, _) => cycle.renew()?,
-        (false, true) => cycle.acquire()?,
-        (false, false) => None,
+    let lease = if cycle.facts.has_lock {
+        cycle.renew()?
+    } else if cycle.facts.unlocked && !may_have_promised {
+        cycle.acquire()?
+    } else {
+        None
     };
     Ok(lease.is_some())
 }

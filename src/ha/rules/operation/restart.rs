@@ -164,7 +164,10 @@ fn restart(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart,
     }
     cycle.memory.operation.claim = Some(ServerClaim::Restart);
     let filter = RestartFilter::default();
-    if restart::must_wait(cycle, &filter) || cycle.facts.has_lock && cycle.renew()?.is_none() {
+    if restart::must_wait(cycle, &filter) {
+        return Ok(None);
+    }
+    if cycle.facts.has_lock && cycle.renew()?.is_none() {
         return Ok(None);
     }
     let started = restart::start(cycle, &filter, Some(Duration::from_secs(state.timeout)))?;

@@ -43,7 +43,8 @@ pub(super) fn lacks_wal_of_switchover(cycle: &Cycle<'_>, count: &Count<'_>) -> b
 
 /// The connection to this standby, as long as streaming from it makes progress.
 fn source(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, name: &str) -> Option<Upstream> {
-    let (view, position) = (cycle.view, count.status.wal_end().received);
+    let view = cycle.view;
+    let position = count.status.wal_end().received;
     if view.me.tags.nostream() {
         return None;
     }
@@ -67,7 +68,7 @@ pub(super) fn awaits_former_leader(cycle: &Cycle<'_>, takeover: &Takeover, count
     let name = count.election.request.and_then(|request| request.leader);
     let former =
         count.election.responses.iter().find(|peer| Some(peer.name.as_str()) == name && peer.name != cycle.me());
-    let is_starting = former.is_some_and(|peer| peer.answered && (!peer.reachable || peer.replays_own_wal));
+    let is_starting = former.filter(|peer| peer.answered).is_some_and(|peer| !peer.reachable || peer.replays_own_wal);
     let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
     is_starting && lacks_wal_of_switchover(cycle, count) && has_time && !cycle.view.me.tags.nostream()
 }

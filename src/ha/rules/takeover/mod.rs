@@ -89,7 +89,8 @@ pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
         Stage::Final => true,
     };
     let decision = if is_decided { NextStep::Promote } else { hold_election(cycle, &mut takeover, status)? };
-    let (origin, waited) = (takeover.origin, cycle.view.now.since(takeover.since));
+    let origin = takeover.origin;
+    let waited = cycle.view.now.since(takeover.since);
     cycle.memory.takeover = Some(takeover);
     let rule = match decision {
         NextStep::Promote => return Ok(None),
@@ -114,8 +115,10 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
     if let Some(primary) = responses.iter().find(|peer| peer.is_primary()) {
         return Ok(NextStep::Release(format!("{} runs as a primary", primary.name)));
     }
-    let (cluster, key) = (Arc::clone(&cycle.cluster), takeover.request.clone());
-    let (request, ballot) = (key.as_ref().map(Request::of), ballot(cycle, takeover));
+    let cluster = Arc::clone(&cycle.cluster);
+    let key = takeover.request.clone();
+    let request = key.as_ref().map(Request::of);
+    let ballot = ballot(cycle, takeover);
     let occasion = Occasion::Takeover { holder: cycle.me(), ballot };
     let election = Election { cluster: &cluster, global: &cycle.view.global, responses: &responses, request, occasion };
     let result = elect(&election);
@@ -148,7 +151,8 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
         }
         obstacle = obstacle.filter(|obstacle| found_lock::is_decisive(cycle, count, *obstacle));
     }
-    let (election, waited) = (&count.election, cycle.view.now.since(takeover.since));
+    let election = &count.election;
+    let waited = cycle.view.now.since(takeover.since);
     // The votes are requested first, so that the voters detach while this member catches up.
     let awaits_votes = obstacle.is_some() && election.responses.iter().any(|peer| election.is_still_to_detach(peer));
     if awaits_votes {
@@ -172,7 +176,8 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
     }
     // A `nostream` member gets the rest from the archive during its promotion.
     let loses_commits = catch_up::lacks_wal_of_switchover(cycle, count) && !cycle.view.me.tags.nostream();
-    if has_given_up && (loses_commits || takeover.origin == Origin::ElectedToCatchUp) {
+    let must_catch_up = loses_commits || takeover.origin == Origin::ElectedToCatchUp;
+    if has_given_up && must_catch_up {
         return NextStep::Release("this member could not catch up".to_owned());
     }
     NextStep::Promote

@@ -2,12 +2,11 @@
 
 use super::{Record, generation, held, highest_timeline, stop_server};
 use crate::cluster::operation::{Restore, RestoreStep, RestoreWork};
-use crate::cluster::{ControlState, Operation, StopMode};
+use crate::cluster::{Operation, StopMode};
 use crate::ha::Job;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
-use crate::ha::rules::operation::{keep_lock, replacement, write};
+use crate::ha::rules::operation::{keep_lock, replacement, shutdown_checkpoint, write};
 use crate::ha::rules::recover;
-use crate::types::Lsn;
 use std::time::Duration;
 
 /// Includes the checkpoint before the stop.
@@ -31,8 +30,10 @@ fn recover_again(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyE
 
 /// Until the primary has stopped, the standbys work normally and may take over.
 pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
-    let (restore, is_strict) = (record.restore, record.restore.needs_clean_stop());
-    if (cycle.facts.has_lock || record.is_member(cycle)) && is_overtaken(cycle, record) {
+    let restore = record.restore;
+    let is_strict = restore.needs_clean_stop();
+    let takes_part = cycle.facts.has_lock || record.is_member(cycle);
+    if takes_part && is_overtaken(cycle, record) {
         return recover_again(cycle, record).map(|()| None);
     }
     if cycle.facts.unlocked && !is_strict && !cycle.facts.is_primary {
@@ -85,11 +86,12 @@ pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResul
     }
     let had_lock = cycle.facts.has_lock;
     // The keys are read again under the lock, because no timeline is reserved without it.
-    match (replacement::take_lock(cycle)?, had_lock) {
-        (false, _) => {}
-        (true, false) => cycle.wake_within(Duration::ZERO),
-        (true, true) if is_overtaken(cycle, record) => recover_again(cycle, record)?,
-        (true, true) => {
+    if replacement::take_lock(cycle)? {
+        if !had_lock {
+            cycle.wake_within(Duration::ZERO);
+        } else if is_overtaken(cycle, record) {
+            recover_again(cycle, record)?;
+        } else {
             let next = record.changed(|next| {
                 next.prepared = None;
                 next.go_to(RestoreStep::Install);
@@ -98,14 +100,6 @@ pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResul
         }
     }
     held(cycle, record.operation.summary())
-}
-
-fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
-    if cycle.facts.running {
-        return None;
-    }
-    let control = cycle.view.server.facts.control.as_ref()?;
-    (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
 }
 
 pub(super) fn install(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {

@@ -24,16 +24,17 @@ enum Data {
 
 /// `None`: no restore applies to this data directory.
 fn compare(cycle: &Cycle<'_>) -> Option<(Restored, Data)> {
-    let (server, restored) = (&cycle.view.server, cycle.view.restored(&cycle.cluster)?.clone());
-    let (facts, is_under_way) =
-        (&server.facts, cycle.cluster.running_operation().is_some_and(|it| it.restore().is_some()));
+    let restored = cycle.view.restored(&cycle.cluster)?.clone();
+    let facts = &cycle.view.server.facts;
+    let is_under_way = cycle.cluster.running_operation().is_some_and(|it| it.restore().is_some());
     // The operator is restoring a backup by hand.
     if cycle.in_standby_cluster() || facts.recovery_target.is_some() || !matches!(facts.data_dir, DataDir::Present(_)) {
         return None;
     }
     let Some(control) = facts.control.as_ref().filter(|it| it.system_id.is_some() && facts.data_dir.major().is_some())
     else {
-        let is_broken = !cycle.facts.running && (is_under_way || is_half_exchanged(cycle));
+        let is_being_replaced = is_under_way || is_half_exchanged(cycle);
+        let is_broken = !cycle.facts.running && is_being_replaced;
         return is_broken.then_some((restored, Data::Discarded));
     };
     if control.system_id?.to_string() != restored.system_id {
@@ -50,8 +51,9 @@ fn compare(cycle: &Cycle<'_>) -> Option<(Restored, Data)> {
     let is_new_copy = cycle.memory.repair.copied_for == Some(restored.timeline);
     let (timeline, lsn) = if is_new_copy { on_disk } else { replayed.unwrap_or(on_disk) };
     let was_standby = matches!(control.state, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
-    let cannot_start = matches!(server.state, PgState::StartFailed);
-    let can_follow = (was_standby || facts.backup_label) && restored.contains(timeline, lsn) && !cannot_start;
+    let cannot_start = cycle.view.server.state == PgState::StartFailed;
+    let can_recover = was_standby || facts.backup_label;
+    let can_follow = can_recover && restored.contains(timeline, lsn) && !cannot_start;
     Some((restored, if can_follow { Data::Earlier } else { Data::Discarded }))
 }
 

@@ -83,10 +83,11 @@ fn advance(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 
 /// Why a step before the point of no return cannot be completed. Every member checks this.
 fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
-    let (member, now, ttl) = (&record.restore.member, cycle.view.now, cycle.view.global.regular_ttl());
+    let member = &record.restore.member;
+    let ttl = cycle.view.global.regular_ttl();
     let is_absent = !record.is_member(cycle) && cycle.cluster.member(member).is_none();
     let absent_since = &mut cycle.memory.operation.absent_since;
-    *absent_since = is_absent.then(|| absent_since.unwrap_or(now));
+    *absent_since = is_absent.then(|| absent_since.unwrap_or(cycle.view.now));
     let (limit, allowed_absence) = match record.restore.step {
         RestoreStep::Recover | RestoreStep::Prepare => (WORK_TIMEOUT, ABSENCE_TIMEOUT),
         RestoreStep::Confirm => (CONFIRM_TIMEOUT, ABSENCE_TIMEOUT),
@@ -94,7 +95,7 @@ fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
         RestoreStep::Handover => (ttl * 2, Duration::ZERO),
         RestoreStep::Install | RestoreStep::Follow | RestoreStep::Wait => return None,
     };
-    if absent_since.is_some_and(|since| now.since(since) >= allowed_absence) {
+    if absent_since.is_some_and(|since| cycle.view.now.since(since) >= allowed_absence) {
         return Some(format!("the agent of {member} is not running; try again"));
     }
     if cycle.in_standby_cluster() {
@@ -263,7 +264,8 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let first = cycle.cluster.restored().map(|restored| restored.timeline);
     let is_awaited = |member: &Member| {
         let is_ready = is_in_service(&cycle.cluster, member) && member.data.timeline >= first;
-        !is_ready && (record.elapsed < FOLLOW_TIMEOUT || member.data.state == Some(PgState::CreatingReplica))
+        let has_time = record.elapsed < FOLLOW_TIMEOUT || member.data.state == Some(PgState::CreatingReplica);
+        !is_ready && has_time
     };
     if cycle.cluster.members.iter().any(is_awaited) {
         cycle.wake_within(if record.elapsed < FOLLOW_TIMEOUT { POLL } else { RETRY });

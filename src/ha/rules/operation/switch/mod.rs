@@ -101,10 +101,10 @@ impl Record<'_> {
     }
 
     fn end(&self, cycle: &mut Cycle<'_>, error: Option<String>) -> Result<bool, EarlyExit> {
-        let state = match (&error, self.switch.step) {
-            (Some(_), _) => OperationState::Failed,
-            (None, SwitchStep::Revert) => OperationState::Aborted,
-            (None, _) => OperationState::Done,
+        let state = match self.switch.step {
+            _ if error.is_some() => OperationState::Failed,
+            SwitchStep::Revert => OperationState::Aborted,
+            _ => OperationState::Done,
         };
         self.write_as(cycle, Operation { state, error, ..self.operation.clone() }, |_| ())
     }

@@ -35,7 +35,8 @@ pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Stage
 }
 
 fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
-    let (stored, own) = (cycle.cluster.operation.as_deref(), &saved.switch);
+    let stored = cycle.cluster.operation.as_deref();
+    let own = &saved.switch;
     if own.step == SwitchStep::Revert {
         return false;
     }

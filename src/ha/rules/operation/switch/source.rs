@@ -40,7 +40,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 
 /// Why the switch is reverted before the primary has stopped. Every member checks this, because the leader may be gone.
 fn failure(cycle: &Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Option<String> {
-    let (leader, step) = (&record.switch.leader, record.switch.step);
+    let leader = &record.switch.leader;
+    let step = record.switch.step;
     let limit = if matches!(step, SwitchStep::Checkpoint | SwitchStep::Stop) { LONG_TIMEOUT } else { READY_TIMEOUT };
     if cycle.facts.leader.as_ref() != Some(leader) {
         Some(format!("{leader} lost the leader lock"))
@@ -58,9 +59,9 @@ fn await_target(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyEx
     if let Some(error) = target.refusal(record.other_name()) {
         return record.revert(cycle, error).map(drop);
     }
-    let next = match (is_ready, target.switch.step) {
-        (false, SwitchStep::Ready) => SwitchStep::Checkpoint,
-        (true, SwitchStep::Hold) => SwitchStep::Stop,
+    let next = match target.switch.step {
+        SwitchStep::Ready if !is_ready => SwitchStep::Checkpoint,
+        SwitchStep::Hold if is_ready => SwitchStep::Stop,
         _ => return Ok(()),
     };
     if cycle.facts.is_primary && !cycle.in_standby_cluster() {
@@ -131,10 +132,11 @@ fn await_result(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) ->
     let name = record.other_name();
     let target = record.read_other(cycle)?.ok();
     let is_late = elapsed >= result_timeout(cycle);
+    let may_follow = is_late || target.as_ref().is_some_and(|target| !target.is_running);
     match target {
         Some(target) if let Some(error) = target.refusal(name) => record.revert(cycle, error)?,
         // A server that is started before the promotion waits `wal_retrieve_retry_interval` for its next attempt.
-        Some(target) if target.switch.step == SwitchStep::Promote && (!target.is_running || is_late) => {
+        Some(target) if target.switch.step == SwitchStep::Promote && may_follow => {
             record.write(cycle, |next| (next.step, next.old_slot) = (SwitchStep::Follow, target.switch.old_slot))?
         }
         // If the record ended here and the target reverted, neither cluster would get a primary.
@@ -168,7 +170,8 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>, elapsed: Duration) -> Stage
     if cycle.facts.has_lock && streams {
         record.end(cycle, None)?;
     } else if elapsed >= limit {
-        let (name, seconds) = (record.other_name(), limit.as_secs());
+        let name = record.other_name();
+        let seconds = limit.as_secs();
         let error = format!("this is a standby cluster now, but it does not stream from {name} after {seconds} s");
         record.end(cycle, Some(error))?;
     }

@@ -64,7 +64,8 @@ fn replayed(cycle: &Cycle<'_>) -> Option<Lsn> {
 }
 
 fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
-    let (name, holds) = (record.other_name(), record.switch.step == SwitchStep::Hold);
+    let name = record.other_name();
+    let holds = record.switch.step == SwitchStep::Hold;
     cycle.wake_within(if holds { QUICK_POLL } else { POLL });
     let source = match record.read_other(cycle)? {
         Ok(source) => source,
@@ -97,7 +98,8 @@ fn await_source(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 
 /// Promotes only a server whose last replayed record is the shutdown checkpoint.
 fn decide(cycle: &mut Cycle<'_>, record: Record<'_>, stop: StopPoint) -> StageResult {
-    let (me, name) = (cycle.me(), record.other_name());
+    let me = cycle.me();
+    let name = record.other_name();
     let position = replayed(cycle).unwrap_or_default();
     let timeline = if position > stop.checkpoint { Some(cycle.ask(call::query_own_timeline())?) } else { None };
     let Some(Ok(timeline)) = timeline else {
@@ -142,7 +144,8 @@ fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if facts.has_lock && facts.is_primary && cycle.view.status.is_some() {
         return record.end(cycle, None).map(|_| None);
     }
-    let (has_lock, acts) = (facts.has_lock, facts.has_lock || facts.unlocked);
+    let has_lock = facts.has_lock;
+    let acts = has_lock || facts.unlocked;
     if record.elapsed(cycle, "") >= result_timeout(cycle) && acts {
         let error = "no member that has replayed the shutdown checkpoint has been promoted. Start such a member, or \
                      run patronictl operation --abort to let any member lead, which can lose commits";

@@ -16,7 +16,8 @@ const WAITING: &str = "the primary keeps running while this standby replays";
 pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     let Some(primary) = cycle.view.status.as_ref().filter(|status| !status.in_recovery) else { return Ok(true) };
     let Some(standby) = slowest_needed(cycle, record)? else { return Ok(true) };
-    let (now, backlog) = (cycle.view.now, primary.write_lsn.ahead_of(standby.replayed));
+    let now = cycle.view.now;
+    let backlog = primary.write_lsn.ahead_of(standby.replayed);
     let next = ReplayTrial { target: primary.write_lsn, backlog, since: now };
     // An earlier operation can have left one.
     let running = cycle.memory.operation.replay_trial.filter(|trial| now.since(trial.since) <= record.elapsed);
@@ -28,7 +29,8 @@ pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<b
     if now.since(trial.since) < relink_timeout(record) + estimate(record) {
         return Ok(false);
     }
-    let (name, megabytes) = (&standby.name, backlog.div_ceil(1 << 20));
+    let name = &standby.name;
+    let megabytes = backlog.div_ceil(1 << 20);
     if backlog >= trial.backlog {
         let error = format!(
             "{name} has {megabytes} MB of WAL to replay and is not catching up, so the primary was not stopped; reduce the \
@@ -48,8 +50,8 @@ pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<b
 /// The upgrade needs the kept standby and, for synchronous commits, any other one. The later steps deal with a member
 /// that does not respond.
 fn slowest_needed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<Option<PeerStatus>, EarlyExit> {
-    let may_be_needed = |name: &&String| *name != cycle.me() && (record.is_kept(name) || is_synchronous(cycle));
-    let names = record.upgrade.members.keys().filter(may_be_needed);
+    let may_be_needed = |name: &&String| record.is_kept(name) || is_synchronous(cycle);
+    let names = record.upgrade.members.keys().filter(|name| *name != cycle.me()).filter(may_be_needed);
     let members: Vec<_> = names.filter_map(|name| cycle.cluster.member(name).cloned()).collect();
     let (kept, others): (Vec<_>, Vec<_>) =
         poll::ask(cycle, &members)?.into_iter().partition(|peer| record.is_kept(&peer.name));

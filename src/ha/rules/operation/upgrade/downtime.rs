@@ -3,9 +3,9 @@
 
 use super::{Record, held, hold, is_synchronous, note, start_primary, stop_server};
 use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
-use crate::cluster::{ControlState, PgState, Status, StopMode};
+use crate::cluster::{PgState, Status, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
-use crate::ha::rules::operation::RETRY;
+use crate::ha::rules::operation::{RETRY, shutdown_checkpoint};
 use crate::ha::{Command, Job};
 use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;
@@ -47,15 +47,6 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
         None => record.revert(cycle, format!("the primary on {leader} did not shut down cleanly"))?,
     }
     Ok(Some(held(cycle, record)))
-}
-
-/// The checkpoint of the stopped server, if it was a primary and shut down cleanly.
-fn shutdown_checkpoint(cycle: &Cycle<'_>) -> Option<Lsn> {
-    if cycle.facts.running {
-        return None;
-    }
-    let control = cycle.view.server.facts.control.as_ref()?;
-    (control.state == ControlState::ShutDown).then_some(control.checkpoint_lsn)
 }
 
 pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
@@ -116,7 +107,8 @@ fn extended_timeout(cycle: &Cycle<'_>, record: Record<'_>) -> Duration {
 
 /// Why the step cannot be completed. Every member checks this, because the leader may be gone.
 fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
-    let (leader, global) = (&record.upgrade.leader, &cycle.view.global);
+    let leader = &record.upgrade.leader;
+    let global = &cycle.view.global;
     // After an outage of the DCS, the leader needs a cycle to take the lock again.
     let grace = global.loop_wait + global.retry_timeout;
     let vacancy = cycle.memory.operation.unlocked_since.map(|since| cycle.view.now.since(since));
@@ -168,9 +160,9 @@ fn pg_upgrade(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit
 }
 
 fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
-    let (upgrade, me) = (record.upgrade, cycle.me());
-    let leader = cycle.cluster.member(&upgrade.leader).and_then(|leader| leader.data.api_url.clone());
-    let (work, success) = match (record.own, upgrade.checkpoint, upgrade.new.clone().zip(leader)) {
+    let me = cycle.me();
+    let leader = cycle.cluster.member(&record.upgrade.leader).and_then(|leader| leader.data.api_url.clone());
+    let (work, success) = match (record.own, record.upgrade.checkpoint, record.upgrade.new.clone().zip(leader)) {
         (MemberProgress::Checked, Some(checkpoint), _) if cycle.facts.running => {
             if !cycle.facts.is_primary && has_replayed(cycle, checkpoint) {
                 let job = Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout: None, role: None };
@@ -196,7 +188,8 @@ fn standby(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 /// Publishes how much of the catalog archive has arrived. Returns whether it has written the record.
 fn report_transfer(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit> {
     cycle.wake_within(RETRY);
-    let (me, size) = (cycle.me(), cycle.view.server.facts.upgrade_files.as_ref().and_then(|files| files.parcel_size));
+    let size = cycle.view.server.facts.upgrade_files.as_ref().and_then(|files| files.parcel_size);
+    let me = cycle.me();
     let reported = record.upgrade.members.get(me).and_then(|own| own.received);
     // A restarted agent begins again, which is no progress.
     let has_grown = size.unwrap_or_default() > reported.unwrap_or_default();
@@ -208,11 +201,11 @@ fn report_transfer(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Ea
 
 /// Whether the standby has replayed the checkpoint, or has stopped making progress. Its control file decides later.
 fn has_replayed(cycle: &mut Cycle<'_>, checkpoint: Lsn) -> bool {
-    let (replayed, now) = (cycle.view.status.as_ref().and_then(|s| s.replay_lsn).unwrap_or_default(), cycle.view.now);
-    let replay = UnchangedLsn::observe(cycle.memory.operation.replay, replayed, now);
+    let replayed = cycle.view.status.as_ref().and_then(|s| s.replay_lsn).unwrap_or_default();
+    let replay = UnchangedLsn::observe(cycle.memory.operation.replay, replayed, cycle.view.now);
     cycle.memory.operation.replay = Some(replay);
     cycle.wake_within(REPLAY_POLL);
-    replayed > checkpoint || replay.duration(now) >= REPLAY_TIMEOUT
+    replayed > checkpoint || replay.duration(cycle.view.now) >= REPLAY_TIMEOUT
 }
 
 /// Decides between the two ways when all standbys have reported, or at the deadline.
@@ -220,8 +213,10 @@ fn await_relinks(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyE
     use MemberProgress::{NeedsCopy, Parked, Upgraded};
     let upgrade = record.upgrade;
     let standbys = || upgrade.members.iter().filter(|(name, _)| **name != upgrade.leader);
-    let has_reported =
-        |name: &str, progress| matches!(progress, Upgraded | NeedsCopy) || progress == Parked && record.is_kept(name);
+    let has_reported = |name: &str, progress| match progress {
+        Parked => record.is_kept(name),
+        _ => matches!(progress, Upgraded | NeedsCopy),
+    };
     let late: Vec<&String> =
         standbys().filter(|(name, it)| !has_reported(name, it.progress)).map(|(name, _)| name).collect();
     let unparked = upgrade.kept.as_deref().filter(|kept| upgrade.progress_of(kept) != Some(Parked));

@@ -68,8 +68,9 @@ pub(super) fn enrol(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, E
     if !is_due || !has_identity(cycle, record) || !has_target_data(cycle, record) {
         return Ok(false);
     }
-    let (me, progress) = (cycle.me().to_owned(), MemberProgress::Upgraded);
-    record.write(cycle, |next| drop(next.members.insert(me, Participant { progress, ..Participant::default() })))
+    let me = cycle.me().to_owned();
+    let own = Participant { progress: MemberProgress::Upgraded, ..Participant::default() };
+    record.write(cycle, |next| drop(next.members.insert(me, own)))
 }
 
 /// Returns whether the promotion after a rollback has to wait for this.
@@ -119,7 +120,8 @@ pub(super) fn lacks_identity(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
 }
 
 pub(super) fn await_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
-    if cycle.facts.unlocked || cycle.facts.has_lock && cycle.renew()?.is_some() {
+    let has_renewed = !cycle.facts.unlocked && cycle.facts.has_lock && cycle.renew()?.is_some();
+    if cycle.facts.unlocked || has_renewed {
         replace_identity(cycle, record)?;
     }
     hold(cycle, record)
@@ -213,12 +215,13 @@ fn awaits_first_copy(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
 
 /// The part of a member that is in service. The primary moves the operation on.
 fn proceed(cycle: &mut Cycle<'_>, record: Record<'_>, is_primary: bool) -> Result<(), EarlyExit> {
-    let (me, is_rollback) = (cycle.me(), record.upgrade.direction == Direction::RolledBack);
+    let is_rollback = record.upgrade.direction == Direction::RolledBack;
     match record.upgrade.step {
         UpgradeStep::Follow if is_primary => record.write(cycle, |next| next.step = UpgradeStep::Finalize).map(drop),
         UpgradeStep::Finalize if is_primary => {
             let Some(result) = record.run(cycle, UpgradeWork::Finalize { is_rollback })? else { return Ok(()) };
             let warnings = result.map_or_else(|error| vec![error], |report| report.warnings);
+            let me = cycle.me();
             let written = record.write(cycle, |next| {
                 note(next, me, record.own, &warnings);
                 next.step = if is_rollback { UpgradeStep::Finish } else { UpgradeStep::Wait };

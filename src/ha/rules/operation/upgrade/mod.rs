@@ -141,7 +141,8 @@ impl Record<'_> {
 
     /// Runs local work that must succeed, and returns whether it has. A failure is noted in the record and retried.
     fn complete(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<bool, EarlyExit> {
-        let (result, me) = (self.run(cycle, work)?, cycle.me());
+        let result = self.run(cycle, work)?;
+        let me = cycle.me();
         if let Some(Err(error)) = &result {
             let is_known = self.upgrade.members.get(me).is_some_and(|it| it.warnings.contains(&abridged(error)));
             if !is_known {
@@ -218,6 +219,6 @@ fn awaits_standbys(cycle: &mut Cycle<'_>, record: Record<'_>, expected: &[Member
 
 /// Whether commits wait for standbys. The normal rules would end that while the standbys are still starting.
 fn is_synchronous(cycle: &Cycle<'_>) -> bool {
-    let has_voters = !cycle.cluster.sync.sync_standby.is_empty();
-    sync::mode(cycle) != SynchronousMode::Off && (has_voters || cycle.view.global.synchronous_mode_strict)
+    let needs_standby = !cycle.cluster.sync.sync_standby.is_empty() || cycle.view.global.synchronous_mode_strict;
+    sync::mode(cycle) != SynchronousMode::Off && needs_standby
 }

@@ -16,7 +16,7 @@ const ROLLBACK_TIMEOUT: Duration = Duration::from_mins(5);
 /// Each member restores its files. The primary starts first, so that its standbys connect at once.
 pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     use MemberProgress::{Finished, Restored, Serving};
-    let (upgrade, running) = (record.upgrade, cycle.facts.running);
+    let running = cycle.facts.running;
     let leads = record.is_leader(cycle) && cycle.facts.has_lock;
     match record.own {
         Finished => return record.end_if_finished(cycle).map(|()| None),
@@ -28,7 +28,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
         }
         Restored | Serving => return record.report(cycle, Finished).map(|_| None),
         _ if record.complete(cycle, UpgradeWork::Revert)? => {
-            record.report(cycle, if running && upgrade.stopped_at.is_none() { Finished } else { Restored })?
+            record.report(cycle, if running && record.upgrade.stopped_at.is_none() { Finished } else { Restored })?
         }
         _ => false,
     };
@@ -112,7 +112,8 @@ pub(super) fn give_up_late(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<
 
 /// Reports that the primary may be stopped, once the old version runs here with all of its WAL.
 fn start_old_version(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
-    let (upgrade, me) = (record.upgrade, cycle.me());
+    let upgrade = record.upgrade;
+    let me = cycle.me();
     cycle.wake_within(POLL);
     if cycle.facts.system_id.is_none_or(|own| own.to_string() != upgrade.old_system_id) {
         return give_up(cycle, record, format!("{me} does not have the data of PostgreSQL {} any more", upgrade.from));
