@@ -10,7 +10,7 @@ use std::time::Duration;
 pub const WAL_PAGE: u64 = 8192;
 
 /// A member's response to a GET on its `api_url`, as used in the leader race.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PeerStatus {
     pub name: String,
     /// The member responded with JSON that has the required fields.
@@ -77,33 +77,7 @@ impl PeerStatus {
     /// A member that could not be queried or did not respond.
     #[must_use]
     pub fn unreachable(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            reachable: false,
-            in_recovery: None,
-            position: Lsn(0),
-            received: None,
-            replayed: Lsn(0),
-            timeline: None,
-            tags: MemberTags::default(),
-            watchdog_failed: false,
-            disk_full: false,
-            disk_stalled: false,
-            replays_own_wal: false,
-            role: None,
-            at: None,
-            answered: false,
-            newest_timeline: None,
-            timeline_start: None,
-            switch_points: Vec::new(),
-            ballot: None,
-            unfenced_primary: None,
-            site: None,
-            system_id: None,
-            is_busy: false,
-            shutdown_checkpoint: None,
-            disk_write_age: None,
-        }
+        Self { name: name.to_owned(), ..Self::default() }
     }
 
     /// The newest timeline that had a primary, according to this member's server or data directory. 0 if it has no

@@ -11,7 +11,7 @@ mod watch;
 use super::etcd3::{self, Discovery, EtcdSettings};
 use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{
-    Entry, Expect, KeyValueStore, KnownRevisions, Release, ShouldWake, changed_by_other, held_by, not_acquired,
+    Entry, Expect, KeyValueStore, Release, Revisions, ShouldWake, changed_by_other, held_by, not_acquired,
     refused_write,
 };
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
@@ -41,7 +41,7 @@ struct Etcd2Store {
     /// This process acts on behalf of an agent that has exited and may have been restarted.
     is_deputy: bool,
     member: Mutex<Option<OwnMember>>,
-    seen: Mutex<KnownRevisions>,
+    seen: Mutex<Revisions>,
     watcher: Watcher,
 }
 

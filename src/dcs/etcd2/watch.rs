@@ -3,7 +3,7 @@
 use super::caller::{Caller, index};
 use super::request::Request;
 use super::response::{Event, Refusal, code};
-use crate::dcs::key_value::{KnownRevisions, ShouldWake};
+use crate::dcs::key_value::{Revisions, ShouldWake};
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use crate::sys::Alarm;
@@ -64,7 +64,7 @@ impl Watcher {
     pub(super) async fn changed(
         &self,
         caller: &Caller,
-        seen: &std::sync::Mutex<KnownRevisions>,
+        seen: &std::sync::Mutex<Revisions>,
         should_wake: ShouldWake<'_>,
     ) {
         let mut state = self.state.lock().await;
@@ -116,7 +116,7 @@ impl Watcher {
     }
 
     /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<KnownRevisions>) -> bool {
+    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Revisions>) -> bool {
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
         }
@@ -151,7 +151,7 @@ impl Watcher {
 }
 
 /// Consumes the complete lines and returns whether any is a relevant change.
-fn take(state: &mut State, seen: &KnownRevisions, should_wake: ShouldWake<'_>) -> bool {
+fn take(state: &mut State, seen: &Revisions, should_wake: ShouldWake<'_>) -> bool {
     let Some(open) = state.open.as_mut() else { return false };
     let Some(end) = open.rest.iter().rposition(|byte| *byte == b'\n') else { return false };
     let lines: Vec<u8> = open.rest.drain(..=end).collect();

@@ -17,7 +17,7 @@ mod watch;
 mod write;
 
 use super::failover::{Effect, Retries, Rotation};
-use super::key_value::{Entry, Expect, KeyValueStore, KnownRevisions, Release, ShouldWake};
+use super::key_value::{Entry, Expect, KeyValueStore, Release, Revisions, ShouldWake};
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
@@ -47,7 +47,7 @@ struct Etcd3Store {
     keys: Keys,
     caller: Arc<Caller>,
     session: Session,
-    seen: Mutex<KnownRevisions>,
+    seen: Mutex<Revisions>,
     watcher: Watcher,
     looked_around: Mutex<Option<Mono>>,
     /// Agents query etcd's version; `patronictl` does not.

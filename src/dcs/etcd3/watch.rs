@@ -5,7 +5,7 @@ use super::caller::Caller;
 use super::endpoint::Access;
 use super::error::Failure;
 use super::write::{item, version};
-use crate::dcs::key_value::{KnownRevisions, ShouldWake};
+use crate::dcs::key_value::{Revisions, ShouldWake};
 use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use crate::sys::Alarm;
@@ -72,7 +72,7 @@ impl Watcher {
     pub(super) async fn changed(
         &self,
         caller: &Caller,
-        seen: &std::sync::Mutex<KnownRevisions>,
+        seen: &std::sync::Mutex<Revisions>,
         should_wake: ShouldWake<'_>,
     ) {
         let mut state = self.state.lock().await;
@@ -161,7 +161,7 @@ impl Watcher {
     }
 
     /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<KnownRevisions>) -> bool {
+    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Revisions>) -> bool {
         caller.cache().set_watched(false);
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
@@ -218,7 +218,7 @@ fn change_of(event: &Event) -> Option<(Change, Item)> {
 }
 
 /// Records the events and returns whether any is relevant.
-fn take(state: &mut State, events: &[(Change, Item)], seen: &KnownRevisions, should_wake: ShouldWake<'_>) -> bool {
+fn take(state: &mut State, events: &[(Change, Item)], seen: &Revisions, should_wake: ShouldWake<'_>) -> bool {
     state.pause = Duration::ZERO;
     let mut changed = false;
     for (change, item) in events {

@@ -6,7 +6,7 @@ mod revisions;
 mod verbs;
 mod written;
 
-pub use revisions::KnownRevisions;
+pub use revisions::Revisions;
 pub use verbs::KeyValueDcs;
 
 use super::failover::Retries;

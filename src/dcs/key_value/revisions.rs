@@ -7,7 +7,7 @@ const OWN_WRITES: usize = 32;
 
 /// The last revision read, and the revisions that this client wrote.
 #[derive(Debug, Default)]
-pub struct KnownRevisions {
+pub struct Revisions {
     /// The DCS revision at the last read, or 0.
     revision: u64,
     /// How often the revision went backwards, because the DCS was recreated or restored.
@@ -15,7 +15,7 @@ pub struct KnownRevisions {
     own: VecDeque<u64>,
 }
 
-impl KnownRevisions {
+impl Revisions {
     /// Records a read. `before` is the last known revision when it was sent.
     pub fn note_read(&mut self, before: u64, revision: u64) {
         if revision > 0 && revision < before {

@@ -1,6 +1,6 @@
 //! Finds missing members: their keys have expired, but other keys in the DCS still refer to them.
 
-use super::{Check, ClusterReport, Findings, Severity};
+use super::{Check, ClusterReport, Findings};
 use crate::cluster::{Cluster, slot_name};
 use crate::diagnosis::units::span;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             "Start its agent, or check its log. If the member was removed on purpose, this warning clears within \
              member_slots_ttl ({ttl})."
         );
-        out.add(Severity::Warning, Check::Member, Some(&name), text, &advice);
+        out.warning(Check::Member, Some(&name), text, &advice);
     }
     let there = report.members.len();
     match report.expected {
@@ -24,7 +24,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             let text = format!("found {there}, expected {expected}");
             let advice =
                 "Start the missing agents, or check their logs. If they were removed, lower the expected number.";
-            out.add(Severity::Warning, Check::Members, None, text, advice);
+            out.warning(Check::Members, None, text, advice);
         }
         Some(_) => out.ok(Check::Members, None, format!("{there}")),
         None => {}

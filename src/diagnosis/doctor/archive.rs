@@ -37,13 +37,9 @@ fn archiver(member: &str, server: &ServerCheckup, out: &mut Findings) {
         }
         (None, Some(stall)) => (Severity::Critical, format!("WAL has waited {} for the archiver", span(stall))),
     };
-    out.add(
-        severity,
-        Check::Archiving,
-        Some(member),
-        text,
-        "Test archive_command manually, and remove a partial copy from the archive. WAL accumulates until it succeeds.",
-    );
+    let advice =
+        "Test archive_command manually, and remove a partial copy from the archive. WAL accumulates until it succeeds.";
+    out.add(severity, Check::Archiving, Some(member), text, advice);
 }
 
 fn interrupted(member: &str, files: &[String], out: &mut Findings) {
@@ -54,7 +50,7 @@ fn interrupted(member: &str, files: &[String], out: &mut Findings) {
         format!("archive_command was terminated during {}: the archive can have a partial copy", files.join(", "));
     let advice = "Check the archived file. If it is truncated, replace it from a member's pg_wal or take a new base \
                   backup. Then remove pg_wal/patroni.interrupted on this member.";
-    out.add(Severity::Warning, Check::Archive, Some(member), text, advice);
+    out.warning(Check::Archive, Some(member), text, advice);
 }
 
 /// Only a warning: `archive_command` also fails if the archive has the real file of that number.
@@ -66,7 +62,7 @@ fn placeholders(member: &str, files: &[String], out: &mut Findings) {
         format!("{} could not be archived: a restore can end before that timeline without an error", files.join(", "));
     let advice = "Copy the file from this member's pg_wal to the archive, unless the archive has one of that name. \
                   Then create pg_wal/archive_status/FILE.done.";
-    out.add(Severity::Warning, Check::Archive, Some(member), text, advice);
+    out.warning(Check::Archive, Some(member), text, advice);
 }
 
 fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings) {
@@ -81,7 +77,7 @@ fn gap(gap: &ArchiveGap, segment_size: u64, is_overdue: bool, out: &mut Findings
         format!("{names} of a former primary cannot be found in the archive: a restore can end there without an error");
     let advice = "Take a new base backup on the primary. To close the gap, check archive_command and restore_command \
                   in the agents' logs, or start the former primary.";
-    out.add(Severity::Critical, Check::Archive, None, text, advice);
+    out.critical(Check::Archive, None, text, advice);
 }
 
 #[cfg(test)]

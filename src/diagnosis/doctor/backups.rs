@@ -20,11 +20,11 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             overrides(report, out);
         }
         (true, true) => out.ok(Check::Backup, None, "none is taken while this is a standby cluster"),
-        (false, false) if status.stopped => out.add(Severity::Critical, Check::Backup, None, STOPPED, STOPPED_ADVICE),
+        (false, false) if status.stopped => out.critical(Check::Backup, None, STOPPED, STOPPED_ADVICE),
         (false, false) if keeps_no_wal(report) => {
             let advice = "Enable them with patronictl backup enable --repo URL. If you need no WAL archive, set \
                           archive_mode to off.";
-            out.add(Severity::Warning, Check::Backup, None, "this cluster has no backups", advice);
+            out.warning(Check::Backup, None, "this cluster has no backups", advice);
         }
         (false, _) => {}
     }
@@ -106,13 +106,13 @@ fn lag(status: &BackupStatus, out: &mut Findings) {
 fn backup(status: &BackupStatus, out: &mut Findings) {
     if let Some(error) = &status.backup_error {
         let advice = "Remove the cause, and run `patronictl backup now`.";
-        out.add(Severity::Critical, Check::Backup, None, format!("the last attempt has failed: {error}"), advice);
+        out.critical(Check::Backup, None, format!("the last attempt has failed: {error}"), advice);
     }
     let Some(last) = &status.last_backup else { return };
     let text = format!("{} ended at {}", last.label, utc(last.ended_at));
     if status.backup_overdue {
         let advice = "Run `patronictl backup now`, and check the log of the leader's agent.";
-        out.add(Severity::Critical, Check::Backup, None, format!("{text}, and the next one is overdue"), advice);
+        out.critical(Check::Backup, None, format!("{text}, and the next one is overdue"), advice);
     } else {
         out.ok(Check::Backup, None, text);
     }
@@ -120,7 +120,7 @@ fn backup(status: &BackupStatus, out: &mut Findings) {
         let text = format!("{} has pages with a wrong checksum: the data that it copied is damaged", last.label);
         let advice = "Check the primary's storage, and switch over to an intact standby. Then run \
                       `patronictl backup now --full`; no backup expires meanwhile.";
-        out.add(Severity::Critical, Check::Backup, None, text, advice);
+        out.critical(Check::Backup, None, text, advice);
     }
 }
 
@@ -137,7 +137,7 @@ fn window(status: &BackupStatus, out: &mut Findings) {
         }
         (None, _) => "no backup of this cluster can be restored".to_owned(),
     };
-    out.add(Severity::Critical, CHECK, None, text, "Run `patronictl backup now`.");
+    out.critical(CHECK, None, text, "Run `patronictl backup now`.");
 }
 
 fn verification(status: &BackupStatus, out: &mut Findings) {
@@ -148,11 +148,11 @@ fn verification(status: &BackupStatus, out: &mut Findings) {
         Some((end, Some(error))) => {
             let text = format!("the test restore on {} at {} has failed: {error}", end.member, utc(end.at));
             let advice = "Remove the cause, or take a full backup. Then run `patronictl backup verify`.";
-            return out.add(Severity::Critical, CHECK, None, text, advice);
+            return out.critical(CHECK, None, text, advice);
         }
     };
     if status.verification_overdue {
-        out.add(Severity::Critical, CHECK, None, format!("overdue: {text}"), "Run `patronictl backup verify`.");
+        out.critical(CHECK, None, format!("overdue: {text}"), "Run `patronictl backup verify`.");
     } else {
         out.ok(CHECK, None, text);
     }

@@ -1,6 +1,6 @@
 //! The DCS itself: its version, whether it is one cluster and accepts writes, and the voters of the embedded store.
 
-use super::{Check, Findings, Severity};
+use super::{Check, Findings};
 use crate::dcs::raft::quorum::Quorum;
 use crate::dcs::{DcsError, ServerClusters, StoreServer};
 
@@ -22,7 +22,7 @@ pub(super) fn examine(report: &DcsReport, out: &mut Findings) {
         out.ok(Check::StoreVersion, None, fault.map_or_else(|| name.clone(), |fault| format!("{name}: {fault}")));
     }
     if report.clusters.is_split() {
-        out.add(Severity::Critical, Check::StoreServers, None, report.clusters.to_string(), ServerClusters::REMEDY);
+        out.critical(Check::StoreServers, None, report.clusters.to_string(), ServerClusters::REMEDY);
     } else if report.clusters.0.len() > 1 {
         out.ok(Check::StoreServers, None, report.clusters.to_string());
     }
@@ -45,7 +45,7 @@ fn writes(write: &Result<(), DcsError>, out: &mut Findings) {
         Err(error) => {
             let advice = "No failover is possible without writes. Check the disk space and quota of the DCS. On etcd see \
                           `etcdctl alarm list`; for NOSPACE compact, defragment, and disarm the alarm.";
-            out.add(Severity::Critical, check, None, format!("a write failed: {error}"), advice);
+            out.critical(check, None, format!("a write failed: {error}"), advice);
         }
     }
 }
@@ -60,5 +60,5 @@ fn voters(quorum: &Quorum, out: &mut Findings) {
         text += &format!("; {address}: {reason}");
     }
     let advice = "Start the voters that are down. Remove a permanently lost voter with `patronictl raft remove`.";
-    out.add(Severity::Warning, Check::StoreVoters, None, text, advice);
+    out.warning(Check::StoreVoters, None, text, advice);
 }

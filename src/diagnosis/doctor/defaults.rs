@@ -1,7 +1,7 @@
 //! The defaults of `patroni init` that a cluster from an earlier version lacks. Any value in the dynamic configuration
 //! is the operator's choice.
 
-use super::{Check, ClusterReport, Findings, Severity};
+use super::{Check, ClusterReport, Findings};
 use crate::cluster::ServerCheckup;
 use crate::cluster::defaults::{KEEPALIVES, RECOVERY_LIMIT, SHORT_TTL, memory_sizes, timing, wal_sizes};
 use crate::cluster::membership::{Membership, WAL_LIMIT, wal_limit};
@@ -14,7 +14,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, membership: &Membership, out: 
         |name: &str| config.data.get("postgresql").and_then(|it| it.get("parameters")?.get(name)).is_none();
     let mut advise = |text: &str, options: Vec<String>, note: &str| {
         let advice = format!("Run `patronictl edit-config {}`. {note}", options.join(" "));
-        out.add(Severity::Warning, Check::Membership, None, text, &advice);
+        out.warning(Check::Membership, None, text, &advice);
     };
     let servers = || report.members.iter().filter_map(|member| member.checkup.as_ref()).map(|checkup| &checkup.server);
     let is_unlimited = |server: &&ServerCheckup| server.settings.get(WAL_LIMIT).is_some_and(|value| value == "-1");

@@ -25,10 +25,10 @@ fn published_secrets(report: &ClusterReport<'_>, out: &mut Findings) {
     }
     let section = |name| report.cluster.config.as_ref()?.data.get(name);
     for text in section("postgresql").map(published::secrets).unwrap_or_default() {
-        out.add(Severity::Warning, Check::Passwords, None, text, published::REMEDY);
+        out.warning(Check::Passwords, None, text, published::REMEDY);
     }
     for text in section("standby_cluster").map(|it| published::secrets_in("standby_cluster", it)).unwrap_or_default() {
-        out.add(Severity::Warning, Check::Passwords, None, text, published::STANDBY_REMEDY);
+        out.warning(Check::Passwords, None, text, published::STANDBY_REMEDY);
     }
 }
 
@@ -43,6 +43,6 @@ fn unused_grant(report: &ClusterReport<'_>, out: &mut Findings) {
         let text = format!("{role} may read pg_authid, which only a session port needs, and no member has one");
         let advice =
             format!("Run `REVOKE SELECT ON pg_catalog.pg_authid FROM {role}` in database {database} on the primary.");
-        out.add(Severity::Warning, Check::Passwords, None, text, &advice);
+        out.warning(Check::Passwords, None, text, &advice);
     }
 }

@@ -62,18 +62,13 @@ fn compare(name: &str, host: &HostCheckup, leader: Option<&HostCheckup>, all: &[
         let text = format!("settings of ALTER SYSTEM differ from the leader's: {}", Vec::from_iter(names).join(", "));
         let advice = "They are not replicated. Set them with `patronictl edit-config`, and run ALTER SYSTEM RESET on \
                       each member.";
-        out.add(Severity::Warning, Check::Host, name, text, advice);
+        out.warning(Check::Host, name, text, advice);
     }
     missing_secrets(name, host, all.iter().copied().chain(leader), out);
     if host.unchecked_databases > 0 {
         let text = format!("{} databases are not checked yet", host.unchecked_databases);
-        out.add(
-            Severity::Unknown,
-            Check::Host,
-            name,
-            text,
-            "Run `patronictl doctor`. If they remain, look for a waiting login in pg_locks.",
-        );
+        let advice = "Run `patronictl doctor`. If they remain, look for a waiting login in pg_locks.";
+        out.add(Severity::Unknown, Check::Host, name, text, advice);
     }
     match host.forbidden_databases {
         _ if out.0.len() > before => {}
@@ -94,7 +89,7 @@ fn missing_secrets<'h>(
     for secret in held.into_iter().filter(|secret| !own.contains(*secret)) {
         let text = format!("the configuration lacks {secret}, which another member has");
         let advice = "Copy postgresql.pg_hba or the parameter from that member's configuration file, and reload.";
-        out.add(Severity::Warning, Check::Host, name, text, advice);
+        out.warning(Check::Host, name, text, advice);
     }
 }
 
@@ -115,7 +110,7 @@ fn installed(member: &MemberReport<'_>, out: &mut Findings) {
             && running != installed
         {
             let text = format!("{program} {running} is running, and {installed} is installed");
-            out.add(Severity::Warning, Check::InstalledVersion, Some(member.name()), text, advice);
+            out.warning(Check::InstalledVersion, Some(member.name()), text, advice);
         }
     }
 }

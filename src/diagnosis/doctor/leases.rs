@@ -1,6 +1,6 @@
 //! Checks which `ttl` the DCS latency allows, and whether short leases are in effect.
 
-use super::{Check, ClusterReport, Findings, Severity};
+use super::{Check, ClusterReport, Findings};
 
 /// The DCS read in a primary's cycle may take about a quarter of a short lease.
 const TTL_PER_REQUEST: f64 = 4.0;
@@ -11,7 +11,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in report.members.iter().filter(|m| short.is_some() && m.member.data.short_leases.is_none()) {
         let text = format!("the member does not support short_leases, so ttl is {}", report.global.ttl.as_secs());
         let advice = "Short leases require this agent version, etcd3, kubernetes or raft, and no watchdog device. Otherwise turn them off.";
-        out.add(Severity::Warning, Check::Ttl, Some(member.name()), text, advice);
+        out.warning(Check::Ttl, Some(member.name()), text, advice);
     }
     let ttl = short.map_or(report.global.ttl, |timing| timing.ttl).as_secs();
     for member in &report.members {
@@ -21,7 +21,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
                 "systemd restarts a failed agent after {delay} s, so with ttl {ttl} a primary is stopped first"
             );
             let advice = "Run `systemctl edit patroni` there, and set RestartSec=1 in [Service] and StartLimitIntervalSec=0 in [Unit].";
-            out.add(Severity::Warning, Check::Unit, Some(member.name()), text, advice);
+            out.warning(Check::Unit, Some(member.name()), text, advice);
         }
     }
     let requests = report.members.iter().filter_map(|m| m.checkup.as_ref()?.store_slowest_seconds);
@@ -32,7 +32,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         if report.global.failsafe_mode {
             return out.ok(Check::Ttl, None, format!("{text} without failsafe_mode"));
         }
-        out.add(Severity::Warning, Check::Ttl, None, text, "Raise ttl and retry_timeout, or turn failsafe_mode on.");
+        out.warning(Check::Ttl, None, text, "Raise ttl and retry_timeout, or turn failsafe_mode on.");
     } else {
         out.ok(Check::Ttl, None, text);
     }

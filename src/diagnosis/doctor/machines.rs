@@ -61,7 +61,7 @@ fn machine(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, checkup
     if checkup.watchdog_failed {
         let text = "a watchdog is required and cannot be used: this member cannot become the leader";
         let advice = "Load the kernel's watchdog module and give the agent's user access to the device.";
-        out.add(Severity::Critical, Check::Watchdog, name, text, advice);
+        out.critical(Check::Watchdog, name, text, advice);
     } else if checkup.watchdog_unstoppable {
         let text = "the watchdog cannot be disabled (nowayout): once this member has been the leader, the machine is \
                     reset if the agent exits and is not restarted in time";
@@ -88,8 +88,8 @@ fn clocks(report: &ClusterReport<'_>, out: &mut Findings) {
     let text = format!("{a} and {b} differ by {seconds:.1} s");
     let advice = "Synchronize all clocks with NTP. Schedules, certificates and logs depend on it.";
     match seconds {
-        s if s >= CLOCK_CRITICAL => out.add(Severity::Critical, Check::Clocks, None, text, advice),
-        s if s >= CLOCK_WARNING => out.add(Severity::Warning, Check::Clocks, None, text, advice),
+        s if s >= CLOCK_CRITICAL => out.critical(Check::Clocks, None, text, advice),
+        s if s >= CLOCK_WARNING => out.warning(Check::Clocks, None, text, advice),
         _ => out.ok(Check::Clocks, None, format!("all clocks agree within {CLOCK_WARNING:.0} s")),
     }
 }
@@ -98,12 +98,12 @@ fn store(report: &ClusterReport<'_>, member: Option<&str>, seconds: Option<f64>,
     let advice = "Check the disks and network of the DCS. A leader that cannot renew its lock in time is demoted.";
     let time_limit = report.global.retry_timeout.as_secs_f64();
     let Some(seconds) = seconds else {
-        return out.add(Severity::Critical, Check::Store, member, "the DCS does not respond", advice);
+        return out.critical(Check::Store, member, "the DCS does not respond", advice);
     };
     let text = format!("a DCS read takes {seconds:.3} s");
     match seconds {
-        s if s > time_limit / 2.0 => out.add(Severity::Critical, Check::Store, member, text, advice),
-        s if s > time_limit / 10.0 => out.add(Severity::Warning, Check::Store, member, text, advice),
+        s if s > time_limit / 2.0 => out.critical(Check::Store, member, text, advice),
+        s if s > time_limit / 10.0 => out.warning(Check::Store, member, text, advice),
         _ => out.ok(Check::Store, member, text),
     }
 }
@@ -117,12 +117,12 @@ fn disk(member: Option<&str>, disk: &Disk, checkup: &Checkup, out: &mut Findings
     let growth = wal.max_wal_size.unwrap_or(0).saturating_sub(wal.wal_bytes.unwrap_or(0));
     let tight = disk.holds.contains("WAL") && disk.free < growth;
     if share < DISK_CRITICAL {
-        out.add(Severity::Critical, Check::Disk, member, text, advice);
+        out.critical(Check::Disk, member, text, advice);
     } else if share < DISK_WARNING {
-        out.add(Severity::Warning, Check::Disk, member, text, advice);
+        out.warning(Check::Disk, member, text, advice);
     } else if tight {
         let text = format!("{text}; WAL may grow by {} (max_wal_size)", bytes(growth));
-        out.add(Severity::Warning, Check::Disk, member, text, advice);
+        out.warning(Check::Disk, member, text, advice);
     } else {
         out.ok(Check::Disk, member, text);
     }
@@ -138,30 +138,23 @@ fn slot(member: Option<&str>, slot: &SlotUse, free: Option<u64>, out: &mut Findi
     match wal_status.as_deref() {
         Some("lost") => {
             let text = format!("{kind} slot {name} has lost WAL that its consumer needs");
-            out.add(
-                Severity::Critical,
-                Check::Slot,
-                member,
-                text,
-                "Reinitialize its consumer (`patronictl reinit` for a member), or drop the slot.",
-            );
+            let advice = "Reinitialize its consumer (`patronictl reinit` for a member), or drop the slot.";
+            out.critical(Check::Slot, member, text, advice);
         }
         Some("unreserved") => {
             let text = format!("{text}, more than max_slot_wal_keep_size: the slot may be invalidated soon");
-            out.add(Severity::Critical, Check::Slot, member, text, advice);
+            out.critical(Check::Slot, member, text, advice);
         }
         _ if free.is_some_and(|free| held > free) => {
             let text = format!("{text}, more than the free disk space{inactive}");
-            out.add(Severity::Critical, Check::Slot, member, text, advice);
+            out.critical(Check::Slot, member, text, advice);
         }
         _ if let Some(reason) = doubt => {
             let text = format!("{kind} slot {name} may be unsafe to use after a failover to this member: {reason}");
             let advice = "Wait, or reconnect its consumer. Until then, it could miss changes after such a failover.";
-            out.add(Severity::Warning, Check::Slot, member, text, advice);
+            out.warning(Check::Slot, member, text, advice);
         }
-        _ if held > SLOT_WARNING => {
-            out.add(Severity::Warning, Check::Slot, member, format!("{text}{inactive}"), advice)
-        }
+        _ if held > SLOT_WARNING => out.warning(Check::Slot, member, format!("{text}{inactive}"), advice),
         _ => out.ok(Check::Slot, member, text),
     }
 }
@@ -171,29 +164,17 @@ fn certificate(report: &ClusterReport<'_>, member: Option<&str>, file: &Certific
     let advice = "Renew the certificate, and reload the configuration.";
     let Some(expires) = expires else {
         let text = format!("{setting}: {}", error.as_deref().unwrap_or("the expiry date is unknown"));
-        return out.add(
-            Severity::Critical,
-            Check::Certificate,
-            member,
-            text,
-            "Install a valid, readable certificate at that path.",
-        );
+        return out.critical(Check::Certificate, member, text, "Install a valid, readable certificate at that path.");
     };
     let left = expires.duration_since(report.now);
     let days = left.as_hours() / 24;
     if left.is_negative() {
-        return out.add(
-            Severity::Critical,
-            Check::Certificate,
-            member,
-            format!("{setting} ({path}) has expired"),
-            advice,
-        );
+        return out.critical(Check::Certificate, member, format!("{setting} ({path}) has expired"), advice);
     }
     let text = format!("{setting} ({path}) expires in {}", span(Duration::try_from(left).unwrap_or_default()));
     match days {
-        days if days < CERTIFICATE_CRITICAL => out.add(Severity::Critical, Check::Certificate, member, text, advice),
-        days if days < CERTIFICATE_WARNING => out.add(Severity::Warning, Check::Certificate, member, text, advice),
+        days if days < CERTIFICATE_CRITICAL => out.critical(Check::Certificate, member, text, advice),
+        days if days < CERTIFICATE_WARNING => out.warning(Check::Certificate, member, text, advice),
         _ => out.ok(Check::Certificate, member, text),
     }
 }

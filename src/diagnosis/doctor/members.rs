@@ -32,8 +32,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 
 fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
     match report.cluster.leader_name() {
-        None => out.add(
-            Severity::Critical,
+        None => out.critical(
             Check::Leader,
             None,
             "no member holds the leader lock",
@@ -41,8 +40,7 @@ fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
         ),
         Some(name) => match report.cluster.member(name.as_str()) {
             Some(_) => out.ok(Check::Leader, None, format!("{name} holds the leader lock")),
-            None => out.add(
-                Severity::Critical,
+            None => out.critical(
                 Check::Leader,
                 None,
                 format!("{name} holds the leader lock but has no member key"),
@@ -52,7 +50,7 @@ fn leader(report: &ClusterReport<'_>, out: &mut Findings) {
     }
     if report.global.pause {
         let text = "the cluster is paused: automatic failover is disabled";
-        out.add(Severity::Warning, Check::Pause, None, text, "End maintenance mode with `patronictl resume`.");
+        out.warning(Check::Pause, None, text, "End maintenance mode with `patronictl resume`.");
     }
 }
 
@@ -68,7 +66,7 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
     if let Some(version) = report.cluster.kept_version(member_report.name()) {
         let text = format!("it stays stopped on PostgreSQL {version} for a rollback, and cannot take over");
         let advice = "Run `patronictl upgrade --finish` when the new version has been tested.";
-        return out.add(Severity::Warning, Check::Member, name, text, advice);
+        return out.warning(Check::Member, name, text, advice);
     }
     let can_copy = !leads && report.cluster.leader_name().is_some();
     let is_rewinding = member_report.checkup.as_ref().is_some_and(|checkup| checkup.server.rewind_unfinished);
@@ -83,23 +81,13 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
         }
         Some("running") => out.ok(Check::Member, name, "the agent responds and PostgreSQL is running"),
         Some("creating replica") => {
-            out.add(
-                Severity::Warning,
-                Check::Member,
-                name,
-                "its data directory is being cloned",
-                "Wait until the clone has finished.",
-            );
+            let advice = "Wait until the clone has finished.";
+            out.warning(Check::Member, name, "its data directory is being cloned", advice);
         }
         state => {
             let text = format!("its PostgreSQL is not ready (state: {})", state.unwrap_or("unknown"));
-            out.add(
-                severity,
-                Check::Member,
-                name,
-                text,
-                "Run `patronictl explain`, and check the logs of the agent and of PostgreSQL.",
-            );
+            let advice = "Run `patronictl explain`, and check the logs of the agent and of PostgreSQL.";
+            out.add(severity, Check::Member, name, text, advice);
         }
     }
 }
@@ -108,7 +96,7 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
 fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let name = Some(member_report.name());
     if let Some((text, advice)) = replication_fault(report, member_report) {
-        return out.add(Severity::Critical, Check::Replication, name, text, advice);
+        return out.critical(Check::Replication, name, text, advice);
     }
     let Ok(status) = &member_report.status else { return };
     if member_report.state() != Some("running") {
@@ -120,7 +108,7 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
     if state.is_none() && reports_state {
         let text = "the standby is running but receives no WAL";
         let advice = "Check its PostgreSQL log for the cause. Its slot may be missing, or it may have diverged.";
-        return out.add(Severity::Critical, Check::Replication, name, text, advice);
+        return out.critical(Check::Replication, name, text, advice);
     }
     let xlog = status.xlog.clone().unwrap_or_default();
     for (what, position) in [("received", xlog.received_location), ("replayed", xlog.replayed_location)] {
@@ -129,12 +117,12 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         if behind > report.global.maximum_lag_on_failover {
             let text = format!("the standby has not {what} the last {} of WAL", bytes(behind));
             let advice = "Check for a slow network or disk, and for long queries that block replay.";
-            return out.add(Severity::Warning, Check::Replication, name, text, advice);
+            return out.warning(Check::Replication, name, text, advice);
         }
     }
     if xlog.paused == Some(true) {
         let advice = "Resume it with `SELECT pg_wal_replay_resume()`, or raise the parameters that its log names.";
-        return out.add(Severity::Warning, Check::Replication, name, "WAL replay is paused", advice);
+        return out.warning(Check::Replication, name, "WAL replay is paused", advice);
     }
     out.ok(Check::Replication, name, format!("{}, no significant lag", state.unwrap_or_default()));
 }
@@ -173,7 +161,7 @@ fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {
             format!("another standby is connected to {} under its name, so it cannot be synchronous", primary.name());
         let advice =
             "Find the connection in pg_stat_replication and give that standby another name (application_name).";
-        out.add(Severity::Critical, Check::StandbyName, Some(name), text, advice);
+        out.critical(Check::StandbyName, Some(name), text, advice);
     }
 }
 
@@ -184,13 +172,8 @@ fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
     }
     let names: Vec<&str> = status.pending_restart_reason.iter().flatten().map(|(name, _)| name.as_str()).collect();
     let text = format!("changed parameters require a restart: {}", names.join(", "));
-    out.add(
-        Severity::Warning,
-        Check::PendingRestart,
-        Some(member_report.name()),
-        text,
-        "Run `patronictl restart CLUSTER --pending --rolling`. With Python members, omit --rolling.",
-    );
+    let advice = "Run `patronictl restart CLUSTER --pending --rolling`. With Python members, omit --rolling.";
+    out.warning(Check::PendingRestart, Some(member_report.name()), text, advice);
 }
 
 fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -204,51 +187,39 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
         }
         Some(Standstill::Alone) => {
             let text = "there is no other member: a failure of the leader causes an outage";
-            out.add(Severity::Warning, Check::Failover, None, text, "Add a member.");
+            out.warning(Check::Failover, None, text, "Add a member.");
         }
         Some(Standstill::NoQuorum { votes, quorum }) => {
             let needed = u64::from(*quorum) + 1;
             let text = format!(
                 "no member can take over: the best candidate has {votes} of the {needed} required quorum votes"
             );
-            out.add(Severity::Critical, Check::Failover, None, text, "Start the missing synchronous members.");
+            out.critical(Check::Failover, None, text, "Start the missing synchronous members.");
         }
         Some(Standstill::PrimaryAlive { member }) => {
             let text =
                 format!("no member can take over: PostgreSQL on {member} accepts writes without the leader lock");
-            out.add(
-                Severity::Critical,
-                Check::Failover,
-                None,
-                text,
-                "Start the agent of that member, or stop its PostgreSQL.",
-            );
+            out.critical(Check::Failover, None, text, "Start the agent of that member, or stop its PostgreSQL.");
         }
         Some(Standstill::MemberStarting { member }) => {
             let text = format!("a failover would wait for {member}, which has a newer timeline and is starting");
-            out.add(Severity::Warning, Check::Failover, None, text, "Check its PostgreSQL log.");
+            out.warning(Check::Failover, None, text, "Check its PostgreSQL log.");
         }
         Some(Standstill::DcsLosesMajority { left, total }) => {
             let text = format!(
                 "no member can take over if the leader's host is lost: {left} of {total} voters of the embedded store \
                  would be up"
             );
-            out.add(
-                Severity::Warning,
-                Check::Failover,
-                None,
-                text,
-                "Start the voters that are down, or add a witness.",
-            );
+            out.warning(Check::Failover, None, text, "Start the voters that are down, or add a witness.");
         }
         Some(Standstill::NobodyFit) if are_all_being_cloned(report) => {
             let text = "no member can take over until a clone has finished";
-            out.add(Severity::Warning, Check::Failover, None, text, "Wait; `patronictl list` shows the progress.");
+            out.warning(Check::Failover, None, text, "Wait; `patronictl list` shows the progress.");
         }
         Some(Standstill::NobodyFit) => {
             let why = found.candidates.iter().filter_map(|c| Some(format!("{}: {}", c.name, reason(c.obstacle?))));
             let text = format!("no member can take over ({})", why.collect::<Vec<_>>().join("; "));
-            out.add(Severity::Critical, Check::Failover, None, text, "Fix the listed cause on at least one member.");
+            out.critical(Check::Failover, None, text, "Fix the listed cause on at least one member.");
         }
     }
 }
@@ -279,7 +250,7 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
         line.timeline
     );
     let advice = format!("Take a new backup, or restore with recovery_target_timeline = {current}.");
-    out.add(Severity::Warning, Check::Archive, None, text, &advice);
+    out.warning(Check::Archive, None, text, &advice);
 }
 
 fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -309,7 +280,7 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
             _ => {
                 let lists = by_version.iter().map(|(version, names)| format!("{version} on {}", names.join(", ")));
                 let text = format!("{what} versions differ: {}", lists.collect::<Vec<_>>().join("; "));
-                out.add(Severity::Warning, check, None, text, "Finish the upgrade on all members.");
+                out.warning(check, None, text, "Finish the upgrade on all members.");
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The `membership` key of a cluster that `patroni init` created.
 
-use super::{Check, ClusterReport, Findings, Severity};
+use super::{Check, ClusterReport, Findings};
 use crate::cluster::membership::Membership;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -8,27 +8,15 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     super::defaults::examine(report, membership, out);
     voters(report, membership, out);
     if let Some(advice) = membership.witness_advice(report.dcs.quorum.as_ref().map(|quorum| quorum.voters)) {
-        out.add(Severity::Warning, Check::Membership, None, "the embedded store has two voters", advice);
+        out.warning(Check::Membership, None, "the embedded store has two voters", advice);
     }
     if let Some(rotation) = membership.rotation.as_ref().filter(|_| report.cluster.running_operation().is_none()) {
         let advice = format!("Run `patronictl rotate {}`.", rotation.what.arguments());
-        out.add(
-            Severity::Warning,
-            Check::Membership,
-            None,
-            "a rotation is unfinished, so old secrets may still work",
-            &advice,
-        );
+        out.warning(Check::Membership, None, "a rotation is unfinished, so old secrets may still work", &advice);
     }
     for (name, _) in membership.servers().filter(|(name, _)| report.cluster.member(name).is_none()) {
         let advice = format!("Start its agent. If the host is lost, run `patronictl member remove {name}`.");
-        out.add(
-            Severity::Warning,
-            Check::Membership,
-            Some(name),
-            "it has joined, but its agent is not running",
-            &advice,
-        );
+        out.warning(Check::Membership, Some(name), "it has joined, but its agent is not running", &advice);
     }
 }
 

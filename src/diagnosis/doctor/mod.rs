@@ -103,6 +103,14 @@ impl Findings {
         self.0.iter_mut().skip(before).for_each(|finding| finding.subject = Some(subject.to_owned()));
     }
 
+    fn warning(&mut self, check: Check, member: Option<&str>, text: impl Into<String>, advice: &str) {
+        self.add(Severity::Warning, check, member, text, advice);
+    }
+
+    fn critical(&mut self, check: Check, member: Option<&str>, text: impl Into<String>, advice: &str) {
+        self.add(Severity::Critical, check, member, text, advice);
+    }
+
     fn ok(&mut self, check: Check, member: Option<&str>, text: impl Into<String>) {
         self.add(Severity::Ok, check, member, text, "");
     }

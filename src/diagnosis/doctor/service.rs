@@ -154,7 +154,7 @@ fn passwords(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Fi
                 "Run `\\password ROLE` in psql on the primary, and enter postgresql.authentication.{key}.password."
             ),
         };
-        out.add(Severity::Warning, Check::Passwords, Some(leader.name()), text, &advice);
+        out.warning(Check::Passwords, Some(leader.name()), text, &advice);
     }
 }
 
@@ -173,10 +173,10 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
         "Start or repair the synchronous standbys. `patronictl explain` shows why the leader still waits for them."
     };
     match commits.severity {
-        Severity::Critical => out.add(Severity::Critical, Check::Commits, None, commits.text, advice),
+        Severity::Critical => out.critical(Check::Commits, None, commits.text, advice),
         _ if leader.checkup.as_ref().is_some_and(|checkup| checkup.server.service.commits_stall) => {
             let text = "Commits hang. The synchronous standbys are connected, but confirm nothing.";
-            out.add(Severity::Critical, Check::Commits, None, text, advice);
+            out.critical(Check::Commits, None, text, advice);
         }
         Severity::Ok => out.ok(Check::Commits, None, commits.text),
         // The checks `settings` and `machine` report these.

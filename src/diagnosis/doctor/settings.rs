@@ -1,22 +1,16 @@
 //! Checks for settings that conflict with each other or with the cluster's topology.
 
-use super::{Check, ClusterReport, Findings, MemberReport, Severity};
+use super::{Check, ClusterReport, Findings, MemberReport};
 use crate::config::settings::SynchronousMode;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let before = out.0.len();
     for complaint in &report.complaints {
-        out.add(
-            Severity::Warning,
-            Check::Settings,
-            None,
-            complaint.clone(),
-            "Correct it with `patronictl edit-config`.",
-        );
+        out.warning(Check::Settings, None, complaint.clone(), "Correct it with `patronictl edit-config`.");
     }
     if report.global.maximum_lag_on_failover == 0 {
         let text = "maximum_lag_on_failover is 0: a standby with any lag cannot take over";
-        out.add(Severity::Warning, Check::Settings, None, text, "Allow some lag, or use synchronous_mode.");
+        out.warning(Check::Settings, None, text, "Allow some lag, or use synchronous_mode.");
     }
     synchronous(report, out);
     for member_report in &report.members {
@@ -32,19 +26,13 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
     if global.synchronous_mode == SynchronousMode::Off {
         if global.synchronous_mode_strict {
             let text = "synchronous_mode_strict is on, but has no effect because synchronous_mode is off";
-            out.add(
-                Severity::Warning,
-                Check::Settings,
-                None,
-                text,
-                "Turn synchronous_mode on, or synchronous_mode_strict off.",
-            );
+            out.warning(Check::Settings, None, text, "Turn synchronous_mode on, or synchronous_mode_strict off.");
         }
         return;
     }
     if global.standby_cluster.is_some() {
         let text = "synchronous_mode has no effect in a standby cluster";
-        return out.add(Severity::Warning, Check::Settings, None, text, "Turn it off until the cluster is promoted.");
+        return out.warning(Check::Settings, None, text, "Turn it off until the cluster is promoted.");
     }
     let leader = report.cluster.leader_name();
     let able = |p: &&MemberReport<'_>| Some(&p.member.name) != leader && !p.member.data.tags.nosync();
@@ -54,18 +42,18 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
         let text = format!("synchronous_node_count is {wanted}, but only {able} members can be synchronous");
         let advice =
             if able == 0 { "Start or add a standby." } else { "Add members, or lower synchronous_node_count." };
-        out.add(Severity::Warning, Check::Settings, None, text, advice);
+        out.warning(Check::Settings, None, text, advice);
     } else if global.synchronous_mode_strict && able == wanted {
         let text = format!(
             "synchronous_mode_strict with {able} standby(s) for synchronous_node_count {wanted}: there is no spare \
              standby, and writes block when none is available"
         );
-        out.add(Severity::Warning, Check::Settings, None, text, "Add a member, or turn synchronous_mode_strict off.");
+        out.warning(Check::Settings, None, text, "Add a member, or turn synchronous_mode_strict off.");
     }
     let leader = report.members.iter().find(|p| Some(&p.member.name) == leader);
     if let Some("off" | "local") = leader.and_then(|p| p.setting("synchronous_commit")) {
         let text = "synchronous_mode is on, but synchronous_commit lets commits return without a standby";
-        out.add(Severity::Critical, Check::Settings, None, text, "Set synchronous_commit to on.");
+        out.critical(Check::Settings, None, text, "Set synchronous_commit to on.");
     }
 }
 
@@ -74,23 +62,23 @@ fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mu
     let name = Some(member_report.name());
     for complaint in member_report.checkup.iter().flat_map(|checkup| &checkup.server.dropped_parameters) {
         let advice = "Correct it with `patronictl edit-config`, or in the member's file.";
-        out.add(Severity::Warning, Check::Parameters, name, complaint.clone(), advice);
+        out.warning(Check::Parameters, name, complaint.clone(), advice);
     }
     let debian = member_report.checkup.as_ref().and_then(|checkup| checkup.server.debian_warning.as_deref());
     if let Some((text, remedy)) = debian.and_then(|warning| warning.split_once("; before")) {
-        out.add(Severity::Critical, Check::Packages, name, text, &format!("Before{remedy}."));
+        out.critical(Check::Packages, name, text, &format!("Before{remedy}."));
     }
     let is = |setting: &str, value: &str| member_report.setting(setting) == Some(value);
     if report.global.use_pg_rewind && is("wal_log_hints", "off") && is("data_checksums", "off") {
         let text =
             "use_pg_rewind is on, but neither data checksums nor wal_log_hints are enabled, so pg_rewind cannot run";
         let advice = "Set wal_log_hints to on in the configuration and restart, or enable checksums with pg_checksums.";
-        out.add(Severity::Warning, Check::Settings, name, text, advice);
+        out.warning(Check::Settings, name, text, advice);
     }
     for parameter in ["fsync", "full_page_writes"] {
         if is(parameter, "off") {
             let text = format!("{parameter} is off: an operating system crash or power loss can corrupt the data");
-            out.about(parameter, |out| out.add(Severity::Critical, Check::Settings, name, text, "Turn it on."));
+            out.about(parameter, |out| out.critical(Check::Settings, name, text, "Turn it on."));
         }
     }
     let others = report.members.len().saturating_sub(1);
@@ -98,7 +86,7 @@ fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mu
         let limit = member_report.setting(parameter).and_then(|text| text.parse::<usize>().ok());
         if let Some(limit) = limit.filter(|limit| used && *limit < others) {
             let text = format!("{parameter} is {limit}, too few for {others} standbys if this member is the leader");
-            out.add(Severity::Warning, Check::Settings, name, text, "Raise it in the configuration and restart.");
+            out.warning(Check::Settings, name, text, "Raise it in the configuration and restart.");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Whether the cluster survives the loss of a site.
 
-use super::{Check, ClusterReport, Findings, Severity};
+use super::{Check, ClusterReport, Findings};
 use crate::config::settings::CrossSite;
 use crate::ha::site_loss::commits_are_protected;
 
@@ -10,7 +10,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     if !report.cluster.sites().is_empty() || report.global.synchronous_cross_site != CrossSite::Any {
         for member in report.members.iter().filter(|member| member.member.data.site.is_none()) {
             let advice = "Set `site` in its configuration and restart its agent.";
-            out.add(Severity::Warning, Check::Site, Some(member.name()), "it has no site", advice);
+            out.warning(Check::Site, Some(member.name()), "it has no site", advice);
         }
     }
 }
@@ -20,7 +20,7 @@ fn votes(report: &ClusterReport<'_>, out: &mut Findings) {
     for (site, votes) in counted().filter(|(_, votes)| votes.depend_on_site()) {
         let text = format!("site {site} has {} of {} voters, so its loss stops the cluster", votes.own, votes.total);
         let advice = "Give each site less than half of the voters. Two sites need a voter in a third.";
-        out.add(Severity::Warning, Check::SiteVotes, None, text, advice);
+        out.warning(Check::SiteVotes, None, text, advice);
     }
     if counted().next().is_some() && counted().all(|(_, votes)| !votes.depend_on_site()) {
         out.ok(Check::SiteVotes, None, "each site has less than half of the voters");
@@ -37,7 +37,7 @@ fn commits(report: &ClusterReport<'_>, out: &mut Findings) {
                 CrossSite::Any => "Set synchronous_cross_site to prefer_remote or remote_only.",
                 _ => "No standby of another site is synchronous. See `patronictl list`.",
             };
-            out.add(Severity::Warning, check, None, "acknowledged commits may exist only in the leader's site", advice);
+            out.warning(check, None, "acknowledged commits may exist only in the leader's site", advice);
         }
     }
 }

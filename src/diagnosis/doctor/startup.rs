@@ -1,6 +1,6 @@
 //! Checks whether each member would start again, and would post to the webhook as the leader.
 
-use super::{Check, ClusterReport, Findings, Severity};
+use super::{Check, ClusterReport, Findings};
 use crate::cluster::host::StartupCheckup;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -12,7 +12,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             let advice =
                 format!("Copy the section webhook from the file of {other}, and run `patronictl reload CLUSTER`.");
             let text = "it has no webhook, so nothing is posted while it is the leader";
-            out.add(Severity::Warning, Check::Webhook, Some(name), text, &advice);
+            out.warning(Check::Webhook, Some(name), text, &advice);
         }
     }
 }
@@ -21,26 +21,20 @@ fn startup(name: Option<&str>, found: &StartupCheckup, out: &mut Findings) {
     if let Some(error) = &found.config_error {
         let text = format!("its agent can neither reload nor start again: {error}");
         let advice = "Correct the file. `patroni --validate-config -i FILE` on that host shows the error.";
-        out.add(Severity::Warning, Check::Configuration, name, text, advice);
+        out.warning(Check::Configuration, name, text, advice);
     }
     if !found.missing_programs.is_empty() {
         let text = format!("PostgreSQL cannot start without these programs: {}", found.missing_programs.join(", "));
         let advice = "Install the server's package again, or correct postgresql.bin_dir.";
-        out.add(Severity::Critical, Check::Packages, name, text, advice);
+        out.critical(Check::Packages, name, text, advice);
     }
     if let Some(package) = &found.removable_package {
         let text = format!("apt autoremove will delete {package} as soon as no other package depends on it");
-        out.add(
-            Severity::Warning,
-            Check::Packages,
-            name,
-            text,
-            &format!("Run `sudo apt-mark manual {package}` there."),
-        );
+        out.warning(Check::Packages, name, text, &format!("Run `sudo apt-mark manual {package}` there."));
     }
     if let Some(unit) = &found.disabled_unit {
         let text = format!("{unit} is disabled, so the agent does not start after a reboot");
-        out.add(Severity::Warning, Check::Unit, name, text, &format!("Run `sudo systemctl enable {unit}` there."));
+        out.warning(Check::Unit, name, text, &format!("Run `sudo systemctl enable {unit}` there."));
     }
 }
 

@@ -15,17 +15,17 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for (name, vip) in &hosts {
         if vip.address != *address {
             let text = format!("vip.address is {}, but {address} on {first}", vip.address);
-            out.add(Severity::Warning, CHECK, Some(name), text, "Give all members the same address.");
+            out.warning(CHECK, Some(name), text, "Give all members the same address.");
         }
         if !vip.managed {
             let advice = "Run `systemctl enable --now patroni-vip` there.";
-            out.add(Severity::Warning, CHECK, Some(name), "`patroni vip` is not running", advice);
+            out.warning(CHECK, Some(name), "`patroni vip` is not running", advice);
         }
     }
     let all_responded = report.members.iter().all(|member| member.checkup.is_some());
     if hosts.len() == 1 && report.members.len() > 1 && all_responded {
         let advice = format!("Run `patroni set-vip {address}` on the other members, or add the section vip there.");
-        out.add(Severity::Warning, CHECK, None, format!("only {first} can have {address}"), &advice);
+        out.warning(CHECK, None, format!("only {first} can have {address}"), &advice);
     }
     let advice = "Read `journalctl -u patroni-vip` on the members, and stop other programs that manage the address.";
     match hosts.iter().filter(|(_, vip)| vip.held).collect::<Vec<_>>().as_slice() {
@@ -35,7 +35,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
             out.add(severity, CHECK, None, format!("no member that responds has {address}"), advice);
         }
         [(one, _), (other, _), ..] => {
-            out.add(Severity::Critical, CHECK, None, format!("both {one} and {other} have the address"), advice);
+            out.critical(CHECK, None, format!("both {one} and {other} have the address"), advice);
         }
     }
 }

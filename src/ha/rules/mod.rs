@@ -62,7 +62,7 @@ struct Stage {
     /// The stage's name in the diagram.
     name: &'static str,
     /// The stage's description in the diagram.
-    description: &'static str,
+    summary: &'static str,
     run: fn(&mut Cycle<'_>) -> StageResult,
 }
 
@@ -70,76 +70,76 @@ struct Stage {
 const STAGES: [Stage; 20] = [
     Stage {
         name: "ended jobs",
-        description: "process finished jobs and requests that do not need the DCS",
+        summary: "process finished jobs and requests that do not need the DCS",
         run: jobs::settle,
     },
     Stage {
         name: "process end",
-        description: "on SIGTERM or a fatal error, stop PostgreSQL, release the lock, exit",
+        summary: "on SIGTERM or a fatal error, stop PostgreSQL, release the lock, exit",
         run: stop::rule,
     },
     Stage {
         name: "store silent",
-        description: "the DCS is unreachable; demote a primary unless its lease or failsafe mode covers it",
+        summary: "the DCS is unreachable; demote a primary unless its lease or failsafe mode covers it",
         run: dcs_unreachable::rule,
     },
-    Stage { name: "pause", description: "handle entering and leaving maintenance mode", run: pause::bookkeeping },
+    Stage { name: "pause", summary: "handle entering and leaving maintenance mode", run: pause::bookkeeping },
     Stage {
         name: "members",
-        description: "a newly started agent that sees no other member delays the leader race",
+        summary: "a newly started agent that sees no other member delays the leader race",
         run: race::await_members,
     },
-    Stage { name: "archive", description: "set which files restore_command may fetch", run: archive::limit },
+    Stage { name: "archive", summary: "set which files restore_command may fetch", run: archive::limit },
     Stage {
         name: "lock deadline",
-        description: "give up a lock whose holder neither serves clients nor makes progress",
+        summary: "give up a lock whose holder neither serves clients nor makes progress",
         run: lock::enforce,
     },
-    Stage { name: "operation", description: "do this member's part of a stored operation", run: operation::rule },
+    Stage { name: "operation", summary: "do this member's part of a stored operation", run: operation::rule },
     Stage {
         name: "demotion",
-        description: "continue a demotion (stop, release the lock, wait, follow)",
+        summary: "continue a demotion (stop, release the lock, wait, follow)",
         run: demote::rule,
     },
     Stage {
         name: "job in progress",
-        description: "renew the lock, or stop a job that is unsafe without it",
+        summary: "renew the lock, or stop a job that is unsafe without it",
         run: long_action::rule,
     },
     Stage {
         name: "starting",
-        description: "wait for the leader's PostgreSQL to start, up to the timeout",
+        summary: "wait for the leader's PostgreSQL to start, up to the timeout",
         run: starting::rule,
     },
     Stage {
         name: "bootstrap in progress",
-        description: "run post_bootstrap, then write the cluster's keys",
+        summary: "run post_bootstrap, then write the cluster's keys",
         run: bootstrap::progress,
     },
     Stage {
         name: "after a start",
-        description: "check whether a start after a failure succeeded",
+        summary: "check whether a start after a failure succeeded",
         run: recover::look_back,
     },
     Stage {
         name: "data directory",
-        description: "bootstrap or clone if it is empty; exit if it belongs to another cluster",
+        summary: "bootstrap or clone if it is empty; exit if it belongs to another cluster",
         run: data_dir::rule,
     },
     Stage {
         name: "recovery target",
-        description: "leave a restored data directory alone until its recovery has ended",
+        summary: "leave a restored data directory alone until its recovery has ended",
         run: restored::pending_target,
     },
-    Stage { name: "stopped, paused", description: "leave PostgreSQL stopped, release the lock", run: pause::stopped },
-    Stage { name: "stopped", description: "run crash recovery or pg_rewind, start PostgreSQL", run: recover::rule },
-    Stage { name: "no leader", description: "run the leader race, promote the winner", run: race::rule },
+    Stage { name: "stopped, paused", summary: "leave PostgreSQL stopped, release the lock", run: pause::stopped },
+    Stage { name: "stopped", summary: "run crash recovery or pg_rewind, start PostgreSQL", run: recover::rule },
+    Stage { name: "no leader", summary: "run the leader race, promote the winner", run: race::rule },
     Stage {
         name: "my lock",
-        description: "renew the lock, handle a switchover, promote, update the history",
+        summary: "renew the lock, handle a switchover, promote, update the history",
         run: leader::rule,
     },
-    Stage { name: "another's lock", description: "follow the leader, demote a primary", run: replica::rule },
+    Stage { name: "another's lock", summary: "follow the leader, demote a primary", run: replica::rule },
 ];
 
 /// Runs one pass through the stages.
@@ -225,7 +225,7 @@ fn first(cycle: &mut Cycle<'_>) -> Step {
 
 /// The name and description of each stage, in order.
 pub(super) fn precedence() -> impl Iterator<Item = (&'static str, &'static str)> {
-    STAGES.iter().map(|stage| (stage.name, stage.description))
+    STAGES.iter().map(|stage| (stage.name, stage.summary))
 }
 
 #[cfg(test)]

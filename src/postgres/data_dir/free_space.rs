@@ -75,17 +75,17 @@ mod tests {
     #[tokio::test]
     async fn a_separate_wal_disk_is_checked_in_the_background() {
         let dir = tempfile::tempdir().unwrap();
-        let min_free = FreeSpace::default();
-        assert!(!min_free.is_full(dir.path(), false) && !min_free.looking.load(Ordering::SeqCst), "one disk");
+        let disk = FreeSpace::default();
+        assert!(!disk.is_full(dir.path(), false) && !disk.looking.load(Ordering::SeqCst), "one disk");
         std::os::unix::fs::symlink(dir.path(), dir.path().join("pg_wal")).unwrap();
-        min_free.wal_full.store(true, Ordering::SeqCst);
-        min_free.looking.store(true, Ordering::SeqCst);
-        assert!(min_free.is_full(dir.path(), false), "the last check hangs");
-        min_free.looking.store(false, Ordering::SeqCst);
-        min_free.is_full(dir.path(), false);
-        while min_free.looking.load(Ordering::SeqCst) {
+        disk.wal_full.store(true, Ordering::SeqCst);
+        disk.looking.store(true, Ordering::SeqCst);
+        assert!(disk.is_full(dir.path(), false), "the last check hangs");
+        disk.looking.store(false, Ordering::SeqCst);
+        disk.is_full(dir.path(), false);
+        while disk.looking.load(Ordering::SeqCst) {
             tokio::task::yield_now().await;
         }
-        assert!(!min_free.is_full(dir.path(), false), "it has been checked");
+        assert!(!disk.is_full(dir.path(), false), "it has been checked");
     }
 }

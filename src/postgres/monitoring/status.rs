@@ -241,18 +241,8 @@ fn read(row: &Row, version: PgVersion) -> Result<NodeStatus, SqlError> {
         postmaster_start_time: row.text(7).map(python_timestamp),
         synchronous_standby_names: row.text(9).unwrap_or_default().to_owned(),
         synchronous_commit: row.text(10).unwrap_or_default().to_owned(),
-        waits_for_nobody_yet: false,
-        replays_own_wal: false,
-        timeline_start: None,
-        switch_points: Vec::new(),
-        complete_lsn: None,
         wal_flush: wal_flush(row.from_end(2).filter(|_| version.at_least(100_000))),
-        commits_end: None,
-        stalled_senders: Vec::new(),
-        oldest_sync_wait: None,
-        commit_waits: Vec::new(),
-        process_starts: None,
-        archive: None,
+        ..NodeStatus::default()
     })
 }
 

@@ -53,8 +53,8 @@ impl Write for Hashed {
     }
 }
 
-/// Whether a path in a data directory of this major version may be in the archive. It cannot leave the directory and its
-/// tablespaces, and cannot name a configuration file.
+/// Whether a path in a data directory of this major version may be in the archive. It cannot leave the directory and
+/// its tablespaces, and cannot name a configuration file.
 fn is_allowed(path: &Path, major: u32) -> bool {
     let name = |component| if let Component::Normal(name) = component { name.to_str() } else { None };
     match path.components().map(name).collect::<Option<Vec<&str>>>().as_deref() {
@@ -96,42 +96,38 @@ pub(super) fn pack(layout: &Layout, segment: &str) -> io::Result<(u64, String)> 
         }
         Ok(())
     })?;
-    let mut catalog_archive = Builder::new(Hashed::create(layout)?);
+    let mut archive = Builder::new(Hashed::create(layout)?);
     let mut add = |path: &Path, found: &fs::Metadata| {
         let mut header = Header::new_gnu();
         header.set_size(0);
         if let Some(source) = linked.get(&(found.dev(), found.ino())) {
             header.set_entry_type(EntryType::Link);
-            catalog_archive.append_link(&mut header, path, source)
+            archive.append_link(&mut header, path, source)
         } else if found.is_dir() {
             header.set_entry_type(EntryType::Directory);
-            catalog_archive.append_data(&mut header, path, io::empty())
+            archive.append_data(&mut header, path, io::empty())
         } else {
             header.set_size(found.len());
-            catalog_archive.append_data(
-                &mut header,
-                path,
-                BufReader::with_capacity(1 << 18, File::open(new.join(path))?),
-            )
+            archive.append_data(&mut header, path, BufReader::with_capacity(1 << 18, File::open(new.join(path))?))
         }
     };
     walk((&new, layout.to), Path::new(""), &mut add)?;
     let segment = Path::new("pg_wal").join(segment);
     add(&segment, &fs::metadata(new.join(&segment))?)?;
-    catalog_archive.into_inner()?.finish()
+    archive.into_inner()?.finish()
 }
 
 /// Builds the new data directory from the archive and this standby's old data files, durably. Removes the archive.
 pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
-    let (new, catalog_archive) = (layout.next(), layout.work().join(CATALOG_ARCHIVE));
+    let (new, archive) = (layout.next(), layout.work().join(CATALOG_ARCHIVE));
     // It tells a revert that the tablespaces may have new directories.
-    durable::sync_parent(&catalog_archive)?;
+    durable::sync_parent(&archive)?;
     layout.clear_next()?;
     layout.make_directory(&new)?;
     layout.make_directory(&layout.next_wal().join("archive_status"))?;
     symlink(layout.next_wal(), new.join("pg_wal"))?;
     let mode = files::data_file_mode(&layout.data);
-    for entry in Archive::new(BufReader::with_capacity(1 << 18, File::open(&catalog_archive)?)).entries()? {
+    for entry in Archive::new(BufReader::with_capacity(1 << 18, File::open(&archive)?)).entries()? {
         let mut entry = entry?;
         let path = checked(&entry.path()?, layout.to)?;
         let (target, own) = (new.join(&path), layout.old().join(&path));
@@ -155,7 +151,7 @@ pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
         unpacked.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     }
     directory::sync_disks(&new)?;
-    fs::remove_file(catalog_archive)
+    fs::remove_file(archive)
 }
 
 fn checked(path: &Path, major: u32) -> io::Result<PathBuf> {
