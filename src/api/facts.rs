@@ -4,14 +4,11 @@ use super::Snapshot;
 use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, ReplicationFault, Role};
 use crate::config::settings::SynchronousMode;
 use crate::ha::JobPhase;
+use crate::ha::shutdown::LONG_CHECKPOINT;
 use crate::types::{Lsn, Mono, Timeline};
 use serde_json::{Map, Value};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// New clients wait through a shorter checkpoint, because the stop would end their sessions at once.
-pub const LONG_CHECKPOINT: Duration = Duration::from_secs(2);
 
 /// The agent's state at one moment.
 #[derive(Clone, Debug)]

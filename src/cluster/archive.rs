@@ -2,6 +2,10 @@
 
 use crate::types::{Timeline, Wall};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// How long a stop or a rejoin waits while the built-in `archive_command` completes no file.
+pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A segment, or the history file of a timeline. Files are archived in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -46,6 +46,7 @@ mod tags;
 mod timeline;
 mod upgrade_files;
 mod view;
+mod wal_sender;
 
 pub use checkup::{
     CertificateFile, Checkup, Disk, HostCheckup, HostProblem, HostProblemKind, ServerCheckup, ServiceCheckup, SlotUse,
@@ -87,6 +88,7 @@ pub use sync::SyncState;
 pub use timeline::{PublishedTimeline, TimelineState};
 pub use upgrade_files::{Milestone, RestoreDirectory, SavedRestore, SavedSwitch, SavedUpgrade, UpgradeFiles};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
+pub use wal_sender::{SenderProcess, SenderProgress, WalSender};
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};
 use serde::{Deserialize, Serialize};

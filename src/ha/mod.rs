@@ -30,6 +30,7 @@ pub mod rule;
 mod rules;
 pub mod sentence;
 pub mod short_leases;
+pub mod shutdown;
 pub mod site_loss;
 mod slot_plan;
 pub mod sync;

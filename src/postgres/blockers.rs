@@ -1,10 +1,10 @@
 //! Sessions and processes that block a start, replication, a promotion or a shutdown.
 
+use super::PgError;
 use super::configuration::restore_gate;
 use super::connection::local::LocalConnection;
 use super::process::activity;
-use super::{PgError, SenderProcess, SenderProgress, WalSender};
-use crate::cluster::{Postmaster, WAL_PAGE};
+use crate::cluster::{Postmaster, SenderProcess, SenderProgress, WAL_PAGE, WalSender};
 use crate::sys::{self, Process};
 use rustix::process::Signal;
 use tracing::warn;

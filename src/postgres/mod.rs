@@ -34,8 +34,8 @@ pub use server::Server;
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
-    SenderWal, ServerCheckup, ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream,
-    WantedSlot,
+    SenderProcess, SenderProgress, SenderWal, ServerCheckup, ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport,
+    StopMode, SyncNames, Upstream, WalSender, WantedSlot,
 };
 use crate::config::Settings;
 use crate::net::HttpOptions;
@@ -112,36 +112,6 @@ pub struct ShutdownPoint {
     pub checkpoint: Lsn,
     /// The position to publish: the preceding WAL switch record if there is one, otherwise the checkpoint.
     pub release: Lsn,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SenderProcess {
-    pub pid: i32,
-    /// The process start time in clock ticks since boot.
-    pub start_ticks: u64,
-}
-
-/// What changes while a WAL sender makes progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SenderProgress {
-    pub process: SenderProcess,
-    /// The pages that it has read.
-    pub pages: u64,
-    /// The bytes in its TCP socket that the other host has not acknowledged.
-    pub unsent: u64,
-}
-
-/// A WAL sender and its client.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WalSender {
-    pub process: SenderProcess,
-    pub application_name: String,
-    /// Empty if it uses none.
-    pub slot: String,
-    /// For logical replication, the bytes of WAL that it has not decoded yet.
-    pub logical_backlog: Option<u64>,
-    /// The bytes of WAL that its slot retains.
-    pub retained: u64,
 }
 
 /// Operations on a server and its files. Implemented for real servers and for the simulation.
@@ -285,6 +255,16 @@ pub trait PostgresControl {
 
     /// The I/O of the archiver and the WAL senders, as a measure of progress after the shutdown checkpoint.
     async fn shipping_io(&self, _postmaster: Postmaster) -> Option<u64> {
+        None
+    }
+
+    /// Whether `archive_command` is the built-in one, which leaves no partial file if it is interrupted.
+    fn has_built_in_archiver(&self) -> bool {
+        false
+    }
+
+    /// The number of files that wait to be archived. `None` if that cannot be read.
+    async fn archive_backlog(&self) -> Option<usize> {
         None
     }
 

@@ -26,14 +26,15 @@ use super::slots::{copy, reconcile};
 use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
-    Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress, ShutdownPoint, StartAs,
-    WalSender, blockers, detach, promotion, replica, uncancelled, upgrade,
+    Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers, detach, promotion,
+    replica, uncancelled, upgrade,
 };
 use crate::clock::Clock;
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
-    SenderWal, ServerCheckup, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
+    SenderProcess, SenderProgress, SenderWal, ServerCheckup, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode,
+    SyncNames, Upstream, WalSender, WantedSlot,
 };
 use crate::config::Settings;
 use crate::net::HttpOptions;
@@ -278,6 +279,14 @@ impl PostgresControl for Server {
 
     async fn shipping_io(&self, postmaster: Postmaster) -> Option<u64> {
         scan(move || blockers::shipping_io(postmaster)).await
+    }
+
+    fn has_built_in_archiver(&self) -> bool {
+        self.archive_keeper.is_built_in()
+    }
+
+    async fn archive_backlog(&self) -> Option<usize> {
+        self.archive_keeper.backlog().await
     }
 
     async fn before_abort(&self, postmaster: Postmaster) {

@@ -7,16 +7,13 @@ use async_trait::async_trait;
 use patroni::cluster::operation::{RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use patroni::cluster::{
     ArchiveAccess, CallbackEvent, ControlData, ControlState, History, NodeStatus, Operation, PendingRestart,
-    Postmaster, Readiness, Role, SenderWal, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream,
-    WantedSlot,
+    Postmaster, Readiness, Role, SenderProcess, SenderProgress, SenderWal, ServerFacts, SlotCopy, SlotPlan, SlotReport,
+    StopMode, SyncNames, Upstream, WalSender, WantedSlot,
 };
 use patroni::config::Settings;
 use patroni::net::HttpOptions;
 use patroni::postgres::backup::Activity;
-use patroni::postgres::{
-    Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, SenderProcess, SenderProgress, ShutdownPoint, StartAs,
-    WalSender,
-};
+use patroni::postgres::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
 use patroni::types::{Lsn, Timeline};
 use std::path::PathBuf;
 use std::sync::Arc;

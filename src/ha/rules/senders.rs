@@ -1,17 +1,16 @@
-//! The WAL senders that delay the stop of a primary, and which of them it may terminate. PostgreSQL waits for a stalled
-//! one until `wal_sender_timeout`, and a link that recovers in that time still delivers the last commits.
+//! What a stop needs to know of the other members: whose WAL sender no commit depends on, and whether the lock can be
+//! released before the shutdown checkpoint. `ha::shutdown` decides when such a sender is terminated.
 
 use super::candidates;
 use crate::cluster::{ControlState, slot_name};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
+use crate::ha::shutdown::SPARE_TIMEOUT;
 use crate::ha::{Command, JobKind, JobPhase, ReplicationClient};
 use crate::types::Lsn;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a sender may stall if no commit depends on it.
-const SPARE_TIMEOUT: Duration = Duration::from_secs(3);
 const RECHECK: Duration = Duration::from_secs(1);
 
 /// What happens to WAL that the standbys have not received when the server exits.

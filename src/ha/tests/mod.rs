@@ -22,6 +22,7 @@ mod requests;
 mod restored;
 mod returning;
 mod rolling_restart;
+mod shutdown;
 mod sites;
 mod slots;
 mod stalls;

@@ -1,7 +1,6 @@
 //! The proof that a stopping server can never commit again, before it has written its shutdown checkpoint.
 
-use crate::cluster::Postmaster;
-use crate::postgres::SenderProcess;
+use crate::cluster::{Postmaster, SenderProcess};
 use crate::sys::{self, ProcessStat};
 use std::path::Path;
 use std::sync::LazyLock;

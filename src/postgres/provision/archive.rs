@@ -1,6 +1,7 @@
 //! Runs the user's archive and restore commands from the agent.
 
 use super::interrupted;
+use crate::cluster::archive::ARCHIVER_TIMEOUT;
 use crate::postgres::configuration::guc;
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::instance::Instance;
@@ -14,8 +15,6 @@ use tracing::{error, info};
 const LAST_SEGMENT: &str = "Latest checkpoint's REDO WAL file";
 /// How long a user's command may make no progress with one segment.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a stop or a rejoin waits while the built-in `archive_command` completes no file.
-pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The later steps of the same rejoin do not wait again.
 const STALL_MEMORY: Duration = Duration::from_secs(60);
 

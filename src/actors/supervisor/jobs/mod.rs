@@ -14,10 +14,10 @@ mod promote;
 mod reinitialize;
 mod restart;
 mod rewind;
-mod senders;
 mod shutdown;
 mod start_primary;
 mod stop;
+mod stop_monitor;
 
 use super::server::{Server, bounded};
 use crate::cluster::Role;

@@ -1,35 +1,27 @@
-//! Stops a server: CHECKPOINT, `before_stop`, the signal, monitoring, and escalation after a timeout.
+//! Stops a server: CHECKPOINT, `before_stop`, the signal, and then the steps that [`next_step`] chooses.
 
-use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT, senders};
+use super::stop_monitor::{POLL, StopMonitor, shutdown_point};
+use super::{CHECKPOINT_TIMEOUT, JobContext, STEP_TIMEOUT};
 use crate::actors::client_manager::PauseAllPools;
 use crate::actors::supervisor::server::bounded;
-use crate::api::facts::LONG_CHECKPOINT;
-use crate::cluster::{ControlState, PgState, Postmaster, StopMode, WorkerChange};
-use crate::ha::JobPhase;
-use crate::postgres::process::activity::unchanged_for;
-use crate::postgres::provision::archive::ARCHIVER_TIMEOUT;
-use crate::postgres::{PgError, ShutdownPoint, WalSender};
+use crate::cluster::{PgState, Postmaster, StopMode, WalSender, WorkerChange};
+use crate::ha::shutdown::{Escalation, LONG_CHECKPOINT, SenderFacts, StopFacts, StopStep, next_step};
+use crate::ha::{JobPhase, permanent_slots};
+use crate::postgres::{PgError, ShutdownPoint};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, timeout};
 use tracing::{info, warn};
 
-/// The first pause between two checks of a stopping server; later ones grow to [`SLOWEST_LOOK`].
-const FIRST_LOOK: Duration = Duration::from_millis(20);
-const SLOWEST_LOOK: Duration = Duration::from_millis(250);
 /// Timeouts of `before_stop` for a fast stop and for an immediate one, when the lock may already be lost.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(60);
 const URGENT_HOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the sessions that proxies have let in during a long checkpoint.
 const SHORT_SESSION: Duration = Duration::from_secs(1);
-/// Default time between an immediate stop and SIGKILL.
-const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A fast stop that makes no progress for this long becomes an immediate one.
-const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// [`STALL_TIMEOUT`] for a standby that accepted no connection. It may be restarting after the crash of one of its
-/// processes.
-const UNREADY_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a stopping primary is checked for crash recovery.
-const CRASH_LOOK: Duration = Duration::from_secs(1);
+/// Listing the WAL senders must not delay the stop for longer.
+const SENDERS_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long the processes may take to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 const TIMED_OUT: &str = "Timeout during postmaster stop, aborting Postgres.";
 
@@ -58,7 +50,7 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
     }
     let Some(postmaster) = server.postmaster() else {
         server.set_state(PgState::Stopped);
-        return Ok(point(context).await);
+        return Ok(shutdown_point(context).await);
     };
     let is_running = matches!(server.state(), PgState::Running | PgState::Restarting);
     // A service stop cancels a restart, and continues its shutdown.
@@ -102,7 +94,7 @@ pub(super) async fn shut_down(context: &JobContext, plan: Shutdown) -> Result<Op
         }
     }
     end?;
-    let point = if plan.mode == StopMode::Fast { point(context).await } else { None };
+    let point = if plan.mode == StopMode::Fast { shutdown_point(context).await } else { None };
     if let Some(point) = point.as_ref().filter(|_| was_running) {
         server.note_shutdown_checkpoint(point.checkpoint);
     }
@@ -161,76 +153,122 @@ async fn before_stop(context: &JobContext, mode: StopMode) {
 async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_running: bool) -> Result<(), PgError> {
     context.check_cancelled()?;
     let is_clean = plan.mode == StopMode::Fast && was_running;
-    let senders = if is_clean { senders::list(context, postmaster).await } else { None };
-    let is_unready_standby = senders.is_none() && context.server.facts().recovery_files;
-    let stall_timeout = if is_unready_standby { UNREADY_STALL_TIMEOUT } else { STALL_TIMEOUT };
+    let senders = if is_clean { list_senders(context, postmaster).await } else { None };
+    let facts = watch::Sender::new(StopFacts {
+        is_planned: plan.is_announced,
+        is_restart: plan.within_restart,
+        is_unready_standby: senders.is_none() && context.server.facts().recovery_files,
+        senders: senders.iter().flatten().map(|sender| sender_facts(context, sender)).collect(),
+        ..StopFacts::new(plan.mode, plan.timeout)
+    });
     context.phase(JobPhase::Stopping);
     context.server.note_stop(postmaster);
     signal(context, postmaster, plan.mode).await?;
-    let senders = senders.unwrap_or_default();
-    let hands_over = plan.is_announced && !plan.within_restart;
-    let watched = async {
-        tokio::select! {
-            biased;
-            () = context.control().exited(postmaster) => {}
-            () = watch(context, postmaster, is_clean) => {}
-            () = senders::end_logical(context, postmaster, &senders, plan.is_announced) => {}
-            () = senders::end_stalled(context, postmaster, &senders), if plan.is_announced => {}
-            () = senders::report_awaited(context, postmaster, &senders), if hands_over => {}
-        }
-    };
-    let limit = match plan.mode {
-        StopMode::Immediate => Some(plan.timeout.unwrap_or(IMMEDIATE_TIMEOUT)),
-        StopMode::Fast => plan.timeout,
-    };
-    let over = async {
-        match limit {
-            Some(limit) => tokio::time::sleep(limit).await,
-            None => std::future::pending().await,
-        }
-    };
-    tokio::select! {
+    let monitor = StopMonitor { context, postmaster, senders: &senders.unwrap_or_default(), facts: &facts };
+    let escalation = tokio::select! {
         biased;
-        () = watched => return Ok(()),
+        () = context.control().exited(postmaster) => return Ok(()),
         () = context.cancelled() => return Err(PgError::Cancelled),
-        () = over => warn!("{TIMED_OUT}"),
-        () = stalls(context, postmaster, &senders, stall_timeout) => warn!("{TIMED_OUT}"),
-        () = archiver_stalls(context, postmaster, plan), if plan.mode == StopMode::Fast && !context.needs_archiver => {
-            warn!("Not waiting for archive_command, which delays the shutdown. The remaining WAL is archived later");
-        }
-        () = crash_recovery(context, postmaster), if plan.mode == StopMode::Fast => {
-            warn!("PostgreSQL is in crash recovery and cannot shut down cleanly: stopping it immediately");
-        }
-    }
+        never = monitor.run(is_clean) => match never {},
+        escalation = follow_steps(context, &facts) => escalation,
+    };
+    log_escalation(escalation, &facts.borrow());
     if plan.mode == StopMode::Fast {
         context.control().before_abort(postmaster).await;
         if let Err(error) = signal(context, postmaster, StopMode::Immediate).await {
             warn!("could not signal the postmaster: {error}");
         }
-        let time_limit = plan.timeout.unwrap_or(IMMEDIATE_TIMEOUT).max(IMMEDIATE_TIMEOUT);
-        if timeout(time_limit, context.control().exited(postmaster)).await.is_ok() {
-            return Ok(());
+        facts.send_replace(StopFacts::after_escalation(plan.timeout));
+        tokio::select! {
+            biased;
+            () = context.control().exited(postmaster) => return Ok(()),
+            _ = follow_steps(context, &facts) => {}
         }
     }
     warn!("Sending SIGKILL to Postmaster and its children");
-    bounded(STEP_TIMEOUT, "SIGKILL", context.control().kill_all(postmaster, IMMEDIATE_TIMEOUT)).await
+    bounded(STEP_TIMEOUT, "SIGKILL", context.control().kill_all(postmaster, KILL_TIMEOUT)).await
 }
 
-/// Returns when a stopping primary is found in crash recovery. It will write no shutdown checkpoint, and PostgreSQL
-/// never finishes a fast stop that arrives between the crash of a process and the start of redo.
-async fn crash_recovery(context: &JobContext, postmaster: Postmaster) {
+/// Waits and terminates WAL senders until the stop must escalate.
+async fn follow_steps(context: &JobContext, facts: &watch::Sender<StopFacts>) -> Escalation {
+    let began = context.server.clock.mono();
+    let mut changes = facts.subscribe();
+    let mut ticks = tokio::time::interval(POLL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let time_limit = facts.borrow().time_limit();
+    let mut terminated = Vec::new();
     loop {
-        tokio::time::sleep(CRASH_LOOK).await;
-        let facts = context.control().look().await;
-        let state = facts.control.map(|control| control.state);
-        if facts.recovery_files || state == Some(ControlState::ShutDown) {
-            return std::future::pending().await;
-        }
-        // The control file changes only after the startup process has synced the data directory.
-        if state == Some(ControlState::InCrashRecovery) || context.control().startup_io(postmaster).await.is_some() {
-            return;
+        let elapsed = context.server.clock.mono().since(began);
+        let step = next_step(&changes.borrow_and_update(), elapsed);
+        match step {
+            StopStep::Escalate(escalation) => return escalation,
+            StopStep::EndSender(index) => facts.send_modify(|facts| {
+                let it = facts.senders.remove(index);
+                if context.control().end_sender(it.sender.process) {
+                    log_termination(&it, elapsed);
+                    terminated.push(it.sender.process);
+                }
+            }),
+            StopStep::Wait => tokio::select! {
+                biased;
+                // If the client does not read, a sender blocks on its error message until it is signalled again.
+                _ = ticks.tick() => terminated.retain(|process| context.control().end_sender(*process)),
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(time_limit.saturating_sub(elapsed)) => {}
+            },
         }
     }
+}
+
+fn log_termination(it: &SenderFacts, elapsed: Duration) {
+    let WalSender { process, application_name: name, slot, .. } = &it.sender;
+    if it.sender.logical_backlog.is_some() {
+        let seconds = elapsed.as_secs();
+        warn!("Disconnected the client of logical slot {slot}: it has delayed the shutdown for {seconds} s");
+    } else {
+        let seconds = it.stalled.as_secs();
+        warn!("Terminating WAL sender {}: standby {name} has delayed the shutdown for {seconds} s", process.pid);
+    }
+}
+
+fn log_escalation(escalation: Escalation, facts: &StopFacts) {
+    match escalation {
+        Escalation::Timeout => warn!("{TIMED_OUT}"),
+        Escalation::NoProgress => {
+            warn!("The shutdown of PostgreSQL has made no progress for {} s", facts.stalled.as_secs());
+            warn!("{TIMED_OUT}");
+        }
+        Escalation::Archiver => {
+            warn!("Not waiting for archive_command, which delays the shutdown. The remaining WAL is archived later");
+        }
+        Escalation::CrashRecovery => {
+            warn!("PostgreSQL is in crash recovery and cannot shut down cleanly: stopping it immediately");
+        }
+    }
+}
+
+/// The senders at the first clean stop of this postmaster, which accepts no connection after that. `None`: the server
+/// did not respond.
+async fn list_senders(context: &JobContext, postmaster: Postmaster) -> Option<Vec<WalSender>> {
+    let earlier = context.server.clean_stop.borrow().clone();
+    if let Some((_, senders)) = earlier.filter(|(stopped, _)| *stopped == postmaster) {
+        return senders;
+    }
+    let senders = bounded(SENDERS_TIMEOUT, "the query", context.control().wal_senders()).await;
+    let senders = senders
+        .inspect_err(|error| warn!("Could not list the replication clients, which can delay the shutdown: {error}"))
+        .ok();
+    context.server.clean_stop.replace(Some((postmaster, senders.clone())));
+    senders
+}
+
+fn sender_facts(context: &JobContext, sender: &WalSender) -> SenderFacts {
+    let global = &context.server.settings().global;
+    let is_copied = global.use_slots && context.server.version().is_some_and(|version| version.at_least(110_000));
+    let is_configured = global.slots.get(&sender.slot).and_then(permanent_slots::kind).is_some();
+    // An upgrade, a restore and a switch between clusters leave the slot's WAL behind.
+    let is_permanent = is_copied && is_configured && !context.needs_archiver;
+    SenderFacts { sender: sender.clone(), is_permanent, stalled: Duration::ZERO, spare_timeout: None }
 }
 
 /// Ignores the error if the postmaster has just exited.
@@ -240,74 +278,4 @@ async fn signal(context: &JobContext, postmaster: Postmaster, mode: StopMode) ->
         Err(error) if context.server.postmaster() == Some(postmaster) => Err(error),
         _ => Ok(()),
     }
-}
-
-/// Polls a stopping server for remaining clients and for the state "shut down" in its control data. Never returns.
-async fn watch(context: &JobContext, postmaster: Postmaster, clean: bool) {
-    let mut pause = FIRST_LOOK;
-    let mut told = false;
-    loop {
-        tokio::time::sleep(pause).await;
-        context.server.set_no_clients(context.control().no_clients(postmaster).await);
-        if clean
-            && !told
-            && let Some(point) = point(context).await
-        {
-            told = true;
-            context.server.note_shutdown_checkpoint(point.checkpoint);
-            context.phase(JobPhase::ShutDown { checkpoint: point.checkpoint, release: point.release });
-        }
-        // No status query succeeds during a stop, so nothing else would notice a hung postmaster.
-        if clean && !told && pause == SLOWEST_LOOK {
-            context.server.probe_connections();
-        }
-        pause = (pause * 3 / 2).min(SLOWEST_LOOK);
-    }
-}
-
-/// Returns when the stop has made no progress for too long: first the WAL senders and the checkpointer, and after the
-/// shutdown checkpoint the senders and the archiver.
-async fn stalls(context: &JobContext, postmaster: Postmaster, senders: &[WalSender], limit: Duration) {
-    let progress = async || match point(context).await {
-        None => {
-            // A logical sender that was not listed has no timeout of its own.
-            let mut progress = context.control().sender_progress(postmaster).await;
-            progress.retain(|it| senders.iter().any(|sender| sender.process == it.process));
-            let sent: u64 = progress.iter().map(|sender| sender.pages).sum();
-            context.control().checkpointer_writes(postmaster).await.map(|written| written.wrapping_add(sent))
-        }
-        Some(_) => context.control().shipping_io(postmaster).await,
-    };
-    unchanged_for(limit, progress).await;
-    warn!("The shutdown of PostgreSQL has made no progress for {} s", limit.as_secs());
-}
-
-/// Returns when only the built-in `archive_command` has delayed the exit for too long. An immediate stop then changes
-/// neither the control file nor the `.ready` marks.
-async fn archiver_stalls(context: &JobContext, postmaster: Postmaster, plan: Shutdown) {
-    let Some(keeper) = context.control().archive_keeper().filter(|keeper| keeper.is_built_in()) else {
-        return std::future::pending().await;
-    };
-    let (server, mut last) = (&context.server, (None, context.server.clock.mono()));
-    loop {
-        tokio::time::sleep(SLOWEST_LOOK).await;
-        // The new source of a standby cluster may get this WAL only through the archive.
-        if server.settings().global.standby_cluster.is_some() || point(context).await.is_none() {
-            continue;
-        }
-        let (backlog, now) = (keeper.backlog().await, server.clock.mono());
-        // Clients wait for a restart, so progress does not extend it.
-        if last.0.is_none() || backlog != last.0 && !plan.within_restart {
-            last = (backlog, now);
-        }
-        let is_stalled = backlog > Some(0) && now.since(last.1) >= ARCHIVER_TIMEOUT;
-        // A WAL sender exits when its standby has the shutdown checkpoint.
-        if is_stalled && context.control().sender_progress(postmaster).await.is_empty() {
-            return;
-        }
-    }
-}
-
-async fn point(context: &JobContext) -> Option<ShutdownPoint> {
-    timeout(STEP_TIMEOUT, context.control().shutdown_point()).await.ok().flatten()
 }

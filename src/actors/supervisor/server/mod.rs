@@ -59,7 +59,7 @@ pub(super) struct Server {
     /// The last `EndStalledSenders`. It holds for one check, because a successor can be lost.
     pub sender_timeouts: Cell<std::collections::BTreeMap<String, Duration>>,
     /// The last fast stop of a running server, with the WAL senders that it found.
-    pub clean_stop: RefCell<Option<(Postmaster, Option<Vec<crate::postgres::WalSender>>)>>,
+    pub clean_stop: RefCell<Option<(Postmaster, Option<Vec<crate::cluster::WalSender>>)>>,
     pub candidates: candidates::Probes,
     inner: RefCell<Inner>,
     looking: Cell<bool>,

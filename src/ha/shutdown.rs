@@ -1,0 +1,166 @@
+//! How a stop continues after its signal. The job collects the facts and calls [`next_step`], which needs neither a
+//! cycle nor the DCS. docs/internals/rules.md has the same rules as a table.
+
+use crate::cluster::archive::ARCHIVER_TIMEOUT;
+use crate::cluster::{StopMode, WalSender};
+use std::time::Duration;
+
+/// New clients wait through a shorter checkpoint, because the stop would end their sessions at once.
+pub const LONG_CHECKPOINT: Duration = Duration::from_secs(2);
+/// How long a member's WAL sender may stall if no commit depends on it.
+pub(super) const SPARE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Default time between an immediate stop and SIGKILL.
+const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// A standby that accepted no connection may be restarting after the crash of one of its processes.
+const UNREADY_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a logical client that loses nothing if it is disconnected, plus one second per MiB of backlog.
+const LOGICAL_GRACE: Duration = Duration::from_secs(5);
+const MAX_LOGICAL_GRACE: Duration = Duration::from_secs(240);
+/// How long any other logical client may make no progress.
+const LOGICAL_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What is known about a server that has been signalled to stop. A fact that cannot be observed keeps its initial
+/// value, which causes no escalation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StopFacts {
+    pub mode: StopMode,
+    /// `None`: a fast stop waits as long as it makes progress.
+    pub timeout: Option<Duration>,
+    /// A primary stops for a switchover, a restart, an operation or the end of its agent.
+    pub is_planned: bool,
+    pub is_restart: bool,
+    /// A standby that did not respond before the signal.
+    pub is_unready_standby: bool,
+    /// A primary is in crash recovery. It will write no shutdown checkpoint.
+    pub in_crash_recovery: bool,
+    /// How long the checkpointer and the senders, or after the shutdown checkpoint the senders and the archiver, have
+    /// made no progress.
+    pub stalled: Duration,
+    pub archiver: ArchiverFacts,
+    /// The WAL senders that were found before the signal and have not been terminated.
+    pub senders: Vec<SenderFacts>,
+}
+
+/// The built-in `archive_command` after the shutdown checkpoint. A user's command is not observed, because it can leave
+/// a partial file if it is interrupted.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ArchiverFacts {
+    /// An upgrade, a restore or the new source of a standby cluster reads the last WAL from the archive.
+    pub is_needed: bool,
+    /// The files that wait to be archived.
+    pub backlog: usize,
+    /// How long it has been observed.
+    pub waited: Duration,
+    /// How long the backlog has been the same.
+    pub stalled: Duration,
+    /// All WAL senders have exited, so their standbys have the shutdown checkpoint.
+    pub senders_are_gone: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct SenderFacts {
+    pub sender: WalSender,
+    /// The next primary has its logical slot, so the client can get the rest there.
+    pub is_permanent: bool,
+    /// How long it has delayed the stop without progress.
+    pub stalled: Duration,
+    /// Set while the last cycle has found that no commit depends on this member's sender.
+    pub spare_timeout: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum StopStep {
+    Wait,
+    /// Terminate the sender at this index of [`StopFacts::senders`].
+    EndSender(usize),
+    /// A fast stop becomes an immediate one, and an immediate stop ends with SIGKILL.
+    Escalate(Escalation),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Escalation {
+    Timeout,
+    NoProgress,
+    Archiver,
+    CrashRecovery,
+}
+
+/// Decides how the stop continues `elapsed` after the signal.
+#[must_use]
+pub fn next_step(facts: &StopFacts, elapsed: Duration) -> StopStep {
+    if let Some(index) = facts.senders.iter().position(|sender| may_end(facts, sender, elapsed)) {
+        return StopStep::EndSender(index);
+    }
+    let is_fast = facts.mode == StopMode::Fast;
+    if elapsed >= facts.time_limit() {
+        return StopStep::Escalate(Escalation::Timeout);
+    }
+    if facts.stalled >= facts.stall_timeout() {
+        return StopStep::Escalate(Escalation::NoProgress);
+    }
+    // An immediate stop now changes neither the control file nor the `.ready` files.
+    if is_fast && facts.is_archiver_overdue() && facts.archiver.senders_are_gone {
+        return StopStep::Escalate(Escalation::Archiver);
+    }
+    // PostgreSQL never finishes a fast stop that arrives between the crash of a process and the start of redo.
+    if is_fast && facts.in_crash_recovery {
+        return StopStep::Escalate(Escalation::CrashRecovery);
+    }
+    StopStep::Wait
+}
+
+fn may_end(facts: &StopFacts, it: &SenderFacts, elapsed: Duration) -> bool {
+    let Some(backlog) = it.sender.logical_backlog else {
+        // A link that recovers before `wal_sender_timeout` still delivers the last commits.
+        return facts.is_planned && it.spare_timeout.is_some_and(|timeout| it.stalled >= timeout);
+    };
+    // The client may never find this server again. That includes a restart, because the service can be stopped next.
+    let can_lose_changes = facts.is_planned && !it.is_permanent;
+    if can_lose_changes {
+        return it.stalled >= LOGICAL_STALL_TIMEOUT;
+    }
+    elapsed >= (LOGICAL_GRACE + Duration::from_secs(backlog >> 20)).min(MAX_LOGICAL_GRACE)
+}
+
+impl StopFacts {
+    /// An unplanned stop, of which nothing has been observed.
+    #[must_use]
+    pub fn new(mode: StopMode, timeout: Option<Duration>) -> Self {
+        Self {
+            mode,
+            timeout,
+            is_planned: false,
+            is_restart: false,
+            is_unready_standby: false,
+            in_crash_recovery: false,
+            stalled: Duration::ZERO,
+            archiver: ArchiverFacts::default(),
+            senders: Vec::new(),
+        }
+    }
+
+    /// The immediate stop that follows a fast one with this timeout.
+    #[must_use]
+    pub fn after_escalation(timeout: Option<Duration>) -> Self {
+        Self::new(StopMode::Immediate, timeout.max(Some(IMMEDIATE_TIMEOUT)))
+    }
+
+    #[must_use]
+    pub fn time_limit(&self) -> Duration {
+        self.timeout.unwrap_or(if self.mode == StopMode::Fast { Duration::MAX } else { IMMEDIATE_TIMEOUT })
+    }
+
+    #[must_use]
+    pub fn stall_timeout(&self) -> Duration {
+        if self.is_unready_standby { UNREADY_STALL_TIMEOUT } else { STALL_TIMEOUT }
+    }
+
+    #[must_use]
+    pub fn is_archiver_overdue(&self) -> bool {
+        let archiver = &self.archiver;
+        // Clients wait for a restart, so progress does not extend it.
+        let delay = if self.is_restart { archiver.waited } else { archiver.stalled };
+        !archiver.is_needed && archiver.backlog > 0 && delay >= ARCHIVER_TIMEOUT
+    }
+}
