@@ -5,8 +5,8 @@ use crate::api::Snapshot;
 use crate::clock::Clock;
 use crate::cluster::archive::{WalFile, WalRange};
 use crate::cluster::{Cluster, NodeStatus, PgState};
-use crate::postgres::PostgresControl;
 use crate::postgres::archiving::{ArchiveKeeper, Duty};
+use crate::postgres::{PostgresControl, Server};
 use crate::types::Mono;
 use actix::Recipient;
 use std::rc::Rc;
@@ -22,12 +22,12 @@ type Snapshots = watch::Receiver<Arc<Snapshot>>;
 
 /// The tasks run as long as the agent.
 pub(super) fn start(
-    control: &Rc<dyn PostgresControl>,
+    control: &Rc<Server>,
     clock: &Clock,
     snapshots: &Snapshots,
     supervisor: Recipient<WalRetentionChanged>,
 ) {
-    let Some(keeper) = control.archive_keeper() else { return };
+    let keeper = control.archive_keeper();
     actix::spawn(keep_updated(Rc::clone(&keeper), Rc::clone(control), snapshots.clone(), supervisor));
     actix::spawn(fill_gaps(keeper, clock.clone(), snapshots.clone()));
 }
@@ -44,7 +44,7 @@ fn steady(snapshot: &Snapshot) -> Option<(&Cluster, &NodeStatus)> {
 
 async fn keep_updated(
     keeper: Rc<ArchiveKeeper>,
-    control: Rc<dyn PostgresControl>,
+    control: Rc<Server>,
     mut snapshots: Snapshots,
     supervisor: Recipient<WalRetentionChanged>,
 ) {

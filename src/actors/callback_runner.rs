@@ -1,19 +1,19 @@
-//! Runs the callbacks that a cycle requests. [`PostgresControl`] ensures that only one runs at a time.
+//! Runs the callbacks that a cycle requests. [`CallbackControl`] ensures that only one runs at a time.
 
 use super::messages::{Execute, Executed};
 use crate::cluster::Role;
 use crate::ha::{Command, Outcome};
-use crate::postgres::PostgresControl;
+use crate::postgres::CallbackControl;
 use actix::{Actor, Context, Handler};
 use std::rc::Rc;
 
 pub struct CallbackRunner {
-    control: Rc<dyn PostgresControl>,
+    control: Rc<dyn CallbackControl>,
 }
 
 impl CallbackRunner {
     #[must_use]
-    pub fn new(control: Rc<dyn PostgresControl>) -> Self {
+    pub fn new(control: Rc<dyn CallbackControl>) -> Self {
         Self { control }
     }
 }

@@ -3,7 +3,7 @@
 use super::messages::{Execute, Executed};
 use crate::cluster::{SlotPlan, SlotReport};
 use crate::ha::{Command, Outcome};
-use crate::postgres::{PgError, PostgresControl};
+use crate::postgres::{PgError, SlotControl};
 use actix::{Actor, Context, Handler};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ pub struct SlotManager {
 }
 
 struct Pass {
-    control: Rc<dyn PostgresControl>,
+    control: Rc<dyn SlotControl>,
     /// Held while a pass runs.
     turn: Mutex<()>,
     /// The slot names on the server after the last pass.
@@ -34,7 +34,7 @@ struct Pass {
 
 impl SlotManager {
     #[must_use]
-    pub fn new(control: Rc<dyn PostgresControl>) -> Self {
+    pub fn new(control: Rc<dyn SlotControl>) -> Self {
         Self {
             pass: Rc::new(Pass {
                 control,

@@ -4,7 +4,7 @@
 use super::messages::{Execute, Executed};
 use crate::cluster::{NodeStatus, SyncNames};
 use crate::ha::{Command, Outcome};
-use crate::postgres::{PgError, PostgresControl};
+use crate::postgres::{PgError, SyncControl};
 use actix::{Actor, Context, Handler};
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,14 +25,14 @@ pub struct SyncManager {
 }
 
 struct Change {
-    control: Rc<dyn PostgresControl>,
+    control: Rc<dyn SyncControl>,
     /// Serializes changes, so that an earlier command never undoes a later one.
     turn: Mutex<()>,
 }
 
 impl SyncManager {
     #[must_use]
-    pub fn new(control: Rc<dyn PostgresControl>) -> Self {
+    pub fn new(control: Rc<dyn SyncControl>) -> Self {
         Self { change: Rc::new(Change { control, turn: Mutex::new(()) }) }
     }
 }

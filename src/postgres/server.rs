@@ -1,7 +1,6 @@
-//! This member's server. Implements [`PostgresControl`] by delegating to the other modules.
+//! This member's server. Implements the traits of `control.rs` by delegating to the other modules.
 
 use super::archiving::ArchiveKeeper;
-use super::backup::{self, Activity};
 use super::configuration::places::postgresql_conf;
 use super::configuration::restore_gate::RestoreGate;
 use super::configuration::state::Configuration;
@@ -9,7 +8,7 @@ use super::configuration::{config_files, config_writer, parameters, sync_names};
 use super::connection::local::{self, LocalConnection};
 use super::connection::{readiness, replication};
 use super::data_dir::controldata::ControlFile;
-use super::data_dir::{directory, history, unfinished, waldump};
+use super::data_dir::{directory, history, waldump};
 use super::inspector::Inspector;
 use super::instance::Instance;
 use super::monitoring::checkup;
@@ -18,29 +17,25 @@ use super::mpp::{self, NodeTable};
 use super::process::callbacks::{self, Callbacks};
 use super::process::progress::ProgressBoard;
 use super::process::start_log::StartLog;
-use super::process::{activity::scan, before_stop, launch, postmaster};
-use super::provision::{archive, bootstrap, rewind, rewind_marker, single_user};
+use super::process::{activity::scan, launch, postmaster};
+use super::provision::{archive, rewind, rewind_marker};
 use super::slots::list::RecentSlots;
+use super::slots::reconcile;
 use super::slots::reconcile::Slots;
-use super::slots::{copy, reconcile};
 use super::timelines::archiver::{self, PlaceholderArchiver};
 use super::timelines::files::TimelineFiles;
 use super::{
-    Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs, blockers, detach, promotion,
-    replica, uncancelled, upgrade,
+    CallbackControl, Cancel, CitusControl, LeaderPoint, MonitorControl, PgError, PostgresControl, ServerAccess,
+    SlotControl, StartAs, SyncControl, blockers, detach, promotion, uncancelled,
 };
 use crate::clock::Clock;
-use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
-    SenderProcess, SenderProgress, SenderWal, ServerCheckup, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode,
-    SyncNames, Upstream, WalSender, WantedSlot,
+    SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream,
 };
 use crate::config::Settings;
-use crate::net::HttpOptions;
 use crate::types::{Lsn, PgVersion, Timeline};
 use async_trait::async_trait;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,12 +51,12 @@ pub struct Server {
     pub status: StatusQuery,
     callbacks: Callbacks,
     /// The progress of a base backup or rewind.
-    progress: ProgressBoard,
+    pub(super) progress: ProgressBoard,
     start_log: StartLog,
     inspector: Inspector,
-    timeline_files: TimelineFiles,
+    pub(super) timeline_files: TimelineFiles,
     placeholder_archiver: PlaceholderArchiver,
-    archive_keeper: Rc<ArchiveKeeper>,
+    pub(super) archive_keeper: Rc<ArchiveKeeper>,
     restore_gate: RestoreGate,
     checkups: checkup::Memory,
 }
@@ -98,12 +93,99 @@ impl Server {
         self.checkups.config = Some(Arc::new(config));
     }
 
+    /// Claims the data directory for this agent, or fails with the current holder. Must succeed before anything in the
+    /// directory is modified.
+    pub fn claim_data_dir(&self) -> Result<(), PgError> {
+        let (claim, settings, data_dir) = (&self.instance.claim, self.instance.settings(), self.instance.data_dir());
+        let address = crate::types::address::netloc(&settings.postgresql.connect_address, settings.postgresql.port);
+        claim.engage(&settings.name);
+        claim.extend_to_other_hosts(&data_dir, &address.unwrap_or_default());
+        claim.hold(&data_dir)
+    }
+
+    /// The progress of a running base backup or rewind.
+    pub fn progress(&self) -> tokio::sync::watch::Receiver<Option<Progress>> {
+        self.progress.subscribe()
+    }
+
+    /// The local work on gaps in the WAL archive.
+    pub fn archive_keeper(&self) -> Rc<ArchiveKeeper> {
+        Rc::clone(&self.archive_keeper)
+    }
+
     /// Call this before a server or `pg_rewind` runs on the data directory.
-    async fn prepare_directory(&self) {
+    pub(super) async fn prepare_directory(&self) {
         directory::repair_mode(&self.instance);
         super::debian::complete_release(&self.instance.config_dir());
         self.timeline_files.before_start().await;
         self.archive_keeper.before_start(&self.control).await;
+    }
+}
+
+#[async_trait(?Send)]
+impl ServerAccess for Server {
+    async fn status(&self) -> Result<NodeStatus, PgError> {
+        let result = self.status.status().await;
+        self.instance.remember_status(result.as_ref().ok().cloned());
+        if let Some(start) = result.as_ref().ok().and_then(|status| status.timeline_start) {
+            self.timeline_files.store_identity(start);
+        }
+        result
+    }
+
+    async fn reload(&self) -> Result<(), PgError> {
+        info!("Reloading PostgreSQL configuration.");
+        postmaster::reload(&self.instance)
+    }
+}
+
+#[async_trait(?Send)]
+impl MonitorControl for Server {
+    fn status_session(&self) -> super::SessionEnd {
+        self.connection.heartbeat_end().unwrap_or_default()
+    }
+
+    async fn checkup(&self) -> ServerCheckup {
+        checkup::look(&self.instance, &self.control, &self.slots, &self.checkups).await
+    }
+}
+
+#[async_trait(?Send)]
+impl SyncControl for Server {
+    async fn set_sync_names(&self, names: &SyncNames) -> Result<bool, PgError> {
+        config_files::set_sync_names(&self.configuration, names).await
+    }
+
+    async fn produce_wal(&self) -> Result<(), PgError> {
+        sync_names::produce_wal(&self.connection).await
+    }
+
+    async fn commits_end(&self) -> Option<Lsn> {
+        sync_names::commits_end(&self.connection).await
+    }
+}
+
+#[async_trait(?Send)]
+impl SlotControl for Server {
+    async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError> {
+        reconcile::sync_slots(&self.slots, plan).await
+    }
+
+    async fn advance_slots(&self, plan: &SlotPlan) {
+        self.slots.advance(plan).await;
+    }
+}
+
+impl CallbackControl for Server {
+    fn callback(&self, event: CallbackEvent, role: Role) {
+        callbacks::call(&self.instance, &self.callbacks, event, role);
+    }
+}
+
+#[async_trait(?Send)]
+impl CitusControl for Server {
+    async fn node_table(&self) -> Result<Box<dyn NodeTable>, PgError> {
+        mpp::node_table(&self.instance).await
     }
 }
 
@@ -113,37 +195,8 @@ impl PostgresControl for Server {
         self.instance.configure(settings);
     }
 
-    async fn claim_data_dir(&self) -> Result<(), PgError> {
-        let (claim, settings, data_dir) = (&self.instance.claim, self.instance.settings(), self.instance.data_dir());
-        let address = crate::types::address::netloc(&settings.postgresql.connect_address, settings.postgresql.port);
-        claim.engage(&settings.name);
-        claim.extend_to_other_hosts(&data_dir, &address.unwrap_or_default());
-        claim.hold(&data_dir)
-    }
-
     async fn look(&self) -> ServerFacts {
         self.inspector.look(&self.configuration, &self.control, &self.start_log).await
-    }
-
-    async fn exited(&self, postmaster: Postmaster) {
-        postmaster::exited(postmaster).await;
-        // The server has not stopped while an orphaned backend may still commit.
-        if let Err(problem) = postmaster::end_orphans(&self.instance).await {
-            error!("{problem}");
-        }
-    }
-
-    fn status_session(&self) -> super::SessionEnd {
-        self.connection.heartbeat_end().unwrap_or_default()
-    }
-
-    async fn status(&self) -> Result<NodeStatus, PgError> {
-        let result = self.status.status().await;
-        self.instance.remember_status(result.as_ref().ok().cloned());
-        if let Some(start) = result.as_ref().ok().and_then(|status| status.timeline_start) {
-            self.timeline_files.store_identity(start);
-        }
-        result
     }
 
     async fn wal_flush(&self) -> Result<Option<(Lsn, crate::cluster::WalFlush)>, PgError> {
@@ -160,14 +213,6 @@ impl PostgresControl for Server {
 
     fn has_pid_file(&self) -> bool {
         self.instance.has_file("postmaster.pid")
-    }
-
-    fn progress(&self) -> tokio::sync::watch::Receiver<Option<Progress>> {
-        self.progress.subscribe()
-    }
-
-    async fn checkup(&self) -> ServerCheckup {
-        checkup::look(&self.instance, &self.control, &self.slots, &self.checkups).await
     }
 
     async fn readiness(&self) -> Readiness {
@@ -194,29 +239,8 @@ impl PostgresControl for Server {
         config_files::rewrite(&self.configuration).await
     }
 
-    async fn reload(&self) -> Result<(), PgError> {
-        info!("Reloading PostgreSQL configuration.");
-        postmaster::reload(&self.instance)
-    }
-
     async fn confirm_reload(&self) -> Result<(), PgError> {
         config_files::confirm_reload(&self.configuration).await
-    }
-
-    async fn save_upgrade(&self, record: &Operation) -> Result<(), PgError> {
-        backup::saved::write(&self.instance, record).await
-    }
-
-    async fn saved_upgrade(&self) -> Result<Operation, PgError> {
-        upgrade::saved::read(&self.instance.data_dir())
-    }
-
-    async fn saved_restore(&self) -> Result<Operation, PgError> {
-        backup::saved::read(&self.instance).ok_or_else(|| PgError::File("the file is missing or invalid".to_owned()))
-    }
-
-    async fn restore(&self, task: &RestoreTask, activity: &Activity, cancel: Cancel) -> Result<RestoreReport, PgError> {
-        backup::restore::run((&self.instance, &self.control), task, activity, &cancel).await
     }
 
     async fn pending_restart(&self) -> Result<PendingRestart, PgError> {
@@ -243,58 +267,6 @@ impl PostgresControl for Server {
             .inspect_err(|error| self.start_log.refused(error))
     }
 
-    async fn signal_stop(&self, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
-        postmaster::signal_stop(&self.instance, postmaster, mode)
-    }
-
-    async fn kill_all(&self, postmaster: Postmaster, time_limit: Duration) -> Result<(), PgError> {
-        postmaster::kill_all(&self.instance, postmaster, time_limit).await
-    }
-
-    async fn no_clients(&self, postmaster: Postmaster) -> bool {
-        postmaster::no_clients(&self.instance, postmaster).await
-    }
-
-    async fn writes_have_ended(&self, postmaster: Postmaster, senders: &[WalSender]) -> bool {
-        let senders: Vec<_> = senders.iter().map(|sender| sender.process).collect();
-        let data_dir = self.instance.data_dir();
-        scan(move || super::process::stopping::writes_have_ended(&data_dir, postmaster, &senders)).await
-    }
-
-    async fn wal_senders(&self) -> Result<Vec<WalSender>, PgError> {
-        blockers::wal_senders(&self.connection).await
-    }
-
-    fn end_sender(&self, sender: SenderProcess) -> bool {
-        blockers::end_sender(sender)
-    }
-
-    async fn sender_progress(&self, postmaster: Postmaster) -> Vec<SenderProgress> {
-        scan(move || blockers::sender_progress(postmaster)).await
-    }
-
-    async fn checkpointer_writes(&self, postmaster: Postmaster) -> Option<u64> {
-        scan(move || blockers::checkpointer_writes(postmaster)).await
-    }
-
-    async fn shipping_io(&self, postmaster: Postmaster) -> Option<u64> {
-        scan(move || blockers::shipping_io(postmaster)).await
-    }
-
-    fn has_built_in_archiver(&self) -> bool {
-        self.archive_keeper.is_built_in()
-    }
-
-    async fn archive_backlog(&self) -> Option<usize> {
-        self.archive_keeper.backlog().await
-    }
-
-    async fn before_abort(&self, postmaster: Postmaster) {
-        if scan(move || blockers::is_archiving(postmaster)).await {
-            self.archive_keeper.note_interruption().await;
-        }
-    }
-
     async fn startup_io(&self, postmaster: Postmaster) -> Option<u64> {
         scan(move || blockers::startup_io(postmaster)).await
     }
@@ -311,10 +283,6 @@ impl PostgresControl for Server {
         blockers::end_recovery_conflicts(&self.connection).await
     }
 
-    async fn shutdown_point(&self) -> Option<ShutdownPoint> {
-        waldump::shutdown_point(&self.instance, &self.control).await
-    }
-
     async fn checkpoint(&self, time_limit: Duration) -> Result<(), PgError> {
         local::checkpoint(&self.instance, time_limit).await.map_err(PgError::from)
     }
@@ -329,10 +297,6 @@ impl PostgresControl for Server {
 
     async fn archive_placeholders(&self) {
         uncancelled(|cancel| async move { self.placeholder_archiver.attempt(&self.instance, &cancel).await }).await;
-    }
-
-    fn archive_keeper(&self) -> Option<Rc<ArchiveKeeper>> {
-        Some(Rc::clone(&self.archive_keeper))
     }
 
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError> {
@@ -359,10 +323,6 @@ impl PostgresControl for Server {
         replication::sender_wal(&self.instance, sender).await
     }
 
-    async fn before_stop(&self) {
-        uncancelled(async |cancel| before_stop::run(&self.instance, &cancel).await).await;
-    }
-
     async fn check_recovery(&self, upstream: Option<&Upstream>) -> Result<(bool, bool), PgError> {
         config_files::check_recovery(&self.configuration, upstream).await
     }
@@ -375,55 +335,12 @@ impl PostgresControl for Server {
         Ok(())
     }
 
-    async fn initdb(&self, cancel: Cancel) -> Result<(), PgError> {
-        bootstrap::initdb(&self.instance, &cancel).await
-    }
-
-    async fn custom_bootstrap(&self, cancel: Cancel) -> Result<StartAs, PgError> {
-        bootstrap::custom_bootstrap(&self.configuration, &cancel).await
-    }
-
-    async fn post_bootstrap(&self, cancel: Cancel) -> Result<bool, PgError> {
-        bootstrap::post_bootstrap(&self.configuration, &cancel).await
-    }
-
-    async fn create_replica(&self, source: Option<&Upstream>, only: bool, cancel: Cancel) -> Result<(), PgError> {
-        replica::create((&self.instance, &self.timeline_files, &self.progress), source, only, &cancel).await
-    }
-
-    fn copy_has_begun(&self) -> bool {
-        self.instance.copying_to.get().is_some()
-    }
-
-    async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
-        self.prepare_directory().await;
-        rewind::run(&self.configuration, &self.progress, leader, &cancel).await
-    }
-
-    async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
-        rewind_marker::refuse_start(&self.instance)?;
-        self.prepare_directory().await;
-        single_user::crash_recovery(&self.configuration, &cancel).await
-    }
-
     async fn archives(&self) -> bool {
         archive::archive_command(&self.instance).await.is_some()
     }
 
-    async fn archive_checkpoint(&self, cancel: Cancel) -> Result<(), PgError> {
-        archive::archive_checkpoint(&self.instance, &self.control, &cancel).await
-    }
-
     async fn pg_rewind_works(&self) -> Option<bool> {
         rewind::works(&self.instance).await
-    }
-
-    async fn remove_data(&self) -> Result<(), PgError> {
-        unfinished::discard(&self.instance).await
-    }
-
-    async fn move_data_aside(&self) -> Result<PathBuf, PgError> {
-        unfinished::move_aside(&self.instance).await
     }
 
     async fn own_timeline(&self) -> Result<Timeline, PgError> {
@@ -436,10 +353,6 @@ impl PostgresControl for Server {
 
     async fn accepts_writes(&self, server: &Upstream) -> bool {
         replication::accepts_writes(&self.instance, server).await
-    }
-
-    async fn probe_remote(&self, host: &str, port: u16) -> crate::cluster::ServerProbe {
-        super::connection::remote_probe::probe(&self.instance, host, port).await
     }
 
     async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError> {
@@ -460,48 +373,7 @@ impl PostgresControl for Server {
         history::read(&self.instance, timeline)
     }
 
-    async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError> {
-        reconcile::sync_slots(&self.slots, plan).await
-    }
-
-    async fn set_sync_names(&self, names: &SyncNames) -> Result<bool, PgError> {
-        config_files::set_sync_names(&self.configuration, names).await
-    }
-
-    async fn produce_wal(&self) -> Result<(), PgError> {
-        sync_names::produce_wal(&self.connection).await
-    }
-
-    async fn commits_end(&self) -> Option<Lsn> {
-        sync_names::commits_end(&self.connection).await
-    }
-
-    async fn advance_slots(&self, plan: &SlotPlan) {
-        self.slots.advance(plan).await;
-    }
-
-    async fn read_slots(&self, leader: &Upstream, wanted: &[WantedSlot]) -> Vec<SlotCopy> {
-        copy::read(&self.instance, leader, wanted).await
-    }
-
-    async fn write_slots(&self, copies: &[SlotCopy]) -> Result<(), PgError> {
-        copy::write(&self.instance, copies)
-    }
-
     fn enforce_feedback(&self, on: bool) {
         self.configuration.enforce_feedback.set(on);
-    }
-
-    async fn upgrade(&self, task: &UpgradeTask, http: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
-        backup::check::before_upgrade(&self.instance, task, &cancel).await?;
-        upgrade::run(&self.instance, task, http, &cancel).await
-    }
-
-    async fn node_table(&self) -> Result<Box<dyn NodeTable>, PgError> {
-        mpp::node_table(&self.instance).await
-    }
-
-    fn callback(&self, event: CallbackEvent, role: Role) {
-        callbacks::call(&self.instance, &self.callbacks, event, role);
     }
 }

@@ -1,6 +1,6 @@
 //! Rules with deliberate defects, which the checker must detect.
 
-use patroni::cluster::{Cluster, NodeStatus, SyncNames};
+use patroni::cluster::{Cluster, NodeStatus, StopMode, SwitchoverState, SyncNames};
 use patroni::config::settings::SynchronousMode;
 use patroni::ha::{Command, Job, Outcome as Asked, Round, View, decide};
 use std::sync::Arc;
@@ -199,4 +199,32 @@ pub fn trusting(view: &View) -> Round {
         Arc::make_mut(history).lines.iter_mut().for_each(|line| line.new_leader = Some(view.me.name.clone()));
     }
     decide(&view)
+}
+
+/// The rules of version 0.4.0: a switchover terminates any WAL sender that has stalled for 10 s, and is cancelled.
+pub fn cutting(view: &View) -> Round {
+    let mut round = decide(view);
+    if let Round::Done(result) = &mut round
+        && result.memory.switchover == Some(SwitchoverState::Stopping)
+    {
+        let timeouts = ["a", "b", "c"].map(|slot| (slot.to_owned(), Duration::from_secs(10)));
+        result.commands.insert(0, Command::EndStalledSenders(timeouts.into()));
+    }
+    round
+}
+
+/// As in version 0.4.0, the primary runs a CHECKPOINT before its service stops, and serves clients meanwhile.
+pub fn lingering(view: &View) -> Round {
+    let set_checkpoint = |command: &mut Command, value: bool| {
+        if let Command::StartJob(Job::Stop { mode: StopMode::Fast, checkpoint, role: None, .. }) = command {
+            *checkpoint = value;
+        }
+    };
+    let mut seen = view.clone();
+    seen.done.iter_mut().for_each(|(command, _)| set_checkpoint(command, false));
+    let mut round = decide(&seen);
+    if let Round::Need { commands, .. } = &mut round {
+        commands.iter_mut().for_each(|command| set_checkpoint(command, true));
+    }
+    round
 }

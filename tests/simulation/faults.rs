@@ -221,8 +221,9 @@ impl Inner {
     }
 
     fn load_in_bulk(&mut self, bytes: u64, now: Mono) {
-        let primaries = self.nodes.iter_mut().filter(|node| node.server.writable(now));
-        for data in primaries.filter_map(|node| node.server.data.as_mut()) {
+        for server in self.nodes.iter_mut().map(|node| &mut node.server).filter(|server| server.writable(now)) {
+            let (Some(data), Some(process)) = (&mut server.data, &mut server.process) else { continue };
+            process.commits_end = None;
             data.end.lsn = Lsn(data.end.lsn.0 + bytes);
             data.replayed = data.end.lsn;
         }

@@ -25,10 +25,12 @@ mod model_peers;
 mod model_postgres;
 mod model_process;
 mod model_status;
+mod model_stop;
 mod node;
 mod operations;
 mod operator;
 mod outage;
+mod planned;
 mod pods;
 mod prediction;
 mod promise;
@@ -50,8 +52,8 @@ mod wal;
 mod world;
 
 use broken_rules::{
-    credulous, deaf, disorderly, forgetful, frugal, hasty, impatient, newborn, obstinate, possessive, timid, trusting,
-    unheeding, unprepared, usurping,
+    credulous, cutting, deaf, disorderly, forgetful, frugal, hasty, impatient, lingering, newborn, obstinate,
+    possessive, timid, trusting, unheeding, unprepared, usurping,
 };
 use checked_rules::{check, checked, record_decisions};
 use life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
@@ -62,6 +64,7 @@ use patroni::config::settings::SynchronousMode;
 use patroni::dcs::Dcs;
 use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Round, View, decide};
+use planned::{Action, Defect, Delay};
 use requests::Lost;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -439,6 +442,88 @@ fn story_a_crashed_primary_hands_over_instead_of_a_long_recovery() {
 #[test]
 fn story_a_restart_ends_with_the_consent_of_all_members_instead_of_the_lease() {
     play_after_init(Story::RestartInOutage);
+}
+
+/// Runs an action under each delay, with Patroni's defaults and with the settings of `patroni init`.
+fn check_planned(action: Action) {
+    use Delay::*;
+    let delays = [
+        SlowCheckpoint,
+        HungCheckpointer,
+        StalledLinks,
+        SlowArchiver,
+        HungArchiver,
+        SlowBuiltInArchiver,
+        HungBuiltInArchiver,
+        SlowSubscriber,
+        StalledSubscriber,
+        StalledReceiver,
+    ];
+    let first = number("PATRONI_SIM_SEED").or(number("PATRONI_SIM_FROM")).unwrap_or(0);
+    for (seed, delay) in (first..).zip(delays) {
+        let story = Story::Planned(action, delay);
+        let mut runs = vec![Options { story: Some(story), ..initialized(seed, Duration::ZERO) }, in_story(story, seed)];
+        // As with PostgreSQL alone, standbys that stop without all WAL do not have it afterwards. Only synchronous
+        // standbys wait for their primary.
+        if action == Action::Reboot {
+            runs.truncate(usize::from(delay != StalledLinks));
+        }
+        for outcome in runs.into_iter().map(life) {
+            assert!(outcome.violations.is_empty(), "{}", report(first, &outcome));
+        }
+    }
+}
+
+#[test]
+fn story_a_delayed_switchover_loses_nothing() {
+    check_planned(Action::Switchover);
+}
+
+#[test]
+fn story_a_delayed_service_stop_loses_nothing() {
+    check_planned(Action::ServiceStop);
+}
+
+#[test]
+fn story_a_delayed_restart_loses_nothing() {
+    check_planned(Action::Restart);
+}
+
+#[test]
+fn story_a_service_stop_after_a_delayed_switchover_loses_nothing() {
+    check_planned(Action::SwitchoverAndStop);
+}
+
+#[test]
+fn story_a_service_stop_after_a_delayed_restart_loses_nothing() {
+    check_planned(Action::RestartAndStop);
+}
+
+#[test]
+fn story_a_delayed_stop_of_all_services_loses_nothing() {
+    check_planned(Action::Reboot);
+}
+
+#[test]
+fn the_checker_sees_a_service_stop_after_a_switchover_that_has_cut_a_sender() {
+    let story = Story::Planned(Action::SwitchoverAndStop, Delay::StalledLinks);
+    caught("a planned stop has lost commits", |seed| Options { decide: cutting, ..in_story(story, seed) });
+}
+
+#[test]
+fn the_checker_sees_a_primary_that_commits_after_its_standbys_have_stopped() {
+    let story = Some(Story::Planned(Action::Reboot, Delay::SlowCheckpoint));
+    let broken = |seed| Options { story, decide: lingering, ..initialized(seed, Duration::ZERO) };
+    caught("a planned stop has lost commits", broken);
+}
+
+#[test]
+fn story_a_primary_that_responds_is_replaced_only_if_it_cannot_serve() {
+    use Defect::*;
+    for defect in [HungPostmaster, StalledWalDisk, LockedCatalog, LockedCatalogAndStalledWalDisk] {
+        play(Story::DefectOfPrimary(defect));
+        play_after_init(Story::DefectOfPrimary(defect));
+    }
 }
 
 /// Runs deliberately broken clusters until the checker reports `text`.

@@ -1,12 +1,14 @@
 //! Creating and repairing a model data directory: initdb, copy, rewind and single-user recovery.
 
 use super::model_postgres::{CHECKPOINT_RECORD, FIRST_LSN, ModelPostgres, refused};
-use super::server::Data;
+use super::server::{Data, Server};
 use super::wal::Position;
-use patroni::cluster::{ControlState, DataDir, Upstream};
-use patroni::postgres::{Cancel, PgError, PostgresControl, RewindEnd};
+use async_trait::async_trait;
+use patroni::cluster::{ControlState, DataDir, SlotCopy, Upstream, WantedSlot};
+use patroni::postgres::{Cancel, DataControl, PgError, RewindEnd, StartAs};
 use patroni::types::{Lsn, SystemId, Timeline};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -147,5 +149,67 @@ impl ModelPostgres {
         drop(inner);
         self.log("crash recovery in single-user mode".to_owned());
         Ok(())
+    }
+}
+
+#[async_trait(?Send)]
+impl DataControl for ModelPostgres {
+    async fn initdb(&self, cancel: Cancel) -> Result<(), PgError> {
+        self.make_cluster(cancel).await
+    }
+
+    async fn custom_bootstrap(&self, _: Cancel) -> Result<StartAs, PgError> {
+        Err(PgError::Program("no such method".to_owned()))
+    }
+
+    async fn post_bootstrap(&self, cancel: Cancel) -> Result<bool, PgError> {
+        self.connect().await?;
+        self.cancellable(100, 1000, cancel).await?;
+        Ok(false)
+    }
+
+    async fn create_replica(&self, source: Option<&Upstream>, _: bool, cancel: Cancel) -> Result<(), PgError> {
+        self.copy(source, cancel).await
+    }
+
+    async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
+        self.rewind_to(leader, cancel).await
+    }
+
+    async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
+        self.recover_alone(cancel).await
+    }
+
+    async fn archive_checkpoint(&self, _: Cancel) -> Result<(), PgError> {
+        self.disk().await;
+        Ok(())
+    }
+
+    async fn remove_data(&self) -> Result<(), PgError> {
+        self.disk().await;
+        self.log("data directory removed".to_owned());
+        self.server(Server::erase);
+        Ok(())
+    }
+
+    async fn move_data_aside(&self) -> Result<PathBuf, PgError> {
+        self.disk().await;
+        self.log("data directory moved aside".to_owned());
+        self.server(Server::erase);
+        Ok(PathBuf::from("/data.failed"))
+    }
+
+    /// The model's clusters have no logical slots.
+    async fn read_slots(&self, _: &Upstream, _: &[WantedSlot]) -> Vec<SlotCopy> {
+        Vec::new()
+    }
+
+    async fn write_slots(&self, _: &[SlotCopy]) -> Result<(), PgError> {
+        Ok(())
+    }
+
+    /// The model refuses no copy.
+    fn copy_has_begun(&self) -> bool {
+        true
     }
 }

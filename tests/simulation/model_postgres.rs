@@ -1,21 +1,20 @@
-//! `PostgresControl` over a model server of the world.
+//! The traits of `patroni::postgres` over a model server. Those for stops, the data directory and operations are in
+//! their own files.
 
 use super::server::{Server, Source};
 use super::wal::Position;
-use super::world::World;
+use super::world::{Inner, World};
 use async_trait::async_trait;
-use patroni::cluster::operation::{RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use patroni::cluster::{
-    ArchiveAccess, CallbackEvent, ControlData, ControlState, History, NodeStatus, Operation, PendingRestart,
-    Postmaster, Readiness, Role, SenderProcess, SenderProgress, SenderWal, ServerFacts, SlotCopy, SlotPlan, SlotReport,
-    StopMode, SyncNames, Upstream, WalSender, WantedSlot,
+    ArchiveAccess, CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster,
+    Readiness, Role, SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream, WalFlush,
 };
 use patroni::config::Settings;
-use patroni::net::HttpOptions;
-use patroni::postgres::backup::Activity;
-use patroni::postgres::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
-use patroni::types::{Lsn, Timeline};
-use std::path::PathBuf;
+use patroni::postgres::{
+    CallbackControl, Cancel, LeaderPoint, MonitorControl, PgError, PostgresControl, ServerAccess, SessionEnd,
+    SlotControl, StartAs, SyncControl,
+};
+use patroni::types::{Lsn, PgVersion, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -56,15 +55,20 @@ impl ModelPostgres {
         sleep(span).await;
     }
 
-    /// A file operation, which hangs while the disk is dead.
-    pub(super) async fn disk(&self) {
+    /// Waits until a process or a fault has changed so that the condition holds.
+    pub(super) async fn until(&self, holds: impl Fn(&Inner) -> bool) {
         loop {
             let changed = self.world.changed.notified();
-            if !self.server(|s| s.dead_disk) {
+            if holds(&self.world.lock()) {
                 return;
             }
             changed.await;
         }
+    }
+
+    /// A file operation, which hangs while the disk is dead.
+    pub(super) async fn disk(&self) {
+        self.until(|world| !world.nodes[self.node].server.dead_disk).await;
     }
 
     /// A connection: hangs on a frozen server, fails on one that is not ready.
@@ -92,6 +96,109 @@ impl ModelPostgres {
         let inner = self.world.lock();
         let other = inner.upstream(self.node, &upstream.name).filter(|o| inner.linked(self.node, *o))?;
         inner.nodes[other].server.ready(self.world.now()).then_some(other)
+    }
+}
+
+#[async_trait(?Send)]
+impl ServerAccess for ModelPostgres {
+    async fn status(&self) -> Result<NodeStatus, PgError> {
+        self.answer_status().await
+    }
+
+    async fn reload(&self) -> Result<(), PgError> {
+        let now = self.world.now();
+        self.server(|s| {
+            s.process.iter_mut().for_each(|process| process.loaded_at = now);
+            if let (Some(data), Some(process)) = (&s.data, &mut s.process)
+                && process.in_recovery
+                && process.upstream != data.upstream
+            {
+                process.upstream = data.upstream.clone();
+                process.connect_at = now;
+            }
+        });
+        Ok(())
+    }
+}
+
+#[async_trait(?Send)]
+impl MonitorControl for ModelPostgres {
+    fn status_session(&self) -> SessionEnd {
+        self.server(|s| s.process.as_ref().map_or_else(SessionEnd::default, |it| SessionEnd::with(&it.sessions)))
+    }
+
+    /// Only GET /doctor runs it, and the model has no REST server.
+    async fn checkup(&self) -> ServerCheckup {
+        unreachable!("no rule needs a checkup")
+    }
+}
+
+#[async_trait(?Send)]
+impl SyncControl for ModelPostgres {
+    async fn set_sync_names(&self, names: &SyncNames) -> Result<bool, PgError> {
+        self.disk().await;
+        let text = match names {
+            SyncNames::Own(text) => text.clone(),
+            SyncNames::Users => String::new(),
+        };
+        let mut inner = self.world.lock();
+        // The checkpointer reads it later, at worst after a checkpoint.
+        let later = if inner.rng.u32(0..4) == 0 { inner.span(100, 20_000) } else { inner.span(0, 50) };
+        let hidden = if inner.rng.u32(0..4) == 0 { inner.span(100, 20_000) } else { Duration::ZERO };
+        let waits_at = self.world.now() + later;
+        let data = inner.nodes[self.node].server.data.as_mut().ok_or_else(refused)?;
+        let before = std::mem::replace(&mut data.sync_names, text.clone());
+        if before.is_empty()
+            && !text.is_empty()
+            && let Some(process) = inner.process(self.node)
+        {
+            process.waits_at = waits_at;
+            process.seen_waiting_at = waits_at + hidden;
+        }
+        Ok(before != text)
+    }
+
+    async fn produce_wal(&self) -> Result<(), PgError> {
+        self.connect().await?;
+        self.world.lock().write_when_idle(self.node);
+        Ok(())
+    }
+
+    async fn commits_end(&self) -> Option<Lsn> {
+        self.connect().await.ok()?;
+        self.server(|s| s.process.as_ref()?.commits_end)
+    }
+}
+
+#[async_trait(?Send)]
+impl SlotControl for ModelPostgres {
+    async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError> {
+        self.connect().await?;
+        let now = self.world.now();
+        let mut inner = self.world.lock();
+        let active: Vec<String> = (0..inner.nodes.len())
+            .filter(|n| inner.streams_from(*n, now) == Some(self.node))
+            .filter_map(|n| inner.nodes[n].server.process.as_ref()?.upstream.as_ref()?.slot.clone())
+            .collect();
+        let data = inner.nodes[self.node].server.data.as_mut().ok_or_else(refused)?;
+        for slot in &plan.slots {
+            data.slots.entry(slot.name.clone()).or_insert(slot.lsn);
+        }
+        if plan.drop_unknown {
+            let wanted = |name: &String| plan.wanted(name).is_some() || active.contains(name);
+            data.slots.retain(|name, _| wanted(name));
+        }
+        let slots = data.slots.iter().map(|(name, lsn)| (name.clone(), *lsn, active.contains(name))).collect();
+        Ok(SlotReport { slots, ..SlotReport::default() })
+    }
+
+    /// The model's clusters have no logical slots.
+    async fn advance_slots(&self, _: &SlotPlan) {}
+}
+
+impl CallbackControl for ModelPostgres {
+    fn callback(&self, event: CallbackEvent, role: Role) {
+        self.log(format!("callback {event:?} {role}"));
     }
 }
 
@@ -140,20 +247,6 @@ impl PostgresControl for ModelPostgres {
         }
     }
 
-    async fn exited(&self, postmaster: Postmaster) {
-        loop {
-            let changed = self.world.changed.notified();
-            if self.server(|s| s.process.as_ref().is_none_or(|p| p.postmaster != postmaster)) {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    async fn status(&self) -> Result<NodeStatus, PgError> {
-        self.answer_status().await
-    }
-
     async fn readiness(&self) -> Readiness {
         match self.connect().await {
             Ok(()) => Readiness::Accepting,
@@ -186,20 +279,6 @@ impl PostgresControl for ModelPostgres {
         Ok(false)
     }
 
-    async fn reload(&self) -> Result<(), PgError> {
-        let now = self.world.now();
-        self.server(|s| {
-            if let (Some(data), Some(process)) = (&s.data, &mut s.process)
-                && process.in_recovery
-                && process.upstream != data.upstream
-            {
-                process.upstream = data.upstream.clone();
-                process.connect_at = now;
-            }
-        });
-        Ok(())
-    }
-
     async fn pending_restart(&self) -> Result<PendingRestart, PgError> {
         self.connect().await?;
         Ok(PendingRestart::new())
@@ -209,68 +288,11 @@ impl PostgresControl for ModelPostgres {
         self.start_process().await
     }
 
-    async fn signal_stop(&self, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
-        self.stop_process(postmaster, mode)
-    }
-
-    async fn kill_all(&self, postmaster: Postmaster, _: Duration) -> Result<(), PgError> {
-        sleep(Duration::from_millis(20)).await;
-        let now = self.world.now();
-        let mut inner = self.world.lock();
-        if inner.process(self.node).is_some_and(|p| p.postmaster == postmaster) {
-            inner.end_process(self.node, now, "SIGKILL");
-        }
-        drop(inner);
-        self.world.changed.notify_waiters();
-        Ok(())
-    }
-
-    async fn no_clients(&self, _: Postmaster) -> bool {
-        self.server(|s| s.process.as_ref().is_none_or(|p| p.stopping.is_some()))
-    }
-
-    async fn wal_senders(&self) -> Result<Vec<WalSender>, PgError> {
-        let inner = self.world.lock();
-        let sender = |standby| WalSender {
-            process: SenderProcess { pid: i32::try_from(standby).unwrap(), start_ticks: 0 },
-            application_name: inner.name(standby),
-            slot: String::new(),
-            logical_backlog: None,
-            retained: 0,
-        };
-        Ok((0..inner.nodes.len()).filter(|node| *node != self.node).map(sender).collect())
-    }
-
-    async fn sender_progress(&self, _: Postmaster) -> Vec<SenderProgress> {
-        let inner = self.world.lock();
-        let progress = |standby| SenderProgress {
-            process: SenderProcess { pid: i32::try_from(standby).unwrap(), start_ticks: 0 },
-            pages: 0,
-            unsent: inner.heavy_writes.into(),
-        };
-        inner.stalled_senders(self.node, self.world.now()).into_iter().map(progress).collect()
-    }
-
-    fn end_sender(&self, sender: SenderProcess) -> bool {
-        let (mut inner, standby) = (self.world.lock(), usize::try_from(sender.pid).unwrap());
-        inner.nodes[standby].sender = None;
-        if let Some(process) = inner.process(standby) {
-            process.streaming = false;
-        }
-        false
-    }
-
-    async fn shutdown_point(&self) -> Option<ShutdownPoint> {
-        self.disk().await;
-        self.server(|s| {
-            let data = s.data.as_ref().filter(|d| d.control == ControlState::ShutDown)?;
-            Some(ShutdownPoint { checkpoint: data.checkpoint, release: data.checkpoint })
-        })
-    }
-
     async fn checkpoint(&self, _: Duration) -> Result<(), PgError> {
         self.connect().await?;
         self.take(50, 1500).await;
+        sleep(self.server(|s| s.delays.checkpoint)).await;
+        self.until(|world| !world.nodes[self.node].server.checkpointer_hangs()).await;
         self.connect().await?;
         let mut inner = self.world.lock();
         let Some(end) = inner.nodes[self.node].server.end() else { return Err(refused()) };
@@ -330,6 +352,7 @@ impl PostgresControl for ModelPostgres {
         self.connect().await?;
         self.take(3, 130).await;
         self.log("has detached".to_owned());
+        self.world.changed.notify_waiters();
         self.server(|s| s.process.as_mut().map(|process| process.streaming = false).ok_or_else(refused))
     }
 
@@ -344,8 +367,6 @@ impl PostgresControl for ModelPostgres {
         Ok(SenderWal { timeline, lsn, history })
     }
 
-    async fn before_stop(&self) {}
-
     async fn check_recovery(&self, upstream: Option<&Upstream>) -> Result<(bool, bool), PgError> {
         self.disk().await;
         let wanted = upstream.map(source);
@@ -359,57 +380,12 @@ impl PostgresControl for ModelPostgres {
         self.connect().await
     }
 
-    async fn initdb(&self, cancel: Cancel) -> Result<(), PgError> {
-        self.make_cluster(cancel).await
-    }
-
-    async fn custom_bootstrap(&self, _: Cancel) -> Result<StartAs, PgError> {
-        Err(PgError::Program("no such method".to_owned()))
-    }
-
-    async fn post_bootstrap(&self, cancel: Cancel) -> Result<bool, PgError> {
-        self.connect().await?;
-        self.cancellable(100, 1000, cancel).await?;
-        Ok(false)
-    }
-
-    async fn create_replica(&self, source: Option<&Upstream>, _: bool, cancel: Cancel) -> Result<(), PgError> {
-        self.copy(source, cancel).await
-    }
-
-    async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
-        self.rewind_to(leader, cancel).await
-    }
-
-    async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
-        self.recover_alone(cancel).await
-    }
-
     async fn pg_rewind_works(&self) -> Option<bool> {
         Some(true)
     }
 
     async fn archives(&self) -> bool {
         false
-    }
-
-    async fn archive_checkpoint(&self, _: Cancel) -> Result<(), PgError> {
-        self.disk().await;
-        Ok(())
-    }
-
-    async fn remove_data(&self) -> Result<(), PgError> {
-        self.disk().await;
-        self.log("data directory removed".to_owned());
-        self.server(Server::erase);
-        Ok(())
-    }
-
-    async fn move_data_aside(&self) -> Result<PathBuf, PgError> {
-        self.disk().await;
-        self.log("data directory moved aside".to_owned());
-        self.server(Server::erase);
-        Ok(PathBuf::from("/data.failed"))
     }
 
     async fn own_timeline(&self) -> Result<Timeline, PgError> {
@@ -457,101 +433,79 @@ impl PostgresControl for ModelPostgres {
         self.history_file(timeline).await
     }
 
-    async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError> {
-        self.connect().await?;
-        let now = self.world.now();
-        let mut inner = self.world.lock();
-        let active: Vec<String> = (0..inner.nodes.len())
-            .filter(|n| inner.streams_from(*n, now) == Some(self.node))
-            .filter_map(|n| inner.nodes[n].server.process.as_ref()?.upstream.as_ref()?.slot.clone())
-            .collect();
-        let data = inner.nodes[self.node].server.data.as_mut().ok_or_else(refused)?;
-        for slot in &plan.slots {
-            data.slots.entry(slot.name.clone()).or_insert(slot.lsn);
-        }
-        if plan.drop_unknown {
-            let wanted = |name: &String| plan.wanted(name).is_some() || active.contains(name);
-            data.slots.retain(|name, _| wanted(name));
-        }
-        let slots = data.slots.iter().map(|(name, lsn)| (name.clone(), *lsn, active.contains(name))).collect();
-        Ok(SlotReport { slots, ..SlotReport::default() })
-    }
-
-    async fn set_sync_names(&self, names: &SyncNames) -> Result<bool, PgError> {
-        self.disk().await;
-        let text = match names {
-            SyncNames::Own(text) => text.clone(),
-            SyncNames::Users => String::new(),
-        };
-        let mut inner = self.world.lock();
-        // The checkpointer reads it later, at worst after a checkpoint.
-        let later = if inner.rng.u32(0..4) == 0 { inner.span(100, 20_000) } else { inner.span(0, 50) };
-        let hidden = if inner.rng.u32(0..4) == 0 { inner.span(100, 20_000) } else { Duration::ZERO };
-        let waits_at = self.world.now() + later;
-        let data = inner.nodes[self.node].server.data.as_mut().ok_or_else(refused)?;
-        let before = std::mem::replace(&mut data.sync_names, text.clone());
-        if before.is_empty()
-            && !text.is_empty()
-            && let Some(process) = inner.process(self.node)
-        {
-            process.waits_at = waits_at;
-            process.seen_waiting_at = waits_at + hidden;
-        }
-        Ok(before != text)
-    }
-
-    async fn produce_wal(&self) -> Result<(), PgError> {
-        self.connect().await?;
-        self.world.lock().write_when_idle(self.node);
-        Ok(())
-    }
-
-    async fn upgrade(&self, task: &UpgradeTask, _: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
-        self.run_task(task, cancel).await
-    }
-
-    async fn save_upgrade(&self, record: &Operation) -> Result<(), PgError> {
-        self.disk().await;
-        self.server(|s| {
-            let file = match (record.switch(), record.restore()) {
-                (Some(_), _) => &mut s.extras.switch,
-                (_, Some(_)) => &mut s.extras.restore,
-                _ => &mut s.extras.upgrade,
-            };
-            *file = Some(record.clone());
-        });
-        Ok(())
-    }
-
-    async fn saved_upgrade(&self) -> Result<Operation, PgError> {
-        self.disk().await;
-        self.server(|s| s.extras.upgrade.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
-    }
-
-    async fn saved_restore(&self) -> Result<Operation, PgError> {
-        self.disk().await;
-        self.server(|s| s.extras.restore.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
-    }
-
-    async fn restore(&self, task: &RestoreTask, _: &Activity, cancel: Cancel) -> Result<RestoreReport, PgError> {
-        self.run_restore_task(task, cancel).await
-    }
-
-    // The model's clusters have no logical slots.
-
-    async fn advance_slots(&self, _: &SlotPlan) {}
-
-    async fn read_slots(&self, _: &Upstream, _: &[WantedSlot]) -> Vec<SlotCopy> {
-        Vec::new()
-    }
-
-    async fn write_slots(&self, _: &[SlotCopy]) -> Result<(), PgError> {
-        Ok(())
-    }
-
     fn enforce_feedback(&self, _: bool) {}
 
-    fn callback(&self, event: CallbackEvent, role: Role) {
-        self.log(format!("callback {event:?} {role}"));
+    async fn wal_flush(&self) -> Result<Option<(Lsn, WalFlush)>, PgError> {
+        self.connect().await?;
+        let status = self.world.lock().status(self.node, self.world.now()).ok_or_else(refused)?;
+        Ok((!status.in_recovery).then_some((status.write_lsn, status.wal_flush)))
+    }
+
+    fn told_version(&self) -> Option<PgVersion> {
+        match self.world.lock().data_dir(self.node) {
+            DataDir::Present(version) => version,
+            _ => None,
+        }
+    }
+
+    fn configuration_loaded(&self) -> Option<String> {
+        self.server(|s| Some(s.process.as_ref()?.loaded_at.0.as_millis().to_string()))
+    }
+
+    fn has_pid_file(&self) -> bool {
+        self.server(|s| s.has_pid_file)
+    }
+
+    async fn confirm_reload(&self) -> Result<(), PgError> {
+        self.reload().await?;
+        self.connect().await
+    }
+
+    async fn await_new_connection(&self) {
+        self.until(|world| !world.nodes[self.node].server.hangs()).await;
+    }
+
+    async fn await_response_of(&self, server: &Upstream) {
+        let Some(other) = self.world.lock().upstream(self.node, &server.name) else { return };
+        self.until(|world| !world.linked(self.node, other) || !world.nodes[other].server.hangs()).await;
+    }
+
+    async fn startup_io(&self, _: Postmaster) -> Option<u64> {
+        self.server(|s| {
+            let data = s.data.as_ref()?;
+            let is_recovering = s.process.as_ref()?.in_recovery || data.control == ControlState::InCrashRecovery;
+            is_recovering.then_some(data.replayed.0)
+        })
+    }
+
+    async fn receiver_exited(&self, postmaster: Postmaster) -> bool {
+        let streams = |world: &Inner| {
+            world.nodes[self.node].server.process.as_ref().is_some_and(|it| it.postmaster == postmaster && it.streaming)
+        };
+        let had_receiver = streams(&self.world.lock());
+        self.until(|world| !streams(world)).await;
+        had_receiver
+    }
+
+    fn wake_recovery(&self, _: Postmaster) {
+        let now = self.world.now();
+        self.server(|s| s.process.iter_mut().for_each(|process| process.connect_at = now));
+    }
+
+    /// The model's readers block no replay.
+    async fn end_recovery_conflicts(&self) -> Result<(), PgError> {
+        self.connect().await
+    }
+
+    /// The model's archive needs no history files for skipped numbers, because it lists its timelines.
+    fn placeholders_due(&self) -> bool {
+        false
+    }
+
+    async fn archive_placeholders(&self) {}
+
+    /// The model's servers recycle no WAL.
+    async fn wal_is_removed(&self, upstream: &Upstream, _: Lsn) -> Result<bool, PgError> {
+        self.leader_point(upstream).await.map(|_| false)
     }
 }

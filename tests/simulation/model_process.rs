@@ -1,8 +1,8 @@
-//! Start and stop of a model server.
+//! The start of a model server.
 
 use super::model_postgres::{FIRST_LSN, ModelPostgres};
-use super::server::{Process, Stopping};
-use patroni::cluster::{ControlState, Postmaster, StopMode};
+use super::server::Process;
+use patroni::cluster::{ControlState, Postmaster};
 use patroni::postgres::PgError;
 use patroni::types::Lsn;
 use std::time::Duration;
@@ -37,6 +37,7 @@ impl ModelPostgres {
             data.control = ControlState::InCrashRecovery;
         }
         let postmaster = Postmaster { pid, start_ticks: u64::try_from(now.0.as_millis()).unwrap() };
+        server.has_pid_file = true;
         server.process = Some(Process {
             postmaster,
             started: now,
@@ -54,6 +55,10 @@ impl ModelPostgres {
             promote_to: None,
             stopping: None,
             in_flight: 0,
+            commits_end: (!standby).then_some(if crashed { data.end.lsn } else { data.checkpoint }),
+            loaded_at: now,
+            sessions: std::sync::Arc::default(),
+            outside_client: None,
         });
         if standby && was_standby {
             // Recovery begins at the last restartpoint.
@@ -75,42 +80,5 @@ impl ModelPostgres {
         drop(inner);
         self.world.changed.notify_waiters();
         Ok(postmaster)
-    }
-
-    pub(super) fn stop_process(&self, postmaster: Postmaster, mode: StopMode) -> Result<(), PgError> {
-        let now = self.world.now();
-        let mut inner = self.world.lock();
-        let name = inner.name(self.node);
-        let work = inner.span(100, 3000);
-        let archiving = if inner.rng.u32(0..10) == 0 { inner.span(1000, 20_000) } else { inner.span(10, 300) };
-        let is_primary = inner.process(self.node).is_some_and(|p| !p.in_recovery);
-        let archiving =
-            archiving + if is_primary { std::mem::take(&mut inner.operations.archive_backlog) } else { Duration::ZERO };
-        let at_once = inner.span(50, 500);
-        let paused = inner.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40));
-        let Some(process) = inner.process(self.node).filter(|p| p.postmaster == postmaster) else {
-            return Err(PgError::Program("no such process".to_owned()));
-        };
-        let (shut_at, exit_at) = match mode {
-            StopMode::Fast => (now + work, now + work + archiving),
-            StopMode::Immediate => (now + at_once, now + at_once),
-        };
-        let earlier = process.stopping.filter(|s| s.mode == StopMode::Immediate || mode == StopMode::Fast);
-        let shut = process.stopping.is_some_and(|s| s.shut);
-        process.stopping = Some(earlier.unwrap_or(Stopping { mode, shut_at, exit_at, shut }));
-        let primary = !process.in_recovery;
-        if primary
-            && !shut
-            && let Some(data) = &mut inner.nodes[self.node].server.data
-            && data.control == ControlState::InProduction
-            && mode == StopMode::Fast
-        {
-            data.control = ControlState::ShuttingDown;
-        }
-        inner.log(now, format!("{name} postgres is stopped {mode:?}"));
-        if paused {
-            inner.violate(now, format!("{name} stopped postgres in a paused cluster"));
-        }
-        Ok(())
     }
 }

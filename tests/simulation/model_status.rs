@@ -2,9 +2,11 @@
 
 use super::model_postgres::{ModelPostgres, refused};
 use super::world::Inner;
-use patroni::cluster::{History, HistoryLine, NodeStatus, ProcessStarts, ReplicationConnection, WalReceiver};
+use patroni::cluster::{History, HistoryLine, NodeStatus, ProcessStarts, ReplicationConnection, WalFlush, WalReceiver};
 use patroni::postgres::PgError;
 use patroni::types::{Lsn, Mono, Timeline, Wall};
+use std::time::Duration;
+use tokio::time::sleep;
 
 impl Inner {
     /// The result of the status query. `None`: the server does not accept connections.
@@ -26,6 +28,7 @@ impl Inner {
             write_lsn: if process.in_recovery { Lsn(0) } else { data.end.lsn },
             replay_lsn: process.in_recovery.then_some(data.replayed),
             receive_lsn: server.received().filter(|_| process.in_recovery && !replays),
+            wal_flush: if server.delays.wal_disk_stalls { WalFlush::Awaited } else { WalFlush::Done },
             replay_paused: false,
             control_timeline: Some(data.checkpoint_timeline),
             receiver,
@@ -70,6 +73,10 @@ impl Inner {
 impl ModelPostgres {
     pub(super) async fn answer_status(&self) -> Result<NodeStatus, PgError> {
         self.connect().await?;
+        if self.server(|s| s.delays.is_catalog_locked) {
+            sleep(Duration::from_secs(2)).await;
+            return Err(PgError::Sql("canceling statement due to statement timeout".to_owned()));
+        }
         let (now, wall, inner) = (self.world.now(), self.world.clock.wall(), self.world.lock());
         let primary = inner.nodes[self.node].server.process.as_ref().filter(|process| !process.in_recovery);
         let process_starts = primary.map(|process| ProcessStarts {

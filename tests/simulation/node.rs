@@ -24,7 +24,6 @@ use patroni::fencing::watchdog::{Feeder, WatchdogLine, WatchdogPlan, driver};
 use patroni::fencing::{Fencing, NoFence};
 use patroni::ha::request::RestartFilter;
 use patroni::ha::{Memory, Request, Round, View};
-use patroni::postgres::PostgresControl;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -159,7 +158,7 @@ fn wire(build: &Build) -> Addr<Coordinator> {
     let clock = world.clock.clone();
     let first = world.lock().first_config(build.standby);
     let settings = settings(&world.lock(), node, first);
-    let control: Rc<dyn PostgresControl> = Rc::new(ModelPostgres { world: Arc::clone(&world), node });
+    let control = Rc::new(ModelPostgres { world: Arc::clone(&world), node });
     let dcs =
         FaultyDcs { inner: Arc::clone(&build.dcs), world: Arc::clone(&world), node, grants_twice: build.grants_twice };
     let session = DcsSession::new(Arc::new(dcs), clock.clone()).start();

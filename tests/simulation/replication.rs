@@ -140,7 +140,8 @@ impl Inner {
         (0..self.nodes.len()).filter(is_stalled).collect()
     }
 
-    pub(super) fn stream(&mut self, node: usize, now: Mono) {
+    /// Returns whether the WAL receiver has connected or exited.
+    pub(super) fn stream(&mut self, node: usize, now: Mono) -> bool {
         self.fetch_history(node, now);
         let source = self.streams_from(node, now);
         if let Some(process) = source.and_then(|source| self.nodes[source].server.process.as_ref())
@@ -150,7 +151,7 @@ impl Inner {
         }
         let failed = source.is_none() && self.is_receiving(node, now);
         let server = &mut self.nodes[node].server;
-        let Some(process) = &mut server.process else { return };
+        let Some(process) = &mut server.process else { return false };
         let changed = process.in_recovery && process.streaming != source.is_some();
         process.streaming = source.is_some();
         if failed {
@@ -178,6 +179,7 @@ impl Inner {
             let most = if most < end.lsn { most.min(Lsn(end.lsn.0 - super::world::COMMIT_RECORD)) } else { most };
             self.receive_up_to(node, end, most);
         }
+        changed
     }
 
     /// A primary that has shut down sends the rest of its WAL over every connection that works.

@@ -5,6 +5,8 @@ use patroni::cluster::ArchiveAccess;
 use patroni::cluster::{ControlState, Postmaster, StopMode};
 use patroni::types::{Lsn, Mono, SystemId, Timeline};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The upstream of a standby, in its files or in its running process.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,11 +40,43 @@ pub struct Data {
 #[derive(Clone, Copy, Debug)]
 pub struct Stopping {
     pub mode: StopMode,
-    /// When control data says "shut down".
-    pub shut_at: Mono,
-    /// When the postmaster exits.
-    pub exit_at: Mono,
+    /// The time that the shutdown checkpoint still needs.
+    pub checkpoint_left: Duration,
+    /// The time that the archiver needs after that, or the rest of an immediate stop.
+    pub exit_left: Duration,
+    /// The control file says "shut down".
     pub shut: bool,
+    /// The steps in which the checkpointer has written, and in which the archiver has.
+    pub written: u64,
+    pub archived: u64,
+}
+
+/// The parts of a server that are slow or hang.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delays {
+    /// The extra time of each checkpoint.
+    pub checkpoint: Duration,
+    pub checkpointer_hangs: bool,
+    /// The time for the archiver's backlog.
+    pub archiver: Duration,
+    pub archiver_hangs: bool,
+    pub has_built_in_archiver: bool,
+    /// Existing sessions keep working.
+    pub postmaster_hangs: bool,
+    /// No commit completes.
+    pub wal_disk_stalls: bool,
+    pub is_catalog_locked: bool,
+}
+
+/// A replication client that is no member and lacks WAL, so that it prevents the shutdown checkpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OutsideClient {
+    pub is_logical: bool,
+    /// How long it needs for the rest. `None`: it does not read.
+    pub reads_for: Option<Duration>,
+    /// How long a stop has waited for it.
+    pub waited: Duration,
+    pub pages: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -71,6 +105,13 @@ pub struct Process {
     pub seen_waiting_at: Mono,
     /// Bytes of commits whose clients still wait.
     pub in_flight: u64,
+    /// The checkpoint from which it started as a primary, until its first commit.
+    pub commits_end: Option<Lsn>,
+    /// When it last read its configuration.
+    pub loaded_at: Mono,
+    /// Its sessions end when this is dropped.
+    pub sessions: Arc<()>,
+    pub outside_client: Option<OutsideClient>,
 }
 
 #[derive(Default)]
@@ -78,6 +119,8 @@ pub struct Server {
     pub data: Option<Data>,
     pub extras: super::operations::disk::Extras,
     pub process: Option<Process>,
+    pub has_pid_file: bool,
+    pub delays: Delays,
     /// SIGSTOP: the server makes no progress and reacts only to SIGKILL.
     pub frozen: bool,
     /// Reads and writes of files hang.
@@ -91,6 +134,15 @@ pub struct Server {
 }
 
 impl Server {
+    /// The postmaster reacts neither to new connections nor to signals other than SIGKILL.
+    pub fn hangs(&self) -> bool {
+        self.process.is_some() && (self.frozen || self.delays.postmaster_hangs)
+    }
+
+    pub fn checkpointer_hangs(&self) -> bool {
+        self.delays.checkpointer_hangs || self.delays.wal_disk_stalls
+    }
+
     /// Connections are accepted.
     pub fn ready(&self, now: Mono) -> bool {
         !self.frozen && self.process.as_ref().is_some_and(|p| p.stopping.is_none() && now >= p.ready_at)

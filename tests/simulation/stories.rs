@@ -4,6 +4,7 @@ use super::events::TOMORROW;
 use super::faults::Fault;
 use super::life::{Cluster, HEAL_BOUND};
 use super::model_config::SyncSettings;
+use super::planned::{Action, Defect, Delay};
 use super::requests::Lost;
 use patroni::cluster::ControlState;
 use patroni::config::settings::SynchronousMode;
@@ -52,13 +53,17 @@ pub enum Story {
     /// A lagging standby is promoted while one fetch from the archive is slow.
     SlowArchive,
     /// The primary and the DCS are lost, and a standby is promoted by hand. The other standby may have more WAL.
-    PromotionWithoutDcs { is_third_ahead: bool },
+    PromotionWithoutDcs {
+        is_third_ahead: bool,
+    },
     /// A standby is promoted by hand and loses the identity of its timeline, whose number the others take too.
     TwinWithoutIdentity,
     /// The primary crashes after a bulk load.
     LongRecovery,
     /// In failsafe mode, a hung disk delays a restart of the primary until its lease has expired in a DCS outage.
     RestartInOutage,
+    Planned(Action, Delay),
+    DefectOfPrimary(Defect),
 }
 
 impl Cluster {
@@ -96,6 +101,8 @@ impl Cluster {
             Story::TwinWithoutIdentity => self.twin_without_identity().await,
             Story::LongRecovery => self.crash_after_bulk_load().await,
             Story::RestartInOutage => self.restart_in_outage().await,
+            Story::Planned(action, delay) => self.planned_action(action, delay).await,
+            Story::DefectOfPrimary(defect) => self.defect_of_primary(defect).await,
             Story::ArchiveDown => self.failover_without_archive().await,
         };
         if played.is_none() {

@@ -5,16 +5,17 @@ use super::availability::{Availability, Excuses};
 use super::model_config::Preset;
 use super::model_fence::FenceState;
 use super::model_guard::ModelGuard;
+use super::model_stop::StopRecord;
 use super::outage::{Failsafe, Word};
 use super::promise::{IN_FLIGHT, Promise};
 use super::published::Published;
 use super::replication::{Foreign, Sender};
-use super::server::{Data, Process, Server, Stopping};
+use super::server::{Data, Process, Server};
 use super::standby::{REMOTE, Standby};
 use super::wal::{BranchId, Position, WalTree};
 use patroni::api::Snapshot;
 use patroni::clock::Clock;
-use patroni::cluster::{ControlState, Revision, StopMode};
+use patroni::cluster::{ControlState, Revision};
 use patroni::types::{Lsn, Mono, Timeline};
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -79,6 +80,7 @@ pub struct Inner {
     pub ttl: Duration,
     /// The socket of a standby that is lost fills up.
     pub heavy_writes: bool,
+    pub stops: StopRecord,
     pub has_promotion_by_hand: bool,
     pub wal: WalTree,
     /// The branches that no holder of the leader key began.
@@ -168,6 +170,7 @@ impl World {
             preset: Preset::default(),
             ttl: DEFAULT_TTL,
             heavy_writes: false,
+            stops: StopRecord::default(),
             has_promotion_by_hand: false,
             wal: WalTree::default(),
             foreign_branches: Vec::new(),
@@ -238,7 +241,7 @@ impl World {
             inner.commit(node, now);
         }
         for node in 0..inner.nodes.len() {
-            inner.stream(node, now);
+            changed |= inner.stream(node, now);
             inner.use_archive(node, now);
         }
         inner.stream_foreign(now);
@@ -369,11 +372,11 @@ impl Inner {
 
     fn move_process(&mut self, node: usize, now: Mono) -> bool {
         let Some(process) = self.nodes[node].server.process.clone() else { return false };
-        if self.nodes[node].server.frozen {
+        if self.nodes[node].server.hangs() {
             return false;
         }
-        if let Some(stopping) = process.stopping {
-            return self.move_stop(node, stopping, now);
+        if process.stopping.is_some() {
+            return self.move_stop(node, now);
         }
         if process.promote_at.is_some_and(|at| now >= at) && !self.waits_for_archive(node) {
             self.finish_promotion(node, now);
@@ -391,51 +394,6 @@ impl Inner {
             return true;
         }
         false
-    }
-
-    fn move_stop(&mut self, node: usize, stopping: Stopping, now: Mono) -> bool {
-        let is_delayed = stopping.mode == StopMode::Fast && !self.stalled_senders(node, now).is_empty();
-        let is_due = now >= stopping.shut_at && !(is_delayed && self.heavy_writes);
-        if stopping.mode == StopMode::Fast && !stopping.shut && is_due {
-            self.shut_down(node, now);
-        }
-        if now >= stopping.exit_at && !is_delayed {
-            if stopping.shut && !self.nodes[node].server.process.as_ref().is_some_and(|it| it.in_recovery) {
-                self.send_last_wal(node, now);
-            }
-            let how = if stopping.mode == StopMode::Fast { "stopped" } else { "stopped at once" };
-            return self.end_process(node, now, how);
-        }
-        false
-    }
-
-    /// Writes the shutdown checkpoint and delivers it to all streaming standbys.
-    fn shut_down(&mut self, node: usize, now: Mono) {
-        let timeline = self.nodes[node].server.data.as_ref().map(|d| self.wal.timeline(d.end.branch));
-        let server = &mut self.nodes[node].server;
-        let (Some(process), Some(data), Some(timeline)) = (&mut server.process, &mut server.data, timeline) else {
-            return;
-        };
-        if let Some(stopping) = &mut process.stopping {
-            stopping.shut = true;
-        }
-        if process.in_recovery {
-            data.control = ControlState::ShutDownInRecovery;
-            return;
-        }
-        data.control = ControlState::ShutDown;
-        data.checkpoint = data.end.lsn;
-        data.checkpoint_timeline = timeline;
-        data.end.lsn = Lsn(data.end.lsn.0 + CHECKPOINT_RECORD);
-        let end = data.end;
-        self.send_last_wal(node, now);
-        if self.switchover_from == Some(node) && !self.faults {
-            self.must_have = Some(end);
-        } else if self.switchover_from == Some(node) && self.is_primary_healthy {
-            self.must_have = Some(Position { lsn: Lsn(end.lsn.0 - CHECKPOINT_RECORD), ..end });
-        }
-        let name = self.name(node);
-        self.log(now, format!("{name} shut down at {}", end.lsn));
     }
 
     fn finish_promotion(&mut self, node: usize, now: Mono) {
@@ -508,7 +466,7 @@ impl Inner {
     }
 
     fn commit(&mut self, node: usize, now: Mono) {
-        if self.idle || !self.serves_writes(node, now) {
+        if self.idle || !self.serves_writes(node, now) || self.nodes[node].server.delays.wal_disk_stalls {
             return;
         }
         let bytes = (self.rng.u64(0..4000) * 8).max(COMMIT_RECORD);
@@ -519,6 +477,7 @@ impl Inner {
             data.end.lsn = Lsn(data.end.lsn.0 + bytes);
             data.replayed = data.end.lsn;
             process.in_flight += bytes;
+            process.commits_end = None;
             self.commits += 1;
         }
     }
@@ -527,6 +486,7 @@ impl Inner {
     pub fn write_when_idle(&mut self, node: usize) {
         let server = &mut self.nodes[node].server;
         let is_primary = server.process.as_ref().is_some_and(|it| !it.in_recovery && it.stopping.is_none());
+        server.process.iter_mut().for_each(|process| process.commits_end = None);
         if let Some(data) = server.data.as_mut().filter(|_| self.idle && is_primary) {
             data.end.lsn = Lsn(data.end.lsn.0 + COMMIT_RECORD);
             data.replayed = data.end.lsn;

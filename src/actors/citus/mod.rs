@@ -13,7 +13,7 @@ use crate::clock::Clock;
 use crate::cluster::{Groups, PgState, Role, WorkerChange, WorkerEvent};
 use crate::config::{Citus, Settings};
 use crate::dcs::AllGroups;
-use crate::postgres::PostgresControl;
+use crate::postgres::CitusControl;
 use crate::types::Mono;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture};
 use nodes::NodeUpdater;
@@ -75,7 +75,7 @@ impl Shared {
 
 pub struct CitusManager {
     shared: Shared,
-    control: Rc<dyn PostgresControl>,
+    control: Rc<dyn CitusControl>,
     events: mpsc::UnboundedSender<HearWorker>,
     inbox: Option<mpsc::UnboundedReceiver<HearWorker>>,
     /// Arrives before [`LocalReread`], when the snapshot may still hold the previous settings.
@@ -88,7 +88,7 @@ impl CitusManager {
         clock: Clock,
         citus: Citus,
         groups: AllGroups,
-        control: Rc<dyn PostgresControl>,
+        control: Rc<dyn CitusControl>,
         snapshots: watch::Receiver<Arc<Snapshot>>,
         transport: Arc<dyn PeerTransport>,
     ) -> Self {

@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Groups, NodeStep, WorkerChange, WorkerEvent};
 use crate::config::Citus;
 use crate::ha::citus_nodes::{GroupNodes, Hold, has_primary, steps, suspend};
 use crate::postgres::mpp::NodeTable;
-use crate::postgres::{PgError, PostgresControl};
+use crate::postgres::{CitusControl, PgError};
 use crate::sys::Alarm;
 use crate::types::Mono;
 use std::collections::VecDeque;
@@ -40,7 +40,7 @@ struct Waiting {
 
 pub(super) struct NodeUpdater {
     shared: Shared,
-    control: Rc<dyn PostgresControl>,
+    control: Rc<dyn CitusControl>,
     inbox: UnboundedReceiver<HearWorker>,
     waiting: VecDeque<Waiting>,
     table: Option<Box<dyn NodeTable>>,
@@ -54,7 +54,7 @@ pub(super) struct NodeUpdater {
 }
 
 impl NodeUpdater {
-    pub(super) fn new(shared: Shared, control: Rc<dyn PostgresControl>, inbox: UnboundedReceiver<HearWorker>) -> Self {
+    pub(super) fn new(shared: Shared, control: Rc<dyn CitusControl>, inbox: UnboundedReceiver<HearWorker>) -> Self {
         Self {
             shared,
             control,

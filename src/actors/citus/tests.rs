@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::actors::peers::PeerResponse;
-use crate::actors::testing::scripted_postgres::ScriptedPostgres;
+use crate::actors::testing::scripted_nodes::ScriptedCitus;
 use crate::api::fixture;
 use crate::cluster::{Keys, NodeRow};
 use crate::dcs::memory::MemoryStore;
@@ -44,8 +44,8 @@ impl Fixture {
     fn new(group: u32) -> Self {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let store = MemoryStore::new(clock.clone());
-        let control = ScriptedPostgres::new();
-        let nodes = Rc::clone(&control.nodes);
+        let nodes = Rc::default();
+        let control = Rc::new(ScriptedCitus(Rc::clone(&nodes)));
         let snapshot = Snapshot { cycle_open: false, ..fixture::snapshot() };
         let (snapshots, seen) = watch::channel(Arc::new(snapshot));
         let post = Arc::new(Post::default());

@@ -23,7 +23,7 @@ use crate::config::Settings;
 use crate::dcs::{self, Dcs};
 use crate::fencing::guard::GuardLine;
 use crate::fencing::watchdog::WatchdogLine;
-use crate::postgres::PostgresControl;
+use crate::postgres::Server;
 use actix::{Actor, Addr};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) type BuildTransport = fn(&Settings) -> Arc<dyn PeerTransport>;
 pub(super) struct Addresses {
     pub clock: Clock,
     pub snapshots: watch::Receiver<Arc<Snapshot>>,
-    pub control: Rc<dyn PostgresControl>,
+    pub control: Rc<Server>,
     pub store: StoreFactory,
     pub transport: BuildTransport,
     pub coordinator: Addr<Coordinator>,
@@ -75,7 +75,7 @@ pub(super) struct Helpers {
 
 /// `None` outside a Citus cluster.
 fn build_citus(
-    control: &Rc<dyn PostgresControl>,
+    control: &Rc<Server>,
     clock: &Clock,
     settings: &Settings,
     snapshots: &watch::Receiver<Arc<Snapshot>>,
@@ -96,7 +96,7 @@ fn build_citus(
 
 impl Helpers {
     pub(super) fn build(
-        control: &Rc<dyn PostgresControl>,
+        control: &Rc<Server>,
         clock: &Clock,
         (watchdog, guard): (WatchdogLine, GuardLine),
         transport: Arc<dyn PeerTransport>,

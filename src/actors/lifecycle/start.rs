@@ -25,7 +25,7 @@ use crate::fencing::guard::GuardLine;
 use crate::fencing::watchdog::{WatchdogLine, WatchdogPlan};
 use crate::ha::sync::appearance;
 use crate::ha::{Memory, Round, View};
-use crate::postgres::PostgresControl;
+use crate::postgres::{PostgresControl, Server};
 use crate::sys::{hangup, notify};
 use actix::{Actor, Addr, Context};
 use std::rc::Rc;
@@ -56,7 +56,7 @@ pub struct Blueprint {
     /// The rules.
     pub decide: fn(&View) -> Round,
     pub config: Box<dyn ConfigSource>,
-    pub control: Rc<dyn PostgresControl>,
+    pub control: Rc<Server>,
     pub store: StoreFactory,
     pub transport: BuildTransport,
     pub rest: StartRest,
@@ -206,9 +206,9 @@ async fn await_unique_name(
 
 /// Waits until no other agent holds the data directory, for example one in another container with the same volume.
 /// Returns whether the wait was long.
-async fn await_data_dir(control: &dyn PostgresControl) -> bool {
+async fn await_data_dir(control: &Server) -> bool {
     let mut tries: u32 = 0;
-    while let Err(reason) = control.claim_data_dir().await {
+    while let Err(reason) = control.claim_data_dir() {
         // An agent that was just killed releases the lock within moments.
         if tries >= CLAIM_QUICK_TRIES && (tries - CLAIM_QUICK_TRIES).is_multiple_of(CLAIM_TRIES_A_LINE) {
             tracing::warn!("Waiting: {reason}");
@@ -222,11 +222,7 @@ async fn await_data_dir(control: &dyn PostgresControl) -> bool {
 
 /// In synchronous mode the primary must know which standby has confirmed a commit. A member that already has data may
 /// still start; the primary logs a warning about it.
-async fn ensure_distinct_name(
-    settings: &Settings,
-    cluster: &Cluster,
-    control: &dyn PostgresControl,
-) -> Result<(), StartError> {
+async fn ensure_distinct_name(settings: &Settings, cluster: &Cluster, control: &Server) -> Result<(), StartError> {
     let others = cluster.members.iter().map(|member| member.name.as_str());
     let twin = appearance::twin(&settings.name, others, None);
     let Some(other) = twin.filter(|_| settings.global.synchronous_mode != SynchronousMode::Off) else { return Ok(()) };

@@ -2,7 +2,7 @@
 
 use super::PostgresMonitor;
 use crate::cluster::ServerCheckup;
-use crate::postgres::PostgresControl;
+use crate::postgres::MonitorControl;
 use crate::types::Mono;
 use actix::{Context, Handler, Message};
 use std::cell::{Cell, RefCell};
@@ -30,7 +30,7 @@ pub(super) struct Waiters {
 
 impl Waiters {
     /// Joins the running checkup or starts one. Each of its steps has its own timeout.
-    pub(super) fn join(&self, control: &Rc<dyn PostgresControl>, now: Mono, response: oneshot::Sender<ServerCheckup>) {
+    pub(super) fn join(&self, control: &Rc<dyn MonitorControl>, now: Mono, response: oneshot::Sender<ServerCheckup>) {
         self.responses.borrow_mut().push(response);
         if self.responses.borrow().len() > 1 {
             return;

@@ -12,7 +12,7 @@ use crate::clock::Clock;
 use crate::cluster::{NodeStatus, ServerCheckup};
 use crate::ha::sync::stalls::Stalls;
 use crate::ha::sync::waits::Waits;
-use crate::postgres::{PgError, PostgresControl};
+use crate::postgres::{MonitorControl, PgError};
 use crate::types::Mono;
 use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle};
 use std::rc::Rc;
@@ -31,7 +31,7 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 const REPEAT_AFTER: Duration = Duration::from_secs(20);
 
 pub struct PostgresMonitor {
-    control: Rc<dyn PostgresControl>,
+    control: Rc<dyn MonitorControl>,
     clock: Clock,
     supervisor: Recipient<StatusOutcome>,
     /// The last status; `None` if the last query failed.
@@ -74,7 +74,7 @@ struct Impatient(u64);
 impl PostgresMonitor {
     /// `supervisor` is notified after each query whether the server responded.
     #[must_use]
-    pub fn new(control: Rc<dyn PostgresControl>, clock: Clock, supervisor: Recipient<StatusOutcome>) -> Self {
+    pub fn new(control: Rc<dyn MonitorControl>, clock: Clock, supervisor: Recipient<StatusOutcome>) -> Self {
         Self {
             control,
             clock,

@@ -1,21 +1,25 @@
 //! A node table for the actor tests. A transaction changes a copy, which replaces the table on commit.
 
 use crate::cluster::{NodeRow, NodeStep};
-use crate::postgres::PgError;
 use crate::postgres::mpp::NodeTable;
+use crate::postgres::{CitusControl, PgError};
 use async_trait::async_trait;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-pub struct ScriptedNodes {
+struct ScriptedNodes {
     committed: Rc<RefCell<Vec<NodeRow>>>,
     open: RefCell<Option<Vec<NodeRow>>>,
 }
 
-impl ScriptedNodes {
-    pub fn new(committed: Rc<RefCell<Vec<NodeRow>>>) -> Self {
-        Self { committed, open: RefCell::default() }
+/// A server that has only the committed rows of a node table.
+pub struct ScriptedCitus(pub Rc<RefCell<Vec<NodeRow>>>);
+
+#[async_trait(?Send)]
+impl CitusControl for ScriptedCitus {
+    async fn node_table(&self) -> Result<Box<dyn NodeTable>, PgError> {
+        Ok(Box::new(ScriptedNodes { committed: Rc::clone(&self.0), open: RefCell::default() }))
     }
 }
 

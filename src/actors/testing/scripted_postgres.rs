@@ -1,17 +1,18 @@
 //! A fake PostgreSQL for the actor tests. It follows a script and records the calls to it.
 
-use super::scripted_nodes::ScriptedNodes;
 use crate::cluster::{
-    CallbackEvent, ControlData, ControlState, DataDir, History, NodeRow, NodeStatus, PendingRestart, Postmaster,
-    Readiness, Role, ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, Upstream, WantedSlot,
+    ArchiveAccess, CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster,
+    Readiness, Role, SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, TimelineStart, Upstream,
+    WalFlush,
 };
 use crate::config::Settings;
-use crate::postgres::mpp::NodeTable;
-use crate::postgres::{Cancel, LeaderPoint, PgError, PostgresControl, RewindEnd, ShutdownPoint, StartAs};
+use crate::postgres::{
+    CallbackControl, Cancel, LeaderPoint, MonitorControl, PgError, PostgresControl, ServerAccess, SlotControl, StartAs,
+    SyncControl,
+};
 use crate::types::{Lsn, Mono, PgVersion, Timeline};
 use async_trait::async_trait;
 use std::cell::{Cell, RefCell};
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,8 +56,7 @@ pub struct ScriptedPostgres {
     /// The list that the server shows after a reload; `None`: the list as written.
     pub sync_names_overridden: RefCell<Option<String>>,
     pub sync_names_written: RefCell<Option<String>>,
-    pub nodes: Rc<RefCell<Vec<NodeRow>>>,
-    alive: watch::Sender<Option<Postmaster>>,
+    pub(super) alive: watch::Sender<Option<Postmaster>>,
     ready_at: Cell<tokio::time::Instant>,
     next_pid: Cell<i32>,
 }
@@ -93,14 +93,13 @@ impl ScriptedPostgres {
             config_changed: Cell::new(true),
             sync_names_overridden: RefCell::default(),
             sync_names_written: RefCell::default(),
-            nodes: Rc::default(),
             alive: watch::channel(None).0,
             ready_at: Cell::new(tokio::time::Instant::now()),
             next_pid: Cell::new(100),
         })
     }
 
-    fn note(&self, call: impl Into<String>) {
+    pub(super) fn note(&self, call: impl Into<String>) {
         self.calls.borrow_mut().push(call.into());
     }
 
@@ -131,7 +130,7 @@ impl ScriptedPostgres {
         self.alive.borrow().is_some()
     }
 
-    fn die_after(&self, delay: Duration) {
+    pub(super) fn die_after(&self, delay: Duration) {
         let alive = self.alive.clone();
         actix::spawn(async move {
             sleep(delay).await;
@@ -140,8 +139,84 @@ impl ScriptedPostgres {
     }
 }
 
+pub(super) fn not_scripted<T>() -> Result<T, PgError> {
+    Err(PgError::Program("not in the script".to_owned()))
+}
+
 #[async_trait(?Send)]
-#[expect(clippy::disallowed_methods)]
+impl ServerAccess for ScriptedPostgres {
+    async fn status(&self) -> Result<NodeStatus, PgError> {
+        self.note("status");
+        sleep(self.status_takes.get()).await;
+        self.status.borrow().clone()
+    }
+
+    async fn reload(&self) -> Result<(), PgError> {
+        self.note("reload");
+        let written = self.sync_names_overridden.borrow().clone().or_else(|| self.sync_names_written.borrow().clone());
+        if let (Some(text), Ok(status)) = (written, self.status.borrow_mut().as_mut()) {
+            status.synchronous_standby_names = text;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait(?Send)]
+impl MonitorControl for ScriptedPostgres {
+    fn status_session(&self) -> crate::postgres::SessionEnd {
+        crate::postgres::SessionEnd::with(&self.session.borrow())
+    }
+
+    async fn checkup(&self) -> ServerCheckup {
+        ServerCheckup { missing: vec!["this kind of server cannot be checked".to_owned()], ..ServerCheckup::default() }
+    }
+}
+
+#[async_trait(?Send)]
+impl SyncControl for ScriptedPostgres {
+    async fn set_sync_names(&self, names: &SyncNames) -> Result<bool, PgError> {
+        self.note(format!("set_sync_names {names:?}"));
+        sleep(self.slots_take.get()).await;
+        let text = match names {
+            SyncNames::Own(text) => text.clone(),
+            SyncNames::Users => String::new(),
+        };
+        Ok(self.sync_names_written.replace(Some(text.clone())) != Some(text))
+    }
+
+    async fn produce_wal(&self) -> Result<(), PgError> {
+        self.note("produce_wal");
+        Ok(())
+    }
+
+    async fn commits_end(&self) -> Option<Lsn> {
+        None
+    }
+}
+
+#[async_trait(?Send)]
+impl SlotControl for ScriptedPostgres {
+    async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError> {
+        self.note("sync_slots");
+        sleep(self.slots_take.get()).await;
+        let slots = plan.slots.iter().map(|slot| (slot.name.clone(), slot.lsn, false)).collect();
+        Ok(SlotReport { slots, ..SlotReport::default() })
+    }
+
+    async fn advance_slots(&self, plan: &SlotPlan) {
+        let names: Vec<&str> = plan.logical().map(|slot| slot.name.as_str()).collect();
+        self.note(format!("advance_slots {}", names.join(" ")));
+        sleep(self.advances_take.get()).await;
+    }
+}
+
+impl CallbackControl for ScriptedPostgres {
+    fn callback(&self, event: CallbackEvent, role: Role) {
+        self.note(format!("callback {event:?} {role}"));
+    }
+}
+
+#[async_trait(?Send)]
 impl PostgresControl for ScriptedPostgres {
     fn configure(&self, settings: Arc<Settings>) {
         self.note("configure");
@@ -183,21 +258,7 @@ impl PostgresControl for ScriptedPostgres {
         }
     }
 
-    async fn exited(&self, postmaster: Postmaster) {
-        let mut alive = self.alive.subscribe();
-        alive.wait_for(|now| *now != Some(postmaster)).await.unwrap();
-    }
-
-    fn status_session(&self) -> crate::postgres::SessionEnd {
-        crate::postgres::SessionEnd::with(&self.session.borrow())
-    }
-
-    async fn status(&self) -> Result<NodeStatus, PgError> {
-        self.note("status");
-        sleep(self.status_takes.get()).await;
-        self.status.borrow().clone()
-    }
-
+    #[expect(clippy::disallowed_methods)]
     async fn readiness(&self) -> Readiness {
         match (self.is_alive(), tokio::time::Instant::now() >= self.ready_at.get()) {
             (false, _) => Readiness::NoResponse,
@@ -225,15 +286,6 @@ impl PostgresControl for ScriptedPostgres {
         Ok(self.config_changed.get())
     }
 
-    async fn reload(&self) -> Result<(), PgError> {
-        self.note("reload");
-        let written = self.sync_names_overridden.borrow().clone().or_else(|| self.sync_names_written.borrow().clone());
-        if let (Some(text), Ok(status)) = (written, self.status.borrow_mut().as_mut()) {
-            status.synchronous_standby_names = text;
-        }
-        Ok(())
-    }
-
     async fn pending_restart(&self) -> Result<PendingRestart, PgError> {
         self.note("pending_restart");
         Ok(PendingRestart::new())
@@ -247,46 +299,6 @@ impl PostgresControl for ScriptedPostgres {
             self.die_after(Duration::from_millis(50));
         }
         Ok(postmaster)
-    }
-
-    async fn signal_stop(&self, _: Postmaster, mode: StopMode) -> Result<(), PgError> {
-        self.note(format!("signal {mode:?}"));
-        match mode {
-            StopMode::Fast => {
-                if let Some(takes) = self.fast_stop_takes.get() {
-                    let end =
-                        if self.standby.get() { ControlState::ShutDownInRecovery } else { ControlState::ShutDown };
-                    self.control.set(end);
-                    self.die_after(takes);
-                }
-            }
-            StopMode::Immediate if self.immediate_works.get() => self.die_after(Duration::from_millis(50)),
-            StopMode::Immediate => {}
-        }
-        Ok(())
-    }
-
-    async fn kill_all(&self, _: Postmaster, _: Duration) -> Result<(), PgError> {
-        self.note("kill_all");
-        self.kill();
-        Ok(())
-    }
-
-    async fn no_clients(&self, _: Postmaster) -> bool {
-        true
-    }
-
-    async fn shutdown_point(&self) -> Option<ShutdownPoint> {
-        (self.control.get() == ControlState::ShutDown)
-            .then_some(ShutdownPoint { checkpoint: Lsn(1000), release: Lsn(960) })
-    }
-
-    async fn checkpointer_writes(&self, _: Postmaster) -> Option<u64> {
-        self.checkpointer_writes.get()
-    }
-
-    async fn shipping_io(&self, _: Postmaster) -> Option<u64> {
-        self.io.get()
     }
 
     async fn startup_io(&self, _: Postmaster) -> Option<u64> {
@@ -319,10 +331,6 @@ impl PostgresControl for ScriptedPostgres {
         }
     }
 
-    async fn before_stop(&self) {
-        self.note("before_stop");
-    }
-
     async fn check_recovery(&self, _: Option<&Upstream>) -> Result<(bool, bool), PgError> {
         Ok((true, false))
     }
@@ -331,81 +339,12 @@ impl PostgresControl for ScriptedPostgres {
         std::future::pending().await
     }
 
-    async fn initdb(&self, _: Cancel) -> Result<(), PgError> {
-        self.note("initdb");
-        self.data.set(true);
-        Ok(())
-    }
-
-    async fn custom_bootstrap(&self, _: Cancel) -> Result<StartAs, PgError> {
-        self.data.set(true);
-        let target = [("recovery_target_name".to_owned(), "here".to_owned())];
-        Ok(StartAs::CustomRecovery { recovery: target.into_iter().collect() })
-    }
-
-    async fn post_bootstrap(&self, _: Cancel) -> Result<bool, PgError> {
-        self.note("post_bootstrap");
-        Ok(self.restart_after_bootstrap.get())
-    }
-
-    async fn create_replica(&self, _: Option<&Upstream>, _: bool, mut cancel: Cancel) -> Result<(), PgError> {
-        self.note("create_replica");
-        if self.copy_is_refused.get() {
-            return Err(PgError::Program("another server runs on the data directory".to_owned()));
-        }
-        self.data.set(true);
-        tokio::select! {
-            biased;
-            _ = cancel.wait_for(|raised| *raised) => Err(PgError::Cancelled),
-            () = sleep(self.copy_takes.get()) => {
-                if self.copy_fails.get() { Err(PgError::Program("exited with code=1".to_owned())) } else { Ok(()) }
-            }
-        }
-    }
-
-    fn copy_has_begun(&self) -> bool {
-        !self.copy_is_refused.get()
-    }
-
-    async fn rewind(&self, _: &Upstream, _: Cancel) -> RewindEnd {
-        assert!(!self.is_alive(), "pg_rewind on a running server");
-        self.note("rewind");
-        RewindEnd::Done
-    }
-
-    async fn crash_recovery(&self, _: Cancel) -> Result<(), PgError> {
-        assert!(!self.is_alive(), "single-user mode beside a running server");
-        self.note("crash_recovery");
-        self.control.set(ControlState::ShutDown);
-        Ok(())
-    }
-
     async fn pg_rewind_works(&self) -> Option<bool> {
         Some(true)
     }
 
     async fn archives(&self) -> bool {
         true
-    }
-
-    async fn archive_checkpoint(&self, _: Cancel) -> Result<(), PgError> {
-        assert!(!self.is_alive(), "the last segment of a running server archived");
-        self.note("archive_checkpoint");
-        Ok(())
-    }
-
-    async fn remove_data(&self) -> Result<(), PgError> {
-        assert!(!self.is_alive(), "data of a running server removed");
-        self.note("remove_data");
-        self.data.set(false);
-        Ok(())
-    }
-
-    async fn move_data_aside(&self) -> Result<PathBuf, PgError> {
-        assert!(!self.is_alive(), "data of a running server moved");
-        self.note("move_data_aside");
-        self.data.set(false);
-        Ok(PathBuf::from("/data.failed"))
     }
 
     async fn own_timeline(&self) -> Result<Timeline, PgError> {
@@ -432,56 +371,72 @@ impl PostgresControl for ScriptedPostgres {
         Ok(History::default())
     }
 
-    async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError> {
-        self.note("sync_slots");
-        sleep(self.slots_take.get()).await;
-        let slots = plan.slots.iter().map(|slot| (slot.name.clone(), slot.lsn, false)).collect();
-        Ok(SlotReport { slots, ..SlotReport::default() })
-    }
-
-    async fn advance_slots(&self, plan: &SlotPlan) {
-        let names: Vec<&str> = plan.logical().map(|slot| slot.name.as_str()).collect();
-        self.note(format!("advance_slots {}", names.join(" ")));
-        sleep(self.advances_take.get()).await;
-    }
-
-    async fn read_slots(&self, leader: &Upstream, wanted: &[WantedSlot]) -> Vec<SlotCopy> {
-        self.note(format!("read_slots from {}", leader.name));
-        let there = wanted.iter().filter(|slot| slot.lsn.is_some());
-        there.map(|slot| SlotCopy { name: slot.name.clone(), state: vec![1] }).collect()
-    }
-
-    async fn write_slots(&self, copies: &[SlotCopy]) -> Result<(), PgError> {
-        let names: Vec<&str> = copies.iter().map(|copy| copy.name.as_str()).collect();
-        self.note(format!("write_slots {}", names.join(" ")));
-        Ok(())
-    }
-
     fn enforce_feedback(&self, on: bool) {
         self.note(format!("enforce_feedback {on}"));
     }
 
-    async fn set_sync_names(&self, names: &SyncNames) -> Result<bool, PgError> {
-        self.note(format!("set_sync_names {names:?}"));
-        sleep(self.slots_take.get()).await;
-        let text = match names {
-            SyncNames::Own(text) => text.clone(),
-            SyncNames::Users => String::new(),
-        };
-        Ok(self.sync_names_written.replace(Some(text.clone())) != Some(text))
+    async fn wal_flush(&self) -> Result<Option<(Lsn, WalFlush)>, PgError> {
+        Ok(None)
     }
 
-    async fn produce_wal(&self) -> Result<(), PgError> {
-        self.note("produce_wal");
+    fn told_version(&self) -> Option<PgVersion> {
+        None
+    }
+
+    fn configuration_loaded(&self) -> Option<String> {
+        None
+    }
+
+    fn has_pid_file(&self) -> bool {
+        true
+    }
+
+    async fn confirm_reload(&self) -> Result<(), PgError> {
+        self.reload().await
+    }
+
+    async fn await_new_connection(&self) {}
+
+    async fn await_response_of(&self, _: &Upstream) {}
+
+    async fn receiver_exited(&self, _: Postmaster) -> bool {
+        false
+    }
+
+    fn wake_recovery(&self, _: Postmaster) {}
+
+    async fn end_recovery_conflicts(&self) -> Result<(), PgError> {
         Ok(())
     }
 
-    async fn node_table(&self) -> Result<Box<dyn NodeTable>, PgError> {
-        Ok(Box::new(ScriptedNodes::new(Rc::clone(&self.nodes))))
+    fn placeholders_due(&self) -> bool {
+        false
     }
 
-    fn callback(&self, event: CallbackEvent, role: Role) {
-        self.note(format!("callback {event:?} {role}"));
+    async fn archive_placeholders(&self) {}
+
+    async fn is_archived(&self, _: Timeline, _: Cancel) -> bool {
+        false
+    }
+
+    async fn limit_archive(&self, _: ArchiveAccess) -> Result<(), PgError> {
+        Ok(())
+    }
+
+    async fn end_receiver(&self) -> Result<(), PgError> {
+        not_scripted()
+    }
+
+    async fn identity(&self) -> Option<TimelineStart> {
+        None
+    }
+
+    async fn sender_wal(&self, _: &Upstream) -> Result<SenderWal, PgError> {
+        not_scripted()
+    }
+
+    async fn wal_is_removed(&self, _: &Upstream, _: Lsn) -> Result<bool, PgError> {
+        not_scripted()
     }
 }
 

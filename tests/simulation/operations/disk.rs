@@ -4,9 +4,12 @@ use crate::model_postgres::{CHECKPOINT_RECORD, ModelPostgres};
 use crate::server::{Data, Server};
 use crate::wal::Position;
 use crate::world::Inner;
-use patroni::cluster::operation::{NewCluster, TaskReport, UpgradeTask, UpgradeWork};
-use patroni::cluster::{ControlState, DataDir, Operation, UpgradeFiles};
-use patroni::postgres::{Cancel, PgError};
+use async_trait::async_trait;
+use patroni::cluster::operation::{NewCluster, RestoreReport, RestoreTask, TaskReport, UpgradeTask, UpgradeWork};
+use patroni::cluster::{ControlState, DataDir, Operation, ServerProbe, UpgradeFiles};
+use patroni::net::HttpOptions;
+use patroni::postgres::backup::Activity;
+use patroni::postgres::{Cancel, OperationControl, PgError};
 use patroni::types::{Lsn, Mono, PgVersion, SystemId, Timeline};
 
 const FIRST_MAJOR: u32 = 15;
@@ -234,5 +237,44 @@ impl ModelPostgres {
         };
         self.world.lock().install(self.node, task, &new, self.world.now())?;
         Ok(new)
+    }
+}
+
+#[async_trait(?Send)]
+impl OperationControl for ModelPostgres {
+    async fn upgrade(&self, task: &UpgradeTask, _: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
+        self.run_task(task, cancel).await
+    }
+
+    async fn save_upgrade(&self, record: &Operation) -> Result<(), PgError> {
+        self.disk().await;
+        self.server(|s| {
+            let file = match (record.switch(), record.restore()) {
+                (Some(_), _) => &mut s.extras.switch,
+                (_, Some(_)) => &mut s.extras.restore,
+                _ => &mut s.extras.upgrade,
+            };
+            *file = Some(record.clone());
+        });
+        Ok(())
+    }
+
+    async fn saved_upgrade(&self) -> Result<Operation, PgError> {
+        self.disk().await;
+        self.server(|s| s.extras.upgrade.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
+    }
+
+    async fn saved_restore(&self) -> Result<Operation, PgError> {
+        self.disk().await;
+        self.server(|s| s.extras.restore.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
+    }
+
+    async fn restore(&self, task: &RestoreTask, _: &Activity, cancel: Cancel) -> Result<RestoreReport, PgError> {
+        self.run_restore_task(task, cancel).await
+    }
+
+    /// Only a REST request runs it, and the model has no REST server.
+    async fn probe_remote(&self, _: &str, _: u16) -> ServerProbe {
+        unreachable!("no rule probes another cluster")
     }
 }

@@ -1,4 +1,4 @@
-//! The server's files and processes through `PostgresControl`, with a real PostgreSQL.
+//! The server's files and processes through the traits of `patroni::postgres`, with a real PostgreSQL.
 
 mod standbys;
 mod starts;
@@ -13,7 +13,7 @@ use patroni::postgres::connection::options::SessionOptions;
 use patroni::postgres::connection::session::Session;
 use patroni::postgres::connection::sql_error::SqlError;
 use patroni::postgres::provision::users;
-use patroni::postgres::{PgError, PostgresControl, Server, StartAs};
+use patroni::postgres::{DataControl, PgError, PostgresControl, Server, ServerAccess, StartAs, StopControl};
 use patroni::sys;
 use patroni::types::{Lsn, Timeline};
 use rustix::process::{Pid, Signal, kill_process};

@@ -3,7 +3,7 @@
 use super::{Member, TIMEOUT, as_postgres, eventually, primary, standby};
 use patroni::cluster::{SlotCopy, SlotKind, SlotPlan, SlotProof, StopMode, WantedSlot};
 use patroni::config::Settings;
-use patroni::postgres::{PostgresControl, StartAs};
+use patroni::postgres::{DataControl, PostgresControl, ServerAccess, SlotControl, StartAs, StopControl};
 use std::time::Duration;
 
 fn set(settings: &mut Settings, parameters: &[(&str, &str)]) {

@@ -3,7 +3,7 @@
 use super::{Member, TIMEOUT, as_postgres, eventually, primary};
 use patroni::clock::Clock;
 use patroni::cluster::{StopMode, Unfinished};
-use patroni::postgres::{PostgresControl, Server, StartAs};
+use patroni::postgres::{DataControl, PostgresControl, Server, StartAs, StopControl};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use patroni::config::Settings;
 use patroni::config::settings::CustomMethod;
 use patroni::postgres::configuration::guc;
 use patroni::postgres::data_dir::history::PLACEHOLDER;
-use patroni::postgres::{PostgresControl, RewindEnd, StartAs};
+use patroni::postgres::{DataControl, PostgresControl, RewindEnd, ServerAccess, StartAs};
 use patroni::types::Timeline;
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;

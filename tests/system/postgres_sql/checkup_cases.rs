@@ -2,7 +2,7 @@
 
 use super::node::{Node, as_postgres};
 use super::{eventually, sql};
-use patroni::postgres::PostgresControl;
+use patroni::postgres::MonitorControl;
 use patroni::postgres::connection::local;
 use patroni::postgres::connection::options::SessionOptions;
 use std::time::Duration;

@@ -19,7 +19,7 @@ use patroni::postgres::connection::session::{self, Session};
 use patroni::postgres::connection::{local, readiness};
 use patroni::postgres::provision::{bootstrap, password, rewind, single_user, users};
 use patroni::postgres::slots::reconcile;
-use patroni::postgres::{PgError, PostgresControl, RewindEnd, Server};
+use patroni::postgres::{DataControl, PgError, PostgresControl, RewindEnd, Server, ServerAccess, StopControl};
 use patroni::types::{Lsn, Timeline};
 use rustix::process::Signal;
 use std::process::Command;
@@ -540,7 +540,7 @@ fn a_custom_method_makes_a_cluster() {
         node.server.write_config(&start).await.unwrap();
         let postmaster = node.server.launch(&start).await.unwrap();
         node.wait(Readiness::Accepting).await;
-        PostgresControl::post_bootstrap(&node.server, cancel).await.unwrap();
+        DataControl::post_bootstrap(&node.server, cancel).await.unwrap();
         // The temporary trust is revoked, and the new passwords work.
         let refused = async || {
             let mut conn = local::conninfo(&node.server.instance);

@@ -8,7 +8,7 @@ use patroni::postgres::connection::local;
 use patroni::postgres::connection::options::SessionOptions;
 use patroni::postgres::provision::users;
 use patroni::postgres::slots::reconcile;
-use patroni::postgres::{PostgresControl, Server};
+use patroni::postgres::{DataControl, Server, ServerAccess, SlotControl};
 use patroni::types::Lsn;
 use rustix::process::Signal;
 use std::process::{Command, Stdio};
