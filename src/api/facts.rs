@@ -42,7 +42,7 @@ impl Facts {
         let leader = snapshot.lease_until.is_some_and(|until| until > now);
         let ttl = snapshot.settings.global.regular_ttl();
         let cluster = snapshot.cluster.as_ref().filter(|(_, at)| now.since(*at) < ttl).map(|(c, _)| Arc::clone(c));
-        let status = status.filter(|_| may_answer(snapshot.server.state));
+        let status = status.filter(|_| may_respond(snapshot.server.state));
         Self { snapshot, status, now, leader, progress: None, guard: None, for_election: None, cluster }
     }
 
@@ -190,7 +190,7 @@ impl Facts {
 
 /// Whether a server in this state may respond to a query.
 #[must_use]
-pub fn may_answer(state: PgState) -> bool {
+pub fn may_respond(state: PgState) -> bool {
     matches!(state, PgState::Running | PgState::Restarting | PgState::Starting)
 }
 

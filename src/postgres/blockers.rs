@@ -37,7 +37,7 @@ const WAL_SENDERS: &str = "SELECT r.pid, r.application_name, s.slot_name, CASE W
 
 /// Both queries need PostgreSQL 10.
 fn is_supported(connection: &LocalConnection) -> bool {
-    connection.told_version().is_some_and(|version| version.at_least(100_000))
+    connection.connected_version().is_some_and(|version| version.at_least(100_000))
 }
 
 /// Terminates the sessions that the startup process is waiting for.

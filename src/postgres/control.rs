@@ -89,7 +89,7 @@ pub trait PostgresControl: ServerAccess + CallbackControl + StopControl + DataCo
     async fn wal_flush(&self) -> Result<Option<(Lsn, WalFlush)>, PgError>;
 
     /// The `server_version` from the last connection; `None` before the first one.
-    fn told_version(&self) -> Option<PgVersion>;
+    fn connected_version(&self) -> Option<PgVersion>;
 
     /// When the running server last loaded its configuration, for any reason. The string is only compared for changes.
     fn configuration_loaded(&self) -> Option<String>;
@@ -218,7 +218,7 @@ pub trait StopControl {
     /// Whether all client backends have exited. WAL senders do not count.
     async fn no_clients(&self, postmaster: Postmaster) -> bool;
 
-    /// Whether a server that was told to stop fast has no process left that can commit, and will start none.
+    /// Whether a server that has got a fast stop has no process left that can commit, and will start none.
     async fn writes_have_ended(&self, postmaster: Postmaster, senders: &[WalSender]) -> bool;
 
     /// The WAL senders. A fast shutdown waits until each client has confirmed everything.

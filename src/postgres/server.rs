@@ -203,8 +203,8 @@ impl PostgresControl for Server {
         self.status.wal_flush().await
     }
 
-    fn told_version(&self) -> Option<PgVersion> {
-        self.connection.told_version()
+    fn connected_version(&self) -> Option<PgVersion> {
+        self.connection.connected_version()
     }
 
     fn configuration_loaded(&self) -> Option<String> {

@@ -132,7 +132,7 @@ pub fn check_cycles(inner: &mut Inner, node: usize, now: Mono) {
 }
 
 /// A healthy cluster has one leader with the key, and all other members stream from it on the same timeline.
-pub fn whole(world: &World) -> Result<(), String> {
+pub fn healthy(world: &World) -> Result<(), String> {
     let now = world.now();
     let inner = world.lock();
     let leaders: Vec<usize> = (0..inner.members()).filter(|n| inner.nodes[*n].server.writable(now)).collect();

@@ -1,7 +1,7 @@
 //! The episodes of a run: faults, switchovers and pauses. The cluster must recover after each.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND, STEP, StandbyLife, TIME_LIMIT};
+use super::run::{Cluster, HEAL_BOUND, STEP, StandbySetup, TIME_LIMIT};
 use patroni::dcs::FailoverRequest;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -28,10 +28,10 @@ impl Cluster {
         match extra {
             0..=2 if is_primary_cluster => return self.events_in_a_row().await,
             3 if is_primary_cluster => return self.lose_primary_as_predicted().await,
-            4..=7 if self.options.standby == StandbyLife::Never => return self.mishap().await,
+            4..=7 if self.options.standby == StandbySetup::Never => return self.mishap().await,
             _ => {}
         }
-        let turns = self.options.standby != StandbyLife::Never;
+        let turns = self.options.standby != StandbySetup::Never;
         let kinds = if turns { 14 } else { 12 };
         let kind = self.world.lock().rng.u32(0..kinds);
         match kind {

@@ -1,7 +1,7 @@
 //! Several faults and operator actions in a row, without time to heal between them.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
+use super::run::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::service::TAKEOVER_BOUND;
 use patroni::dcs::FailoverRequest;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The faults of the simulation, which are drawn from the seed.
 
-use super::life::Cluster;
+use super::run::Cluster;
 use super::world::{Inner, StoreFault};
 use patroni::types::{Lsn, Mono};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub enum Fault {
     /// All nodes are cut off from the DCS.
     StoreDown,
     /// DCS responses are lost after the request was applied.
-    AnswersLost(usize, u32),
+    ResponsesLost(usize, u32),
     /// The DCS is slow for all nodes.
     StoreSlow(Duration),
     /// Two members do not reach each other.
@@ -66,7 +66,7 @@ impl Fault {
             5 => Self::DiskReplaced(any),
             6 => Self::StoreCut(one),
             7 => Self::StoreDown,
-            8 => Self::AnswersLost(one, rng.u32(1..4)),
+            8 => Self::ResponsesLost(one, rng.u32(1..4)),
             9 => Self::StoreSlow(Duration::from_millis(rng.u64(100..8000))),
             10 => Self::LinkCut(one, other),
             11 => Self::Isolated(one),
@@ -93,7 +93,7 @@ impl Fault {
             | Self::NodeLost(node)
             | Self::DiskReplaced(node)
             | Self::StoreCut(node)
-            | Self::AnswersLost(node, _)
+            | Self::ResponsesLost(node, _)
             | Self::Isolated(node)
             | Self::PostgresFrozen(node)
             | Self::DiskDead(node)
@@ -143,7 +143,7 @@ impl Fault {
             Self::BulkLoad(bytes) => world.lock().load_in_bulk(bytes, now),
             Self::StoreCut(node) => world.lock().nodes[node].store.cut = true,
             Self::StoreDown => world.lock().nodes.iter_mut().for_each(|n| n.store.cut = true),
-            Self::AnswersLost(node, n) => world.lock().nodes[node].store.lose_one_in = Some(n),
+            Self::ResponsesLost(node, n) => world.lock().nodes[node].store.lose_one_in = Some(n),
             Self::StoreSlow(slow) => world.lock().nodes.iter_mut().for_each(|n| n.store.slow = slow),
             Self::LinkCut(a, b) => cluster.cut(a, b, true),
             Self::Isolated(node) => {
@@ -181,7 +181,7 @@ impl Fault {
             Self::StreamStalled(node) => world.lock().nodes[node].server.stream_stalled = false,
             Self::AgentStalled(node) => cluster.stall_agent(node, false),
             Self::ForeignStandby(_) => world.lock().foreign = None,
-            Self::StoreCut(_) | Self::StoreDown | Self::AnswersLost(..) | Self::StoreSlow(_) => {
+            Self::StoreCut(_) | Self::StoreDown | Self::ResponsesLost(..) | Self::StoreSlow(_) => {
                 world.lock().nodes.iter_mut().for_each(|n| n.store = StoreFault::default());
             }
             Self::LinkCut(a, b) => cluster.cut(a, b, false),

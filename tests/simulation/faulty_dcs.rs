@@ -60,7 +60,7 @@ impl FaultyDcs {
                 Err(unreachable())
             }
             Fate::Go { there, back, lost } => {
-                let whole = async {
+                let exchange = async {
                     sleep(there).await;
                     if self.world.lock().nodes[self.node].store.cut {
                         std::future::pending::<()>().await;
@@ -73,9 +73,9 @@ impl FaultyDcs {
                     }
                     result
                 };
-                timeout(time_limit, whole)
+                timeout(time_limit, exchange)
                     .await
-                    .unwrap_or_else(|_| Err(DcsError::Unknown("no answer in time".to_owned())))
+                    .unwrap_or_else(|_| Err(DcsError::Unknown("no response in time".to_owned())))
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Clusters of real agents on a virtual clock: see `life.rs`.
+//! Clusters of real agents on a virtual clock: see `run.rs`.
 //!
 //! `PATRONI_SIM_SEED=n` replays one seed, and `PATRONI_SIM_LOG=1` prints its event log. `PATRONI_SIM_HOURS=n` sets the
 //! total number of cluster-hours, and `PATRONI_SIM_FROM=n` the first seed.
@@ -15,7 +15,6 @@ mod events;
 mod faults;
 mod faulty_dcs;
 mod incidents;
-mod life;
 mod mishaps;
 mod model_config;
 mod model_data;
@@ -39,6 +38,7 @@ mod published;
 mod raft;
 mod replication;
 mod requests;
+mod run;
 mod server;
 mod service;
 mod sites;
@@ -56,7 +56,6 @@ use broken_rules::{
     possessive, timid, trusting, unheeding, unprepared, usurping,
 };
 use checked_rules::{check, checked, record_decisions};
-use life::{GuardLife, Options, Outcome, StandbyLife, StoreClients, run};
 use model_config::Preset;
 use patroni::clock::Clock;
 use patroni::cluster::Keys;
@@ -66,6 +65,7 @@ use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Round, View, decide};
 use planned::{Action, Defect, Delay};
 use requests::Lost;
+use run::{GuardSetup, Options, Outcome, StandbySetup, StoreClients, run};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -73,7 +73,7 @@ use std::time::Duration;
 use stories::Story;
 
 /// The duration of one run.
-const LIFE: Duration = Duration::from_secs(2 * 3600);
+const RUN_LENGTH: Duration = Duration::from_secs(2 * 3600);
 /// The same seeds in every run find little, so `make test` has only a sample.
 const DEFAULT_HOURS: u64 = 8;
 
@@ -97,10 +97,10 @@ fn options(seed: u64, length: Duration) -> Options {
         decide: checked,
         grants_twice: false,
         fence: true,
-        guard: GuardLife::Absent,
+        guard: GuardSetup::Absent,
         failsafe: false,
         forgets: false,
-        standby: StandbyLife::Never,
+        standby: StandbySetup::Never,
         synchronous: seed % 2 == 1,
         returns_only: false,
         short_leases: false,
@@ -139,7 +139,7 @@ impl Totals {
 }
 
 /// Runs a cluster on its own thread, because a runtime and an actix system are bound to one.
-fn life(options: Options) -> Outcome {
+fn simulate(options: Options) -> Outcome {
     let test = std::thread::current().name().unwrap_or("random").to_owned();
     let run = move || {
         let seed = options.seed;
@@ -171,7 +171,7 @@ fn drawn(seed: u64, length: Duration) -> Options {
     // A short lease needs the guard, and runs ten times as many cycles.
     let short_leases = one_in(8);
     Options {
-        guard: if one_in(2) || short_leases { GuardLife::There } else { GuardLife::Absent },
+        guard: if one_in(2) || short_leases { GuardSetup::There } else { GuardSetup::Absent },
         failsafe: one_in(3),
         synchronous: !one_in(3),
         short_leases,
@@ -191,7 +191,7 @@ fn clusters_survive_random_faults() {
 #[test]
 fn a_hung_renewal_does_not_use_up_the_failsafe_lease() {
     let seed = 270_101_002;
-    let outcome = life(drawn(seed, LIFE));
+    let outcome = simulate(drawn(seed, RUN_LENGTH));
     assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
 }
 
@@ -199,7 +199,7 @@ fn a_hung_renewal_does_not_use_up_the_failsafe_lease() {
 fn initialized(seed: u64, length: Duration) -> Options {
     Options {
         preset: Preset::Init,
-        guard: GuardLife::There,
+        guard: GuardSetup::There,
         failsafe: true,
         synchronous: true,
         wipes: false,
@@ -221,7 +221,7 @@ fn clusters_with_the_settings_of_init_survive_random_faults() {
 #[test]
 fn seeds_that_have_failed_pass() {
     for seed in [26, 88, 1_798_838_025, 1_798_838_061] {
-        let outcome = life(drawn(seed, LIFE));
+        let outcome = simulate(drawn(seed, RUN_LENGTH));
         assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
     }
 }
@@ -229,15 +229,15 @@ fn seeds_that_have_failed_pass() {
 #[test]
 fn a_restarted_primary_keeps_its_sync_standby_beside_a_foreign_one() {
     let seed = 270_102_010;
-    let outcome = life(initialized(seed, LIFE));
+    let outcome = simulate(initialized(seed, RUN_LENGTH));
     assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
 }
 
 #[test]
 fn the_checker_sees_a_primary_without_an_agent_beside_another_one() {
     let with = |guard| move |seed| Options { guard, ..in_story(Story::IsolatedWithoutAgent, seed) };
-    caught("two servers accept writes", with(GuardLife::Asleep));
-    play_with(with(GuardLife::There));
+    caught("two servers accept writes", with(GuardSetup::Asleep));
+    run_story_with(with(GuardSetup::There));
 }
 
 fn failsafe(seed: u64, length: Duration) -> Options {
@@ -252,23 +252,23 @@ fn standby_clusters_have_no_primary_and_turn_into_primary_clusters_and_back() {
 
 /// A cluster that is a standby cluster at times; every other seed begins as one.
 fn turning(seed: u64, length: Duration) -> Options {
-    let standby = if seed.is_multiple_of(2) { StandbyLife::FromBirth } else { StandbyLife::Later };
+    let standby = if seed.is_multiple_of(2) { StandbySetup::FromBirth } else { StandbySetup::Later };
     Options { standby, ..options(seed, length) }
 }
 
 /// Simulates the configured hours divided by `divisor`, and at least one run.
 fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     if let Some(seed) = number("PATRONI_SIM_SEED") {
-        let (mut totals, outcome) = (Totals::default(), life(options(seed, LIFE)));
+        let (mut totals, outcome) = (Totals::default(), simulate(options(seed, RUN_LENGTH)));
         totals.add(&outcome);
         assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
         return totals;
     }
     let hours = number("PATRONI_SIM_HOURS").unwrap_or(DEFAULT_HOURS) / divisor;
-    let lives = (hours * 3600).div_ceil(LIFE.as_secs()).max(1);
+    let runs = (hours * 3600).div_ceil(RUN_LENGTH.as_secs()).max(1);
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
     let first = number("PATRONI_SIM_FROM").unwrap_or(0);
-    let end = first + lives;
+    let end = first + runs;
     let (next, failed) = (AtomicU64::new(first), std::sync::Mutex::new(Vec::new()));
     let totals = std::sync::Mutex::new(Totals::default());
     std::thread::scope(|scope| {
@@ -279,7 +279,7 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
                     if seed >= end || !failed.lock().unwrap().is_empty() {
                         return;
                     }
-                    let outcome = life(options(seed, LIFE));
+                    let outcome = simulate(options(seed, RUN_LENGTH));
                     totals.lock().unwrap().add(&outcome);
                     if !outcome.violations.is_empty() {
                         failed.lock().unwrap().push((seed, outcome));
@@ -291,7 +291,7 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
     let failed = failed.into_inner().unwrap();
     let totals = totals.into_inner().unwrap();
     let tried = next.into_inner().min(end) - first;
-    println!("{} cluster-hours: {totals:?}", tried * LIFE.as_secs() / 3600);
+    println!("{} cluster-hours: {totals:?}", tried * RUN_LENGTH.as_secs() / 3600);
     if let Some((seed, outcome)) = failed.first() {
         panic!("{}", report(*seed, outcome));
     }
@@ -301,105 +301,105 @@ fn survive(divisor: u64, options: fn(u64, Duration) -> Options) -> Totals {
 #[test]
 fn a_seed_is_reproducible() {
     let hour = Duration::from_secs(3600);
-    let (first, again, other) = (life(options(7, hour)), life(options(7, hour)), life(options(8, hour)));
+    let (first, again, other) = (simulate(options(7, hour)), simulate(options(7, hour)), simulate(options(8, hour)));
     assert!(first.fingerprint.1 > 100, "hardly anything happened: {}", first.last_lines);
     assert_eq!(first, again);
     assert_ne!(first.fingerprint, other.fingerprint);
-    assert_eq!(life(failsafe(7, hour)), life(failsafe(7, hour)));
+    assert_eq!(simulate(failsafe(7, hour)), simulate(failsafe(7, hour)));
 }
 
 fn in_story(story: Story, seed: u64) -> Options {
-    let guard = if matches!(story, Story::UnguardedPrimary) { GuardLife::There } else { GuardLife::Absent };
+    let guard = if matches!(story, Story::UnguardedPrimary) { GuardSetup::There } else { GuardSetup::Absent };
     let archive = matches!(story, Story::Drill | Story::DrillWithoutLimits | Story::ArchiveDown);
     Options { story: Some(story), synchronous: true, wipes: false, archive, guard, ..options(seed, Duration::ZERO) }
 }
 
-/// Plays a story with a few seeds, or with `PATRONI_SIM_SEED`.
-fn play(story: Story) {
-    play_with(|seed| in_story(story, seed));
+/// Runs a story with a few seeds, or with `PATRONI_SIM_SEED`.
+fn run_story(story: Story) {
+    run_story_with(|seed| in_story(story, seed));
 }
 
-fn play_after_init(story: Story) {
+fn run_story_after_init(story: Story) {
     let archive = |seed: u64| seed.is_multiple_of(2) || matches!(story, Story::SlowArchive);
-    play_with(|seed| Options { story: Some(story), archive: archive(seed), ..initialized(seed, Duration::ZERO) });
+    run_story_with(|seed| Options { story: Some(story), archive: archive(seed), ..initialized(seed, Duration::ZERO) });
 }
 
-fn play_with(options: impl Fn(u64) -> Options) {
+fn run_story_with(options: impl Fn(u64) -> Options) {
     for seed in number("PATRONI_SIM_SEED").map_or(0..3, |seed| seed..seed + 1) {
-        let outcome = life(options(seed));
+        let outcome = simulate(options(seed));
         assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
     }
 }
 
 #[test]
 fn story_an_unpublished_promotion_leaves_no_twin_that_confirms_commits() {
-    play(Story::UnpublishedPromotion);
+    run_story(Story::UnpublishedPromotion);
 }
 
 #[test]
 fn story_a_switchover_that_is_not_due_does_not_choose_the_leader() {
-    play(Story::ScheduledSwitchover);
+    run_story(Story::ScheduledSwitchover);
 }
 
 #[test]
 fn story_an_isolated_new_primary_acknowledges_nothing_that_is_lost() {
-    play(Story::IsolatedSuccessor);
+    run_story(Story::IsolatedSuccessor);
 }
 
 #[test]
 fn story_a_restarted_primary_keeps_its_sync_standby() {
-    play(Story::PrimaryRestart);
+    run_story(Story::PrimaryRestart);
 }
 
 #[test]
 fn story_a_restored_sync_standby_does_not_lead_without_commits_that_another_member_has() {
-    play(Story::RestoredStandby);
+    run_story(Story::RestoredStandby);
 }
 
 #[test]
 fn story_no_standby_follows_a_test_restore_in_the_archive() {
-    play(Story::Drill);
+    run_story(Story::Drill);
 }
 
 #[test]
 fn story_a_standby_that_has_followed_a_test_restore_does_not_lead() {
-    play(Story::DrillWithoutLimits);
+    run_story(Story::DrillWithoutLimits);
 }
 
 #[test]
 fn story_a_standby_that_was_promoted_by_hand_does_not_win_a_switchover() {
-    play(Story::StrayPromotion);
+    run_story(Story::StrayPromotion);
 }
 
 #[test]
 fn story_a_primary_without_agent_and_guard_keeps_its_standbys() {
-    play(Story::UnguardedPrimary);
+    run_story(Story::UnguardedPrimary);
 }
 
 #[test]
 fn story_a_restored_dcs_does_not_promote_a_lagging_standby() {
-    play(Story::RestoredDcs);
+    run_story(Story::RestoredDcs);
 }
 
 #[test]
 fn story_a_failover_does_not_need_the_archive() {
-    play(Story::ArchiveDown);
+    run_story(Story::ArchiveDown);
 }
 
 #[test]
 fn story_a_switchover_beside_a_lost_standby_is_prompt() {
-    play_after_init(Story::SwitchoverWithLoss(Lost::Bystander));
+    run_story_after_init(Story::SwitchoverWithLoss(Lost::Bystander));
 }
 
 #[test]
 fn story_a_switchover_whose_candidate_is_lost_ends_with_another_primary() {
-    play_after_init(Story::SwitchoverWithLoss(Lost::Candidate));
+    run_story_after_init(Story::SwitchoverWithLoss(Lost::Candidate));
 }
 
 #[test]
 fn story_a_switchover_loses_no_commit_while_replication_stalls() {
     for mode in [SynchronousMode::Off, SynchronousMode::On, SynchronousMode::Quorum] {
-        play(Story::StalledSwitchovers(mode));
+        run_story(Story::StalledSwitchovers(mode));
     }
 }
 
@@ -411,18 +411,18 @@ fn the_checker_sees_a_switchover_that_loses_commits() {
 
 #[test]
 fn story_a_manual_failover_accepts_only_the_loss_of_its_candidate() {
-    play_after_init(Story::FailoverToCutOffMember);
+    run_story_after_init(Story::FailoverToCutOffMember);
 }
 
 #[test]
 fn story_a_lagging_standby_is_promoted_with_all_wal_of_a_slow_archive() {
-    play_after_init(Story::SlowArchive);
+    run_story_after_init(Story::SlowArchive);
 }
 
 #[test]
 fn story_a_member_that_was_promoted_by_hand_keeps_its_commits() {
     for is_third_ahead in [false, true] {
-        play_after_init(Story::PromotionWithoutDcs { is_third_ahead });
+        run_story_after_init(Story::PromotionWithoutDcs { is_third_ahead });
     }
 }
 
@@ -431,17 +431,17 @@ fn story_a_twin_without_an_identity_keeps_its_data_and_is_not_elected() {
     let story = Some(Story::TwinWithoutIdentity);
     let broken = |seed| Options { story, decide: trusting, ..initialized(seed, Duration::ZERO) };
     caught_from(4, "a twin without an identity is elected", broken);
-    play_after_init(Story::TwinWithoutIdentity);
+    run_story_after_init(Story::TwinWithoutIdentity);
 }
 
 #[test]
 fn story_a_crashed_primary_hands_over_instead_of_a_long_recovery() {
-    play_after_init(Story::LongRecovery);
+    run_story_after_init(Story::LongRecovery);
 }
 
 #[test]
 fn story_a_restart_ends_with_the_consent_of_all_members_instead_of_the_lease() {
-    play_after_init(Story::RestartInOutage);
+    run_story_after_init(Story::RestartInOutage);
 }
 
 /// Runs an action under each delay, with Patroni's defaults and with the settings of `patroni init`.
@@ -468,7 +468,7 @@ fn check_planned(action: Action) {
         if action == Action::Reboot {
             runs.truncate(usize::from(delay != StalledLinks));
         }
-        for outcome in runs.into_iter().map(life) {
+        for outcome in runs.into_iter().map(simulate) {
             assert!(outcome.violations.is_empty(), "{}", report(first, &outcome));
         }
     }
@@ -521,8 +521,8 @@ fn the_checker_sees_a_primary_that_commits_after_its_standbys_have_stopped() {
 fn story_a_primary_that_responds_is_replaced_only_if_it_cannot_serve() {
     use Defect::*;
     for defect in [HungPostmaster, StalledWalDisk, LockedCatalog, LockedCatalogAndStalledWalDisk] {
-        play(Story::DefectOfPrimary(defect));
-        play_after_init(Story::DefectOfPrimary(defect));
+        run_story(Story::DefectOfPrimary(defect));
+        run_story_after_init(Story::DefectOfPrimary(defect));
     }
 }
 
@@ -535,7 +535,7 @@ fn caught(text: &str, broken: impl Fn(u64) -> Options) {
 fn caught_from(first: u64, text: &str, broken: impl Fn(u64) -> Options) {
     let mut seen = Vec::new();
     for seed in first..first + 100 {
-        let violations = life(broken(seed)).violations;
+        let violations = simulate(broken(seed)).violations;
         if violations.iter().any(|v| v.contains(text)) {
             println!("caught with seed {seed}");
             return;
@@ -548,7 +548,7 @@ fn caught_from(first: u64, text: &str, broken: impl Fn(u64) -> Options) {
 #[test]
 fn the_checker_sees_a_leader_that_keeps_its_key_without_serving() {
     caught("without serving clients", |seed| Options { decide: possessive, ..in_story(Story::ControlFileLost, seed) });
-    play(Story::ControlFileLost);
+    run_story(Story::ControlFileLost);
 }
 
 #[test]
@@ -610,14 +610,14 @@ fn the_checker_sees_a_primary_that_steps_down_without_need() {
 fn the_checker_sees_a_primary_in_a_standby_cluster() {
     caught("is a primary in a standby cluster", |seed| Options {
         decide: usurping,
-        standby: StandbyLife::FromBirth,
+        standby: StandbySetup::FromBirth,
         ..options(seed, Duration::from_secs(3600))
     });
 }
 
 /// A cluster under `decide` in which synchronous modes come and go.
 fn synchronous(decide: fn(&View) -> Round) -> impl Fn(u64) -> Options {
-    move |seed| Options { decide, synchronous: true, ..options(seed, LIFE) }
+    move |seed| Options { decide, synchronous: true, ..options(seed, RUN_LENGTH) }
 }
 
 const LOST: &str = "acknowledged commits are lost";
@@ -650,8 +650,8 @@ fn the_checker_sees_a_new_primary_that_does_not_wait() {
 #[test]
 fn the_checker_sees_a_primary_that_takes_the_key_back_from_a_newer_timeline() {
     let returns =
-        |decide| move |seed| Options { decide, returns_only: true, synchronous: false, ..options(seed, LIFE) };
+        |decide| move |seed| Options { decide, returns_only: true, synchronous: false, ..options(seed, RUN_LENGTH) };
     caught_from(2, "leads on without the timeline", returns(unheeding));
-    let outcome = life(returns(decide)(0));
+    let outcome = simulate(returns(decide)(0));
     assert!(outcome.violations.is_empty(), "{}", report(0, &outcome));
 }

@@ -3,11 +3,11 @@
 
 use super::faults::Fault;
 use super::faulty_dcs::FaultyDcs;
-use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::model_config::Preset;
 use super::model_peers::facts;
 use super::promise::Level;
 use super::requests::Lost;
+use super::run::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use patroni::api::call::Target;
 use patroni::api::health;
 use patroni::cluster::{SyncState, TimelineState};
@@ -153,8 +153,8 @@ impl Cluster {
         sleep(Duration::from_secs(3)).await;
         self.world.lock().idle = true;
         sleep(ALL_INFORMED).await;
-        let answer = facts(&self.world.lock(), stray, self.world.now());
-        if answer.is_some_and(|facts| health::code(&Target::new("/replica", ""), &facts) == 200) {
+        let state = facts(&self.world.lock(), stray, self.world.now());
+        if state.is_some_and(|facts| health::code(&Target::new("/replica", ""), &facts) == 200) {
             self.violate("readers are routed to a standby that was promoted by hand".to_owned());
         }
         self.world.lock().faults = false;

@@ -73,7 +73,7 @@ impl ModelPostgres {
     pub(super) async fn rewind_to(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
         self.disk().await;
         let Some(from) = self.reachable(leader) else {
-            return RewindEnd::TryAgain("the leader does not answer".to_owned());
+            return RewindEnd::TryAgain("the leader does not respond".to_owned());
         };
         let ready = {
             let inner = self.world.lock();

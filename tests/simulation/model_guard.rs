@@ -8,7 +8,7 @@ use patroni::types::Mono;
 /// The guards of a node: the current agent's, and those of earlier agents until it takes over.
 #[derive(Clone, Debug, Default)]
 pub struct ModelGuard {
-    told: FenceState,
+    state: FenceState,
     seen: bool,
     key: Option<Revision>,
     earlier: Vec<FenceState>,
@@ -17,25 +17,25 @@ pub struct ModelGuard {
 impl ModelGuard {
     /// Another agent starts, and a guard with it.
     pub fn next(former: Option<Self>) -> Self {
-        let earlier = former.map(|f| f.earlier.into_iter().chain([f.told]).collect()).unwrap_or_default();
+        let earlier = former.map(|f| f.earlier.into_iter().chain([f.state]).collect()).unwrap_or_default();
         Self { earlier, ..Self::default() }
     }
 
     pub fn lease(&mut self, deadline: Mono) {
-        self.told.deadline = Some(deadline);
+        self.state.deadline = Some(deadline);
         self.take_over();
     }
 
-    pub fn server(&mut self, told: FenceState) {
-        self.told = FenceState { deadline: self.told.deadline, ..told };
+    pub fn server(&mut self, state: FenceState) {
+        self.state = FenceState { deadline: self.state.deadline, ..state };
         self.seen = true;
         self.take_over();
     }
 
     /// An earlier lease does not apply to a server that becomes writable now.
     pub fn forget_lease(&mut self, now: Mono) {
-        if !self.told.armed && self.told.deadline.is_some_and(|at| at <= now) {
-            self.told.deadline = None;
+        if !self.state.armed && self.state.deadline.is_some_and(|at| at <= now) {
+            self.state.deadline = None;
         }
     }
 
@@ -45,13 +45,13 @@ impl ModelGuard {
 
     /// Once the new guard knows the server and the lease, the earlier guards exit.
     fn take_over(&mut self) {
-        if self.seen && (!self.told.armed || self.told.deadline.is_some()) {
+        if self.seen && (!self.state.armed || self.state.deadline.is_some()) {
             self.earlier.clear();
         }
     }
 
     fn is_armed(&self) -> bool {
-        self.told.armed && self.told.deadline.is_some()
+        self.state.armed && self.state.deadline.is_some()
     }
 }
 
@@ -69,7 +69,7 @@ impl Inner {
             return false;
         };
         let postmaster = process.postmaster;
-        if ![&guard.told].into_iter().chain(&guard.earlier).any(|g| g.fires(now, postmaster)) {
+        if ![&guard.state].into_iter().chain(&guard.earlier).any(|g| g.fires(now, postmaster)) {
             if !it.agent && !guard.is_armed() {
                 // The guard exits if it has no server to guard and no agent.
                 it.guard = None;

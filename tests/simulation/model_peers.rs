@@ -60,18 +60,18 @@ impl PeerTransport for ModelPeers {
             let cluster = facts.and_then(|facts| facts.cluster).ok_or("the DCS is unreachable")?;
             return Ok(serde_json::json!({"operation": cluster.operation}).to_string().into_bytes());
         }
-        answer(&self.world, other)
+        status_response(&self.world, other)
     }
 
     async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerResponse, String> {
         let other = node_of(url).ok_or_else(|| format!("no such host: {url}"))?;
-        let whole = async {
+        let exchange = async {
             self.way(other).await;
             let verdict = deliver(&self.world, self.node, other, body).await;
             self.way(other).await;
             verdict
         };
-        timeout(time_limit, whole).await.unwrap_or_else(|_| Err("timed out".to_owned()))
+        timeout(time_limit, exchange).await.unwrap_or_else(|_| Err("timed out".to_owned()))
     }
 }
 
@@ -105,12 +105,12 @@ async fn deliver(world: &World, caller: usize, node: usize, body: &Value) -> Res
     let Some(hear) = hear else { return reply(502, None, String::new()) };
     let call = FailsafeCall::parse(body.as_object().unwrap()).unwrap();
     let ttl = call.ttl.unwrap();
-    let (answer, verdict) = tokio::sync::oneshot::channel();
+    let (response, verdict) = tokio::sync::oneshot::channel();
     let forgets = world.lock().failsafe.forgets;
     let verdict = if forgets {
         Verdict::Accepted(None)
     } else {
-        hear.do_send(HearPrimary { call, answer });
+        hear.do_send(HearPrimary { call, response });
         verdict.await.map_err(|_| refused())?
     };
     let now = world.now();
@@ -134,7 +134,7 @@ pub fn facts(inner: &Inner, node: usize, now: Mono) -> Option<Facts> {
 }
 
 /// The body of GET /patroni.
-pub fn answer(world: &World, node: usize) -> Result<Vec<u8>, String> {
+pub fn status_response(world: &World, node: usize) -> Result<Vec<u8>, String> {
     let facts = facts(&world.lock(), node, world.now()).ok_or("connection refused")?;
     let facts = Facts { for_election: Some(ForElection { ballot: facts.snapshot.ballot }), ..facts };
     Ok(serde_json::to_vec(&status(&facts)).unwrap())

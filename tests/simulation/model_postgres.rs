@@ -45,8 +45,8 @@ impl ModelPostgres {
         inner.log(self.world.now(), format!("{name} {text}"));
     }
 
-    pub(super) fn server<T>(&self, question: impl FnOnce(&mut Server) -> T) -> T {
-        question(&mut self.world.lock().nodes[self.node].server)
+    pub(super) fn server<T>(&self, access: impl FnOnce(&mut Server) -> T) -> T {
+        access(&mut self.world.lock().nodes[self.node].server)
     }
 
     /// Waits for a duration drawn from the seed.
@@ -102,7 +102,7 @@ impl ModelPostgres {
 #[async_trait(?Send)]
 impl ServerAccess for ModelPostgres {
     async fn status(&self) -> Result<NodeStatus, PgError> {
-        self.answer_status().await
+        self.query_status().await
     }
 
     async fn reload(&self) -> Result<(), PgError> {
@@ -441,7 +441,7 @@ impl PostgresControl for ModelPostgres {
         Ok((!status.in_recovery).then_some((status.write_lsn, status.wal_flush)))
     }
 
-    fn told_version(&self) -> Option<PgVersion> {
+    fn connected_version(&self) -> Option<PgVersion> {
         match self.world.lock().data_dir(self.node) {
             DataDir::Present(version) => version,
             _ => None,

@@ -71,7 +71,7 @@ impl Inner {
 }
 
 impl ModelPostgres {
-    pub(super) async fn answer_status(&self) -> Result<NodeStatus, PgError> {
+    pub(super) async fn query_status(&self) -> Result<NodeStatus, PgError> {
         self.connect().await?;
         if self.server(|s| s.delays.is_catalog_locked) {
             sleep(Duration::from_secs(2)).await;

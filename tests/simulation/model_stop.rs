@@ -1,9 +1,9 @@
 //! The stop of a model server. As in PostgreSQL, a fast stop waits for the WAL senders, writes the shutdown checkpoint,
 //! and then waits for the archiver and for the standbys.
 
-use super::life::STEP;
 use super::model_postgres::{CHECKPOINT_RECORD, ModelPostgres};
 use super::replication::SENDER_TIMEOUT;
+use super::run::STEP;
 use super::server::{OutsideClient, Server, Stopping};
 use super::wal::Position;
 use super::world::Inner;

@@ -90,9 +90,9 @@ impl Agent {
                 timeout: None,
                 body: serde_json::Map::new(),
             };
-            let (answer, answered) = tokio::sync::oneshot::channel();
-            coordinator.do_send(Ask { request, answer });
-            actix::spawn(answered);
+            let (response, receiver) = tokio::sync::oneshot::channel();
+            coordinator.do_send(Ask { request, response });
+            actix::spawn(receiver);
         }
     }
 

@@ -1,8 +1,8 @@
 //! Operator actions and checks for synchronous replication.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND, STEP, TIME_LIMIT};
 use super::model_config::{Preset, REMOVE_DIVERGED, SyncSettings};
+use super::run::{Cluster, HEAL_BOUND, STEP, TIME_LIMIT};
 use super::world::DEFAULT_TTL;
 use patroni::ha::sync::names;
 use serde_json::{Map, Value};

@@ -1,7 +1,7 @@
 //! DCS outages in failsafe mode, first alone and then combined with other faults.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND, STEP};
+use super::run::{Cluster, HEAL_BOUND, STEP};
 use super::world::Inner;
 use actix::Recipient;
 use patroni::actors::messages::HearPrimary;
@@ -113,13 +113,13 @@ impl Cluster {
     /// Waits until the leader has read a map of all members.
     async fn map_known(&self) {
         for _ in 0..300 {
-            let whole = self.primary().is_some_and(|primary| {
+            let is_healthy = self.primary().is_some_and(|primary| {
                 let world = self.world.lock();
                 let snapshot = world.nodes[primary].snapshot.as_ref().map(|s| s.borrow().clone());
                 let map = snapshot.and_then(|s| s.cluster.as_ref().and_then(|(c, _)| c.failsafe.clone()));
                 map.is_some_and(|map| map.len() == world.nodes.len())
             });
-            if whole {
+            if is_healthy {
                 return;
             }
             sleep(STEP).await;

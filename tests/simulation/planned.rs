@@ -1,8 +1,8 @@
 //! Planned actions on a primary whose stop is delayed, and faults of a primary that still responds to queries.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND};
 use super::model_stop::StopRecord;
+use super::run::{Cluster, HEAL_BOUND};
 use super::server::{Delays, OutsideClient};
 use std::time::Duration;
 use tokio::time::sleep;

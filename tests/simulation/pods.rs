@@ -3,7 +3,7 @@
 use super::checked_rules::checked;
 use super::checker::check;
 use super::faults::Fault;
-use super::life::{Cluster, GuardLife, HEAL_BOUND, Options, Outcome, STEP, StoreClients, TIME_LIMIT, on_paused_clock};
+use super::run::{Cluster, GuardSetup, HEAL_BOUND, Options, Outcome, STEP, StoreClients, TIME_LIMIT, on_paused_clock};
 use super::world::World;
 use patroni::cluster::Keys;
 use patroni::dcs::Dcs;
@@ -26,7 +26,7 @@ enum Removal {
 }
 
 fn run(seed: u64, decide: fn(&View) -> Round, removal: Removal) -> Outcome {
-    let life = async move |clock: patroni::clock::Clock| {
+    let run = async move |clock: patroni::clock::Clock| {
         let (store, keys) = (MemoryStore::new(clock.clone()), Keys::new("service", "sim"));
         store.keep_member_keys();
         let (shared, prefix) = (store.clone(), keys.clone());
@@ -40,7 +40,7 @@ fn run(seed: u64, decide: fn(&View) -> Round, removal: Removal) -> Outcome {
         world.lock().guards = true;
         world.lock().failsafe.begin(true, false);
         let usual = crate::failsafe(seed, Duration::ZERO);
-        let options = Options { decide, guard: GuardLife::There, wipes: false, archive: false, ..usual };
+        let options = Options { decide, guard: GuardSetup::There, wipes: false, archive: false, ..usual };
         let cluster = Cluster::new(Arc::clone(&world), clients, options);
         let steps = actix::spawn(async move {
             loop {
@@ -64,7 +64,7 @@ fn run(seed: u64, decide: fn(&View) -> Round, removal: Removal) -> Outcome {
         steps.abort();
         cluster.outcome()
     };
-    std::thread::spawn(move || on_paused_clock(life)).join().unwrap()
+    std::thread::spawn(move || on_paused_clock(run)).join().unwrap()
 }
 
 impl Cluster {

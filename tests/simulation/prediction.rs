@@ -1,8 +1,8 @@
 //! What `patronictl explain` predicts for the loss of the leader, with its site, is what happens.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
-use super::model_peers::answer;
+use super::model_peers::status_response;
+use super::run::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::service::TAKEOVER_BOUND;
 use patroni::cluster::PeerStatus;
 use patroni::ha::forecast::succession;
@@ -15,7 +15,7 @@ impl Cluster {
         let cluster = self.operator.load(TIME_LIMIT).await.unwrap();
         let ask = |node| {
             let name = self.world.lock().name(node);
-            PeerStatus::parse(&name, &answer(&self.world, node).ok()?, self.world.clock.wall())
+            PeerStatus::parse(&name, &status_response(&self.world, node).ok()?, self.world.clock.wall())
         };
         let peers: Vec<PeerStatus> = (0..self.nodes()).filter(|node| *node != leader).filter_map(ask).collect();
         let world = self.world.lock();

@@ -1,8 +1,8 @@
 //! An operator's request or manual promotion that meets a second fault.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND};
 use super::replication::SENDER_TIMEOUT;
+use super::run::{Cluster, HEAL_BOUND};
 use super::wal::Position;
 use patroni::types::Lsn;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Members in several sites, and the loss of a whole site.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::model_config::{Preset, SyncSettings};
+use super::run::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::service::TAKEOVER_BOUND;
 use super::world::Inner;
 use patroni::config::settings::SynchronousMode;

@@ -2,9 +2,9 @@
 //!
 //! The remote server is a node without an agent. The simulation promotes and demotes it directly.
 
-use super::checker::whole;
-use super::life::Cluster;
+use super::checker::healthy;
 use super::model_postgres::FIRST_LSN;
+use super::run::Cluster;
 use super::server::{Data, Process, Source};
 use super::wal::Position;
 use super::world::{Inner, World};
@@ -137,7 +137,7 @@ impl Inner {
 }
 
 /// In a healthy standby cluster, the leader streams from the remote server and all other members from the leader.
-pub fn whole_standby(world: &World, remote: usize) -> Result<(), String> {
+pub fn healthy_standby(world: &World, remote: usize) -> Result<(), String> {
     let now = world.now();
     let inner = world.lock();
     let members = 0..inner.members();
@@ -165,11 +165,11 @@ pub fn whole_standby(world: &World, remote: usize) -> Result<(), String> {
 
 impl Cluster {
     /// Checks that the cluster is healthy in its current role.
-    pub fn is_whole(&self) -> Result<(), String> {
+    pub fn check_health(&self) -> Result<(), String> {
         let standby = self.world.lock().standby;
         match standby.remote.filter(|_| standby.section) {
-            Some(remote) => whole_standby(&self.world, remote),
-            None => whole(&self.world),
+            Some(remote) => healthy_standby(&self.world, remote),
+            None => healthy(&self.world),
         }
     }
 
@@ -249,7 +249,7 @@ impl Cluster {
             world.standby.settled = false;
         }
         let config = self.world.lock().first_config(section);
-        if let Err(error) = self.operator.write_config(&config, None, super::life::TIME_LIMIT).await {
+        if let Err(error) = self.operator.write_config(&config, None, super::run::TIME_LIMIT).await {
             let now = self.world.now();
             self.world.lock().violate(now, format!("the operator failed: {error}"));
         }

@@ -2,10 +2,10 @@
 
 use super::events::TOMORROW;
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND};
 use super::model_config::SyncSettings;
 use super::planned::{Action, Defect, Delay};
 use super::requests::Lost;
+use super::run::{Cluster, HEAL_BOUND};
 use patroni::cluster::ControlState;
 use patroni::config::settings::SynchronousMode;
 use std::time::Duration;
@@ -67,10 +67,10 @@ pub enum Story {
 }
 
 impl Cluster {
-    pub async fn play(&self, story: Story) {
+    pub async fn run_story(&self, story: Story) {
         self.world.lock().faults = true;
         sleep(Duration::from_secs(40)).await;
-        let played = match story {
+        let ended = match story {
             Story::UnpublishedPromotion => self.unpublished_promotion().await,
             Story::ScheduledSwitchover => self.scheduled_switchover().await,
             Story::PrimaryRestart => self.primary_restart().await,
@@ -105,7 +105,7 @@ impl Cluster {
             Story::DefectOfPrimary(defect) => self.defect_of_primary(defect).await,
             Story::ArchiveDown => self.failover_without_archive().await,
         };
-        if played.is_none() {
+        if ended.is_none() {
             self.violate(format!("{story:?} did not reach its end"));
         }
         (0..self.nodes()).for_each(|node| Fault::NodeLost(node).end(self));

@@ -2,7 +2,7 @@
 //! about the same time. The successor's commits must not be lost.
 
 use super::faults::Fault;
-use super::life::{Cluster, HEAL_BOUND, STEP};
+use super::run::{Cluster, HEAL_BOUND, STEP};
 use super::wal::Position;
 use patroni::config::settings::SynchronousMode;
 use patroni::types::Lsn;

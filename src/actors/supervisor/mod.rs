@@ -318,7 +318,7 @@ async fn adopt(server: &Rc<Server>) {
     }
     // A standby's recovery settings are not known yet. From version 12 they share a file with the other settings, so
     // the first cycle writes the files.
-    let apart = server.control.told_version().is_some_and(|version| !version.at_least(120_000));
+    let apart = server.control.connected_version().is_some_and(|version| !version.at_least(120_000));
     if (apart || server.role() == Role::Primary)
         && let Err(error) = apply_settings(server, false).await
     {

@@ -379,7 +379,7 @@ impl PostgresControl for ScriptedPostgres {
         Ok(None)
     }
 
-    fn told_version(&self) -> Option<PgVersion> {
+    fn connected_version(&self) -> Option<PgVersion> {
         None
     }
 

@@ -271,7 +271,7 @@ impl Call<'_> {
     async fn facts(&self, policy: StatusPolicy) -> Facts {
         let gateway = &self.app.gateway;
         let status =
-            if facts::may_answer(self.snapshot.server.state) { self.server_status(policy).await } else { None };
+            if facts::may_respond(self.snapshot.server.state) { self.server_status(policy).await } else { None };
         // Take a new snapshot, because the lease may have expired during the wait.
         Facts::new(gateway.snapshot(), status, gateway.clock().mono())
     }

@@ -262,7 +262,7 @@ async fn fetch(gateway: Arc<dyn Gateway>, destination: Destination, query: Query
 /// The body of GET /ui/member: the status of GET /patroni, and under `ui` what only the page needs.
 pub async fn own_status(gateway: &dyn Gateway) -> MemberStatus {
     let mut server = None;
-    if facts::may_answer(gateway.snapshot().server.state) {
+    if facts::may_respond(gateway.snapshot().server.state) {
         let response = gateway.live_status(Freshness::Recent(SERVER_AGE), SERVER_TIMEOUT);
         server = tokio::time::timeout(SERVER_TIMEOUT * 2, response).await.unwrap_or_default();
     }

@@ -94,12 +94,12 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
 /// Renews the lock while the server may write. Returns whether it is held. After an unconfirmed renewal it counts as
 /// held until the lease expires, which the fence enforces.
 fn keep_lock(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, EarlyExit> {
-    let silent = cycle.view.cluster.is_err();
-    let is_lost = !silent && !cycle.facts.has_lock;
+    let is_unreachable = cycle.view.cluster.is_err();
+    let is_lost = !is_unreachable && !cycle.facts.has_lock;
     if end.released || is_lost {
         return Ok(false);
     }
-    if silent {
+    if is_unreachable {
         return Ok(cycle.facts.is_leader);
     }
     match cycle.renew() {

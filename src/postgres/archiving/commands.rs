@@ -34,7 +34,7 @@ pub(super) struct Archiving {
 
 impl Archiving {
     pub(super) async fn read(connection: &LocalConnection) -> Result<Option<Self>, PgError> {
-        if !connection.told_version().is_some_and(|version| version.at_least(100_000)) {
+        if !connection.connected_version().is_some_and(|version| version.at_least(100_000)) {
             return Ok(None);
         }
         let rows = connection.query(SETTINGS).await?;

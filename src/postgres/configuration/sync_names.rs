@@ -25,7 +25,7 @@ const COMMITS_END: &str = "SELECT checkpoint_lsn::text FROM pg_catalog.pg_contro
 /// The position of the checkpoint that the primary started from, if it has committed nothing since. Its WAL position
 /// does not show that, because even a reader writes page images.
 pub async fn commits_end(connection: &LocalConnection) -> Option<Lsn> {
-    if !connection.told_version()?.at_least(100_000) {
+    if !connection.connected_version()?.at_least(100_000) {
         return None;
     }
     connection.query(COMMITS_END).await.ok()?.first()?.parse(0)

@@ -75,14 +75,14 @@ struct Heartbeat {
 pub struct LocalConnection {
     instance: Rc<Instance>,
     heartbeat: Mutex<Option<Heartbeat>>,
-    told_version: Cell<Option<PgVersion>>,
+    connected_version: Cell<Option<PgVersion>>,
 }
 
 impl LocalConnection {
     /// Does not connect yet.
     #[must_use]
     pub fn new(instance: Rc<Instance>) -> Self {
-        Self { instance, heartbeat: Mutex::default(), told_version: Cell::default() }
+        Self { instance, heartbeat: Mutex::default(), connected_version: Cell::default() }
     }
 
     #[must_use]
@@ -92,8 +92,8 @@ impl LocalConnection {
 
     /// The `server_version` that the server last reported.
     #[must_use]
-    pub fn told_version(&self) -> Option<PgVersion> {
-        self.told_version.get()
+    pub fn connected_version(&self) -> Option<PgVersion> {
+        self.connected_version.get()
     }
 
     /// The monitoring session. It is opened if it is missing or broken, or if the connection options changed.
@@ -112,7 +112,7 @@ impl LocalConnection {
         // Log only after connecting, because this is retried in each cycle while the server is down or starting.
         let session = Rc::new(Session::open(&conn, &SessionOptions::short("heartbeat").untracked()).await?);
         info!("establishing a new patroni heartbeat connection to postgres");
-        self.told_version.set(Some(session.version()));
+        self.connected_version.set(Some(session.version()));
         *kept = Some(Heartbeat { session: Rc::clone(&session), opened_with: conn, settings, postmaster });
         Ok(session)
     }

@@ -63,7 +63,7 @@ async fn probe(conn: &Conninfo) -> Result<Readiness, SqlError> {
 /// no login and no free connection slot.
 pub async fn await_new_connection(connection: &local::LocalConnection) {
     // Older servers log each connection that sends nothing.
-    let is_quiet = connection.told_version().is_some_and(|version| version.at_least(120_000));
+    let is_quiet = connection.connected_version().is_some_and(|version| version.at_least(120_000));
     let places = endpoints(&local::conninfo(connection.instance())).unwrap_or_default();
     let Some(place) = places.into_iter().next().filter(|_| is_quiet) else { return };
     let attempt = async || match &place {

@@ -108,7 +108,7 @@ impl StatusQuery {
 
     /// The part of the status that shows a hung WAL disk.
     pub async fn wal_flush(&self) -> Result<Option<(Lsn, WalFlush)>, PgError> {
-        if !self.connection.told_version().is_some_and(|version| version.at_least(100_000)) {
+        if !self.connection.connected_version().is_some_and(|version| version.at_least(100_000)) {
             return Ok(None);
         }
         let query = format!("SELECT pg_catalog.pg_current_wal_flush_lsn()::text{UNFLUSHED_10}{FROM_93}");

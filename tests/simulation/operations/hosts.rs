@@ -1,8 +1,8 @@
 //! The membership directories of the model's members. The keys and certificates are real, and are kept in memory.
 
 use super::Run;
-use crate::life::TIME_LIMIT;
 use crate::model_postgres::ModelPostgres;
+use crate::run::TIME_LIMIT;
 use crate::world::Inner;
 use actix::Recipient;
 use async_trait::async_trait;

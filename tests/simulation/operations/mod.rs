@@ -8,9 +8,9 @@ mod operator;
 mod restores;
 mod runs;
 
-use super::life::{Cluster, Options, Outcome, STEP, on_paused_clock};
 use super::model_config::SyncSettings;
 use super::published::Published;
+use super::run::{Cluster, Options, Outcome, STEP, on_paused_clock};
 use super::standby::REMOTE;
 use super::wal::Position;
 use super::world::{Inner, World};
@@ -127,7 +127,7 @@ pub fn run(options: Options, layout: Layout) -> Outcome {
         tokio::select! {
             biased;
             () = run.step_until_violation() => {}
-            () = run.live() => {}
+            () = run.run() => {}
         }
         run.outcome()
     })
@@ -148,7 +148,7 @@ impl Run {
         }
     }
 
-    async fn live(&self) {
+    async fn run(&self) {
         let end = self.world.now() + self.options.length;
         let requested = SyncSettings::draw(&mut self.world.lock().rng);
         if self.options.synchronous {

@@ -3,9 +3,9 @@
 use super::{Layout, Run, SCOPES, keys};
 use crate::faults::Fault;
 use crate::faulty_dcs::FaultyDcs;
-use crate::life::TIME_LIMIT;
 use crate::model_config::REMOVE_DIVERGED;
 use crate::model_peers::api_address;
+use crate::run::TIME_LIMIT;
 use patroni::cluster::operation::{Direction, OtherCluster, RemoteServer, Side, SwitchStep, UpgradeStep};
 use patroni::cluster::{Cluster, Operation};
 use patroni::config::DynamicConfig;

@@ -2,9 +2,9 @@
 
 use super::Layout;
 use crate::checked_rules::check;
-use crate::life::{GuardLife, Options};
+use crate::run::{GuardSetup, Options};
 use crate::stories::Story;
-use crate::{LIFE, caught_from, life, options, survive};
+use crate::{RUN_LENGTH, caught_from, options, simulate, survive};
 use patroni::cluster::operation::{MemberProgress, OperationKind, UpgradeStep};
 use patroni::ha::{Command, Round, View, decide};
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn operating(seed: u64, length: Duration) -> Options {
     Options {
         operations,
         decide,
-        guard: GuardLife::There,
+        guard: GuardSetup::There,
         synchronous: !seed.is_multiple_of(3),
         ..options(seed, length)
     }
@@ -35,12 +35,12 @@ fn clusters_survive_restores() {
 
 #[test]
 fn a_seed_with_operations_is_reproducible() {
-    let run = || life(operating(0, LIFE / 8));
+    let run = || simulate(operating(0, RUN_LENGTH / 8));
     assert_eq!(run(), run());
 }
 
 fn broken(layout: Layout, decide: fn(&View) -> Round) -> impl Fn(u64) -> Options {
-    move |seed| Options { decide, operations: Some(layout), ..operating(seed, LIFE) }
+    move |seed| Options { decide, operations: Some(layout), ..operating(seed, RUN_LENGTH) }
 }
 
 /// Rules that trust the DCS more than the disk.
@@ -68,9 +68,9 @@ fn trusts_the_kept_standby(view: &View) -> Round {
 #[test]
 fn the_checker_sees_an_old_catalog_over_changed_files() {
     let story = |rules| Options { story: Some(Story::RestoredDcs), ..broken(Layout::Three, rules)(0) };
-    let violations = life(story(trusts_the_dcs)).violations;
+    let violations = simulate(story(trusts_the_dcs)).violations;
     assert!(violations.iter().any(|it| it.contains("puts the old catalog over changed files")), "{violations:?}");
-    let outcome = life(story(decide));
+    let outcome = simulate(story(decide));
     assert!(outcome.violations.is_empty(), "{}", crate::report(0, &outcome));
 }
 

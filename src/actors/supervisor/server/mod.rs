@@ -379,7 +379,7 @@ impl Server {
     /// Records whether the last status query succeeded. A successful query also returns the version and the last
     /// configuration load time. An external reload can change whether a restart is pending.
     pub fn set_answered(self: &Rc<Self>, answered: bool) {
-        let reported = self.control.told_version().filter(|_| answered);
+        let reported = self.control.connected_version().filter(|_| answered);
         if let Some(loaded) = self.control.configuration_loaded().filter(|_| answered) {
             let before = self.inner_mut().loaded.replace(loaded.clone());
             if before.is_some_and(|before| before != loaded) {

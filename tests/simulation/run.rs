@@ -41,7 +41,7 @@ pub struct Options {
     pub decide: fn(&View) -> Round,
     pub grants_twice: bool,
     pub fence: bool,
-    pub guard: GuardLife,
+    pub guard: GuardSetup,
     /// Failsafe mode is on, and DCS outages are more frequent.
     pub failsafe: bool,
     /// A deliberate defect: members accept a failsafe call and forget it immediately.
@@ -49,7 +49,7 @@ pub struct Options {
     /// The synchronous mode changes during the run.
     pub synchronous: bool,
     /// There is a remote server, which the cluster follows at times.
-    pub standby: StandbyLife,
+    pub standby: StandbySetup,
     /// The only episodes are returns of old primaries.
     pub returns_only: bool,
     /// Short leases are switched on and off.
@@ -68,7 +68,7 @@ pub struct Options {
 
 /// Whether members have guards.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum GuardLife {
+pub enum GuardSetup {
     Absent,
     There,
     /// A deliberate defect: the guards never act.
@@ -77,7 +77,7 @@ pub enum GuardLife {
 
 /// Whether a cluster is a standby cluster at times.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum StandbyLife {
+pub enum StandbySetup {
     Never,
     /// It begins as a primary cluster.
     Later,
@@ -119,23 +119,23 @@ pub struct Cluster {
 /// Runs one cluster on its own paused clock. Blocks the thread.
 pub fn run(options: Options, clients: impl FnOnce(&Clock) -> StoreClients + 'static) -> Outcome {
     // The model of the remote server supports neither.
-    let synchronous = options.synchronous && options.standby == StandbyLife::Never;
-    let wipes = options.wipes && options.standby == StandbyLife::Never;
+    let synchronous = options.synchronous && options.standby == StandbySetup::Never;
+    let wipes = options.wipes && options.standby == StandbySetup::Never;
     let options = Options { synchronous, wipes, ..options };
     on_paused_clock(async move |clock| {
         let clients = clients(&clock);
         let names = ["a", "b", "c", REMOTE];
-        let count = if options.standby == StandbyLife::Never { 3 } else { 4 };
+        let count = if options.standby == StandbySetup::Never { 3 } else { 4 };
         let world = World::new(clock, options.seed, &names[..count]);
-        world.lock().archive.is_used = options.archive && options.standby == StandbyLife::Never;
+        world.lock().archive.is_used = options.archive && options.standby == StandbySetup::Never;
         world.lock().preset = options.preset;
-        world.lock().guards = options.guard != GuardLife::Absent;
+        world.lock().guards = options.guard != GuardSetup::Absent;
         world.lock().failsafe.begin(options.failsafe, options.forgets);
         if options.sites {
             let layout = world.lock().rng.choice(super::sites::LAYOUTS).unwrap();
             world.lock().sites = layout;
         }
-        Cluster::new(world, clients, options).live().await
+        Cluster::new(world, clients, options).run().await
     })
 }
 
@@ -179,7 +179,7 @@ impl Cluster {
         }
     }
 
-    async fn live(self: Rc<Self>) -> Outcome {
+    async fn run(self: Rc<Self>) -> Outcome {
         let mover = Rc::clone(&self);
         let steps = actix::spawn(async move {
             loop {
@@ -191,7 +191,7 @@ impl Cluster {
             }
         });
         let end = self.world.now() + self.options.length;
-        if self.options.standby == StandbyLife::FromBirth {
+        if self.options.standby == StandbySetup::FromBirth {
             let now = self.world.now();
             let mut world = self.world.lock();
             world.standby.section = true;
@@ -211,7 +211,7 @@ impl Cluster {
         }
         if let Some(story) = self.options.story {
             self.note_ttl();
-            self.play(story).await;
+            self.run_story(story).await;
         }
         while self.world.now() < end && self.world.lock().violations.is_empty() {
             self.wait(5_000, 60_000).await;
@@ -260,7 +260,7 @@ impl Cluster {
         loop {
             self.restart_ended();
             self.discard_kept_data().await;
-            let mut state = self.is_whole();
+            let mut state = self.check_health();
             // Before the first mode is requested, the operator does not know what to expect.
             if state.is_ok() && self.options.synchronous && what != "bootstrap" {
                 state = self.sync_settled().await;
@@ -276,7 +276,7 @@ impl Cluster {
             }
         }
         let took = self.world.now().since(since);
-        self.world.log(format!("whole {:.1} s after {what}", took.as_secs_f64()));
+        self.world.log(format!("healthy {:.1} s after {what}", took.as_secs_f64()));
         let mut slowest = self.slowest_heal.borrow_mut();
         *slowest = took.max(*slowest);
         self.settle();
@@ -335,8 +335,8 @@ impl Cluster {
             decide: self.options.decide,
             grants_twice: self.options.grants_twice,
             fence: self.options.fence,
-            guard: self.options.guard == GuardLife::There,
-            standby: self.options.standby == StandbyLife::FromBirth || cluster > 0,
+            guard: self.options.guard == GuardSetup::There,
+            standby: self.options.standby == StandbySetup::FromBirth || cluster > 0,
         };
         self.agents.borrow_mut()[node] = Some(Agent::start(build));
     }
