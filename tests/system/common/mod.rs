@@ -1,8 +1,10 @@
 //! What several topics of the system tests use.
 
+pub mod etcd;
 pub mod installed;
 pub mod kube_api;
 pub mod markdown;
+pub mod network;
 pub mod ports;
 pub mod process;
 pub mod scratch;

@@ -10,6 +10,7 @@ mod stage;
 mod terminal;
 mod tls;
 
+use crate::common::etcd::{Etcd, local_url};
 use crate::common::{installed, process};
 use serde_json::{Map, Value, json};
 use stage::{Play, Stage, play};
@@ -233,9 +234,12 @@ fn members_are_called_with_certificates_and_password() {
 fn an_etcd_without_its_quorum_is_not_believed() {
     let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
     let ports = process::free_ports(4);
-    let cluster = format!("one=http://127.0.0.1:{},two=http://127.0.0.1:{}", ports[1], ports[3]);
-    let mut one = stage::start_etcd(dir.path(), "one", ports[0], ports[1], &cluster);
-    let mut two = stage::start_etcd(dir.path(), "two", ports[2], ports[3], &cluster);
+    let peers = [local_url(ports[2]), local_url(ports[3])];
+    let [_one, two] = [0, 1].map(|index| {
+        let dir = dir.path().join(index.to_string());
+        std::fs::create_dir(&dir).unwrap();
+        Etcd::member(&dir, &local_url(ports[index]), &peers, index).start()
+    });
     let control = |arguments: &[&str]| {
         let endpoint = format!("127.0.0.1:{}", ports[0]);
         let output =
@@ -251,12 +255,9 @@ fn an_etcd_without_its_quorum_is_not_believed() {
     };
     // The servers may be electing a leader.
     let before = (0..20).map(|_| list()).find(|output| output.status.success()).unwrap();
-    two.kill().unwrap();
-    two.wait().unwrap();
+    drop(two);
     let stale = control(&["get", "--consistency=s", key]);
     let after = list();
-    one.kill().unwrap();
-    one.wait().unwrap();
     assert!(written && stale.contains("7123456789012345678"), "the data are there to be read: {stale}");
     assert!(String::from_utf8_lossy(&before.stdout).contains("batman (7123456789012345678)"), "{before:?}");
     assert_eq!((after.status.code(), after.stdout.is_empty()), (Some(1), true), "{after:?}");

@@ -1,12 +1,14 @@
 //! The test environment of `patronictl`: a private etcd, a scripted REST API, and a record of all effects.
 
+use crate::common::etcd::Etcd;
+use crate::common::process::Program;
 use base64::Engine as _;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -118,20 +120,13 @@ struct Script {
 }
 
 pub struct Stage {
-    etcd: Child,
+    _etcd: Program,
     etcd_port: u16,
     api_port: u16,
     script: Arc<Mutex<Script>>,
     pub dir: tempfile::TempDir,
     /// Replaces `PGPORT` in keys, and is masked as `PGPORT` in the output.
     pub pg_port: u16,
-}
-
-impl Drop for Stage {
-    fn drop(&mut self) {
-        self.etcd.kill().ok();
-        self.etcd.wait().ok();
-    }
 }
 
 pub fn free_port() -> u16 {
@@ -163,8 +158,7 @@ impl Stage {
     pub fn set() -> Self {
         let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
         let (etcd_port, peer_port) = (free_port(), free_port());
-        let etcd =
-            start_etcd(dir.path(), "default", etcd_port, peer_port, &format!("default=http://127.0.0.1:{peer_port}"));
+        let etcd = Etcd::single(dir.path(), etcd_port, peer_port).start();
         let listener = TcpListener::bind("0.0.0.0:0").unwrap();
         let api_port = listener.local_addr().unwrap().port();
         let script = Arc::new(Mutex::new(Script::default()));
@@ -174,7 +168,7 @@ impl Stage {
                 serve(stream, &shared, etcd_port, api_port);
             }
         });
-        let stage = Self { etcd, etcd_port, api_port, script, dir, pg_port: 5432 };
+        let stage = Self { _etcd: etcd, etcd_port, api_port, script, dir, pg_port: 5432 };
         let end = Instant::now() + Duration::from_secs(60);
         while ask(etcd_port, "/v3/kv/range", &json!({"key": base64("x")})).is_none() {
             assert!(Instant::now() < end, "etcd did not start");
@@ -320,20 +314,6 @@ fn errors_of(text: &str) -> Value {
     let lines = lines.map(|l| l.replace("Password: ", ""));
     let lines = lines.filter(|l| !(l.is_empty() || l.contains("getpass") || l.contains("Warning: Password")));
     json!(lines.collect::<Vec<_>>())
-}
-
-pub fn start_etcd(dir: &Path, name: &str, port: u16, peer_port: u16, cluster: &str) -> Child {
-    let (client, peer) = (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{peer_port}"));
-    Command::new("etcd")
-        .arg("--data-dir")
-        .arg(dir.join(format!("etcd-{name}")))
-        .args(["--name", name, "--initial-cluster", cluster, "--unsafe-no-fsync"])
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("etcd")
 }
 
 /// Reads a request. Returns the request line, the headers in lower case and the body.

@@ -1,27 +1,26 @@
 //! A private etcd in a temporary directory, on free ports.
 
-use crate::common::ports::free_ports;
+use crate::common::etcd::{Etcd, local_url};
+use crate::common::process::{Program, free_ports};
 use crate::test_settings;
 use patroni::config::{Settings, Store};
 use patroni::dcs::etcd3::EtcdSettings;
 use serde_json::json;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 pub struct Server {
-    child: Child,
-    dir: tempfile::TempDir,
-    args: Vec<String>,
-    scheme: &'static str,
+    /// `None` after [`Self::kill`].
+    program: Option<Program>,
+    etcd: Etcd,
+    _dir: tempfile::TempDir,
     client_port: u16,
 }
 
 impl Server {
     /// If `args` start with `--cert-file`, the server uses TLS.
     pub async fn start(args: &[&str]) -> Self {
-        let peer_port = free_port();
-        let server = Self::spawn("n", peer_port, &format!("n=http://127.0.0.1:{peer_port}"), args);
+        let server = Self::spawn(&[local_url(free_port())], 0, args);
         server.ready().await;
         server
     }
@@ -35,40 +34,23 @@ impl Server {
 
     /// A cluster of three servers.
     pub async fn start_three() -> Vec<Self> {
-        let members = [("n0", free_port()), ("n1", free_port()), ("n2", free_port())];
-        let cluster = members.map(|(name, port)| format!("{name}=http://127.0.0.1:{port}")).join(",");
-        let servers: Vec<Self> = members.iter().map(|(name, port)| Self::spawn(name, *port, &cluster, &[])).collect();
+        let peers = [(); 3].map(|()| local_url(free_port()));
+        let servers: Vec<Self> = (0..peers.len()).map(|index| Self::spawn(&peers, index, &[])).collect();
         for server in &servers {
             server.ready().await;
         }
         servers
     }
 
-    fn spawn(name: &str, peer_port: u16, cluster: &str, args: &[&str]) -> Self {
+    fn spawn(peers: &[String], index: usize, args: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let client_port = free_port();
         let scheme = if args.iter().any(|a| a.starts_with("--cert-file")) { "https" } else { "http" };
-        let client_url = format!("{scheme}://127.0.0.1:{client_port}");
-        let peer_url = format!("http://127.0.0.1:{peer_port}");
-        let mut all: Vec<String> = Vec::new();
-        for (option, value) in [
-            ("--name", name),
-            ("--data-dir", dir.path().join("data").to_str().unwrap()),
-            ("--listen-client-urls", &client_url),
-            ("--advertise-client-urls", &client_url),
-            ("--listen-peer-urls", &peer_url),
-            ("--initial-advertise-peer-urls", &peer_url),
-            ("--initial-cluster", cluster),
-            // One-second leases need a short heartbeat.
-            ("--heartbeat-interval", "50"),
-            ("--election-timeout", "500"),
-        ] {
-            all.extend([option.to_owned(), value.to_owned()]);
-        }
-        // Reduces the load on the disk.
-        all.push("--unsafe-no-fsync".to_owned());
-        all.extend(args.iter().map(|a| (*a).to_owned()));
-        Self { child: spawn(&all), dir, args: all, scheme, client_port }
+        let mut etcd = Etcd::member(dir.path(), &format!("{scheme}://127.0.0.1:{client_port}"), peers, index);
+        // One-second leases need a short heartbeat.
+        let timing = ["--heartbeat-interval=50", "--election-timeout=500"];
+        etcd.options = timing.iter().chain(args).map(|&option| option.to_owned()).collect();
+        Self { program: Some(etcd.start()), etcd, _dir: dir, client_port }
     }
 
     async fn ready(&self) {
@@ -79,7 +61,7 @@ impl Server {
             }
         };
         tokio::time::timeout(deadline, listening).await.expect("etcd does not start");
-        if self.scheme == "http" {
+        if self.etcd.client_url.starts_with("http:") {
             let answering = async {
                 while self.client().await.status().await.is_err() {
                     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -98,39 +80,23 @@ impl Server {
     }
 
     pub fn signal(&self, name: &str) {
-        crate::common::signal::kill(name, self.child.id());
+        self.program.as_ref().unwrap().signal(name);
     }
 
     pub fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.program = None;
     }
 
     /// Deletes the data. Call it after [`Self::kill`].
     pub fn forget(&self) {
-        std::fs::remove_dir_all(self.dir.path().join("data")).unwrap();
+        std::fs::remove_dir_all(self.etcd.data_dir()).unwrap();
     }
 
     /// Starts it again after [`Self::kill`], with its data.
     pub async fn restart(&mut self) {
-        self.child = spawn(&self.args);
-        assert!(self.dir.path().exists());
+        self.program = Some(self.etcd.start());
         self.ready().await;
     }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // It may be dead already.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
-fn spawn(args: &[String]) -> Child {
-    let mut command = Command::new("etcd");
-    command.args(args).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command.spawn().unwrap()
 }
 
 pub fn free_port() -> u16 {

@@ -63,7 +63,7 @@ async fn members_use_only_the_etcd_cluster_that_has_their_keys() {
 #[apply(system_test)]
 async fn etcd_servers_with_equal_ids_are_compared_by_their_data() {
     let peer = format!("http://127.0.0.1:{}", free_port());
-    let args = ["--initial-advertise-peer-urls", &peer, "--initial-cluster", &format!("n={peer}")];
+    let args = ["--initial-advertise-peer-urls", &peer, "--initial-cluster", &format!("n0={peer}")];
     let (one, other) = tokio::join!(Server::start(&args), Server::start(&args));
     let proxy = Proxy::start(one.host()).await;
     let dcs = member("etcd3", "a", &[one.host(), proxy.host(), other.host()]);

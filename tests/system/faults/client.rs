@@ -1,7 +1,7 @@
 //! A PostgreSQL connection that can be abandoned at any time.
 
 use super::record::Reign;
-use std::net::IpAddr;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -17,7 +17,7 @@ pub const TIMELINE: &str = "substr(pg_walfile_name(pg_current_wal_insert_lsn()),
 #[derive(Clone, Debug)]
 pub enum Way {
     /// Over the network.
-    Address(IpAddr),
+    Address(Ipv4Addr),
     /// Through its socket, which no partition cuts.
     Socket(PathBuf),
 }
@@ -33,7 +33,7 @@ impl Connection {
     pub async fn open(way: &Way, options: &str, time_limit: Duration) -> Option<Self> {
         let mut config = Config::new();
         match way {
-            Way::Address(address) => config.hostaddr(*address),
+            Way::Address(address) => config.hostaddr((*address).into()),
             Way::Socket(dir) => config.host_path::<&Path>(dir),
         };
         config.port(PORT).user("postgres").password("super").dbname("postgres").options(options);

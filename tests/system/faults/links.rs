@@ -1,6 +1,6 @@
 //! Long-distance links in the test network. Many kernels lack netem, so threads carry the frames between TAP devices.
 
-use super::net::run;
+use crate::common::network::{BRIDGE, run};
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// process.
 pub fn make_site(name: &str, nodes: &[usize], delay: Duration) -> Result<(), String> {
     run("ip", &["link", "add", name, "up", "type", "bridge", "forward_delay", "0"], "")?;
-    let [near, far] = [("hub", "out"), (name, "in")].map(|(bridge, end)| {
+    let [near, far] = [(BRIDGE, "out"), (name, "in")].map(|(bridge, end)| {
         let device = format!("{name}-{end}");
         let file = open_tap(&device).map_err(|error| format!("/dev/net/tun: {error}"))?;
         run("ip", &["link", "set", &device, "master", bridge, "up"], "").map(|()| Arc::new(file))

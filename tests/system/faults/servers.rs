@@ -4,6 +4,7 @@ use super::cluster::{NODES, call};
 use super::net::{STORE_PORT, address};
 use crate::cluster::harness::store::{is_consul, is_version_2, is_zookeeper};
 use crate::cluster::harness::{consul, http};
+use crate::common::etcd::Etcd;
 use crate::common::process::{as_postgres, give_to_postgres};
 use crate::common::zookeeper::{Client, arguments};
 use serde_json::{Value, json};
@@ -47,25 +48,14 @@ pub fn server(node: usize, dir: &Path) -> Command {
 }
 
 fn etcd(node: usize, dir: &Path) -> Command {
-    let peers: Vec<String> = (0..NODES).map(|n| format!("{n}=http://{}:{PEER_PORT}", address(n))).collect();
-    let url = |port: u16| format!("http://{}:{port}", address(node));
-    let mut command = as_postgres("etcd");
-    command.current_dir(dir).arg("--data-dir").arg(dir.join("etcd"));
-    for (name, value) in [
-        ("name", node.to_string()),
-        ("log-level", "warn".to_owned()),
-        ("initial-cluster", peers.join(",")),
-        ("listen-client-urls", url(STORE_PORT)),
-        ("advertise-client-urls", url(STORE_PORT)),
-        ("listen-peer-urls", url(PEER_PORT)),
-        ("initial-advertise-peer-urls", url(PEER_PORT)),
-    ] {
-        command.arg(format!("--{name}={value}"));
-    }
+    let peers: Vec<String> = (0..NODES).map(|n| format!("http://{}:{PEER_PORT}", address(n))).collect();
+    let mut etcd = Etcd::member(dir, &format!("http://{}", at(node)), &peers, node);
+    etcd.as_postgres = true;
+    etcd.fsync = true;
     if is_version_2() {
-        command.arg("--enable-v2");
+        etcd.options.push("--enable-v2".to_owned());
     }
-    command
+    etcd.command()
 }
 
 fn consul_server(node: usize, dir: &Path) -> Command {

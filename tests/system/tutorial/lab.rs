@@ -3,10 +3,14 @@
 //! The namespaces are unnamed, and each is held by a process that exits when its input is closed. All processes and
 //! mounts therefore disappear with the test, even if it is killed.
 
+use crate::common::etcd::{Etcd, local_url};
 use crate::common::installed::newest_debian_major;
+use crate::common::network::{Bridge, Namespace};
+use crate::common::process::Program;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read as _, Seek as _, Write as _};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -71,8 +75,10 @@ impl Drop for Holder {
 /// The hosts `dbN` at `10.0.0.N`. The fields are dropped in this order.
 pub struct Lab {
     hosts: BTreeMap<String, Holder>,
-    etcd: Option<Holder>,
+    etcd: Option<Program>,
+    /// Holds the mount namespace with the hosts' disks, in the network namespace of the bridge.
     switch: Holder,
+    bridge: Bridge,
     dir: TempDir,
     /// The major version of the installed PostgreSQL.
     pub major: u32,
@@ -81,12 +87,12 @@ pub struct Lab {
 impl Lab {
     pub fn new() -> Self {
         let dir = TempDir::with_prefix("patroni-test-tutorial-").unwrap();
-        let script = "mkdir memory && mount -t tmpfs tmpfs memory && ip link set lo up \
-            && ip link add switch type bridge forward_delay 0 && ip link set switch up && echo up && exec cat";
+        let bridge = Bridge::new();
+        let script = "mkdir memory && mount -t tmpfs tmpfs memory && echo up && exec cat";
         let mut command = Command::new("unshare");
-        command.args(["--net", "--mount", "sh", "-c", script]).current_dir(dir.path());
-        let switch = Holder::start(&mut command).unwrap();
-        Self { hosts: BTreeMap::new(), etcd: None, switch, dir, major: newest_debian_major().unwrap() }
+        command.args(["--mount", "sh", "-c", script]).current_dir(dir.path());
+        let switch = bridge.namespace.within(|| Holder::start(&mut command)).unwrap();
+        Self { hosts: BTreeMap::new(), etcd: None, switch, bridge, dir, major: newest_debian_major().unwrap() }
     }
 
     /// Hosts that have the Debian package in `target/dist`, can install it, and admit each other's root by SSH.
@@ -109,12 +115,10 @@ impl Lab {
 
     /// Starts one etcd that serves the addresses 10.0.0.11 to 10.0.0.13.
     pub fn start_etcd(&mut self) {
-        self.on_switch("for n in 11 12 13; do ip address add 10.0.0.$n/24 dev switch; done");
-        let script = "etcd --data-dir \"$0/memory/etcd\" --listen-client-urls http://0.0.0.0:2379 \
-            --advertise-client-urls http://10.0.0.11:2379 & echo up; cat";
-        let mut command = self.switch.enter();
-        command.args(["unshare", "--pid", "--kill-child", "sh", "-c", script]).arg(self.dir.path());
-        self.etcd = Some(Holder::start(&mut command).unwrap());
+        (11..=13).for_each(|number| self.bridge.add_address(address(number)));
+        let mut etcd = Etcd::member(self.dir.path(), "http://10.0.0.11:2379", &[local_url(2380)], 0);
+        etcd.listen_url = Some("http://0.0.0.0:2379".to_owned());
+        self.etcd = Some(self.bridge.namespace.within(|| etcd.start()));
     }
 
     fn on_switch(&self, script: &str) {
@@ -152,20 +156,14 @@ impl Lab {
         command.arg(Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap());
         command.arg(format!("{ROOT}/deploy")).arg(self.major.to_string());
         let mut host = Holder::start(&mut command).unwrap_or_else(|output| panic!("{name} did not boot:\n{output}"));
-        // A fixed MAC address keeps the ARP caches of the other hosts valid across a reboot.
-        self.on_switch(&format!(
-            "ip link add {name} type veth peer name eth0 address 02:00:00:00:00:{number:02x} netns {pid}
-            ip link set {name} master switch up
-            nsenter --target {pid} --net sh -ec 'ip address add 10.0.0.{number}/24 dev eth0; ip link set eth0 up'",
-            pid = host.0.id()
-        ));
+        self.bridge.connect(name, &Namespace::of_process(host.0.id()), address(number));
         writeln!(host.0.stdin.as_mut().unwrap()).unwrap();
         self.hosts.insert(name.to_owned(), host);
     }
 
     /// Kills all processes of a host. It is disconnected first, so the other hosts see no connection resets.
     pub fn power_off(&mut self, name: &str) {
-        self.on_switch(&format!("ip link delete {name}"));
+        self.bridge.disconnect(name);
         self.hosts.remove(name);
     }
 
@@ -218,6 +216,10 @@ impl Lab {
         };
         self.hosts.keys().map(tail).collect()
     }
+}
+
+fn address(number: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 0, 0, number)
 }
 
 /// A script that runs in the background.

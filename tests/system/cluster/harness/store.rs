@@ -5,6 +5,7 @@
 
 use super::http::request;
 use super::{consul, zookeeper};
+use crate::common::etcd::Etcd;
 use crate::common::kube_api::KubeApi;
 use crate::common::process::{Program, as_postgres, free_ports, give_to_postgres, use_kubeconfig};
 use crate::runner::{Dcs, parameters};
@@ -215,21 +216,12 @@ impl Store {
 }
 
 fn start_etcd(dir: &Path, client: u16, peer: u16) -> Program {
-    let mut command = as_postgres("etcd");
-    command
-        .current_dir(dir)
-        // Reduces the load on the disk.
-        .args(["--unsafe-no-fsync", "--name", "test", "--log-level", "warn", "--data-dir"])
-        .arg(dir.join("etcd"))
-        .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
-        .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
-        .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-        .arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"))
-        .arg(format!("--initial-cluster=test=http://127.0.0.1:{peer}"));
+    let mut etcd = Etcd::single(dir, client, peer);
+    etcd.as_postgres = true;
     if is_version_2() {
-        command.arg("--enable-v2");
+        etcd.options.push("--enable-v2".to_owned());
     }
-    Program::start(command, &dir.join("etcd.log"))
+    etcd.start()
 }
 
 fn etcd_range(prefix: &str) -> Value {

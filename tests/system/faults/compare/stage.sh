@@ -108,7 +108,7 @@ release() { note "release $*" && rm "postgres-$1/stall-$2" && kill "$(<"postgres
 stall_link() {
     note "stall_link $*"
     on "$1" nft "table ip link { chain in { type filter hook input priority 0;
-        iif way ${2:+ip saddr 10.77.0.$(($2 + 1))} tcp sport 5432 counter drop; }; }"
+        iif eth0 ${2:+ip saddr 10.77.0.$(($2 + 1))} tcp sport 5432 counter drop; }; }"
 }
 release_link() {
     note "release_link $*"
