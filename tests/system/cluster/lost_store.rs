@@ -1,8 +1,7 @@
 //! DCS outages and recovery from them.
 
-use super::clients::client;
+use super::clients::pgbench::Pgbench;
 use super::harness::{Cluster, NodeOptions};
-use crate::common::process::Program;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -52,18 +51,16 @@ fn a_busy_primary_in_quorum_mode_takes_its_lock_back() {
         cluster.wait_leader(40);
     }
     cluster.wait("the quorum", 60, || cluster.key("sync").is_some_and(|key| key.contains("postgres-1,postgres-2")));
-    let (primary, script) = (&cluster.nodes[0], cluster.dir.join("script"));
+    let primary = &cluster.nodes[0];
     primary.sql("CREATE TABLE t (n int)").unwrap();
-    std::fs::write(&script, "INSERT INTO t VALUES (1);").unwrap();
-    let mut command = client("pgbench", primary.pg_port, "postgres");
-    command.args(["-n", "-c", "2", "-T", "900", "-f"]).arg(&script);
-    let mut load = Program::start(command, &cluster.dir.join("pgbench.log"));
+    let mut load = Pgbench::start(&cluster, primary.pg_port, "postgres", 2, "INSERT INTO t VALUES (1);");
     cluster.wait("rows", 30, || primary.sql("SELECT count(*) > 100 FROM t").unwrap() == "t");
     let before = primary.postmaster();
     for _ in 0..5 {
         cluster.store.delete(&format!("/service/{}/leader", cluster.scope));
         cluster.wait_leader(40);
-        assert_eq!((primary.postmaster(), load.ended()), (before, None), "{}", cluster.logs());
+        assert_eq!(primary.postmaster(), before, "{}", cluster.logs());
+        load.assert_running(&cluster);
     }
 }
 

@@ -1,20 +1,9 @@
 //! Synchronous replication: acknowledged commits survive a failover.
 
 use super::harness::{Cluster, Node};
+use crate::common::writers::{WriterOptions, Writers, missing};
 use serde_json::json;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-/// Inserts rows until `stop` is set, and counts the acknowledged ones.
-fn write_rows(node: &Node, stop: &AtomicBool, acknowledged: &AtomicU64) {
-    while !stop.load(Ordering::Relaxed) {
-        let next = acknowledged.load(Ordering::Relaxed) + 1;
-        match node.sql(&format!("INSERT INTO acknowledged VALUES ({next})")) {
-            Ok(said) if said.is_empty() => acknowledged.store(next, Ordering::Relaxed),
-            // A warning means that no standby confirmed the commit.
-            Ok(_) | Err(_) => return,
-        }
-    }
-}
+use std::time::Duration;
 
 /// Kills the primary and its agent while a client writes. Every acknowledged row must be on the new primary.
 fn nothing_is_lost(test: &str, mode: serde_json::Value) {
@@ -26,19 +15,14 @@ fn nothing_is_lost(test: &str, mode: serde_json::Value) {
         cluster.key("sync").unwrap_or_default().contains("\"sync_standby\":\"postgres-")
     });
     cluster.nodes[old].sql("CREATE TABLE acknowledged (n bigint)").unwrap();
-    let (stop, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
-    std::thread::scope(|scope| {
-        let (node, stop, acknowledged) = (&cluster.nodes[old], &stop, &acknowledged);
-        scope.spawn(|| write_rows(node, stop, acknowledged));
-        cluster.wait("some rows", 20, || acknowledged.load(Ordering::Relaxed) > 20);
-        node.kill_postmaster();
-        node.agent.signal("KILL");
-        stop.store(true, Ordering::Relaxed);
-    });
-    let acknowledged = acknowledged.load(Ordering::Relaxed);
+    let mut writers = Writers::start([cluster.nodes[old].pg_port], WriterOptions::new("acknowledged", Duration::ZERO));
+    cluster.wait("some rows", 20, || writers.acknowledged().len() > 20);
+    cluster.nodes[old].kill_postmaster();
+    cluster.nodes[old].agent.signal("KILL");
+    writers.stop();
     let new = cluster.wait_other_leader(old, 60);
-    let count = format!("SELECT count(DISTINCT n) FROM acknowledged WHERE n <= {acknowledged}");
-    assert_eq!(cluster.nodes[new].sql(&count), Ok(acknowledged.to_string()), "{}", cluster.logs());
+    let found = cluster.nodes[new].sql("SELECT n FROM acknowledged");
+    assert_eq!(found.map(|found| missing(&writers.acknowledged(), &found)), Ok(Vec::new()), "{}", cluster.logs());
     cluster.nodes[old].start();
     cluster.wait("the key of the new primary with a standby", 40, || {
         let key = cluster.key("sync").unwrap_or_default();

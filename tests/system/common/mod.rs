@@ -8,6 +8,8 @@ pub mod network;
 pub mod ports;
 pub mod process;
 pub mod scratch;
+pub mod session;
 pub mod settings;
 pub mod signal;
+pub mod writers;
 pub mod zookeeper;

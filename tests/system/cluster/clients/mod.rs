@@ -2,6 +2,7 @@
 
 mod frameworks;
 mod pg_hba;
+pub mod pgbench;
 pub mod pgbouncer;
 mod proxy;
 mod sessions;

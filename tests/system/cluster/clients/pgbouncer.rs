@@ -1,6 +1,7 @@
 //! A PgBouncer on each member.
 
-use super::{Background, client, psql, query, reached, reload, wait_metric};
+use super::pgbench::Pgbench;
+use super::{Background, psql, query, reached, reload, wait_metric};
 use crate::cluster::harness::{Cluster, NodeOptions, Way, as_postgres};
 use crate::common::process::{self, Program, free_ports, give_to_postgres};
 use serde_json::json;
@@ -64,21 +65,18 @@ fn wait_reaching(cluster: &Cluster, ports: &[u16], node: usize) {
 fn no_transaction_fails_at_a_planned_stop() {
     let (mut cluster, ports, _poolers) = start("pools", 3, 30);
     cluster.nodes[0].sql("CREATE TABLE t (port int)").unwrap();
-    let script = cluster.dir.join("script");
-    std::fs::write(&script, "BEGIN;\nINSERT INTO t VALUES (:port);\n\\sleep 20 ms\nCOMMIT;\n").unwrap();
     // One client each, because pgbench exits on the first error.
     let load = |port: &u16| {
-        let mut command = client("pgbench", *port, DB);
-        command.args(["-n", "-T", "900", "-D", &format!("port={port}"), "-f"]).arg(&script);
-        Background::start(&cluster, command)
+        let script = format!("BEGIN;\nINSERT INTO t VALUES ({port});\n\\sleep 20 ms\nCOMMIT;\n");
+        Pgbench::start(&cluster, *port, DB, 1, &script)
     };
-    let mut loads: Vec<Background> = ports.iter().map(load).collect();
-    let all_write = |cluster: &Cluster, loads: &mut [Background]| {
+    let mut loads: Vec<Pgbench> = ports.iter().map(load).collect();
+    let all_write = |cluster: &Cluster, loads: &mut [Pgbench]| {
         let leader = &cluster.nodes[cluster.wait_leader(30)];
         leader.sql("DELETE FROM t").unwrap();
         cluster.wait("writes through each pool", 30, || {
             for load in &mut *loads {
-                assert_eq!(load.program.ended(), None, "{}\n{}", process::tail(&load.log, 20), cluster.logs());
+                load.assert_running(cluster);
             }
             leader.sql("SELECT count(DISTINCT port) FROM t") == Ok(loads.len().to_string())
         });

@@ -5,7 +5,7 @@ pub mod http;
 mod node;
 pub mod power;
 mod snapshot;
-pub mod sql;
+mod sql;
 pub mod store;
 mod template;
 mod way;

@@ -1,6 +1,6 @@
 //! The record of each change of leader and each outage, compared with what writing clients have seen.
 
-mod clients;
+mod receiver;
 mod restores;
 mod slow_starts;
 mod successors;
@@ -8,10 +8,12 @@ mod webhook;
 
 use super::harness::{Cluster, NodeOptions};
 use crate::common::process::kill;
-use clients::{Receiver, Writers};
+use crate::common::writers::{WriterOptions, Writers, missing};
 use jiff::Timestamp;
+use receiver::Receiver;
 use serde_json::{Value, json};
 use std::collections::HashSet;
+use std::time::Duration;
 
 fn start(test: &str, count: usize, config: &Value) -> Cluster {
     let mut cluster = Cluster::new(test);
@@ -56,7 +58,7 @@ fn resumed_at(incident: &Value) -> Timestamp {
 #[track_caller]
 fn check(cluster: &Cluster, writers: &Writers, incident: &Value, cause: &str, old: usize) {
     let new = cluster.wait_leader(40);
-    writers.wait_commits(cluster);
+    wait_commits(cluster, writers);
     let names = [old, new].map(|node| cluster.nodes[node].name.as_str());
     let found = json!([incident["cause"], incident["old_leader"], incident["new_leader"]]);
     assert_eq!(found, json!([cause, names[0], names[1]]), "{incident}\n{}", cluster.logs());
@@ -64,11 +66,24 @@ fn check(cluster: &Cluster, writers: &Writers, incident: &Value, cause: &str, ol
     assert!(incident["wal_lost"]["text"] != "none" || lost_rows(cluster, writers) == 0, "{incident}");
 }
 
+/// Inserts into the table `t` on every member.
+fn start_writers(cluster: &Cluster) -> Writers {
+    cluster.nodes[cluster.leader().unwrap()].sql("CREATE TABLE t (n bigint)").unwrap();
+    let mut options = WriterOptions::new("t", Duration::from_millis(25));
+    options.session.connect_timeout = Duration::from_secs(5);
+    options.session.query_timeout = Duration::from_secs(5);
+    Writers::start(cluster.nodes.iter().map(|node| node.pg_port), options)
+}
+
+fn wait_commits(cluster: &Cluster, writers: &Writers) {
+    let before = writers.committed().len();
+    cluster.wait("commits", 60, || writers.committed().len() > before + 20);
+}
+
 fn lost_rows(cluster: &Cluster, writers: &Writers) -> usize {
     let committed = writers.committed();
     let rows = cluster.nodes[cluster.wait_leader(40)].sql("SELECT n FROM t").unwrap();
-    let rows: HashSet<u64> = rows.lines().map(|row| row.parse().unwrap()).collect();
-    committed.iter().filter(|row| !rows.contains(row)).count()
+    missing(&committed, &rows).len()
 }
 
 /// Kills the agent, its guard and the server at once, so that nothing releases the leader lock.
@@ -88,9 +103,9 @@ fn a_switchover_a_crash_and_a_dcs_outage_are_recorded_and_posted_once() {
     let receiver = Receiver::start();
     let mut cluster = start("incidents", 3, &json!({"webhook": {"url": receiver.url}}));
     assert_eq!(cluster.ctl(&["incidents"]), (0, "No incident is recorded.\n".to_owned()));
-    let writers = Writers::start(&cluster);
+    let writers = start_writers(&cluster);
 
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     cluster.switch_over(0, 1);
     let incident = wait_incident(&cluster, 1, |it| is_complete(it) && it["requested_by"] == "127.0.0.1");
     check(&cluster, &writers, &incident, "switchover", 0);
@@ -100,7 +115,7 @@ fn a_switchover_a_crash_and_a_dcs_outage_are_recorded_and_posted_once() {
 
     cluster.wait_streaming(2, 60);
     cluster.wait("the report", 20, || receiver.received("incident").len() == 1);
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     cluster.nodes[1].kill_postmaster();
     let incident = wait_incident(&cluster, 2, is_complete);
     check(&cluster, &writers, &incident, "crash", 1);
@@ -108,7 +123,7 @@ fn a_switchover_a_crash_and_a_dcs_outage_are_recorded_and_posted_once() {
 
     cluster.wait_streaming(2, 60);
     cluster.wait("the report", 20, || receiver.received("incident").len() == 2);
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     let old = cluster.wait_leader(40);
     cluster.freeze_store();
     cluster.wait("the demotion", 30, || cluster.writable().is_empty());
@@ -145,9 +160,9 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     let receiver = Receiver::start();
     let config = json!({"webhook": {"url": receiver.url}});
     let mut cluster = start("incidents-loss", 2, &config);
-    let writers = Writers::start(&cluster);
+    let writers = start_writers(&cluster);
 
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     lose_host(&mut cluster, 0);
     let incident = wait_incident(&cluster, 1, |_| true);
     assert_eq!((&incident["wal_lost"]["text"], &incident["redundant_at"]), (&json!("unknown"), &Value::Null));
@@ -164,9 +179,9 @@ fn a_lost_host_is_recorded_with_the_bounds_of_its_lost_wal() {
     primary.sql("CREATE TABLE lost AS SELECT generate_series(1, 3000)").unwrap();
     let missing = position() - stalled_at;
     for _ in 0..3 {
-        writers.wait_commits(&cluster);
+        wait_commits(&cluster, &writers);
     }
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     lose_host(&mut cluster, 1);
     let incident = wait_incident(&cluster, 2, |_| true);
     assert_eq!(incident["wal_lost"]["max_bytes"], Value::Null, "{incident}");
@@ -195,13 +210,13 @@ fn commits_blocked_twice_between_two_cycles_of_a_quorum_are_two_incidents() {
     let cluster = start("incidents-quorum", 2, &json!({"bootstrap": {"dcs": dcs}}));
     cluster.wait("the quorum", 60, || cluster.nodes[1].get("/quorum").code == 200);
     let sender: u32 = cluster.nodes[0].sql("SELECT pid FROM pg_stat_replication").unwrap().parse().unwrap();
-    let writers = Writers::start(&cluster);
+    let writers = start_writers(&cluster);
     for _ in 0..2 {
-        writers.wait_commits(&cluster);
+        wait_commits(&cluster, &writers);
         kill("STOP", sender);
         std::thread::sleep(std::time::Duration::from_secs(3));
         kill("CONT", sender);
-        writers.wait_commits(&cluster);
+        wait_commits(&cluster, &writers);
         // The monitor has to see the end of one wait before the next begins.
         std::thread::sleep(std::time::Duration::from_secs(1));
     }
@@ -221,30 +236,30 @@ fn outages_of_a_running_primary_are_recorded() {
     let mut cluster = start("incidents-outage", 2, &config);
     let pid = |cluster: &Cluster, query| cluster.nodes[0].sql(query).unwrap().parse::<u32>().unwrap();
     cluster.wait("the synchronous standby", 30, || cluster.nodes[1].get("/sync").code == 200);
-    let writers = Writers::start(&cluster);
+    let writers = start_writers(&cluster);
     let check = |cluster: &Cluster, count, cause| {
         let incident = wait_incident(cluster, count, |_| true);
-        writers.wait_commits(cluster);
+        wait_commits(cluster, &writers);
         assert_eq!(json!([incident["cause"], incident["new_leader"]]), json!([cause, "postgres-0"]));
         check_downtime(&incident);
     };
     let is_ongoing = |cluster: &Cluster| listed(cluster).last().is_some_and(|last| last["ended_at"].is_null());
 
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     let sender = pid(&cluster, "SELECT pid FROM pg_stat_replication");
     kill("STOP", sender);
     cluster.wait("the outage", 20, || is_ongoing(&cluster));
     kill("CONT", sender);
     check(&cluster, 1, "commits_blocked");
 
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     lose_host(&mut cluster, 1);
     cluster.wait("the outage", 20, || is_ongoing(&cluster));
     cluster.nodes[1].start();
     check(&cluster, 2, "commits_blocked");
 
     // Commits resume when the standby has connected again.
-    writers.wait_commits(&cluster);
+    wait_commits(&cluster, &writers);
     kill("KILL", pid(&cluster, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'"));
     check(&cluster, 3, "backend_crash");
     assert_eq!(lost_rows(&cluster, &writers), 0);

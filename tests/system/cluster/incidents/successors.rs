@@ -1,6 +1,6 @@
 //! A successor accepts a commit and is lost while no other agent runs. The old leader then returns without that commit.
 
-use super::clients::Receiver;
+use super::receiver::Receiver;
 use super::{is_complete, listed, lose_host, start, wait_incident};
 use crate::cluster::harness::{Cluster, NodeOptions, is_kubernetes};
 use crate::common::installed::python_bin;

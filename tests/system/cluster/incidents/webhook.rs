@@ -1,6 +1,6 @@
 //! Which member posts, and how often.
 
-use super::clients::Receiver;
+use super::receiver::Receiver;
 use super::{start, wait_incident};
 use crate::cluster::harness::http::request_with_headers;
 use crate::cluster::harness::{Cluster, NodeOptions};

@@ -3,6 +3,7 @@
 use super::versions::Versions;
 use super::{record, succeeds};
 use crate::cluster::clients::client;
+use crate::cluster::clients::pgbench::Pgbench;
 use crate::cluster::clients::pgbouncer::pooler;
 use crate::cluster::harness::Cluster;
 use crate::common::process::{self, Program, free_ports};
@@ -28,12 +29,8 @@ fn start(test: &str, count: usize, config: &Value) -> (Cluster, Versions, Progra
 
 /// Upgrades while pgbench writes 50 rows a second through PgBouncer. Returns the longest transaction.
 fn upgrade_under_load(cluster: &Cluster, versions: &Versions, port: u16, meanwhile: impl FnOnce() + Send) -> Duration {
-    let (script, log) = (cluster.dir.join("script"), cluster.dir.join("pgbench.log"));
     cluster.nodes[0].sql("CREATE TABLE load (at timestamptz)").unwrap();
-    std::fs::write(&script, "INSERT INTO load VALUES (now());\n\\sleep 20 ms\n").unwrap();
-    let mut command = client("pgbench", port, "postgres");
-    command.args(["-n", "-T", "900", "-l", "--log-prefix"]).arg(cluster.dir.join("latency")).arg("-f").arg(&script);
-    let mut load = Program::start(command, &log);
+    let mut load = Pgbench::start(cluster, port, "postgres", 1, "INSERT INTO load VALUES (now());\n\\sleep 20 ms\n");
     let rows = || cluster.nodes[0].sql("SELECT count(*) FROM load").unwrap().parse::<usize>().unwrap();
     cluster.wait("the first rows", 30, || rows() > 0);
     std::thread::scope(|scope| {
@@ -41,13 +38,10 @@ fn upgrade_under_load(cluster: &Cluster, versions: &Versions, port: u16, meanwhi
         eprint!("{}", succeeds(cluster, &["upgrade", "--to", &versions.to, "--force"]));
     });
     let before = rows();
-    cluster.wait("rows in the new version", 30, || rows() > before || load.ended().is_some());
-    load.signal("ALRM");
-    cluster.wait("the end of pgbench", 30, || load.ended().is_some());
-    assert_eq!(load.ended(), Some(0), "{}\n{}", process::tail(&log, 20), cluster.logs());
-    let latencies = std::fs::read_to_string(cluster.dir.join(format!("latency.{}", load.pid()))).unwrap();
-    assert_eq!(latencies.lines().count(), rows());
-    Duration::from_micros(latencies.lines().map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).max().unwrap())
+    cluster.wait("rows in the new version", 30, || rows() > before || load.has_ended());
+    let latencies = load.finish(cluster);
+    assert_eq!(latencies.len(), rows());
+    latencies.into_iter().max().unwrap()
 }
 
 #[apply(system_test)]

@@ -1,8 +1,7 @@
 //! An upgrade during which patronictl and one other process are killed, or hosts lose their power.
 
 use super::versions::Versions;
-use super::writers::Writers;
-use super::{in_background, record, succeeds, wait_in_service};
+use super::{check_rows, in_background, record, start_writers, succeeds, wait_in_service};
 use crate::cluster::harness::Cluster;
 use crate::cluster::harness::power::{Host, Loss};
 use crate::common::process::{self, deadline};
@@ -121,11 +120,11 @@ impl Trial {
     /// Returns whether the cluster runs the new version afterwards. No acknowledged row may be lost in either case.
     fn upgrade(&mut self, step: usize, victim: Victim) -> bool {
         wait_in_service(&self.cluster);
-        let (writers, to) = (Writers::start(&self.cluster), self.versions.to.clone());
+        let (writers, to) = (start_writers(&self.cluster), self.versions.to.clone());
         self.kill_at(&["upgrade", "--to", &to, "--force"], &STEPS[step..], victim);
         let is_new = self.settle();
         let primary = &self.cluster.nodes[self.cluster.wait_leader(90)];
-        writers.check(&self.cluster, primary);
+        check_rows(&self.cluster, &writers, primary);
         drop(writers);
         match is_new {
             true => self.versions.check(&self.cluster, primary, &to),

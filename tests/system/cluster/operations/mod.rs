@@ -7,11 +7,12 @@ mod switch;
 mod switch_kills;
 mod upgrade;
 pub mod versions;
-mod writers;
 
-use super::harness::{Cluster, as_postgres};
+use super::harness::{Cluster, Node, as_postgres};
 use crate::common::process::Program;
+use crate::common::writers::{WriterOptions, Writers};
 use serde_json::Value;
+use std::time::Duration;
 
 /// The `operation` key; null if it is absent or the DCS does not respond.
 fn record(cluster: &Cluster) -> Value {
@@ -57,4 +58,20 @@ fn in_background(cluster: &Cluster, arguments: &[&str]) -> Program {
 
 fn postmasters(cluster: &Cluster) -> Vec<Option<u32>> {
     cluster.nodes.iter().map(|node| node.postmaster()).collect()
+}
+
+/// One client for each server, so a second primary would acknowledge rows that are missing afterwards.
+fn start_writers(cluster: &Cluster) -> Writers {
+    let options = WriterOptions::new("acknowledged", Duration::from_millis(250));
+    Writers::start(cluster.nodes.iter().map(|node| node.pg_port), options)
+}
+
+/// Checks that some rows were acknowledged, and that the primary has all of them.
+#[track_caller]
+fn check_rows(cluster: &Cluster, writers: &Writers, primary: &Node) {
+    cluster.wait("an acknowledged row", 60, || !writers.acknowledged().is_empty());
+    let rows = writers.acknowledged();
+    let ids: Vec<String> = rows.iter().map(|row| row.id.to_string()).collect();
+    let count = format!("SELECT count(*) FROM acknowledged WHERE id = ANY('{{{}}}')", ids.join(","));
+    assert_eq!(primary.sql(&count), Ok(rows.len().to_string()), "{}", cluster.logs());
 }

@@ -2,9 +2,10 @@
 
 use super::fails_with;
 use crate::cluster::clients::client;
+use crate::cluster::clients::pgbench::Pgbench;
 use crate::cluster::clients::pgbouncer::pooler;
 use crate::cluster::harness::{Cluster, Node, NodeOptions};
-use crate::common::process::{self, Program, free_ports};
+use crate::common::process::{self, free_ports};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -80,13 +81,9 @@ fn switch_under_load(test: &str, count: usize, dcs: &Value) -> Duration {
         process::run(command)
     };
     let rows = |port: u16| through(ports[0], &format!("SELECT count(*) FROM load WHERE port = {port}")).1;
-    let mut loads = [ports[1], ports[3]].map(|port| {
+    let loads = [ports[1], ports[3]].map(|port| {
         cluster.wait("the pool", 30, || through(port, &insert(0)).0 == 0);
-        let script = cluster.dir.join(format!("script-{port}"));
-        std::fs::write(&script, insert(port) + "\n\\sleep 20 ms\n").unwrap();
-        let mut command = client("pgbench", port, "postgres");
-        command.args(["-n", "-T", "900", "-l", "--log-prefix"]).arg(cluster.dir.join("latency")).arg("-f").arg(&script);
-        (port, Program::start(command, &cluster.dir.join(format!("pgbench-{port}.log"))))
+        (port, Pgbench::start(&cluster, port, "postgres", 1, &(insert(port) + "\n\\sleep 20 ms\n")))
     });
 
     for from in (0..count).map(|round| round % 2) {
@@ -102,19 +99,14 @@ fn switch_under_load(test: &str, count: usize, dcs: &Value) -> Duration {
         cluster.wait("only the slot in use", 30, || (0..4).all(|node| slots(&cluster.nodes[node]) == wanted(node)));
     }
 
-    let mut longest = 0;
-    for (port, load) in &mut loads {
-        load.signal("ALRM");
-        cluster.wait("the end of pgbench", 30, || load.ended().is_some());
-        let log = process::tail(&cluster.dir.join(format!("pgbench-{port}.log")), 20);
-        assert_eq!(load.ended(), Some(0), "{log}\n{}", cluster.logs());
-        let latencies = std::fs::read_to_string(cluster.dir.join(format!("latency.{}", load.pid()))).unwrap();
-        assert_eq!(format!("{}\n", latencies.lines().count()), rows(*port));
-        longest =
-            latencies.lines().map(|line| line.split(' ').nth(2).unwrap().parse().unwrap()).fold(longest, u64::max);
+    let mut longest = Duration::ZERO;
+    for (port, load) in loads {
+        let latencies = load.finish(&cluster);
+        assert_eq!(format!("{}\n", latencies.len()), rows(port));
+        longest = latencies.into_iter().fold(longest, Duration::max);
     }
     assert!(cluster.nodes.iter().all(|node| !node.log().contains("running pg_rewind")), "{}", cluster.logs());
-    Duration::from_micros(longest)
+    longest
 }
 
 #[apply(system_test)]

@@ -2,9 +2,10 @@
 
 use super::in_background;
 use super::switch::{SCOPES, fill, key, wait_whole};
-use super::writers::Writers;
+use super::{check_rows, start_writers};
 use crate::cluster::harness::{Cluster, Node, Way};
 use crate::common::process::{self, deadline};
+use crate::common::writers::Writers;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -68,7 +69,7 @@ impl Trial {
         });
         links.push(Link::to(&cluster.nodes[3]));
         cluster.nodes[0].sql("CREATE TABLE acknowledged (id bigint)").unwrap();
-        Self { writers: Writers::start(&cluster), cluster, source: 0, links }
+        Self { writers: start_writers(&cluster), cluster, source: 0, links }
     }
 
     fn leader(&self, scope: usize) -> usize {
@@ -164,7 +165,7 @@ impl Trial {
         assert_eq!(record["step"], if primary == target { "promote" } else { "revert" }, "{}", cluster.logs());
         assert_eq!(key(cluster, 1 - primary, "config")["slots"].as_object().map_or(0, |slots| slots.len()), 0);
         self.source = primary;
-        self.writers.check(cluster, &cluster.nodes[self.leader(primary)]);
+        check_rows(cluster, &self.writers, &cluster.nodes[self.leader(primary)]);
     }
 }
 

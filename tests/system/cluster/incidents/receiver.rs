@@ -1,73 +1,9 @@
-//! A writing client for each member, and a receiver for the webhook.
+//! A receiver for the webhook.
 
-use crate::cluster::harness::Cluster;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
-use tokio_postgres::{Client, NoTls};
-
-#[derive(Default)]
-struct Shared {
-    committed: Mutex<Vec<u64>>,
-    next_row: AtomicU64,
-    stops: AtomicBool,
-}
-
-/// Inserts into the table `t` on every member until it is dropped.
-pub struct Writers(Arc<Shared>);
-
-async fn insert(client: &mut Option<Client>, port: u16, row: u64) -> Option<()> {
-    if client.as_ref().is_none_or(Client::is_closed) {
-        let dsn = format!("host=127.0.0.1 port={port} user=postgres password=super");
-        let (new, connection) = tokio_postgres::connect(&dsn, NoTls).await.ok()?;
-        tokio::spawn(connection);
-        *client = Some(new);
-    }
-    client.as_ref()?.batch_execute(&format!("INSERT INTO t VALUES ({row})")).await.ok()
-}
-
-async fn write(shared: &Shared, port: u16) {
-    let mut client = None;
-    while !shared.stops.load(Ordering::Relaxed) {
-        let row = shared.next_row.fetch_add(1, Ordering::Relaxed);
-        let result = tokio::time::timeout(Duration::from_secs(5), insert(&mut client, port, row)).await;
-        if result == Ok(Some(())) {
-            shared.committed.lock().unwrap().push(row);
-        }
-        tokio::time::sleep(Duration::from_millis(25)).await;
-    }
-}
-
-impl Writers {
-    pub fn start(cluster: &Cluster) -> Self {
-        cluster.nodes[cluster.leader().unwrap()].sql("CREATE TABLE t (n bigint)").unwrap();
-        let writers = Self(Arc::default());
-        for port in cluster.nodes.iter().map(|node| node.pg_port) {
-            let shared = Arc::clone(&writers.0);
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            std::thread::spawn(move || runtime.block_on(write(&shared, port)));
-        }
-        writers
-    }
-
-    pub fn wait_commits(&self, cluster: &Cluster) {
-        let before = self.committed().len();
-        cluster.wait("commits", 60, || self.committed().len() > before + 20);
-    }
-
-    pub fn committed(&self) -> Vec<u64> {
-        self.0.committed.lock().unwrap().clone()
-    }
-}
-
-impl Drop for Writers {
-    fn drop(&mut self) {
-        self.0.stops.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Fails the first request, and all while it is down.
 pub struct Receiver {
