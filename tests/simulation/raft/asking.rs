@@ -32,6 +32,6 @@ impl Transport for Partner {
 async fn a_node_that_stands_still_does_not_use_up_the_only_try() {
     let client = Client::new(Some(Arc::new(Still)), Arc::new(Partner), vec!["b".to_owned()], 0, Clock::system());
     let time_limit = Duration::from_millis(900);
-    let answer = client.ask(Request::Status, Retries::OneRound, time_limit).await;
-    assert!(matches!(answer, Ok(Response::Done)), "{answer:?}");
+    let response = client.ask(Request::Status, Retries::OneRound, time_limit).await;
+    assert!(matches!(response, Ok(Response::Done)), "{response:?}");
 }

@@ -56,7 +56,7 @@ impl Checker {
         self.known().tally.failures += 1;
     }
 
-    /// A client was told that it holds the lock until then.
+    /// The store reported to a client that it holds the lock until then.
     pub fn locked(&self, client: usize, until: Mono, now: Mono) {
         let mut known = self.known();
         if until <= now {
@@ -90,7 +90,7 @@ impl Checker {
         known.locks.remove(&client);
     }
 
-    /// A client was told that it has counted up to `value`.
+    /// The store reported to a client that it has counted up to `value`.
     pub fn counted(&self, value: u64, before: &Known) {
         let mut known = self.known();
         assert!(value > before.counter, "counted to {value} when {} was known", before.counter);

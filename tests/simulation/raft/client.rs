@@ -34,18 +34,18 @@ impl Client {
                 Ok(Response::Failed(Failure::Unknown(_))) | Err(TransportError::Lost(_)) => is_unclear = true,
                 Ok(Response::Failed(Failure::NotDone(_))) | Err(TransportError::NotSent(_)) => {}
                 Ok(Response::Failed(failure)) => return Err(failure),
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
             }
             sleep(Duration::from_millis(50)).await;
         }
-        let reason = "no answer in time".to_owned();
+        let reason = "no response in time".to_owned();
         Err(if is_unclear { Failure::Unknown(reason) } else { Failure::NotDone(reason) })
     }
 
     pub async fn write(&self, command: Command, time_limit: Duration) -> Result<Applied, Failure> {
         match self.ask(Request::Write(command), time_limit).await? {
             Response::Applied(applied) => Ok(applied),
-            answer => panic!("{answer:?}"),
+            response => panic!("{response:?}"),
         }
     }
 
@@ -63,7 +63,7 @@ impl Client {
     pub async fn read(&self, time_limit: Duration) -> Result<(u64, Vec<Item>), Failure> {
         match self.ask(Request::Read { prefix: "/".to_owned() }, time_limit).await? {
             Response::Items { revision, items } => Ok((revision, items)),
-            answer => panic!("{answer:?}"),
+            response => panic!("{response:?}"),
         }
     }
 }

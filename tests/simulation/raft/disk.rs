@@ -15,7 +15,7 @@ struct Platter {
     present: Vec<u8>,
     unsynced: Vec<Change>,
     /// Incremented by each crash, which invalidates all open handles.
-    life: u64,
+    generation: u64,
     /// The number of calls until the power fails.
     calls_left: Option<u64>,
     is_full: bool,
@@ -46,7 +46,7 @@ impl Disk {
     }
 
     pub fn open(&self) -> Opened {
-        Opened { disk: self.clone(), life: self.platter().life }
+        Opened { disk: self.clone(), generation: self.platter().generation }
     }
 
     /// The power fails now.
@@ -71,7 +71,7 @@ impl Disk {
         }
         platter.present.clone_from(&content);
         platter.synced = content;
-        platter.life += 1;
+        platter.generation += 1;
         platter.calls_left = None;
     }
 
@@ -105,13 +105,13 @@ impl Disk {
 #[derive(Debug)]
 pub struct Opened {
     disk: Disk,
-    life: u64,
+    generation: u64,
 }
 
 impl Opened {
     fn reach(&self) -> Result<MutexGuard<'_, Platter>, BackendError> {
         let mut platter = self.disk.platter();
-        if platter.life != self.life || platter.calls_left == Some(0) {
+        if platter.generation != self.generation || platter.calls_left == Some(0) {
             return Err(BackendError::Io(std::io::Error::other("the power failed")));
         }
         if let Some(calls) = &mut platter.calls_left {

@@ -1,7 +1,7 @@
 //! Forming a store and changing its membership.
 
 use super::client::Client;
-use super::life::run;
+use super::runs::run;
 use super::world::{World, address};
 use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;
@@ -81,8 +81,8 @@ fn a_fourth_node_joins_and_leaves() {
         let gone = members.into_iter().find(|member| member.node == leader).unwrap().address;
         all.retain(|address| *address != gone);
         let request = Request::Remove { address: gone.clone() };
-        let answer = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
-        assert!(matches!(answer, Response::Done), "{answer:?}");
+        let response = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+        assert!(matches!(response, Response::Done), "{response:?}");
         world.settled(&all, SOON).await;
         // The removed node keeps running but does not rejoin or disturb the others.
         let term = world.status(&all[0]).await.unwrap().term;
@@ -103,8 +103,8 @@ fn nodes_that_were_removed_while_they_were_down_join_again_together() {
         }
         for address in &all[..2] {
             let request = Request::Remove { address: address.clone() };
-            let answer = world.ask(&all[2], &all[2], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
-            assert!(matches!(answer, Response::Done), "{answer:?}");
+            let response = world.ask(&all[2], &all[2], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+            assert!(matches!(response, Response::Done), "{response:?}");
         }
         world.settled(&all[2..], SOON).await;
         for address in &all[..2] {
@@ -119,8 +119,8 @@ fn the_last_node_is_not_removed() {
     run(4, async |world| {
         let all = formed(&world, 1).await;
         let request = Request::Remove { address: all[0].clone() };
-        let answer = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
-        assert!(matches!(answer, Response::Failed(Failure::Refused(_))), "{answer:?}");
+        let response = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+        assert!(matches!(response, Response::Failed(Failure::Refused(_))), "{response:?}");
     });
 }
 
@@ -183,8 +183,8 @@ fn no_hole_gets_into_a_log() {
             let request = AppendEntriesRequest::<Types> { vote, prev_log_id: before, entries, leader_commit: None };
             let content = serde_json::value::to_raw_value(&request).unwrap();
             let request = Request::Raft { target: status.node, call: "append".to_owned(), content };
-            let answer = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
-            assert!(matches!(answer, Response::Failed(Failure::Refused(_))), "{answer:?}");
+            let response = world.ask(&all[0], &all[0], &Envelope::new(TIME_LIMIT, request)).await.unwrap();
+            assert!(matches!(response, Response::Failed(Failure::Refused(_))), "{response:?}");
         }
         assert_eq!(world.status(&all[0]).await.unwrap().term, status.term);
     });
@@ -240,16 +240,16 @@ fn without_a_majority_nothing_is_promised_and_all_end_in_time() {
         }
         let left = left.unwrap();
         let ask = async |request| {
-            let question = Envelope::new(TIME_LIMIT, request);
-            timeout(TIME_LIMIT, world.ask(&left, &left, &question)).await.unwrap().unwrap()
+            let envelope = Envelope::new(TIME_LIMIT, request);
+            timeout(TIME_LIMIT, world.ask(&left, &left, &envelope)).await.unwrap().unwrap()
         };
         let read = || Request::Read { prefix: "/".to_owned() };
         assert!(matches!(ask(read()).await, Response::Failed(Failure::NotDone(_))));
         // The node now knows that it has no majority and rejects the write immediately.
         let action = Action::Delete { key: "/a".to_owned(), value: None, version: None };
         let command = patroni::dcs::raft::protocol::Command { id: 1, writer: 0, session: None, action };
-        let answer = ask(Request::Write(command)).await;
-        assert!(matches!(answer, Response::Failed(Failure::NotDone(_))), "{answer:?}");
+        let response = ask(Request::Write(command)).await;
+        assert!(matches!(response, Response::Failed(Failure::NotDone(_))), "{response:?}");
         assert_eq!(world.status(&left).await.unwrap().leader, None);
         // A watch returns immediately, so that the client checks again.
         let watch = Request::Watch { prefix: "/".to_owned(), after: 0 };
@@ -259,8 +259,8 @@ fn without_a_majority_nothing_is_promised_and_all_end_in_time() {
                 world.start(address, &all).await;
             }
         };
-        let (answer, ()) = tokio::join!(ask(watch), back);
-        assert!(matches!(answer, Response::Changes { regained: true, .. }), "{answer:?}");
+        let (response, ()) = tokio::join!(ask(watch), back);
+        assert!(matches!(response, Response::Changes { regained: true, .. }), "{response:?}");
         assert!(matches!(ask(read()).await, Response::Items { .. }));
     });
 }
@@ -315,7 +315,7 @@ fn a_leader_that_is_stopped_or_dies_is_replaced_at_once() {
 }
 
 #[test]
-fn a_full_disk_stops_a_node_until_there_is_room() {
+fn a_full_disk_stops_a_node_until_there_is_free_space() {
     run(10, async |world| {
         let all = formed(&world, 1).await;
         let client = Client::new(&world, &all, 0);
@@ -351,7 +351,7 @@ fn watchers_are_notified_when_the_node_stalls() {
                 Action::Put { key: "/b".to_owned(), value: String::new(), expect: Expect::Anything, bound: false };
             client.act(None, put, TIME_LIMIT).await.unwrap_err();
         };
-        let (answer, ()) = tokio::join!(timeout(TIME_LIMIT, world.ask(&all[0], &all[0], &watch)), failing);
-        assert!(matches!(answer, Ok(Ok(Response::Failed(_)))), "{answer:?}");
+        let (response, ()) = tokio::join!(timeout(TIME_LIMIT, world.ask(&all[0], &all[0], &watch)), failing);
+        assert!(matches!(response, Ok(Ok(Response::Failed(_)))), "{response:?}");
     });
 }

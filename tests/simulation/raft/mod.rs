@@ -1,6 +1,6 @@
 //! The embedded store: its file on faulty disks, and complete stores on a virtual clock with a faulty network.
 //!
-//! `PATRONI_RAFT_SEED=n` runs one seed, and `PATRONI_RAFT_LIVES=n` sets the number of simulated runs.
+//! `PATRONI_RAFT_SEED=n` runs one seed, and `PATRONI_RAFT_RUNS=n` sets the number of simulated runs.
 //! `PATRONI_RAFT_LOG=1` prints the nodes' log, and `PATRONI_RAFT_LOG=openraft` prints openraft's.
 
 mod asking;
@@ -8,10 +8,10 @@ mod checker;
 mod client;
 mod disk;
 mod heartbeats;
-mod life;
 mod log;
 mod membership;
 mod removal;
+mod runs;
 mod sessions;
 mod storage;
 mod thread;

@@ -1,8 +1,8 @@
 //! The Raft leader is lost while it removes itself.
 
 use super::client::Client;
-use super::life::run;
 use super::membership::{formed, keys, write};
+use super::runs::run;
 use super::world::World;
 use patroni::dcs::raft::protocol::{Envelope, NodeStatus, Request};
 use std::time::Duration;

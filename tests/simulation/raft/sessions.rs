@@ -1,7 +1,7 @@
 //! When the keys of a session expire.
 
 use super::client::Client;
-use super::life::run;
+use super::runs::run;
 use super::world::{World, address};
 use patroni::dcs::raft::protocol::{Action, Expect, SessionLease};
 use std::time::Duration;

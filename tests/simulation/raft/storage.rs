@@ -108,7 +108,7 @@ fn opened(disk: &Disk) -> Storage {
 
 #[tokio::test]
 async fn what_was_acknowledged_outlives_every_power_failure() {
-    for seed in super::life::seeds(150) {
+    for seed in super::runs::seeds(150) {
         eprintln!("seed {seed}");
         let mut chance = fastrand::Rng::with_seed(seed);
         let disk = Disk::default();
@@ -142,7 +142,7 @@ async fn what_was_acknowledged_outlives_every_power_failure() {
 #[tokio::test]
 async fn a_damaged_file_is_refused_or_intact() {
     let mut refused = 0;
-    for seed in super::life::seeds(300) {
+    for seed in super::runs::seeds(300) {
         let mut chance = fastrand::Rng::with_seed(seed);
         let disk = Disk::default();
         let mut storage = opened(&disk);

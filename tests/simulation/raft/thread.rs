@@ -29,40 +29,40 @@ async fn open(folder: &Path) -> Result<Arc<Node>, NodeError> {
     Node::open(options, Clock::system(), Arc::new(Nobody)).await
 }
 
-/// Runs a node on its own thread until it is told to stop.
+/// Runs a node on its own thread until it is stopped.
 fn hosted(folder: &Path) -> (Arc<Node>, Sender<()>, std::thread::JoinHandle<()>) {
-    let ((tell, told), (end, ended)) = (channel(), channel());
+    let ((sender, receiver), (end, ended)) = (channel(), channel());
     let folder = folder.to_owned();
     let thread = std::thread::spawn(move || {
         let runtime = runtime();
         let node = runtime.block_on(open(&folder)).unwrap();
-        tell.send(Arc::clone(&node)).unwrap();
+        sender.send(Arc::clone(&node)).unwrap();
         runtime.block_on(async {
             tokio::task::spawn_blocking(move || ended.recv().unwrap()).await.unwrap();
             node.close().await;
         });
     });
-    (told.recv().unwrap(), end, thread)
+    (receiver.recv().unwrap(), end, thread)
 }
 
 #[test]
 fn it_serves_other_threads_and_its_file_is_free_when_it_is_closed() {
     let folder = tempfile::tempdir().unwrap();
-    for life in 0..3 {
+    for run in 0..3 {
         let (node, end, thread) = hosted(folder.path());
         runtime().block_on(async {
             let second = open(folder.path()).await.err().unwrap();
             assert_eq!(second, NodeError::InUse(folder.path().join("127.0.0.1:2380.redb")));
             let put =
-                Action::Put { key: format!("/{life}"), value: String::new(), expect: Expect::Absent, bound: false };
-            let command = Command { id: life, writer: 0, session: None, action: put };
-            let answer = node.serve(Envelope::new(TIME_LIMIT, Request::Write(command))).await;
-            assert!(matches!(answer, Response::Applied(Ok(revision)) if revision == life + 1), "{answer:?}");
+                Action::Put { key: format!("/{run}"), value: String::new(), expect: Expect::Absent, bound: false };
+            let command = Command { id: run, writer: 0, session: None, action: put };
+            let response = node.serve(Envelope::new(TIME_LIMIT, Request::Write(command))).await;
+            assert!(matches!(response, Response::Applied(Ok(revision)) if revision == run + 1), "{response:?}");
             end.send(()).unwrap();
             thread.join().unwrap();
             // Requests to the stopped node fail immediately.
-            let answer = node.serve(Envelope::new(TIME_LIMIT, Request::Status)).await;
-            assert!(matches!(answer, Response::Failed(Failure::NotDone(_) | Failure::Unknown(_))), "{answer:?}");
+            let response = node.serve(Envelope::new(TIME_LIMIT, Request::Status)).await;
+            assert!(matches!(response, Response::Failed(Failure::NotDone(_) | Failure::Unknown(_))), "{response:?}");
         });
     }
 }

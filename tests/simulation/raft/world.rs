@@ -38,7 +38,7 @@ struct Parts {
     disks: BTreeMap<String, Disk>,
     nodes: BTreeMap<String, Arc<Node>>,
     /// Incremented whenever a node stops, so that its pending messages are discarded.
-    lives: BTreeMap<String, u64>,
+    generations: BTreeMap<String, u64>,
     /// The blocked links, as (from, to).
     cut: BTreeSet<(String, String)>,
     weather: Weather,
@@ -60,7 +60,7 @@ impl World {
             chance: Chance::with_seed(seed),
             disks: BTreeMap::new(),
             nodes: BTreeMap::new(),
-            lives: BTreeMap::new(),
+            generations: BTreeMap::new(),
             cut: BTreeSet::new(),
             weather: Weather { loss: 0.0, delay: Duration::from_millis(5) },
             snapshot_every: 40,
@@ -77,14 +77,14 @@ impl World {
 
     /// Starts a node on its disk, which is new if there was none.
     pub async fn start(&self, address: &str, all: &[String]) {
-        let (disk, snapshot_every, life) = {
+        let (disk, snapshot_every, generation) = {
             let mut parts = self.parts();
-            let life = *parts.lives.entry(address.to_owned()).or_default();
-            (parts.disks.entry(address.to_owned()).or_default().clone(), parts.snapshot_every, life)
+            let generation = *parts.generations.entry(address.to_owned()).or_default();
+            (parts.disks.entry(address.to_owned()).or_default().clone(), parts.snapshot_every, generation)
         };
         let partners = all.iter().filter(|other| *other != address).cloned().collect();
         let options = NodeOptions { snapshot_every, ..NodeOptions::new(address.to_owned(), partners, "".into()) };
-        let wire = Arc::new(Wire { world: self.clone(), from: address.to_owned(), life });
+        let wire = Arc::new(Wire { world: self.clone(), from: address.to_owned(), generation });
         let is_unfit = disk.is_unfit();
         match Node::open_on(options, self.clock.clone(), wire, move || Storage::on(disk.open())).await {
             Ok(node) => drop(self.parts().nodes.insert(address.to_owned(), node)),
@@ -94,7 +94,7 @@ impl World {
 
     fn end(&self, address: &str) -> Option<Arc<Node>> {
         let mut parts = self.parts();
-        *parts.lives.entry(address.to_owned()).or_default() += 1;
+        *parts.generations.entry(address.to_owned()).or_default() += 1;
         self.ends.send_replace(());
         parts.nodes.remove(address)
     }
@@ -182,24 +182,24 @@ impl World {
     }
 
     /// Waits until this incarnation of a node has stopped.
-    async fn end_of(self, address: String, life: Option<u64>) {
+    async fn end_of(self, address: String, generation: Option<u64>) {
         let mut ends = self.ends.subscribe();
-        while self.parts().lives.get(&address).copied() == life {
+        while self.parts().generations.get(&address).copied() == generation {
             ends.changed().await.unwrap();
         }
     }
 
     /// Sends a request to a node. Messages are serialized as on a real connection.
-    pub async fn ask(&self, from: &str, to: &str, question: &Envelope) -> Result<Response, TransportError> {
-        if matches!(question.request, Request::Raft { .. }) {
+    pub async fn ask(&self, from: &str, to: &str, envelope: &Envelope) -> Result<Response, TransportError> {
+        if matches!(envelope.request, Request::Raft { .. }) {
             let mut parts = self.parts();
             parts.raft_calls += 1;
-            let lost = || TransportError::Lost(format!("{to}: no answer"));
+            let lost = || TransportError::Lost(format!("{to}: no response"));
             parts.raft_calls_left = parts.raft_calls_left.checked_sub(1).ok_or_else(lost)?;
         }
-        let time_limit = question.time_limit();
-        let question: Envelope = serde_json::from_str(&serde_json::to_string(question).unwrap()).unwrap();
-        let begun = self.parts().lives.get(to).copied();
+        let time_limit = envelope.time_limit();
+        let envelope: Envelope = serde_json::from_str(&serde_json::to_string(envelope).unwrap()).unwrap();
+        let begun = self.parts().generations.get(to).copied();
         let exchange = async {
             let Some(there) = self.way(from, to) else { return std::future::pending().await };
             sleep(there).await;
@@ -207,16 +207,16 @@ impl World {
             let Some(node) = node else { return Err(TransportError::NotSent(format!("{to}: connection refused"))) };
             // The request continues if the client stops waiting, but not if the node stops.
             let end = self.clone().end_of(to.to_owned(), begun);
-            let answer = tokio::spawn(async move {
+            let response = tokio::spawn(async move {
                 tokio::select! {
-                    answer = node.serve(question) => Some(answer),
+                    response = node.serve(envelope) => Some(response),
                     () = end => None,
                 }
             });
-            let Some(answer) = answer.await.unwrap() else { return std::future::pending().await };
+            let Some(response) = response.await.unwrap() else { return std::future::pending().await };
             let Some(back) = self.way(to, from) else { return std::future::pending().await };
             sleep(back).await;
-            Ok(serde_json::from_str(&serde_json::to_string(&answer).unwrap()).unwrap())
+            Ok(serde_json::from_str(&serde_json::to_string(&response).unwrap()).unwrap())
         };
         // A stopping node closes its connections, which reachable clients notice.
         let end = async {
@@ -225,13 +225,13 @@ impl World {
             sleep(back).await;
             Err(TransportError::Lost(format!("{to}: it closed the connection")))
         };
-        let answer = async {
+        let response = async {
             tokio::select! {
-                answer = exchange => answer,
+                response = exchange => response,
                 end = end => end,
             }
         };
-        timeout(time_limit, answer).await.unwrap_or_else(|_| Err(TransportError::Lost(format!("{to}: no answer"))))
+        timeout(time_limit, response).await.unwrap_or_else(|_| Err(TransportError::Lost(format!("{to}: no response"))))
     }
 
     pub async fn status(&self, address: &str) -> Option<NodeStatus> {
@@ -275,15 +275,15 @@ impl World {
 struct Wire {
     world: World,
     from: String,
-    life: u64,
+    generation: u64,
 }
 
 #[async_trait]
 impl Transport for Wire {
-    async fn ask(&self, address: &str, question: &Envelope) -> Result<Response, TransportError> {
-        if self.world.parts().lives.get(&self.from) != Some(&self.life) {
+    async fn ask(&self, address: &str, envelope: &Envelope) -> Result<Response, TransportError> {
+        if self.world.parts().generations.get(&self.from) != Some(&self.generation) {
             return Err(TransportError::NotSent("this process has ended".to_owned()));
         }
-        self.world.ask(&self.from, address, question).await
+        self.world.ask(&self.from, address, envelope).await
     }
 }

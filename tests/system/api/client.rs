@@ -54,7 +54,7 @@ pub fn raw(address: SocketAddr, text: &str) -> String {
 pub fn talk(mut stream: impl Read + Write, text: &str) -> String {
     // The server may respond and close before it has read everything.
     let _sent = stream.write_all(text.as_bytes());
-    let mut answer = Vec::new();
-    let _read = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    let _read = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }

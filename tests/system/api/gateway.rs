@@ -149,17 +149,17 @@ impl Gateway for Fake {
     async fn request(&self, request: Request) -> Response {
         use ResponseKind::{Conflict, Done, NotDone, NotFound, Scheduled};
         self.with(|s| {
-            // The coordinator returns no other kinds of answer.
+            // The coordinator returns no other kinds of response.
             let possible: &[ResponseKind] = match request {
                 Request::Restart { .. } => &[Done, Scheduled, Conflict, NotDone],
                 Request::CancelRestart => &[Done, NotFound, NotDone],
                 Request::Reinitialize { .. } | Request::Wake => &[Done, NotDone],
             };
-            let answer = if possible.contains(&s.response.kind) { s.response.clone() } else { response(Done, "") };
+            let response = if possible.contains(&s.response.kind) { s.response.clone() } else { response(Done, "") };
             if request != Request::Wake {
                 s.requests.push(request);
             }
-            answer
+            response
         })
     }
 

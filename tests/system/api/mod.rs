@@ -36,7 +36,7 @@ fn ask(server: &ServerHandle, method: &str, path: &str, body: Option<Value>) -> 
 }
 
 #[apply(system_test)]
-fn health_checks_answer_get_head_and_options() {
+fn health_checks_respond_to_get_head_and_options() {
     for (snapshot, good, bad) in [
         (
             snapshot(),
@@ -82,7 +82,7 @@ fn old_protocol_and_kept_connections_work() {
 }
 
 #[apply(system_test)]
-fn a_silent_server_does_not_hold_answers_back() {
+fn an_unresponsive_server_does_not_hold_responses_back() {
     let fake = Fake::new(snapshot());
     fake.with(|state| state.status_hangs = true);
     let server = start(&fake);
@@ -122,12 +122,12 @@ fn a_member_explains_and_examines_itself() {
         "since_is_known": true, "sentence": "no action", "doing": "is the leader", "why": "it holds the leader lock",
         "facts": {"leader": "a"}, "lines": [], "before": []});
     fake.with(|state| state.explanation = serde_json::from_value(explanation.clone()).ok());
-    let told = ask(&server, "GET", "/explain", None).json();
+    let reported = ask(&server, "GET", "/explain", None).json();
     assert_eq!(
-        (&told["name"], &told["scope"], &told["facts"]),
+        (&reported["name"], &reported["scope"], &reported["facts"]),
         (&json!("a"), &json!("batman"), &json!({"leader": "a"}))
     );
-    assert_eq!((&told["since"], &told["doing"]), (&explanation["since"], &explanation["doing"]));
+    assert_eq!((&reported["since"], &reported["doing"]), (&explanation["since"], &explanation["doing"]));
 
     let found = ask(&server, "GET", "/doctor", None).json();
     assert_eq!((&found["name"], &found["store_seconds"], &found["slots"]), (&json!("a"), &json!(0.01), &json!([])));

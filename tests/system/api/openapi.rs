@@ -254,7 +254,7 @@ fn check(document: &Value, operation: &Operation, reply: &Reply, what: &str) {
 }
 
 #[apply(system_test)]
-fn every_answer_is_described_and_every_description_is_true() {
+fn every_response_is_described_and_every_description_is_true() {
     let document = document();
     let operations = operations(&document);
     let mut seen: BTreeMap<String, BTreeSet<u16>> = BTreeMap::new();

@@ -61,7 +61,7 @@ fn a_request_that_is_refused_writes_nothing() {
 }
 
 #[apply(system_test)]
-fn only_a_standby_with_its_token_gets_the_parcel_and_only_while_it_relinks() {
+fn only_a_standby_with_its_token_gets_the_catalog_archive_and_only_while_it_relinks() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
     let fetch = |member: &str, token: Value| {

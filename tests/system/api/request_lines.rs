@@ -49,7 +49,7 @@ fn irregular_lines_change_nothing_and_need_the_same_login() {
     std::sync::Arc::make_mut(&mut snapshot.settings).restapi.authentication = Some(login);
     let closed = start(&Fake::new(snapshot));
     for target in ["pg_hba", "/pg_hba;x", "x:pg_hba", "http://x/pg_hba"] {
-        let answer = raw(closed.addresses()[0], &format!("GET {target} HTTP/1.0\r\n\r\n"));
-        assert_eq!(Reply::parse(&answer).code, 401, "{target}");
+        let response = raw(closed.addresses()[0], &format!("GET {target} HTTP/1.0\r\n\r\n"));
+        assert_eq!(Reply::parse(&response).code, 401, "{target}");
     }
 }

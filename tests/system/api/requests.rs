@@ -49,8 +49,8 @@ fn slow_clients_are_not_waited_for() {
     let slow = |text: &'static str| {
         std::thread::spawn(move || {
             let begin = Instant::now();
-            let answer = raw(address, text);
-            (answer, begin.elapsed().as_secs())
+            let response = raw(address, text);
+            (response, begin.elapsed().as_secs())
         })
     };
     let head = slow("GET /primary HTTP/1.1\r\nHost: x\r\n");
@@ -58,10 +58,10 @@ fn slow_clients_are_not_waited_for() {
     let nothing = slow("");
     // They do not block other clients.
     assert_eq!(ask(&server, "GET", "/primary", None).code, 200);
-    let (answer, seconds) = head.join().unwrap();
-    assert!(answer.starts_with("HTTP/1.1 408") && seconds < 30, "{seconds} s: {answer}");
-    let (answer, seconds) = body.join().unwrap();
-    assert!(answer.starts_with("HTTP/1.1 408") && seconds < 30, "{seconds} s: {answer}");
+    let (response, seconds) = head.join().unwrap();
+    assert!(response.starts_with("HTTP/1.1 408") && seconds < 30, "{seconds} s: {response}");
+    let (response, seconds) = body.join().unwrap();
+    assert!(response.starts_with("HTTP/1.1 408") && seconds < 30, "{seconds} s: {response}");
     assert!(nothing.join().unwrap().1 < 30);
 }
 
@@ -84,12 +84,12 @@ fn malformed_requests_are_refused() {
         ("PUT /config HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nContent-Length: 9\r\n\r\n{\"a\": 1}".to_owned(), Some("400")),
         ("PUT /config HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n8\r\n{\"a\": 1}\r\n0\r\n\r\n".to_owned(), Some("411")),
     ] {
-        let answer = raw(address, &text);
+        let response = raw(address, &text);
         let shown: String = text.chars().take(60).collect();
-        let codes: Vec<_> = answer.split("HTTP/1.1 ").skip(1).filter_map(|a| a.get(..3)).collect();
+        let codes: Vec<_> = response.split("HTTP/1.1 ").skip(1).filter_map(|a| a.get(..3)).collect();
         match code {
-            Some(code) => assert_eq!(codes, [code], "{shown}: {answer}"),
-            None => assert!(codes.iter().all(|c| c.starts_with('4')), "{shown}: {answer}"),
+            Some(code) => assert_eq!(codes, [code], "{shown}: {response}"),
+            None => assert!(codes.iter().all(|c| c.starts_with('4')), "{shown}: {response}"),
         }
         assert_eq!(ask(&server, "GET", "/primary", None).code, 200, "after {shown}");
     }
@@ -104,18 +104,18 @@ fn malformed_requests_are_refused() {
 }
 
 #[apply(system_test)]
-fn a_check_without_a_host_is_answered_as_one_of_http_1_0() {
+fn a_check_without_a_host_is_handled_as_one_of_http_1_0() {
     let server = start(&Fake::new(snapshot()));
     for head in ["OPTIONS /primary HTTP/1.1\r\n\r\n", "GET /primary HTTP/1.1\r\nAccept: */*\r\nX-Host: x\r\n\r\n"] {
-        let answer = raw(server.addresses()[0], head);
-        assert!(answer.starts_with("HTTP/1.0 200 OK\r\n"), "{head:?}: {answer}");
+        let response = raw(server.addresses()[0], head);
+        assert!(response.starts_with("HTTP/1.0 200 OK\r\n"), "{head:?}: {response}");
     }
     // A request with a Host header is not rewritten, and neither is a body.
     let body = "POST /x HTTP/1.1\r\n\r\n";
     let head =
         format!("PATCH /config HTTP/1.1\r\nhOST: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
-    let answer = raw(server.addresses()[0], &(head + body));
-    assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+    let response = raw(server.addresses()[0], &(head + body));
+    assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
 }
 
 #[apply(system_test)]
@@ -131,9 +131,9 @@ fn old_clients_may_send_no_length_and_a_broken_body_is_explained() {
         ("POST /reload HTTP/1.0\r\n\r\nDELETE /restart HTTP/1.0\r\n\r\n", "400"),
     ] {
         // Read to the end: the server closes.
-        let answer = raw(server.addresses()[0], head);
-        let codes: Vec<_> = answer.split("HTTP/1.").skip(1).filter_map(|a| a.get(2..5)).collect();
-        assert_eq!(codes, [code], "{head:?}: {answer}");
+        let response = raw(server.addresses()[0], head);
+        let codes: Vec<_> = response.split("HTTP/1.").skip(1).filter_map(|a| a.get(2..5)).collect();
+        assert_eq!(codes, [code], "{head:?}: {response}");
     }
     assert!(fake.with(|s| s.requests.is_empty()));
     let reply = send(server.addresses()[0], "PATCH", "/config", Some("{\"ttl\": 20,\n\"loop_wait\" 5}"), &[]);
@@ -143,7 +143,7 @@ fn old_clients_may_send_no_length_and_a_broken_body_is_explained() {
 }
 
 #[apply(system_test)]
-fn many_connections_at_once_all_get_their_answer() {
+fn many_connections_at_once_all_get_their_response() {
     let server = start(&Fake::new(snapshot()));
     let address = server.addresses()[0];
     let clients: Vec<_> = (0..64)
@@ -155,9 +155,9 @@ fn many_connections_at_once_all_get_their_answer() {
     let (mut closed, mut last) = (0, 0);
     for number in 0..700 {
         let mut stream = TcpStream::connect(address).unwrap();
-        let answer = on(&mut stream, KEPT);
-        assert!(answer.starts_with("HTTP/1.1 200"), "connection {number}: {answer}");
-        if answer.to_lowercase().contains("connection: close") {
+        let response = on(&mut stream, KEPT);
+        assert!(response.starts_with("HTTP/1.1 200"), "connection {number}: {response}");
+        if response.to_lowercase().contains("connection: close") {
             closed += 1;
         } else {
             last = number;
@@ -182,8 +182,8 @@ fn connections_are_kept_as_the_client_wants_it() {
         ("GET /nosuch HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "HTTP/1.1 503"),
     ] {
         // Read to the end: the server closes.
-        let answer = raw(server.addresses()[0], text);
-        assert!(answer.starts_with(version), "{answer}");
+        let response = raw(server.addresses()[0], text);
+        assert!(response.starts_with(version), "{response}");
     }
     let mut old = open();
     let text = "OPTIONS /primary HTTP/1.0\r\nConnection: keep-alive\r\n\r\n";
@@ -240,16 +240,16 @@ fn keys_of_the_configuration_keep_their_order() {
 }
 
 #[apply(system_test)]
-fn the_oldest_silent_connection_makes_room_for_a_check() {
+fn the_oldest_idle_connection_is_closed_for_a_check() {
     let server = start(&Fake::new(snapshot()));
-    let mut silent: Vec<_> = (0..512).map(|_| TcpStream::connect(server.addresses()[0]).unwrap()).collect();
+    let mut idle: Vec<_> = (0..512).map(|_| TcpStream::connect(server.addresses()[0]).unwrap()).collect();
     assert_eq!(ask(&server, "GET", "/primary", None).code, 200);
     // Had the check waited for the timeout, all of them would be closed.
-    assert!(on(silent.last_mut().unwrap(), KEPT).starts_with("HTTP/1.1 200"));
+    assert!(on(idle.last_mut().unwrap(), KEPT).starts_with("HTTP/1.1 200"));
 }
 
 #[apply(system_test)]
-fn the_configuration_is_read_from_the_store_while_it_answers() {
+fn the_configuration_is_read_from_the_store_while_it_responds() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
     let edited = super::fixture::object(json!({"ttl": 41}));

@@ -34,8 +34,8 @@ fn invalid_requests_cause_one_warning() {
     ];
     let log = || std::fs::read_to_string(dir.path().join("patroni.log")).unwrap();
     for request in &strange {
-        let answer = client::raw(address, request);
-        assert!(!answer.starts_with("HTTP/1.1 2"), "{request}: {answer}");
+        let response = client::raw(address, request);
+        assert!(!response.starts_with("HTTP/1.1 2"), "{request}: {response}");
     }
     let wait_for_lines = |count: usize| {
         let end = std::time::Instant::now() + std::time::Duration::from_secs(5);
@@ -50,10 +50,10 @@ fn invalid_requests_cause_one_warning() {
     configured("DEBUG");
     client::raw(address, &strange[0]);
     wait_for_lines(3);
-    let told: Vec<String> = log().lines().skip(2).map(str::to_owned).collect();
+    let logged: Vec<String> = log().lines().skip(2).map(str::to_owned).collect();
     // The close of the previous connection may be logged late.
     let quiet = |line: &String| line.contains("DEBUG: REST API: 127.0.0.1:");
-    assert!((1..=2).contains(&told.len()) && told.iter().all(quiet), "{told:?}");
+    assert!((1..=2).contains(&logged.len()) && logged.iter().all(quiet), "{logged:?}");
 }
 
 #[apply(system_test)]
@@ -64,10 +64,10 @@ fn a_slow_client_gets_the_configured_time() {
     let server = start(&Fake::new(snapshot));
     let without_body = "POST /switchover HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n";
     for (sent, wanted) in [("", ""), ("GET / HT", "HTTP/1.1 408"), (without_body, "HTTP/1.1 408")] {
-        let (mut stream, mut answer) = (std::net::TcpStream::connect(server.addresses()[0]).unwrap(), String::new());
+        let (mut stream, mut response) = (std::net::TcpStream::connect(server.addresses()[0]).unwrap(), String::new());
         stream.set_read_timeout(Some(second * 4)).unwrap();
         stream.write_all(sent.as_bytes()).unwrap();
-        stream.take(12).read_to_string(&mut answer).unwrap();
-        assert_eq!(answer, wanted, "{sent}");
+        stream.take(12).read_to_string(&mut response).unwrap();
+        assert_eq!(response, wanted, "{sent}");
     }
 }

@@ -19,18 +19,18 @@ fn a_failover_slot_follows_a_switchover() {
     cluster.add(options(0));
     cluster.wait_leader(40);
     cluster.add(options(1));
-    let says = |node: usize, sql: &str, wanted: &str| {
-        cluster.wait(sql, 60, || cluster.nodes[node].sql(sql).is_ok_and(|answer| answer == wanted));
+    let wait_for_result = |node: usize, sql: &str, wanted: &str| {
+        cluster.wait(sql, 60, || cluster.nodes[node].sql(sql).is_ok_and(|response| response == wanted));
     };
     let synchronize = |primary: usize, standby: usize| {
-        says(primary, "SHOW synchronized_standby_slots", &format!("postgres_{standby}"));
+        wait_for_result(primary, "SHOW synchronized_standby_slots", &format!("postgres_{standby}"));
         let synced = "SELECT synced AND NOT temporary FROM pg_replication_slots WHERE slot_name = 'reader'";
         cluster.wait("the slot on the standby", 60, || {
             // The standby keeps its copy only once the slot has passed what the standby no longer has.
             let read = "SELECT pg_replication_slot_advance('reader', pg_log_standby_snapshot())";
             let _retried = cluster.nodes[primary].sql("CHECKPOINT").and(cluster.nodes[primary].sql(read));
             let _retried = cluster.nodes[standby].sql("SELECT pg_sync_replication_slots()");
-            cluster.nodes[standby].sql(synced).is_ok_and(|answer| answer == "t")
+            cluster.nodes[standby].sql(synced).is_ok_and(|response| response == "t")
         });
     };
     cluster.wait_streaming(1, 60);
@@ -42,5 +42,5 @@ fn a_failover_slot_follows_a_switchover() {
     synchronize(1, 0);
     let off = json!({"manage_synchronized_standby_slots": false});
     assert_eq!(cluster.nodes[1].send("PATCH", "/config", &off).code, 200);
-    says(1, "SHOW synchronized_standby_slots", "");
+    wait_for_result(1, "SHOW synchronized_standby_slots", "");
 }

@@ -247,7 +247,7 @@ fn a_member_that_lost_its_guard_does_not_lead() {
         let (code, text) = shell(&cluster.dir, &format!("prlimit --pid {pid} --nproc={limit}:"));
         assert_eq!(code, 0, "{text}");
     };
-    let (_, usual) = shell(&cluster.dir, "prlimit --nproc --noheadings --output=SOFT");
+    let (_, default) = shell(&cluster.dir, "prlimit --nproc --noheadings --output=SOFT");
     // The agent can no longer start processes.
     processes("0");
     kill("KILL", guards(&cluster, old)[0]);
@@ -257,7 +257,7 @@ fn a_member_that_lost_its_guard_does_not_lead() {
     assert_eq!(cluster.nodes[old].get("/patroni").json()["guard"], "broken");
     let list = cluster.ctl(&["list", "batman"]).1;
     assert!(list.contains("Guard") && list.contains("broken"), "{list}");
-    processes(usual.trim());
+    processes(default.trim());
     cluster.wait("the guard to be there again", 15, || state(&cluster, old) == "idle");
     cluster.wait_streaming(1, 60);
 }

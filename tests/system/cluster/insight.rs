@@ -30,7 +30,7 @@ fn three(test: &str) -> Cluster {
 #[apply(system_test)]
 fn explain_shows_decisions_and_candidates() {
     let mut cluster = three("explain");
-    cluster.wait("an answer of all", 20, || {
+    cluster.wait("a response of all", 20, || {
         let (_, text) = cluster.ctl(&["explain", "batman"]);
         text.contains("postgres-1 would take over.") && text.matches("is following the leader: postgres-0").count() == 2
     });
@@ -45,9 +45,9 @@ fn explain_shows_decisions_and_candidates() {
 
     let (code, json) = report(&cluster, &["explain", "batman", "postgres-0", "-f", "json"]);
     assert_eq!((code, json["members"].as_array().map(Vec::len)), (0, Some(1)));
-    let told = &json["members"][0]["explanation"];
-    assert_eq!((&told["rule"], &told["facts"]["store"]), (&json!("Leader"), &json!("reached")));
-    assert!(told["facts"]["lease_seconds"].as_f64().is_some_and(|s| s > 10.0 && s <= 20.0), "{told}");
+    let explanation = &json["members"][0]["explanation"];
+    assert_eq!((&explanation["rule"], &explanation["facts"]["store"]), (&json!("Leader"), &json!("reached")));
+    assert!(explanation["facts"]["lease_seconds"].as_f64().is_some_and(|s| s > 10.0 && s <= 20.0), "{explanation}");
     assert_eq!((&json["failover"]["next"], &json["failover"]["standstill"]), (&json!("postgres-1"), &Value::Null));
     let (code, text) = cluster.ctl(&["explain", "batman", "nobody"]);
     assert!(code == 1 && text.contains("nobody is not a member of cluster"), "{text}");
@@ -63,7 +63,7 @@ fn explain_shows_decisions_and_candidates() {
 #[apply(system_test)]
 fn the_doctor_finds_what_is_wrong() {
     let mut cluster = three("doctor");
-    let grade = |json: &Value, check: &str, member: Option<&str>| {
+    let severity = |json: &Value, check: &str, member: Option<&str>| {
         let found =
             json["checks"].as_array().unwrap().iter().find(|c| c["check"] == check && c["member"] == json!(member));
         found.map_or_else(|| "none".to_owned(), |c| c["grade"].as_str().unwrap().to_owned())
@@ -86,11 +86,11 @@ fn the_doctor_finds_what_is_wrong() {
     cluster.wait("all to be well", 30, || {
         (code, json) = report(&cluster, &["doctor", "batman", "-f", "json"]);
         // If there is a finding about the machine, some of its checks were skipped.
-        let whole = grade(&json, "machine", Some("postgres-0")) == "none";
-        whole && wanted.iter().all(|(check, member)| grade(&json, check, *member) == "ok")
+        let is_complete = severity(&json, "machine", Some("postgres-0")) == "none";
+        is_complete && wanted.iter().all(|(check, member)| severity(&json, check, *member) == "ok")
     });
     assert_eq!(json["code"], code);
-    assert_ne!(grade(&json, "disk", Some("postgres-0")), "none", "{json}");
+    assert_ne!(severity(&json, "disk", Some("postgres-0")), "none", "{json}");
 
     // A parameter with a pending restart, and inconsistent settings.
     let (code, text) = cluster.ctl(&[
@@ -107,7 +107,8 @@ fn the_doctor_finds_what_is_wrong() {
     assert_eq!(code, 0, "{text}");
     cluster.wait("the doctor to see the pending restart", 20, || {
         let (_, json) = report(&cluster, &["doctor", "batman", "-f", "json"]);
-        grade(&json, "pending restart", Some("postgres-0")) == "warning" && grade(&json, "settings", None) == "warning"
+        severity(&json, "pending restart", Some("postgres-0")) == "warning"
+            && severity(&json, "settings", None) == "warning"
     });
     let (code, text) = cluster.ctl(&["doctor", "batman"]);
     assert!(
@@ -119,14 +120,14 @@ fn the_doctor_finds_what_is_wrong() {
 
     cluster.nodes[1].kill_agent();
     let (code, json) = report(&cluster, &["doctor", "batman", "-f", "json"]);
-    assert_eq!((code, grade(&json, "failover", None).as_str()), (2, "critical"), "{json}");
-    assert_eq!(grade(&json, "member", Some("postgres-1")), "warning");
+    assert_eq!((code, severity(&json, "failover", None).as_str()), (2, "critical"), "{json}");
+    assert_eq!(severity(&json, "member", Some("postgres-1")), "warning");
     // The member is still reported after its key expires.
     cluster.delete_pod(1);
     cluster.wait("its key to expire", 40, || cluster.key("members/postgres-1").as_deref() == Some(""));
     let (_, json) = report(&cluster, &["doctor", "batman", "--expect", "3", "-f", "json"]);
-    assert_eq!(grade(&json, "member", Some("postgres_1")), "warning", "known by its slot: {json}");
-    assert_eq!(grade(&json, "members", None), "warning", "{json}");
+    assert_eq!(severity(&json, "member", Some("postgres_1")), "warning", "known by its slot: {json}");
+    assert_eq!(severity(&json, "members", None), "warning", "{json}");
     cluster.kill_store();
     assert_eq!(cluster.ctl(&["doctor", "batman"]).0, 3);
 }
@@ -181,7 +182,7 @@ fn crash_recovery_reports_its_progress() {
     });
     node.kill_postmaster();
     let mut seen = Value::Null;
-    cluster.wait("the recovery to be told of", 60, || {
+    cluster.wait("the recovery to be reported", 60, || {
         seen = node.get("/patroni").json()["progress"].clone();
         seen["work"] == "recovery"
     });
@@ -220,8 +221,8 @@ fn a_python_member_is_explained_and_examined_from_outside() {
             json["checks"].as_array().unwrap().iter().find(|c| c["check"] == check && c["member"] == json!(member));
         found.map(|c| (c["grade"].as_str().unwrap().to_owned(), c["text"].as_str().unwrap().to_owned()))
     };
-    let (grade, text) = of("machine", Some("postgres-1")).unwrap();
-    assert!(grade == "ok" && text.starts_with("not checked"), "{text}");
+    let (severity, text) = of("machine", Some("postgres-1")).unwrap();
+    assert!(severity == "ok" && text.starts_with("not checked"), "{text}");
     assert_eq!(of("replication", Some("postgres-1")).unwrap().0, "ok", "{json}");
     assert_eq!(of("clocks", None).unwrap().0, "ok", "its header Date will do: {json}");
 }

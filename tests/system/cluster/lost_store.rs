@@ -27,7 +27,7 @@ fn the_primary_steps_down_before_its_lease_ends_and_comes_back() {
 }
 
 #[apply(system_test)]
-fn a_short_silence_changes_no_role() {
+fn a_short_outage_changes_no_role() {
     let cluster = Cluster::with_members("blink", 2);
     let leader = cluster.leader().unwrap();
     let before = cluster.nodes[leader].postmaster();
@@ -66,7 +66,7 @@ fn a_busy_primary_in_quorum_mode_takes_its_lock_back() {
 
 #[apply(system_test)]
 #[needs(Full)]
-fn the_api_of_a_primary_that_steps_down_says_so_at_once() {
+fn the_api_of_a_primary_that_steps_down_reports_it_at_once() {
     let mut cluster = Cluster::new("lostapi");
     // The stop is slow but finishes in time, because the demotion begins 5 s before the lease expires.
     let slow = json!({"bootstrap": {"dcs": {"ttl": 30}}, "postgresql": {"before_stop": "sleep 5"}});
@@ -108,12 +108,12 @@ fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
     cluster.nodes[new].kill_postmaster();
     cluster.store.delete("/");
     let broken = cluster.nodes[new].data_dir.join("postgresql.base.conf");
-    let whole = std::fs::read_to_string(&broken).unwrap();
-    std::fs::write(&broken, format!("{whole}\nwork_mem = 'nonsense'\n")).unwrap();
+    let intact = std::fs::read_to_string(&broken).unwrap();
+    std::fs::write(&broken, format!("{intact}\nwork_mem = 'nonsense'\n")).unwrap();
 
     cluster.nodes[new].start();
-    let told = || cluster.nodes[new].get("/patroni").json()["newest_timeline"].clone();
-    cluster.wait("the newest timeline to be told", 20, || told() == 2);
+    let reported = || cluster.nodes[new].get("/patroni").json()["newest_timeline"].clone();
+    cluster.wait("the newest timeline to be published", 20, || reported() == 2);
     cluster.wait("the member key", 20, || {
         cluster.key(&format!("members/{}", cluster.nodes[new].name)) != Some(String::new())
     });
@@ -128,7 +128,7 @@ fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
     cluster.wait_cycles(old, 2);
     assert_eq!((cluster.leader(), cluster.writable()), (None, Vec::new()), "{}", cluster.logs());
 
-    std::fs::write(&broken, whole).unwrap();
+    std::fs::write(&broken, intact).unwrap();
     assert_eq!(cluster.wait_leader(60), new);
     cluster.wait_streaming(1, 60);
     for node in &cluster.nodes {

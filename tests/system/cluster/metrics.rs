@@ -112,9 +112,9 @@ fn a_dcs_that_refuses_writes_is_a_critical_finding() {
         let body = json!({"action": action, "alarm": "NOSPACE", "memberID": 1}).to_string();
         assert!(Command::new("curl").args(["-sf", "-d", &body, &url]).status().unwrap().success());
     };
-    for (action, grade) in [("ACTIVATE", "critical"), ("DEACTIVATE", "ok")] {
+    for (action, severity) in [("ACTIVATE", "critical"), ("DEACTIVATE", "ok")] {
         alarm(action);
-        let series = format!(r#"check="store writes",member="",grade="{grade}"}} 1"#);
+        let series = format!(r#"check="store writes",member="",grade="{severity}"}} 1"#);
         cluster.wait(&series, 60, || cluster.nodes[0].get("/metrics").body.contains(&series));
     }
 }
@@ -174,8 +174,8 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
     }
 
     for page in &pages {
-        let (_, said) = promtool(&["check", "metrics"], page);
-        let complaints: Vec<&str> = said
+        let (_, output) = promtool(&["check", "metrics"], page);
+        let complaints: Vec<&str> = output
             .lines()
             .filter(|line| !line.trim().is_empty())
             .filter(|line| !NAMES_KEPT.iter().any(|name| line.starts_with(&format!("{name} counter metrics should"))))
@@ -192,8 +192,8 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
         &["test", "rules", "patroni.rules.test.yml"],
         &["check", "config", "--syntax-only", "scrape.yml"],
     ] {
-        let (code, said) = promtool(arguments, "");
-        assert_eq!(code, 0, "{arguments:?}: {said}");
+        let (code, output) = promtool(arguments, "");
+        assert_eq!(code, 0, "{arguments:?}: {output}");
     }
 }
 

@@ -23,7 +23,7 @@ fn listed(text: &str) -> Vec<String> {
     members.iter().map(|m| format!("{} {} {}", m["Role"], m["State"], m["TL"]).replace('"', "")).collect()
 }
 
-fn wait_whole(cluster: &Cluster, options: &str) {
+fn wait_healthy(cluster: &Cluster, options: &str) {
     let list = || shell(&cluster.dir, &format!("bin/patronictl {options} list batman -f json")).1;
     let what = format!("both members in the list of patronictl {options}");
     cluster.wait(&what, 30, || listed(&list()) == ["Leader running 1", "Replica streaming 1"]);
@@ -57,9 +57,9 @@ fn move_to(cluster: &mut Cluster, sections: Vec<Section>) -> Vec<Section> {
         cluster.wait("the primary to lead", 30, || cluster.nodes[0].get("/leader").code == 200);
     }
     cluster.nodes[1].start();
-    wait_whole(cluster, "-c postgres-0.yml");
+    wait_healthy(cluster, "-c postgres-0.yml");
     if let Some(address) = [&keys["host"], &keys["hosts"][0], &keys["self_addr"]].into_iter().find_map(Value::as_str) {
-        wait_whole(cluster, &format!("--dcs-url {name}://{address}"));
+        wait_healthy(cluster, &format!("--dcs-url {name}://{address}"));
     }
     cluster.wait("the dynamic configuration", 30, || {
         let config = cluster.ctl(&["show-config", "batman"]).1;

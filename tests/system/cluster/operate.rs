@@ -62,7 +62,7 @@ fn a_new_port_waits_for_a_restart() {
     let node = &cluster.nodes[0];
     let port = crate::common::process::free_ports(1)[0];
     let address = format!("127.0.0.1:{port}");
-    let told = || {
+    let reported = || {
         let member = cluster.key("members/postgres-0").unwrap_or_default();
         serde_json::from_str::<serde_json::Value>(&member).unwrap_or_default()["conn_url"].clone()
     };
@@ -71,12 +71,12 @@ fn a_new_port_waits_for_a_restart() {
     cluster.wait("the pending restart", 20, || {
         node.get("/patroni").json()["pending_restart_reason"]["port"]["new_value"] == json!(port.to_string())
     });
-    assert_eq!(told(), json!(format!("postgres://127.0.0.1:{}/postgres", node.pg_port)));
+    assert_eq!(reported(), json!(format!("postgres://127.0.0.1:{}/postgres", node.pg_port)));
     assert_eq!((cluster.leader(), node.postmaster()), (Some(0), postmaster), "{}", cluster.logs());
 
     let reply = node.send("POST", "/restart", &json!({}));
     assert_eq!((reply.code, reply.body.as_str()), (200, "restarted successfully"), "{}", cluster.logs());
-    cluster.wait("the new address", 20, || told() == json!(format!("postgres://{address}/postgres")));
+    cluster.wait("the new address", 20, || reported() == json!(format!("postgres://{address}/postgres")));
 }
 
 #[apply(system_test)]

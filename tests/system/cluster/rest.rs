@@ -33,7 +33,7 @@ fn signal(name: &str, processes: &[u32]) {
 }
 
 #[apply(system_test)]
-fn checks_are_answered_and_true_while_postgres_is_frozen() {
+fn checks_respond_correctly_while_postgres_is_frozen() {
     let cluster = Cluster::with_members("frozen", 1);
     let node = &cluster.nodes[0];
     cluster.wait("the first check", 10, || node.get("/primary").code == 200);
@@ -140,9 +140,9 @@ impl Authority {
             body.len()
         );
         stream.write_all(request.as_bytes()).ok()?;
-        let mut answer = String::new();
-        let _end = stream.read_to_string(&mut answer);
-        let (head, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = String::new();
+        let _end = stream.read_to_string(&mut response);
+        let (head, body) = response.split_once("\r\n\r\n")?;
         Some((serial, head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
     }
 
@@ -180,8 +180,8 @@ fn listener_and_certificates_follow_a_reload() {
         &json!({"certfile": authority.file("server.crt"), "keyfile": authority.file("server.key")}),
     );
     cluster.wait("TLS", 10, || authority.serial(port).as_deref() == Some("2"));
-    cluster.wait("the address to be told", 10, || api_url() == Some(format!("https://127.0.0.1:{port}/patroni")));
-    assert_eq!(node.get("/primary").code, 0, "no plain answer any more");
+    cluster.wait("the address to be published", 10, || api_url() == Some(format!("https://127.0.0.1:{port}/patroni")));
+    assert_eq!(node.get("/primary").code, 0, "no plain response any more");
 
     // Renewed under the same name: the settings do not change.
     authority.issue("server", 3);
@@ -207,13 +207,13 @@ fn listener_and_certificates_follow_a_reload() {
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(4) {
         assert_eq!(authority.serial(port).as_deref(), Some("4"), "the former address serves on");
-        assert_eq!(api_url().as_deref(), Some(served.as_str()), "and is what others are told");
+        assert_eq!(api_url().as_deref(), Some(served.as_str()), "and is what is published");
         std::thread::sleep(Duration::from_millis(100));
     }
     drop(squatter);
     // Without another reload.
     cluster.wait("the other port", 30, || authority.serial(other).as_deref() == Some("4"));
-    cluster.wait("the address to be told", 10, || api_url() == Some(format!("https://{address}/patroni")));
+    cluster.wait("the address to be published", 10, || api_url() == Some(format!("https://{address}/patroni")));
     cluster.wait("the former port to be closed", 10, || TcpStream::connect(("127.0.0.1", port)).is_err());
     assert_eq!(node.sql("SELECT pg_is_in_recovery()"), Ok("f".to_owned()));
 }
@@ -256,9 +256,9 @@ fn members_show_each_other_certificate_and_password() {
     assert_eq!(cluster.wait_other_leader(0, 30), 1);
     cluster.wait_streaming(1, 60);
     // Without the DCS, the primary keeps running only if the other member accepts its POST.
-    let whole =
+    let is_complete =
         || authority.ask(ports[0], "GET", "/failsafe", "", "").is_some_and(|a| a.2.matches("https://").count() == 2);
-    cluster.wait("the map", 15, whole);
+    cluster.wait("the map", 15, is_complete);
     cluster.freeze_store();
     let active =
         || authority.ask(ports[1], "GET", "/patroni", "", "").is_some_and(|a| a.2.contains("failsafe_mode_is_active"));

@@ -140,13 +140,13 @@ const IN_PAUSE: [(&str, &str, Option<&str>); 5] = [
 ];
 
 #[derive(Debug, PartialEq)]
-struct Answer {
+struct Response {
     code: u16,
     content_type: String,
     body: String,
 }
 
-fn send(node: &Node, method: &str, path: &str, body: Option<&str>, header: &str) -> Answer {
+fn send(node: &Node, method: &str, path: &str, body: Option<&str>, header: &str) -> Response {
     let mut stream = TcpStream::connect(("127.0.0.1", node.api_port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let mut head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
@@ -158,14 +158,14 @@ fn send(node: &Node, method: &str, path: &str, body: Option<&str>, header: &str)
     }
     stream.write_all(format!("{head}\r\n{}", body.unwrap_or_default()).as_bytes()).unwrap();
     let mut raw = Vec::new();
-    let _whole = stream.read_to_end(&mut raw);
+    let _result = stream.read_to_end(&mut raw);
     let text = String::from_utf8_lossy(&raw).into_owned();
     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     let content_type = head.lines().find_map(|l| {
         let (name, value) = l.split_once(": ")?;
         name.eq_ignore_ascii_case("content-type").then(|| value.to_owned())
     });
-    Answer {
+    Response {
         code: head.split(' ').nth(1).and_then(|c| c.parse().ok()).unwrap_or_default(),
         content_type: content_type.unwrap_or_default(),
         body: body.to_owned(),
@@ -210,8 +210,8 @@ impl Plain<'_> {
         }
     }
 
-    fn answer(&self, path: &str, answer: &Answer) -> Answer {
-        let body = match serde_json::from_str::<Value>(&answer.body) {
+    fn response(&self, path: &str, response: &Response) -> Response {
+        let body = match serde_json::from_str::<Value>(&response.body) {
             // One more line after each switchover.
             Ok(Value::Array(lines)) if path == "/history" => {
                 self.value(&lines[0]).to_string().replace("SELF", "NAME").replace("OTHER", "NAME")
@@ -224,9 +224,9 @@ impl Plain<'_> {
                 self.value(&Value::Object(status)).to_string()
             }
             Ok(value) if path != "/config" => self.value(&value).to_string(),
-            _ => explained(&self.text(&answer.body)),
+            _ => explained(&self.text(&response.body)),
         };
-        Answer { code: answer.code, content_type: answer.content_type.clone(), body }
+        Response { code: response.code, content_type: response.content_type.clone(), body }
     }
 }
 
@@ -239,31 +239,31 @@ fn explained(page: &str) -> String {
 }
 
 /// The responses to `CHECKS` during a time without lag. Even an idle primary writes WAL, which `lag=0` detects.
-fn health_checks(plain: &Plain<'_>, leader: &Node, replica: &Node) -> Vec<(String, Answer)> {
+fn health_checks(plain: &Plain<'_>, leader: &Node, replica: &Node) -> Vec<(String, Response)> {
     let flushed = || leader.sql("SELECT pg_current_wal_flush_lsn() - '0/0'").unwrap().parse::<u64>().unwrap();
     let check = |method, path| {
-        let answer = send(plain.own, method, path, None, "");
-        (format!("{method} {path}"), plain.answer(path, &answer))
+        let response = send(plain.own, method, path, None, "");
+        (format!("{method} {path}"), plain.response(path, &response))
     };
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     wait_for("health checks without new WAL", 60, || {
         let status = replica.get("/patroni").json();
-        answers = CHECKS.into_iter().flat_map(|path| ["GET", "HEAD", "OPTIONS"].map(|it| check(it, path))).collect();
+        responses = CHECKS.into_iter().flat_map(|path| ["GET", "HEAD", "OPTIONS"].map(|it| check(it, path))).collect();
         status["xlog"]["replayed_location"] == flushed()
     });
-    answers
+    responses
 }
 
-fn sweep(own: &Node, other: &Node, leads: bool) -> Vec<(String, Answer)> {
+fn sweep(own: &Node, other: &Node, leads: bool) -> Vec<(String, Response)> {
     let plain = Plain { own, other };
     let (leader, replica) = if leads { (own, other) } else { (other, own) };
-    let mut answers = health_checks(&plain, leader, replica);
+    let mut responses = health_checks(&plain, leader, replica);
     let mut ask = |method: &str, path: &str, body: Option<&str>, header: &str| {
         let leader = &leader.name;
         let body = body.map(|b| b.replace("LEADER", leader).replace("SELF", &own.name).replace("OTHER", &other.name));
-        let answer = send(own, method, path, body.as_deref(), header);
+        let response = send(own, method, path, body.as_deref(), header);
         let what = plain.text(&format!("{method} {path} {} {header}", body.unwrap_or_default()));
-        answers.push((what, plain.answer(path, &answer)));
+        responses.push((what, plain.response(path, &response)));
     };
     for path in READS {
         ask("GET", path, None, "");
@@ -298,7 +298,7 @@ fn sweep(own: &Node, other: &Node, leads: bool) -> Vec<(String, Answer)> {
         ask(method, path, body, PASSWORD);
     }
     set(own, "pause", &Value::Null, || ![own, other].iter().any(|n| shows(n, "pause")));
-    answers
+    responses
 }
 
 /// Whether the status of the member has this flag.
@@ -310,10 +310,10 @@ fn shows(node: &Node, flag: &str) -> bool {
 fn set(node: &Node, key: &str, value: &Value, seen: impl FnMut() -> bool) {
     let body = json!({ key: value }).to_string();
     assert_eq!(send(node, "PATCH", "/config", Some(&body), PASSWORD).code, 200);
-    wait_for(&format!("{key} {value} to be heard of"), 25, seen);
+    wait_for(&format!("{key} {value} to be received"), 25, seen);
 }
 
-fn compare(role: &str, ours: Vec<(String, Answer)>, theirs: Vec<(String, Answer)>) -> Vec<String> {
+fn compare(role: &str, ours: Vec<(String, Response)>, theirs: Vec<(String, Response)>) -> Vec<String> {
     let pairs = ours.into_iter().zip(theirs);
     let differ = pairs.filter(|(ours, theirs)| ours != theirs);
     differ.map(|(ours, theirs)| format!("{role}: {}\n  ours   {:?}\n  theirs {:?}", ours.0, ours.1, theirs.1)).collect()
@@ -342,7 +342,7 @@ fn views_are_the_same(cluster: &Cluster) -> Vec<String> {
 
 #[apply(system_test)]
 #[needs(Python, NotRaft)]
-fn both_implementations_give_the_same_answers() {
+fn both_implementations_give_the_same_responses() {
     let bin = python_bin();
     let mut cluster = Cluster::new("sweep");
     for number in 0..2 {
@@ -359,8 +359,8 @@ fn both_implementations_give_the_same_answers() {
         let node = &cluster.nodes[from];
         let body = json!({"leader": node.name, "candidate": cluster.nodes[to].name}).to_string();
         cluster.switch_over_by(to, || {
-            let answer = send(node, "POST", "/switchover", Some(&body), PASSWORD);
-            (answer.code, answer.body)
+            let response = send(node, "POST", "/switchover", Some(&body), PASSWORD);
+            (response.code, response.body)
         });
         cluster.wait_other_leader(from, 30);
         cluster.wait_streaming(1, 60);

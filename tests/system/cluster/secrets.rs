@@ -30,7 +30,7 @@ fn secrets_in(bytes: &[u8]) -> Vec<&'static str> {
 }
 
 #[apply(system_test)]
-fn passwords_are_in_no_log_key_answer_or_server_file() {
+fn passwords_are_in_no_log_key_response_or_server_file() {
     let mut cluster = Cluster::new("secrets");
     let secret = json!({
         "log": {"level": "DEBUG", "traceback_level": "DEBUG"},

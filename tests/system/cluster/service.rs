@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The service manager's end of the socket.
 struct Manager {
     socket: UnixDatagram,
-    heard: Vec<String>,
+    received: Vec<String>,
 }
 
 impl Manager {
@@ -19,13 +19,13 @@ impl Manager {
         let socket = UnixDatagram::bind(&path).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o777)).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-        Self { socket, heard: Vec::new() }
+        Self { socket, received: Vec::new() }
     }
 
     fn hear(&mut self) {
         let mut buffer = [0; 4096];
         while let Ok(length) = self.socket.recv(&mut buffer) {
-            self.heard.push(String::from_utf8(buffer[..length].to_vec()).unwrap());
+            self.received.push(String::from_utf8(buffer[..length].to_vec()).unwrap());
         }
     }
 
@@ -34,13 +34,13 @@ impl Manager {
         let mut found = None;
         for _ in 0..1200 {
             self.hear();
-            found = self.heard.iter().skip(from).position(|message| message.starts_with(what));
+            found = self.received.iter().skip(from).position(|message| message.starts_with(what));
             if found.is_some() {
                 break;
             }
         }
-        let heard = &self.heard;
-        found.unwrap_or_else(|| panic!("no {what} in {heard:?} from {from}\n{}", cluster.logs())) + from + 1
+        let received = &self.received;
+        found.unwrap_or_else(|| panic!("no {what} in {received:?} from {from}\n{}", cluster.logs())) + from + 1
     }
 }
 
@@ -52,7 +52,7 @@ fn monotonic() -> u64 {
 
 #[apply(system_test)]
 #[needs(Full)]
-fn a_silent_dcs_does_not_hold_up_the_boot() {
+fn an_unreachable_dcs_does_not_hold_up_the_boot() {
     let mut cluster = Cluster::new("notify-boot");
     let (mut manager, socket) = (Manager::listen(&cluster), cluster.dir.join("notify"));
     cluster.freeze_store();
@@ -74,7 +74,7 @@ fn the_service_manager_is_notified_of_start_reload_and_stop() {
     manager.wait(&cluster, 0, "STATUS=Can not get cluster from dcs");
     std::thread::sleep(Duration::from_secs(1));
     manager.hear();
-    assert!(!manager.heard.iter().any(|m| m.contains("READY")), "{:?}", manager.heard);
+    assert!(!manager.received.iter().any(|m| m.contains("READY")), "{:?}", manager.received);
     assert!(!cluster.nodes[0].data_dir.exists());
     cluster.thaw_store();
     manager.wait(&cluster, 0, "READY=1");
@@ -90,10 +90,10 @@ fn the_service_manager_is_notified_of_start_reload_and_stop() {
         [(good.replace("\"8MB\"", "\"9MB\""), "Changed"), ("postgresql: [".to_owned(), "Exception when reloading")]
     {
         std::fs::write(&cluster.nodes[0].config_file, text).unwrap();
-        let (from, before) = (manager.heard.len(), monotonic());
+        let (from, before) = (manager.received.len(), monotonic());
         cluster.nodes[0].agent.signal("HUP");
         let place = manager.wait(&cluster, from, "RELOADING=1\n");
-        let message = manager.heard[place - 1].clone();
+        let message = manager.received[place - 1].clone();
         let moment: u64 = message.strip_prefix("RELOADING=1\nMONOTONIC_USEC=").unwrap().trim().parse().unwrap();
         assert!((before..=monotonic()).contains(&moment), "{message}");
         manager.wait(&cluster, place, "READY=1");
@@ -102,21 +102,21 @@ fn the_service_manager_is_notified_of_start_reload_and_stop() {
     std::fs::write(&cluster.nodes[0].config_file, good).unwrap();
 
     // A postmaster that inherited the socket would wrongly report that the service is stopping.
-    let from = manager.heard.len();
+    let from = manager.received.len();
     cluster.nodes[0].kill_postmaster();
     manager.wait(&cluster, from, "READY=1");
     cluster.wait("the server again", 30, || cluster.nodes[0].is_writable());
 
-    let from = manager.heard.len();
+    let from = manager.received.len();
     assert_eq!(cluster.nodes[0].stop(), 0);
     let place = manager.wait(&cluster, from, "STOPPING=1");
     manager.hear();
-    assert!(!manager.heard[place..].iter().any(|m| m.contains("READY")), "{:?}", manager.heard);
+    assert!(!manager.received[place..].iter().any(|m| m.contains("READY")), "{:?}", manager.received);
     assert!(cluster.nodes[0].postmaster().is_none());
 }
 
 #[apply(system_test)]
-fn a_signal_while_the_store_is_silent_ends_the_start() {
+fn a_signal_while_the_store_is_unreachable_ends_the_start() {
     let mut cluster = Cluster::new("early");
     cluster.freeze_store();
     for signal in ["TERM", "INT"] {
@@ -291,7 +291,7 @@ fn systemd_accepts_the_units() {
         std::fs::write(&file, unit).unwrap();
         let output =
             std::process::Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&file).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && !said.contains("patroni"), "{name}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && !stderr.contains("patroni"), "{name}: {stderr}");
     }
 }

@@ -13,7 +13,7 @@ fn lease(cluster: &Cluster) -> f64 {
 
 #[apply(system_test)]
 #[needs(Etcd3, Python)]
-fn a_python_member_brings_the_usual_bounds_back() {
+fn a_python_member_brings_the_default_bounds_back() {
     let bin = python_bin();
     let mut cluster = Cluster::new("short-leases");
     cluster.add(NodeOptions::new(0));
@@ -27,7 +27,7 @@ fn a_python_member_brings_the_usual_bounds_back() {
     let mut options = NodeOptions::new(1);
     options.program = Some(bin.join("patroni"));
     cluster.add(options);
-    cluster.wait("the usual lease", 60, || lease(&cluster) > 15.0);
+    cluster.wait("the default lease", 60, || lease(&cluster) > 15.0);
     let reason = "Short leases are not in force, ttl is 20: member postgres-1 does not support them";
     cluster.wait("the reason", 10, || cluster.nodes[0].log().contains(reason));
     cluster.wait_streaming(1, 60);

@@ -55,7 +55,7 @@ fn a_leader_feeds_it_while_it_leads_and_closes_it_in_pause_and_at_the_end() {
 }
 
 #[apply(system_test)]
-fn without_its_device_a_member_does_not_lead_and_says_so() {
+fn without_its_device_a_member_does_not_lead_and_reports_it() {
     let mut cluster = Cluster::new("unwatched");
     let missing = json!({"watchdog": {"device": cluster.dir.join("nothing"), "mode": "required"}});
     cluster.add(NodeOptions::new(0));

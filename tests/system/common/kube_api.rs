@@ -270,10 +270,10 @@ async fn serve(request: HttpRequest, body: Bytes, shared: Data<Shared>) -> HttpR
         if let Err(refusal) = admit(&shared, &method, &kind).await {
             return refuse(&refusal);
         }
-        let answer = answer(&shared, &method, &resource, name.as_deref(), &query, &content, &body);
+        let response = respond(&shared, &method, &resource, name.as_deref(), &query, &content, &body);
         let version = shared.state.lock().unwrap().version;
         shared.bell.send_replace(version);
-        answer.unwrap_or_else(|refusal| refuse(&refusal))
+        response.unwrap_or_else(|refusal| refuse(&refusal))
     });
     work.await.unwrap()
 }
@@ -311,7 +311,7 @@ fn matches(object: &Value, selector: &str) -> bool {
     })
 }
 
-fn answer(
+fn respond(
     shared: &Shared,
     method: &Method,
     resource: &str,
@@ -493,22 +493,22 @@ fn watch(shared: &Arc<Shared>, resource: String, query: &HashMap<String, String>
             }
             loop {
                 bell.borrow_and_update();
-                let (events, version, is_old, is_silent) = {
+                let (events, version, is_old, is_unresponsive) = {
                     let state = shared.state.lock().unwrap();
-                    let is_silent = state.frozen || number <= state.deaf;
-                    (state.events(&resource, &selector, seen), state.version, seen < state.forgotten, is_silent)
+                    let is_unresponsive = state.frozen || number <= state.deaf;
+                    (state.events(&resource, &selector, seen), state.version, seen < state.forgotten, is_unresponsive)
                 };
-                if !is_silent && is_old {
+                if !is_unresponsive && is_old {
                     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
                         "message": format!("too old resource version: {seen}"), "reason": "Expired", "code": 410});
                     let line = format!("{}\n", json!({"type": "ERROR", "object": status}));
                     return Some((Ok::<_, Infallible>(Bytes::from(line)), (shared, bell, end, seen, true)));
                 }
-                if !is_silent && !events.is_empty() {
+                if !is_unresponsive && !events.is_empty() {
                     let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
                     return Some((Ok(Bytes::from(lines)), (shared, bell, end, version, false)));
                 }
-                if !is_silent {
+                if !is_unresponsive {
                     seen = seen.max(version);
                 }
                 let is_over = tokio::select! { () = &mut end => true, _ = bell.changed() => false };

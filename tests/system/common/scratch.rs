@@ -4,14 +4,14 @@ use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 
-/// Room for all concurrent clusters, and for the copies of the largest relation that a test creates.
-const ROOM: u64 = 8 << 30;
+/// Space for all concurrent clusters, and for the copies of the largest relation that a test creates.
+const MIN_CAPACITY: u64 = 8 << 30;
 
 /// Puts the temporary directories of this process on tmpfs, unless `TMPDIR` is set or `/dev/shm` is not suitable.
 pub fn use_memory() {
     let Ok(memory) = rustix::fs::statvfs("/dev/shm") else { return };
-    // The free space would give each test a different answer.
-    let is_large = memory.f_blocks * memory.f_frsize >= ROOM;
+    // The free space would give each test a different result.
+    let is_large = memory.f_blocks * memory.f_frsize >= MIN_CAPACITY;
     let runs_programs = !memory.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC);
     if is_large && runs_programs && std::env::var_os("TMPDIR").is_none() {
         tempfile::env::override_temp_dir(Path::new("/dev/shm")).unwrap();

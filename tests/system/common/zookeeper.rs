@@ -68,8 +68,8 @@ impl Client {
     /// Returns the error code and the body of the response.
     fn ask(&mut self, kind: i32, parts: &[&[u8]]) -> Result<(i32, Vec<u8>)> {
         self.send(&[&1_i32.to_be_bytes()[..], &kind.to_be_bytes(), &parts.concat()].concat())?;
-        let answer = self.receive()?;
-        Ok((i32::from_be_bytes(answer[12..16].try_into().unwrap()), answer[16..].to_vec()))
+        let response = self.receive()?;
+        Ok((i32::from_be_bytes(response[12..16].try_into().unwrap()), response[16..].to_vec()))
     }
 
     fn create(&mut self, path: &str, value: &str) -> Result<i32> {

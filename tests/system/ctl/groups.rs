@@ -1,17 +1,18 @@
 //! A Citus cluster of three groups, plus keys that belong to no group.
 
-use super::stage::{Play, base, member, play};
+use super::fixture::{Scenario, base, member, scenario};
 use serde_json::json;
 
 /// The coordinator has the members `a` and `b`, the first worker `c` and `d`, the second an `a` of its own.
-fn store(play: Play) -> Play {
-    let mut play = play;
+fn store(scenario: Scenario) -> Scenario {
+    let mut scenario = scenario;
     for (key, value) in base() {
-        play = play.with(&format!("0/{key}"), &value);
+        scenario = scenario.with(&format!("0/{key}"), &value);
     }
     let standby = json!({"replication_state": "streaming", "xlog_location": 50_331_648, "receive_lsn": 50_331_648,
         "replay_lsn": 50_331_648, "pending_restart": true});
-    play.with("1/initialize", "7123456789012345679")
+    scenario
+        .with("1/initialize", "7123456789012345679")
         .with("1/leader", "c")
         .with("1/config", r#"{"ttl":30,"loop_wait":1,"pause":true}"#)
         .with("1/members/c", &member("c", json!({"role": "primary"})))
@@ -22,14 +23,14 @@ fn store(play: Play) -> Play {
 }
 
 /// With a configuration of the first worker.
-fn configured(arguments: &str) -> Play {
-    store(play(arguments)).env("PATRONI_CITUS_GROUP", "1").env("PATRONI_CITUS_DATABASE", "citus")
+fn configured(arguments: &str) -> Scenario {
+    store(scenario(arguments)).env("PATRONI_CITUS_GROUP", "1").env("PATRONI_CITUS_DATABASE", "citus")
 }
 
-pub fn plays() -> Vec<Play> {
-    let mut plays = Vec::new();
+pub fn scenarios() -> Vec<Scenario> {
+    let mut scenarios = Vec::new();
     for format in ["pretty", "tsv", "json", "yaml"] {
-        plays.extend(["", " --group 1"].map(|group| configured(&format!("list batman -f {format}{group}"))));
+        scenarios.extend(["", " --group 1"].map(|group| configured(&format!("list batman -f {format}{group}"))));
     }
     let scheduled = r#"{"leader":"a","member":"b","scheduled_at":"2099-01-01T00:00:00+00:00"}"#;
     for arguments in [
@@ -73,16 +74,16 @@ pub fn plays() -> Vec<Play> {
         "--group 1 list batman",
         "promote-cluster batman --group 1",
     ] {
-        plays.push(configured(arguments).with("0/failover", scheduled));
+        scenarios.push(configured(arguments).with("0/failover", scheduled));
     }
     let away = member("c", json!({"role": "primary", "api_url": "http://127.0.0.1:1/patroni"}));
-    plays.extend([
+    scenarios.extend([
         configured("failover batman --force --candidate d"),
-        configured("failover batman").answers("\nx\n1\nd\ny\n"),
-        configured("switchover batman").answers("0\na\nb\nnow\ny\n"),
-        configured("switchover batman").answers("7\n"),
-        configured("switchover batman").answers(""),
-        configured("switchover batman --candidate d").with("1/members/c", &away).answers("1\nc\nnow\ny\n"),
+        configured("failover batman").input("\nx\n1\nd\ny\n"),
+        configured("switchover batman").input("0\na\nb\nnow\ny\n"),
+        configured("switchover batman").input("7\n"),
+        configured("switchover batman").input(""),
+        configured("switchover batman --candidate d").with("1/members/c", &away).input("1\nc\nnow\ny\n"),
         configured("list nosuch"),
         configured("restart nosuch --force"),
         configured("list batman").without("0/leader").without("0/members/a").without("0/members/b"),
@@ -96,7 +97,7 @@ pub fn plays() -> Vec<Play> {
         "restart batman --group 1 --force",
         "failover batman --candidate d --group 1 --force",
     ] {
-        plays.push(store(play(arguments)));
+        scenarios.push(store(scenario(arguments)));
     }
-    plays
+    scenarios
 }

@@ -1,19 +1,19 @@
-//! `patronictl` as a process on a real etcd, compared with Python's results in `tests/system/ctl/plays.json`.
+//! `patronictl` as a process on a real etcd, compared with Python's results in `tests/system/ctl/scenarios.json`.
 //!
 //! If Python Patroni is installed, every eighth scenario is also run with Python's patronictl, which takes a second
 //! each. `UPDATE_GOLDEN=1` runs all of them and rewrites the file.
 
+mod fixture;
 mod groups;
-mod plays;
 mod query;
-mod stage;
+mod scenarios;
 mod terminal;
 mod tls;
 
 use crate::common::etcd::{Etcd, local_url};
 use crate::common::{installed, process};
+use fixture::{Fixture, Scenario, scenario};
 use serde_json::{Map, Value, json};
-use stage::{Play, Stage, play};
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
@@ -23,16 +23,16 @@ const OURS: &str = env!("CARGO_BIN_EXE_patronictl");
 
 /// Python's results, by area.
 fn golden() -> Map<String, Value> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ctl/plays.json");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ctl/scenarios.json");
     let text = std::fs::read_to_string(path).unwrap_or_else(|_| "{}".to_owned());
     serde_json::from_str(&text).unwrap()
 }
 
 /// Runs the scenarios with our patronictl, and with Python's if it is available.
-fn compare(stage: &Stage, area: &str, plays: &[Play]) {
-    let original = installed::python().map(|bin| bin.join("patronictl").display().to_string());
+fn compare(fixture: &Fixture, area: &str, scenarios: &[Scenario]) {
+    let python_patroni = installed::python().map(|bin| bin.join("patronictl").display().to_string());
     let files = || {
-        let dir = stage.dir.path();
+        let dir = fixture.dir.path();
         let write = |name: &str, text: &str| {
             std::fs::write(dir.join(name), text).unwrap();
             std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -49,7 +49,7 @@ fn compare(stage: &Stage, area: &str, plays: &[Play]) {
         write("patch.yml", "ttl: 25\npostgresql:\n  parameters:\n    a: null\n    work_mem: 4MB\n");
         write("shorter", "#!/bin/sh\nsed -i 's/ttl: 30/ttl: 20/' \"$1\"\n");
         write("fails", "#!/bin/sh\nexit 3\n");
-        let rival = format!("#!/bin/sh\nsed -i 's/ttl: 30/ttl: 20/' \"$1\"\n{}\n", stage.rival("config", "{}"));
+        let rival = format!("#!/bin/sh\nsed -i 's/ttl: 30/ttl: 20/' \"$1\"\n{}\n", fixture.rival("config", "{}"));
         write("rival", &rival);
         write("q.sql", "select 1 as one;\n");
     };
@@ -58,12 +58,12 @@ fn compare(stage: &Stage, area: &str, plays: &[Play]) {
     let known = known.get(area).and_then(Value::as_array).unwrap_or(&empty);
     let mut written = Vec::new();
     let mut wrong = Vec::new();
-    for (index, play) in plays.iter().enumerate() {
+    for (index, scenario) in scenarios.iter().enumerate() {
         files();
         let asked = index % 8 == 0 || std::env::var_os("UPDATE_GOLDEN").is_some();
-        let wanted = match original.as_ref().filter(|_| asked) {
+        let wanted = match python_patroni.as_ref().filter(|_| asked) {
             Some(program) => {
-                let wanted = stage.perform(program, play);
+                let wanted = fixture.perform(program, scenario);
                 files();
                 Some(wanted)
             }
@@ -73,45 +73,49 @@ fn compare(stage: &Stage, area: &str, plays: &[Play]) {
         if std::env::var_os("UPDATE_GOLDEN").is_none()
             && let Some(wanted) = wanted.as_ref().filter(|wanted| **wanted != kept)
         {
-            wrong.push(format!("plays.json differs from Python Patroni:\n{wanted:#}\n{kept:#}"));
+            wrong.push(format!("scenarios.json differs from Python Patroni:\n{wanted:#}\n{kept:#}"));
         }
         let wanted = wanted.unwrap_or(kept);
-        let mut ours = stage.perform(OURS, play);
-        if ["list", "topology", "edit-config"].iter().any(|command| play.arguments.starts_with(command)) {
+        let mut ours = fixture.perform(OURS, scenario);
+        if ["list", "topology", "edit-config"].iter().any(|command| scenario.arguments.starts_with(command)) {
             // Ours also queries busy members for their progress, and the leader for its version of PostgreSQL.
             ours["requests"].as_array_mut().unwrap().retain(|r| !r.as_str().unwrap().contains(": GET /patroni "));
         }
-        if play.arguments.contains("mote-cluster") {
+        if scenario.arguments.contains("mote-cluster") {
             // Ours also asks the leader to check the remote servers.
             ours["requests"].as_array_mut().unwrap().retain(|r| !r.as_str().unwrap().contains(": POST /probe "));
         }
         if let Some(difference) = difference(&wanted, &ours) {
-            wrong.push(format!("{} < {:?}: {difference}", play.arguments, play.answers));
+            wrong.push(format!("{} < {:?}: {difference}", scenario.arguments, scenario.input));
         }
         written.push(wanted);
     }
-    if std::env::var_os("UPDATE_GOLDEN").is_some() && original.is_some() {
+    if std::env::var_os("UPDATE_GOLDEN").is_some() && python_patroni.is_some() {
         let one_at_a_time = std::fs::File::open(env!("CARGO_MANIFEST_DIR")).unwrap();
         one_at_a_time.lock().unwrap();
         let mut all = golden();
         all.insert(area.to_owned(), json!(written));
         all.sort_keys();
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ctl/plays.json");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/ctl/scenarios.json");
         std::fs::write(path, format!("{:#}\n", Value::Object(all))).unwrap();
     }
-    assert!(wrong.is_empty(), "{} of {} plays:\n{}", wrong.len(), plays.len(), wrong.join("\n"));
+    assert!(wrong.is_empty(), "{} of {} scenarios:\n{}", wrong.len(), scenarios.len(), wrong.join("\n"));
 }
 
 fn difference(wanted: &Value, ours: &Value) -> Option<String> {
     for part in ["arguments", "code", "output", "requests", "changed"] {
         if wanted[part] != ours[part] {
-            return Some(format!("{part}\n--- original\n{}\n--- ours\n{}", shown(&wanted[part]), shown(&ours[part])));
+            return Some(format!(
+                "{part}\n--- Python Patroni\n{}\n--- ours\n{}",
+                shown(&wanted[part]),
+                shown(&ours[part])
+            ));
         }
     }
     // Where Python prints a traceback, ours prints a one-line error.
     let complains = ours["errors"].as_array().is_some_and(|lines| lines.iter().any(|l| l != "")) || ours["code"] == 0;
     let same = if wanted["errors"] == true { complains } else { wanted["errors"] == ours["errors"] };
-    (!same).then(|| format!("errors\n--- original\n{:#}\n--- ours\n{:#}", wanted["errors"], ours["errors"]))
+    (!same).then(|| format!("errors\n--- Python Patroni\n{:#}\n--- ours\n{:#}", wanted["errors"], ours["errors"]))
 }
 
 fn shown(value: &Value) -> String {
@@ -119,59 +123,59 @@ fn shown(value: &Value) -> String {
 }
 
 #[apply(system_test)]
-fn what_is_read_is_shown_as_the_original_does() {
-    let stage = Stage::set();
-    compare(&stage, "reading", &plays::reading());
+fn reading_commands_match_python_patroni() {
+    let fixture = Fixture::set();
+    compare(&fixture, "reading", &scenarios::reading());
 }
 
 #[apply(system_test)]
-fn arguments_are_taken_as_the_original_does() {
-    let stage = Stage::set();
-    compare(&stage, "arguments", &plays::arguments());
+fn arguments_are_taken_as_in_python_patroni() {
+    let fixture = Fixture::set();
+    compare(&fixture, "arguments", &scenarios::arguments());
 }
 
 #[apply(system_test)]
-fn members_are_treated_as_the_original_does() {
-    let stage = Stage::set();
-    compare(&stage, "members", &plays::members());
+fn members_are_treated_as_in_python_patroni() {
+    let fixture = Fixture::set();
+    compare(&fixture, "members", &scenarios::members());
 }
 
 #[apply(system_test)]
-fn clusters_are_treated_as_the_original_does() {
-    let stage = Stage::set();
-    compare(&stage, "cluster", &plays::cluster());
+fn clusters_are_treated_as_in_python_patroni() {
+    let fixture = Fixture::set();
+    compare(&fixture, "cluster", &scenarios::cluster());
 }
 
 #[apply(system_test)]
 #[needs(Full)]
-fn groups_of_citus_are_treated_as_the_original_does() {
-    let stage = Stage::set();
-    compare(&stage, "groups", &groups::plays());
+fn groups_of_citus_are_treated_as_in_python_patroni() {
+    let fixture = Fixture::set();
+    compare(&fixture, "groups", &groups::scenarios());
 }
 
 #[apply(system_test)]
-fn the_configuration_is_edited_as_the_original_does() {
-    let stage = Stage::set();
-    compare(&stage, "editing", &plays::editing());
+fn the_configuration_is_edited_as_in_python_patroni() {
+    let fixture = Fixture::set();
+    compare(&fixture, "editing", &scenarios::editing());
 }
 
 #[apply(system_test)]
-fn queries_give_the_rows_that_the_original_gives() {
-    let mut stage = Stage::set();
+fn queries_give_the_same_rows_as_python_patroni() {
+    let mut fixture = Fixture::set();
     let server = query::Server::start();
-    stage.pg_port = server.port;
-    compare(&stage, "query", &query::plays());
-    query::several(&stage, OURS);
-    query::watching(&stage, OURS);
+    fixture.pg_port = server.port;
+    compare(&fixture, "query", &query::scenarios());
+    query::several(&fixture, OURS);
+    query::watching(&fixture, OURS);
 }
 
 #[apply(system_test)]
 fn a_list_is_repeated_until_ctrl_c() {
-    let stage = Stage::set();
+    let fixture = Fixture::set();
     for options in ["-w 0.2", "--watch=0.2"] {
-        let play = play(&format!("list batman -f tsv {options}"));
-        stage.fill(&play);
-        let mut child = stage.command(OURS, &play).spawn().unwrap();
+        let scenario = scenario(&format!("list batman -f tsv {options}"));
+        fixture.fill(&scenario);
+        let mut child = fixture.command(OURS, &scenario).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let heads = lines.take(9).filter(|l| l.as_ref().unwrap().starts_with("Cluster\tMember")).count();
         assert_eq!(heads, 3);
@@ -180,23 +184,23 @@ fn a_list_is_repeated_until_ctrl_c() {
         let output = child.wait_with_output().unwrap();
         assert_eq!((output.status.code(), String::from_utf8_lossy(&output.stderr).trim()), (Some(1), "Aborted!"));
     }
-    let wrong = stage.perform(OURS, &play("list batman -w -1"));
+    let wrong = fixture.perform(OURS, &scenario("list batman -w -1"));
     assert_eq!(wrong["code"], 2, "{wrong}");
 }
 
 #[apply(system_test)]
 fn members_are_called_with_certificates_and_password() {
-    let stage = Stage::set();
-    let dir = stage.dir.path();
+    let fixture = Fixture::set();
+    let dir = fixture.dir.path();
     tls::certificate(dir, "ours");
     tls::certificate(dir, "foreign");
     let ask = |port: u16, host: &str, arguments: &str, variables: &[(&str, &str)]| {
-        let a = stage::member("a", json!({"role": "primary", "api_url": format!("https://{host}:{port}/patroni")}));
-        let mut play = play(arguments).with("members/a", &a).without("members/b");
+        let a = fixture::member("a", json!({"role": "primary", "api_url": format!("https://{host}:{port}/patroni")}));
+        let mut scenario = scenario(arguments).with("members/a", &a).without("members/b");
         for (name, value) in variables {
-            play = play.env(name, value);
+            scenario = scenario.env(name, value);
         }
-        let done = stage.perform(OURS, &play);
+        let done = fixture.perform(OURS, &scenario);
         (done["code"].as_i64().unwrap(), done["output"].as_str().unwrap().to_owned())
     };
     let paused = (0, "Success: cluster management is paused\n".to_owned());
@@ -318,9 +322,9 @@ fn help_and_shell_completion_are_complete() {
         let lines: Vec<&str> = text.lines().collect();
         for (index, line) in lines.iter().enumerate().filter(|(_, l)| l.starts_with("  ")) {
             let names = line.trim_start().starts_with(['-', '<', '[']) && !line.starts_with("       ");
-            let told =
+            let is_reported =
                 line.trim().contains("  ") || lines.get(index + 1).is_some_and(|next| next.starts_with("          "));
-            assert!(!names || told, "{command}: {line}\n{text}");
+            assert!(!names || is_reported, "{command}: {line}\n{text}");
         }
     }
     let (code, out, err) = run(&[]);
@@ -332,54 +336,54 @@ fn help_and_shell_completion_are_complete() {
 
 #[apply(system_test)]
 fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
-    let stage = Stage::set();
-    let change = play("edit-config batman -s ttl=20");
-    let mut session = Session::start(&stage, OURS, &change.clone().env("PAGER", "cat"));
+    let fixture = Fixture::set();
+    let change = scenario("edit-config batman -s ttl=20");
+    let mut session = Session::start(&fixture, OURS, &change.clone().env("PAGER", "cat"));
     session.until("Apply these changes? [y/N]: ", 1).types("y\r");
     let (code, shown) = session.end();
     assert_eq!(code, Some(0), "{shown}");
     assert!(shown.contains("\x1b[31m-ttl: 30\x1b[0m") && shown.contains("\x1b[32m+ttl: 20\x1b[0m"), "{shown}");
     assert!(shown.contains("Configuration changed"), "{shown}");
     // less exits immediately because the output fits the screen, and it passes the colours through.
-    let mut session = Session::start(&stage, OURS, &change);
+    let mut session = Session::start(&fixture, OURS, &change);
     session.until("Apply these changes? [y/N]: ", 1).types("n\r");
     let (code, shown) = session.end();
     assert!(code == Some(0) && shown.contains("\x1b[32m+ttl: 20"), "{shown}");
     // A pager that rejects these options shows nothing.
-    let strict = stage.dir.path().join("less");
+    let strict = fixture.dir.path().join("less");
     std::fs::write(&strict, "#!/bin/sh\n[ -z \"$1\" ] || { echo \"invalid option -- 'X'\"; exit 1; }\ncat\n").unwrap();
     std::fs::set_permissions(&strict, std::fs::Permissions::from_mode(0o755)).unwrap();
     let mut forced = change.clone().env("PAGER", "DIR/less");
     forced.arguments += " --force";
-    let (code, shown) = Session::start(&stage, OURS, &forced).end();
+    let (code, shown) = Session::start(&fixture, OURS, &forced).end();
     assert!(code == Some(0) && shown.contains("\x1b[32m+ttl: 20"), "{shown}");
-    let (code, shown) = Session::start(&stage, OURS, &change.env("PATH", "/nonexistent")).end();
+    let (code, shown) = Session::start(&fixture, OURS, &change.env("PATH", "/nonexistent")).end();
     assert!(code == Some(1) && shown.contains("Error: No pager could be found."), "{shown}");
 
     // Ctrl-C ends a prompt. It also ends watch mode, which clears the screen before each table.
-    let mut session = Session::start(&stage, OURS, &play("remove batman"));
+    let mut session = Session::start(&fixture, OURS, &scenario("remove batman"));
     session.until("to remove: ", 1).types("\x03");
     let (code, shown) = session.end();
     assert!(code == Some(1) && shown.ends_with("Aborted!\r\n"), "{shown:?}");
-    let mut session = Session::start(&stage, OURS, &play("list batman -w 0.2"));
+    let mut session = Session::start(&fixture, OURS, &scenario("list batman -w 0.2"));
     session.until("\x1b[2J\x1b[1;1H+ Cluster: batman", 3).types("\x03");
     let (code, shown) = session.end();
     assert!(code == Some(1) && shown.contains("Aborted!\r\n"), "{shown:?}");
-    let mut session = Session::start(&stage, OURS, &play("topology batman -W"));
+    let mut session = Session::start(&fixture, OURS, &scenario("topology batman -W"));
     session.until("\x1b[2J\x1b[1;1H+ Cluster: batman", 2).types("\x03");
     session.end();
-    let (_, shown) = Session::start(&stage, OURS, &play("list batman")).end();
+    let (_, shown) = Session::start(&fixture, OURS, &scenario("list batman")).end();
     assert!(shown.starts_with("+ Cluster: batman"), "{shown:?}");
 }
 
 #[apply(system_test)]
 fn a_password_is_not_shown() {
-    let stage = Stage::set();
-    let mut session = Session::start(&stage, OURS, &play("query nosuch --password -c 'select 1'"));
+    let fixture = Fixture::set();
+    let mut session = Session::start(&fixture, OURS, &scenario("query nosuch --password -c 'select 1'"));
     session.until("Password: ", 1).types("hush\r");
     let (code, shown) = session.end();
     assert!(code == Some(0) && shown.contains("No connection is available") && !shown.contains("hush"), "{shown}");
-    let mut session = Session::start(&stage, OURS, &play("query nosuch --password -c 'select 1'"));
+    let mut session = Session::start(&fixture, OURS, &scenario("query nosuch --password -c 'select 1'"));
     session.until("Password: ", 1).types("\x03");
     let (code, shown) = session.end();
     assert!(code == Some(1) && shown.contains("Aborted!"), "{shown}");

@@ -1,7 +1,7 @@
 //! `patronictl query` on a real PostgreSQL.
 
+use super::fixture::{Fixture, Scenario, free_port, member, scenario};
 use super::process::{as_postgres, give_to_postgres, kill_everything_below, pg_bin};
-use super::stage::{Play, Stage, free_port, member, play};
 use serde_json::json;
 use std::io::{BufRead as _, BufReader};
 
@@ -52,9 +52,9 @@ impl Server {
 }
 
 /// A scenario in which the server is member `a`.
-fn on_server(arguments: &str) -> Play {
+fn on_server(arguments: &str) -> Scenario {
     let a = member("a", json!({"role": "primary", "conn_url": "postgres://127.0.0.1:PGPORT/postgres"}));
-    play(arguments).with("members/a", &a).env("PGUSER", "postgres").env("PGDATABASE", "postgres")
+    scenario(arguments).with("members/a", &a).env("PGUSER", "postgres").env("PGDATABASE", "postgres")
 }
 
 const TYPES: &str = r#"select 1 as i, true as b, null as n, 1.50 as num, 1e20::float8 as f, 1e15::float8 as g,
@@ -71,8 +71,8 @@ const TYPES: &str = r#"select 1 as i, true as b, null as n, 1.50 as num, 1e20::f
  9223372036854775807 as big, ''::text as empty, array[]::int[] as ea, '08:00:2b:01:02:03'::macaddr as mac,
  '{1e20,1}'::float8[] as fa, '[1,]'::int4range as rg2, 'empty'::int4range as rg3, '{03:04:05}'::time[] as tia"#;
 
-pub fn plays() -> Vec<Play> {
-    let mut plays = vec![
+pub fn scenarios() -> Vec<Scenario> {
+    let mut scenarios = vec![
         on_server(&format!("query batman -c {}", shlex::try_quote(TYPES).unwrap())),
         on_server(&format!("query batman --format pretty -c {}", shlex::try_quote(TYPES).unwrap())),
     ];
@@ -80,7 +80,7 @@ pub fn plays() -> Vec<Play> {
     let texts = "select E'a\\nb' as x, 'c' as y union all select E'd\\te', '漢字'";
     for format in ["tsv", "pretty", "json", "yaml", "yml"] {
         for sql in [json_values, texts, "select 1 where false", "select x from nosuch", "select 1 as a, 2 as a"] {
-            plays.push(on_server(&format!("query batman --format {format} -c {}", shlex::try_quote(sql).unwrap())));
+            scenarios.push(on_server(&format!("query batman --format {format} -c {}", shlex::try_quote(sql).unwrap())));
         }
     }
     for sql in [
@@ -102,15 +102,15 @@ pub fn plays() -> Vec<Play> {
         "selec 1",
         "select application_name, current_user, current_database() from pg_stat_activity where pid = pg_backend_pid()",
     ] {
-        plays.push(on_server(&format!("query batman -c {}", shlex::try_quote(sql).unwrap())));
+        scenarios.push(on_server(&format!("query batman -c {}", shlex::try_quote(sql).unwrap())));
     }
-    plays.push(on_server("query batman -c ' insert into pg_temp.x select 1'"));
+    scenarios.push(on_server("query batman -c ' insert into pg_temp.x select 1'"));
     let who = "'select current_user, current_database()'";
-    plays.extend([
+    scenarios.extend([
         on_server("query batman"),
         on_server("query batman -c 'select 1' -f DIR/q.sql"),
         on_server("query batman -f DIR/q.sql"),
-        on_server("query batman --file - --format json").answers("select 5 as five"),
+        on_server("query batman --file - --format json").input("select 5 as five"),
         on_server("query batman -c 'select 1 a, 2 b' --delimiter ' | '"),
         on_server("query batman -c 'select 1 a, 2 b' --delimiter -"),
         on_server("query -c 'select 1'").env("PATRONI_SCOPE", "batman"),
@@ -119,8 +119,8 @@ pub fn plays() -> Vec<Play> {
         on_server(&format!("query batman -c {who} -U secret")),
         on_server(&format!("query batman -c {who} -U secret")).env("PGPASSWORD", "pass"),
         on_server(&format!("query batman -c {who} -U secret")).env("PGPASSWORD", "wrong"),
-        on_server(&format!("query batman -c {who} --username secret --password")).answers("pass\n"),
-        on_server(&format!("query batman -c {who} -U secret --password")).answers("\nwrong\n"),
+        on_server(&format!("query batman -c {who} --username secret --password")).input("pass\n"),
+        on_server(&format!("query batman -c {who} -U secret --password")).input("\nwrong\n"),
         on_server(&format!("query batman -c {who} --password")),
         on_server("query batman -c 'select 1' -m a"),
         on_server("query batman -c 'select 1' -m x"),
@@ -136,28 +136,28 @@ pub fn plays() -> Vec<Play> {
     // The role in the DCS may be stale, so the server is checked too.
     let liar = member("b", json!({"conn_url": "postgres://127.0.0.1:PGPORT/postgres"}));
     for role in ["leader", "primary", "standby-leader", "replica", "standby", "any"] {
-        plays.push(on_server(&format!("query batman -r {role} -c 'select 1'")).with("members/b", &liar));
+        scenarios.push(on_server(&format!("query batman -r {role} -c 'select 1'")).with("members/b", &liar));
     }
-    plays
+    scenarios
 }
 
 /// The result of the last statement is shown, as Patroni does with psycopg2. The Python Patroni that is compared above
 /// uses psycopg 3, which returns the first.
-pub fn several(stage: &Stage, program: &str) {
+pub fn several(fixture: &Fixture, program: &str) {
     for (sql, output) in [
         ("select 1; select 2", "?column?\n2\n"),
         ("set x.y = 1; create temp table x(y int); insert into x values (1), (2); select * from x", "y\n1\n2\n"),
     ] {
-        let done = stage.perform(program, &on_server(&format!("query batman -c '{sql}'")));
+        let done = fixture.perform(program, &on_server(&format!("query batman -c '{sql}'")));
         assert_eq!((&done["output"], &done["code"]), (&json!(output), &json!(0)), "{sql}");
     }
 }
 
 /// Repeats a query until Ctrl-C.
-pub fn watching(stage: &Stage, program: &str) {
-    let play = on_server("query batman -w 0.2 -c 'select 5 as five'");
-    stage.fill(&play);
-    let mut child = stage.command(program, &play).spawn().unwrap();
+pub fn watching(fixture: &Fixture, program: &str) {
+    let scenario = on_server("query batman -w 0.2 -c 'select 5 as five'");
+    fixture.fill(&scenario);
+    let mut child = fixture.command(program, &scenario).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let lines: Vec<String> = lines.take(6).map(Result::unwrap).collect();
     assert_eq!(lines, ["five", "5"].repeat(3));

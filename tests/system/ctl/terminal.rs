@@ -1,6 +1,6 @@
 //! `patronictl` on a pseudo-terminal provided by `script`.
 
-use super::stage::{Play, Stage};
+use super::fixture::{Fixture, Scenario};
 use std::io::{Read as _, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
@@ -13,9 +13,9 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn start(stage: &Stage, program: &str, play: &Play) -> Self {
-        stage.fill(play);
-        let inner = stage.command(program, play);
+    pub fn start(fixture: &Fixture, program: &str, scenario: &Scenario) -> Self {
+        fixture.fill(scenario);
+        let inner = fixture.command(program, scenario);
         let words: Vec<&str> = inner.get_args().skip(1).map(|a| a.to_str().unwrap()).collect();
         // `exec` removes the shell, which Ctrl-C would otherwise kill first.
         let line = format!("exec {}", shlex::try_join(words).unwrap());

@@ -1,6 +1,6 @@
 //! A REST API that requires a client certificate and a password.
 
-use super::stage::{answer, read_request};
+use super::fixture::{read_request, respond};
 use openssl::asn1::Asn1Time;
 use openssl::bn::BigNum;
 use openssl::hash::MessageDigest;
@@ -57,7 +57,7 @@ pub fn serve(dir: &Path, with_clients: bool) -> (u16, Receiver<String>) {
         for stream in listener.incoming().flatten() {
             let Ok(mut stream) = acceptor.accept(stream) else { continue };
             let Some((request, head, _)) = read_request(&mut stream) else { continue };
-            answer(&mut stream, 200, "{}");
+            respond(&mut stream, 200, "{}");
             stream.shutdown().ok();
             sender.send(format!("{request}\n{head}")).ok();
         }

@@ -79,7 +79,7 @@ impl Server {
     }
 
     async fn json(&self, method: &str, path: &str, body: &Value) -> Value {
-        self.ask(method, path, body).await.and_then(|answer| answer.json()).unwrap_or_default()
+        self.ask(method, path, body).await.and_then(|response| response.json()).unwrap_or_default()
     }
 
     pub fn host(&self) -> String {
@@ -221,10 +221,10 @@ async fn an_agent_that_hangs_or_comes_back_costs_no_lock() {
     a.acquire_leader(TIME_LIMIT).await.unwrap();
     server.signal("STOP");
     let time_limit = Duration::from_secs(2);
-    let silent = a.renew_leader(time_limit).await;
-    assert!(matches!(silent, Err(DcsError::Unreachable(_))), "{silent:?}");
-    let silent = a.write_config(&serde_json::Map::new(), None, time_limit).await;
-    assert!(matches!(silent, Err(DcsError::Unknown(_))), "{silent:?}");
+    let result = a.renew_leader(time_limit).await;
+    assert!(matches!(result, Err(DcsError::Unreachable(_))), "{result:?}");
+    let result = a.write_config(&serde_json::Map::new(), None, time_limit).await;
+    assert!(matches!(result, Err(DcsError::Unknown(_))), "{result:?}");
     server.signal("CONT");
     a.renew_leader(TIME_LIMIT).await.unwrap();
     // Opens the watch. The abandoned write may be applied late and then counts as a change.
@@ -268,7 +268,7 @@ async fn a_node_that_consul_forgets_costs_no_lock() {
 
 #[apply(system_test)]
 #[needs(Consul)]
-async fn an_answer_that_was_lost_is_found_out() {
+async fn a_response_that_was_lost_is_found_out() {
     let server = Server::start(json!({})).await;
     let proxy = Proxy::start(server.host()).await;
     let a = connect(&json!({"host": proxy.host()}), "lost", Some(("a", Duration::from_secs(60))));

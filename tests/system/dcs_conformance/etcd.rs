@@ -62,12 +62,12 @@ impl Server {
         };
         tokio::time::timeout(deadline, listening).await.expect("etcd does not start");
         if self.etcd.client_url.starts_with("http:") {
-            let answering = async {
+            let responding = async {
                 while self.client().await.status().await.is_err() {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             };
-            tokio::time::timeout(deadline, answering).await.expect("etcd does not answer");
+            tokio::time::timeout(deadline, responding).await.expect("etcd does not respond");
         }
     }
 

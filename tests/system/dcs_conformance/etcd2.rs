@@ -152,17 +152,17 @@ async fn logins_and_certificates_are_used_and_reloaded() {
 }
 
 #[apply(system_test)]
-async fn an_answer_that_was_lost_is_found_out() {
+async fn a_response_that_was_lost_is_found_out() {
     let bench = Etcd2Bench::start().await;
     let proxy = crate::dcs_conformance::proxy::Proxy::start(bench.server.host()).await;
     let mut settings = bench.settings("lost", "a");
     settings.store = etcd::section("etcd", &EtcdSettings { use_proxies: true, ..etcd::store(&[proxy.host()]) });
     settings.global.ttl = Duration::from_secs(60);
     let a = patroni::dcs::connect(&settings, Clock::system()).unwrap();
-    proxy.lose_answer_to("PUT /v2/keys/service/lost/leader");
+    proxy.lose_response_to("PUT /v2/keys/service/lost/leader");
     a.acquire_leader(TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
-    proxy.lose_answer_to("7123456789");
+    proxy.lose_response_to("7123456789");
     a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
 }

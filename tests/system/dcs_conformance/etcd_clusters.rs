@@ -42,7 +42,7 @@ async fn members_use_only_the_etcd_cluster_that_has_their_keys() {
 
         let first = member(api, "b", &hosts[..1]);
         first.initialize(None, true, TIME_LIMIT).await.unwrap();
-        // etcd stands in for the member's REST API, and answers 404.
+        // etcd stands in for the member's REST API, and responds with 404.
         first.touch_member(&data(&format!("http://{}/patroni", old.host())), TIME_LIMIT).await.unwrap();
         let second = member(api, "a", &hosts);
         assert_refused(&*second).await;

@@ -19,7 +19,7 @@ pub fn member(name: &str, etcd: EtcdSettings) -> Arc<dyn Dcs> {
     connect(&settings, Clock::system()).unwrap()
 }
 
-fn unanswered<T: std::fmt::Debug>(result: Result<T, DcsError>) {
+fn assert_no_response<T: std::fmt::Debug>(result: Result<T, DcsError>) {
     assert!(matches!(result, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))), "{result:?}");
 }
 
@@ -68,7 +68,7 @@ async fn a_mute_endpoint_beside_a_living_one_costs_one_wait() {
 }
 
 #[apply(system_test)]
-async fn without_any_endpoint_nothing_is_done_and_the_budget_is_kept() {
+async fn without_any_endpoint_nothing_is_done_and_the_deadline_is_kept() {
     let dcs = member("a", store(&[format!("127.0.0.1:{}", free_port())]));
     let (clock, time_limit) = (Clock::system(), Duration::from_millis(1500));
     let before = clock.mono();
@@ -97,8 +97,8 @@ async fn a_frozen_etcd_times_out_and_works_again_when_it_resumes() {
         match turn {
             0 => assert!(matches!(dcs.renew_leader(time_limit).await, Err(DcsError::Unknown(_)))),
             1 => assert!(matches!(dcs.load(time_limit).await, Err(DcsError::Unreachable(_)))),
-            2 => unanswered(dcs.write_config(&serde_json::Map::new(), None, time_limit).await),
-            _ => unanswered(dcs.release_leader(time_limit).await),
+            2 => assert_no_response(dcs.write_config(&serde_json::Map::new(), None, time_limit).await),
+            _ => assert_no_response(dcs.release_leader(time_limit).await),
         }
         // The margin is for a busy machine. A request without a timeout would take far longer.
         assert!(clock.mono().since(before) < time_limit + Duration::from_secs(20), "turn {turn}");
@@ -162,7 +162,7 @@ async fn a_recreated_etcd_is_used() {
 }
 
 #[apply(system_test)]
-async fn a_lost_answer_is_unknown_and_with_a_second_endpoint_found_out() {
+async fn a_lost_response_is_unknown_and_with_a_second_endpoint_found_out() {
     let server = Server::start(&[]).await;
     let proxy = Proxy::start(server.host()).await;
     let time_limit = Duration::from_secs(2);
@@ -480,9 +480,9 @@ async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
     let unconnected = member("a", stranger).write_config(&serde_json::Map::new(), None, time_limit).await;
     assert!(matches!(unconnected, Err(DcsError::Unreachable(_))), "{unconnected:?}");
     let anonymous = EtcdSettings { cert: None, key: None, ..tls.clone() };
-    unanswered(member("a", anonymous).load(time_limit).await);
+    assert_no_response(member("a", anonymous).load(time_limit).await);
     let plain = EtcdSettings { https: false, ..tls };
-    unanswered(member("a", plain).load(time_limit).await);
+    assert_no_response(member("a", plain).load(time_limit).await);
 }
 
 #[apply(system_test)]

@@ -44,7 +44,7 @@ async fn the_doctor_finds_that_etcd_is_out_of_space() {
     let server = Server::start(&["--quota-backend-bytes=1000000"]).await;
     let mut settings = settings("demo", "a", store(&[server.host()]));
     settings.global.ttl = Duration::from_secs(300);
-    // etcd stands in for the member's REST API, and answers 404.
+    // etcd stands in for the member's REST API, and responds with 404.
     let member = data(&format!("http://{}/patroni", server.host()));
     connect(&settings, Clock::system()).unwrap().touch_member(&member, TIME_LIMIT).await.unwrap();
     let home = tempfile::tempdir().unwrap();

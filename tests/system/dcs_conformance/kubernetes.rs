@@ -70,9 +70,9 @@ async fn order(what: &str) -> Vec<u8> {
     let url = format!("{server}/test/{what}");
     let request =
         patroni::net::HttpRequest { method: "POST".parse().unwrap(), url: &url, body: None, timeout: TIME_LIMIT };
-    let answer = http.send(request).await.unwrap();
-    assert_eq!(answer.status, 200);
-    answer.body
+    let response = http.send(request).await.unwrap();
+    assert_eq!(response.status, 200);
+    response.body
 }
 
 #[apply(system_test)]
@@ -133,7 +133,7 @@ async fn until_acquired_or_locked(dcs: &dyn Dcs) -> Result<Lease, DcsError> {
     dcs.acquire_leader(TIME_LIMIT).await
 }
 
-/// A silent watch hides a change of `sync`, which a member must see before it takes over.
+/// A stalled watch hides a change of `sync`, which a member must see before it takes over.
 #[apply(system_test)]
 #[needs(KubernetesMock)]
 fn a_candidate_has_read_the_current_objects() {
@@ -162,11 +162,11 @@ fn a_candidate_has_read_the_current_objects() {
     });
 }
 
-/// The leader detects a silent watch through its own renewals and reopens it.
+/// The leader detects a stalled watch through its own renewals and reopens it.
 #[apply(system_test)]
 #[needs(KubernetesMock)]
-fn a_silent_watch_is_replaced() {
-    with_members("a_silent_watch_is_replaced", async |a, b| {
+fn a_stalled_watch_is_replaced() {
+    with_members("a_stalled_watch_is_replaced", async |a, b| {
         a.acquire_leader(TIME_LIMIT).await.unwrap();
         a.load(TIME_LIMIT).await.unwrap();
         order("deafen").await;
@@ -254,13 +254,13 @@ fn a_slow_server_costs_no_lock() {
 /// The timeout allows three attempts, and the response takes longer than each of them.
 #[apply(system_test)]
 #[needs(KubernetesMock)]
-fn an_answer_counts_after_the_next_try_has_begun() {
-    with_members("an_answer_counts_after_the_next_try_has_begun", async |a, _| {
+fn a_response_counts_after_the_next_try_has_begun() {
+    with_members("a_response_counts_after_the_next_try_has_begun", async |a, _| {
         a.acquire_leader(TIME_LIMIT).await.unwrap();
         order("delay/4000").await;
         let (lease, _) = tokio::try_join!(a.renew_leader(TIME_LIMIT), a.load_now(TIME_LIMIT)).unwrap();
         let left = lease.until.since(Clock::system().mono());
-        assert!(left + Duration::from_secs(4) <= TTL, "the lease counts from the try that was answered: {left:?}");
+        assert!(left + Duration::from_secs(4) <= TTL, "the lease counts from the try that got a response: {left:?}");
     });
 }
 

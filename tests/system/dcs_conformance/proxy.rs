@@ -11,7 +11,7 @@ struct Shared {
     /// The response to the next request that contains this string is dropped.
     marker: Mutex<Option<&'static str>>,
     /// All response bytes that were delivered to the client.
-    answers: Mutex<Vec<u8>>,
+    responses: Mutex<Vec<u8>>,
 }
 
 pub struct Proxy {
@@ -44,7 +44,7 @@ impl Proxy {
     }
 
     /// Forwards the next request that contains `text`, then closes the connection instead of responding.
-    pub fn lose_answer_to(&self, text: &'static str) {
+    pub fn lose_response_to(&self, text: &'static str) {
         *self.shared.marker.lock().unwrap() = Some(text);
     }
 
@@ -59,7 +59,7 @@ impl Proxy {
     }
 
     pub fn times_carried(&self, text: &str) -> usize {
-        self.shared.answers.lock().unwrap().windows(text.len()).filter(|part| *part == text.as_bytes()).count()
+        self.shared.responses.lock().unwrap().windows(text.len()).filter(|part| *part == text.as_bytes()).count()
     }
 }
 
@@ -88,7 +88,7 @@ async fn carry(client: TcpStream, server: TcpStream, shared: Arc<Shared>) {
                 return;
             }
             if !broken {
-                shared.answers.lock().unwrap().extend(&chunk[..n]);
+                shared.responses.lock().unwrap().extend(&chunk[..n]);
             }
         }
     };

@@ -59,8 +59,8 @@ impl RaftBench {
 
     async fn write(&self, action: Action) {
         let command = Command { id: fastrand::u64(1..), writer: 0, session: None, action };
-        let answer = self.client.ask(Request::Write(command), Retries::UntilTimeout, TIME_LIMIT).await;
-        assert!(matches!(answer, Ok(Response::Applied(Ok(_)))), "{answer:?}");
+        let response = self.client.ask(Request::Write(command), Retries::UntilTimeout, TIME_LIMIT).await;
+        assert!(matches!(response, Ok(Response::Applied(Ok(_)))), "{response:?}");
     }
 }
 
@@ -74,7 +74,7 @@ fn raft(own: Option<String>, all: &[String], directory: &tempfile::TempDir) -> R
         cacert: None,
         cert: None,
         key: None,
-        // A node closes its watches if its leader is silent for this long. A busy machine needs more than the default.
+        // A node closes its watches if its leader is unreachable this long. The default is short for a busy machine.
         revoked_keys: Vec::new(),
         pace: RaftPace {
             min_timeout: Duration::from_secs(4),
@@ -131,8 +131,8 @@ impl Bench for RaftBench {
     fn get<'a>(&'a self, key: &'a str) -> Pin<Box<dyn Future<Output = Option<String>> + 'a>> {
         Box::pin(async move {
             let request = Request::Read { prefix: key.to_owned() };
-            let answer = self.client.ask(request, Retries::UntilTimeout, TIME_LIMIT).await;
-            let Ok(Response::Items { items, .. }) = answer else { panic!("{answer:?}") };
+            let response = self.client.ask(request, Retries::UntilTimeout, TIME_LIMIT).await;
+            let Ok(Response::Items { items, .. }) = response else { panic!("{response:?}") };
             items.into_iter().find(|item| item.key == key).map(|item| item.value)
         })
     }

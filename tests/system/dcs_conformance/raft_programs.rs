@@ -155,7 +155,7 @@ async fn voters_without_postgresql_keep_the_store() {
 }
 
 #[apply(system_test)]
-async fn a_node_with_another_address_says_what_may_have_to_be_removed() {
+async fn a_node_with_another_address_reports_what_may_have_to_be_removed() {
     let mut all = Controllers::start();
     all.until("one leads", || has(&all.nodes(), 1, 2)).await;
     all.children[2].kill().unwrap();
@@ -166,14 +166,14 @@ async fn a_node_with_another_address_says_what_may_have_to_be_removed() {
     // The old node's file is in the same directory, and could belong to another node.
     all.until("it is one more", || has(&all.nodes(), 1, 3)).await;
     let advice = format!("patronictl raft remove {former}");
-    all.until("it says so", || std::fs::read_to_string(all.log(2)).unwrap().contains(&advice)).await;
+    all.until("the advice", || std::fs::read_to_string(all.log(2)).unwrap().contains(&advice)).await;
     let removed = all.ctl(&["raft", "remove", &former, "--force"]);
     assert!(removed.status.success(), "{removed:?}");
     all.until("three are left", || has(&all.nodes(), 1, 2)).await;
 }
 
 #[apply(system_test)]
-fn a_controller_says_what_it_is_and_what_it_needs() {
+fn a_controller_reports_what_it_is_and_what_it_needs() {
     let run = |arguments: &[&str], configuration: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_patroni_raft_controller"));
         let output = command.args(arguments).env("PATRONI_CONFIGURATION", configuration).output().unwrap();
@@ -208,9 +208,9 @@ async fn the_doctor_names_a_dead_voter() {
     let member = all.member("a");
     member.set_ttl(Duration::from_secs(300));
     member.touch_member(&crate::dcs_conformance::bench::data(&rest_api("a")), TIME_LIMIT).await.unwrap();
-    let finds = |all: &Controllers, grade: &str, words: &str| {
+    let finds = |all: &Controllers, severity: &str, words: &str| {
         let report: Value = serde_json::from_slice(&all.ctl(&["doctor", "batman", "-f", "json"]).stdout).unwrap();
-        let is_it = |found: &Value| found["grade"] == grade && found["text"].as_str().unwrap().contains(words);
+        let is_it = |found: &Value| found["grade"] == severity && found["text"].as_str().unwrap().contains(words);
         report["checks"].as_array().unwrap().iter().any(|found| found["check"] == "store voters" && is_it(found))
     };
     all.until("all voters work", || finds(&all, "ok", "3 of 3 voters are up; the DCS can lose 1 more")).await;

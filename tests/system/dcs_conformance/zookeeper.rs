@@ -160,15 +160,15 @@ impl Bench for ZooKeeperBench {
     }
 }
 
-/// A mock Exhibitor that responds `answers` times and then hangs.
-fn exhibitor(zookeeper: u16, answers: usize) -> u16 {
+/// A mock Exhibitor that responds `responses` times and then hangs.
+fn exhibitor(zookeeper: u16, responses: usize) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     std::thread::spawn(move || {
-        let mut unanswered = Vec::new();
+        let mut without_response = Vec::new();
         for (number, mut stream) in listener.incoming().flatten().enumerate() {
-            if number >= answers {
-                unanswered.push(stream);
+            if number >= responses {
+                without_response.push(stream);
                 continue;
             }
             let _read = stream.read(&mut [0; 4096]);
@@ -228,8 +228,8 @@ async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
     a.load(TIME_LIMIT).await.unwrap();
     let lease = a.acquire_leader(TIME_LIMIT).await.unwrap();
     server.signal("STOP");
-    let silent = a.renew_leader(Duration::from_secs(2)).await;
-    assert!(matches!(silent, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))), "{silent:?}");
+    let unresponsive = a.renew_leader(Duration::from_secs(2)).await;
+    assert!(matches!(unresponsive, Err(DcsError::Unreachable(_) | DcsError::Unknown(_))), "{unresponsive:?}");
     server.signal("CONT");
     assert!(a.renew_leader(TIME_LIMIT).await.unwrap().until >= lease.until);
     // The session continues on a new connection, and the watch wakes because it may have missed events.
@@ -240,7 +240,7 @@ async fn a_server_that_hangs_or_comes_back_costs_no_lock() {
 }
 
 #[apply(system_test)]
-async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
+async fn servers_that_are_dead_unresponsive_or_read_only_are_passed_over() {
     let server = Server::start();
     let ports = free_ports(5);
     // One server of two has no majority.
@@ -250,8 +250,8 @@ async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
     assert!(read_only.mode().unwrap().contains("Mode: read-only"));
     let stale = member(&json!({"hosts": read_only.host()}), "alone", "b").load(Duration::from_secs(1)).await;
     assert!(matches!(stale, Err(DcsError::Unreachable(_))), "{stale:?}");
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let others = [format!("127.0.0.1:{}", ports[0]), silent.local_addr().unwrap().to_string(), read_only.host()];
+    let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
+    let others = [format!("127.0.0.1:{}", ports[0]), unresponsive.local_addr().unwrap().to_string(), read_only.host()];
     for (number, other) in others.iter().enumerate() {
         // The member name determines which server is tried first.
         for name in ["a", "b"] {
@@ -263,15 +263,15 @@ async fn servers_that_are_dead_silent_or_read_only_are_passed_over() {
 }
 
 #[apply(system_test)]
-async fn an_answer_that_was_lost_is_found_out() {
+async fn a_response_that_was_lost_is_found_out() {
     let server = Server::start();
     let proxy = crate::dcs_conformance::proxy::Proxy::start(server.host()).await;
     let a = member(&json!({"hosts": proxy.host()}), "lost", "a");
     a.touch_member(&data("x"), TIME_LIMIT).await.unwrap();
-    proxy.lose_answer_to("/lost/leader");
+    proxy.lose_response_to("/lost/leader");
     a.acquire_leader(TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
-    proxy.lose_answer_to("7123456789");
+    proxy.lose_response_to("7123456789");
     a.initialize(Some(patroni::types::SystemId(7_123_456_789_012_345_678)), true, TIME_LIMIT).await.unwrap();
     assert!(proxy.has_lost_it());
     let cluster = a.load(TIME_LIMIT).await.unwrap();

@@ -53,8 +53,8 @@ impl Cluster {
 
     /// The labels of each alert.
     fn alerts(&self) -> Result<Vec<Value>, String> {
-        let answer = self.json(APPLICATION, "alerts")?;
-        let labels = answer["data"]["alerts"].as_array().into_iter().flatten().map(|alert| alert["labels"].clone());
+        let response = self.json(APPLICATION, "alerts")?;
+        let labels = response["data"]["alerts"].as_array().into_iter().flatten().map(|alert| alert["labels"].clone());
         Ok(labels.filter(|labels| labels["severity"] != "info").collect())
     }
 
@@ -124,7 +124,7 @@ impl Cluster {
     pub fn check_access(&mut self) -> Result<(), Failure> {
         self.history.read();
         Check::Safety.of(self.history.check_one_primary())?;
-        let log = std::fs::read_to_string(self.lab.log_dir(REJECTED).join("application.log")).unwrap();
+        let log = std::fs::read_to_string(self.testbed.log_dir(REJECTED).join("application.log")).unwrap();
         match log.lines().find(|line| !line.starts_with("refused ")).or(log.is_empty().then_some("no attempt")) {
             Some(line) => Err(Failure(Check::Safety, format!("the rejected host: {line}"))),
             None => Ok(()),
@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     pub fn check_logs(&self) -> Result<(), String> {
-        let secrets = std::fs::read_to_string(self.lab.shared().join("secrets")).unwrap();
+        let secrets = std::fs::read_to_string(self.testbed.shared().join("secrets")).unwrap();
         let forbidden: BTreeSet<&str> = secrets.lines().chain(["panicked", "violates an invariant"]).collect();
         let logs = self.merged_logs();
         let Some(word) = forbidden.into_iter().find(|word| logs.contains(word)) else { return Ok(()) };

@@ -5,7 +5,7 @@ use super::history::{History, now};
 use super::{SOURCES, option};
 use crate::common::installed;
 use crate::faults::record::Moment;
-use crate::tutorial::lab::{Lab, Running};
+use crate::tutorial::testbed::{Running, Testbed};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ impl Setup {
 }
 
 pub struct Cluster {
-    pub lab: Lab,
+    pub testbed: Testbed,
     pub setup: Setup,
     pub history: History,
     /// The primary and then the standbys, as of the last [`Self::read_roles`].
@@ -66,14 +66,14 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn boot(setup: Setup) -> Self {
-        let mut lab = Lab::new();
+        let mut testbed = Testbed::new();
         for host in HOSTS.into_iter().chain([REPOSITORY, REJECTED, APPLICATION]) {
-            lab.add_disk(host, "6g");
-            lab.power_on(host);
-            assert!(lab.run(host, "root", &format!("pg_dropcluster --stop {} main", lab.major)).0);
+            testbed.add_disk(host, "6g");
+            testbed.power_on(host);
+            assert!(testbed.run(host, "root", &format!("pg_dropcluster --stop {} main", testbed.major)).0);
         }
         let share = |from: &Path, names: &[&str], to: &str| {
-            let to = lab.shared().join(to);
+            let to = testbed.shared().join(to);
             std::fs::create_dir_all(&to).unwrap();
             for name in names {
                 let file = from.join(name);
@@ -89,8 +89,8 @@ impl Cluster {
         if setup.has("previous") {
             share(Path::new(&option("PREVIOUS").unwrap()), &programs, "previous");
         }
-        let history = History::open(&lab.log_dir(APPLICATION).join("application.log"));
-        Self { lab, setup, history, servers: vec!["db1"], number: 0, began: now(), usage: BTreeMap::new() }
+        let history = History::open(&testbed.log_dir(APPLICATION).join("application.log"));
+        Self { testbed, setup, history, servers: vec!["db1"], number: 0, began: now(), usage: BTreeMap::new() }
     }
 
     pub fn create(&self) -> Result<(), String> {
@@ -124,7 +124,7 @@ impl Cluster {
     /// The clients of `application.py`, with their numbers.
     pub fn clients(&self) -> Vec<(u32, Client)> {
         let of_path = |path| {
-            let uri = std::fs::read_to_string(self.lab.shared().join(format!("uri-{path}"))).unwrap();
+            let uri = std::fs::read_to_string(self.testbed.shared().join(format!("uri-{path}"))).unwrap();
             let timeout = uri.trim().split(['?', '&']).find_map(|it| it.strip_prefix("connect_timeout="));
             let connect_timeout = timeout.unwrap().parse().unwrap();
             [true, false].map(|keeps_connection| Client { path, keeps_connection, connect_timeout })
@@ -135,9 +135,9 @@ impl Cluster {
     /// Starts a script with the functions and variables of `host.sh`.
     pub fn start(&self, host: &str, target: &str, script: &str) -> Running {
         let began = (jiff::Timestamp::UNIX_EPOCH + self.began).strftime("%F %T%.6f+00");
-        let (number, major, primary) = (self.number, self.lab.major, self.servers[0]);
+        let (number, major, primary) = (self.number, self.testbed.major, self.servers[0]);
         let variables = format!("HOST={target} PRIMARY={primary} NUMBER={number} MAJOR={major} BEGAN='{began}'");
-        self.lab.start(host, "root", &format!("{variables}; . /mnt/host.sh\n{script}"), COMMAND_TIMEOUT)
+        self.testbed.start(host, "root", &format!("{variables}; . /mnt/host.sh\n{script}"), COMMAND_TIMEOUT)
     }
 
     pub fn run(&self, host: &str, script: &str) -> Result<String, String> {
@@ -187,7 +187,7 @@ impl Cluster {
     pub fn merged_logs(&self) -> String {
         let mut lines = Vec::new();
         for (host, file) in HOSTS.into_iter().flat_map(|host| [(host, "patroni.log"), (host, "patroni-vip.log")]) {
-            let log = std::fs::read(self.lab.log_dir(host).join(file)).unwrap_or_default();
+            let log = std::fs::read(self.testbed.log_dir(host).join(file)).unwrap_or_default();
             let mut time = String::new();
             for line in String::from_utf8_lossy(&log).lines() {
                 if let Some(stamp) = line.get(..23).filter(|it| it.starts_with("20")) {

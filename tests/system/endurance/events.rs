@@ -116,7 +116,7 @@ impl Step {
         step
     }
 
-    /// The commands and the faults that can happen now, each as often as its weight says.
+    /// The commands and the faults that can happen now, each as often as its weight specifies.
     pub fn possible(is_possible: impl Fn(Aimed) -> bool) -> [Vec<Vec<Aimed>>; 2] {
         let weighted = |event: &'static Event| {
             let targets = event.at.iter().map(|role| Aimed { event, role }).filter(|it| is_possible(*it));

@@ -54,7 +54,7 @@ enable_backups() {
 }
 
 create_database() {
-    # The password is secret-of-the-app. With the usual 4096 iterations, hashing it takes much of the clients' CPU time.
+    # The password is secret-of-the-app. With the default 4096 iterations, hashing takes much of the clients' CPU time.
     local verifier="SCRAM-SHA-256\$1:ZW5kdXJhbmNl\$lGEdy6TCFKg2rjCB5EUwQMmKtRsM4pdBoxWhPQCZ070=:xt/m1+pScp4f+MkgNlvYlq8Pif6c/eUenYYwESyWCEc="
     # An upgrade begins again at timeline 1, so the number of a timeline includes the major version.
     sql "CREATE ROLE app LOGIN PASSWORD '$verifier';

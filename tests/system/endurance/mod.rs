@@ -38,7 +38,8 @@ impl Run {
         let kept =
             tempfile::Builder::new().prefix("endurance-").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap().keep();
         std::fs::write(kept.join("cluster.log"), cluster.merged_logs()).unwrap();
-        std::fs::copy(cluster.lab.log_dir(APPLICATION).join("application.log"), kept.join("application.log")).unwrap();
+        std::fs::copy(cluster.testbed.log_dir(APPLICATION).join("application.log"), kept.join("application.log"))
+            .unwrap();
         let repeat = format!("make endurance SETUP='{}' EVENTS='{}'", cluster.setup.text(), steps.join(" "));
         let text = format!("check {} failed: {reason}\n  To repeat: {repeat}\n  Logs: {}", check as u8, kept.display());
         progress(&text);

@@ -5,7 +5,7 @@ use super::checks::{Check, Failure, HEALING, within};
 use super::cluster::{COMMAND_TIMEOUT, Cluster};
 use super::events::{Aimed, Step};
 use super::history::now;
-use crate::tutorial::lab::Running;
+use crate::tutorial::testbed::Running;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ impl Cluster {
             let overlaps = if command.is_some() { "OVERLAPS=1" } else { "" };
             Check::Healing.of(self.run(host, &format!("{overlaps}\n{}", event.run)))?;
             if event.power {
-                self.lab.power_off(host);
+                self.testbed.power_off(host);
             }
             sleep(GAP);
             running = running.or_else(|| start(self));
@@ -105,7 +105,7 @@ impl Cluster {
             if let Some(pattern) = event.reported.as_ref().filter(|_| command.is_none()) {
                 self.wait_for_report(operator, pattern)?;
             }
-            self.lab.power_on(host);
+            self.testbed.power_on(host);
             Check::Healing.of(self.run(host, &event.end))?;
         }
         let Some(((command, target), running)) = command.zip(running) else { return Ok(now()) };

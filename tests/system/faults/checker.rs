@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[apply(system_test)]
-    fn an_answer_that_was_held_up_is_told_apart() {
+    fn a_delayed_response_is_recognised() {
         let record = [write(A1, 0, 5), write(A1, 10, 30), write(B2, 20, 25)];
         let lasted = Duration::from_millis(5);
         assert_eq!(overlaps(&record), [Overlap { old: A1, new: B2, sent_after: 0, acknowledged_after: 1, lasted }]);
@@ -156,15 +156,15 @@ mod tests {
     #[apply(system_test)]
     fn a_lost_increment_is_found() {
         let record = [1, 2].map(|value| done(Step::Increment { register: 3, value }, 5));
-        let whole = Found { increments: [(3, 1), (3, 2)].into(), registers: [(3, 2)].into(), ..Found::default() };
-        assert_eq!(lost(&record, &whole), []);
-        let rolled_back = Found { registers: [(3, 1)].into(), ..whole.clone() };
+        let complete = Found { increments: [(3, 1), (3, 2)].into(), registers: [(3, 2)].into(), ..Found::default() };
+        assert_eq!(lost(&record, &complete), []);
+        let rolled_back = Found { registers: [(3, 1)].into(), ..complete.clone() };
         assert_eq!(lost(&record, &rolled_back), [record[1]]);
-        let not_noted = Found { increments: [(3, 2)].into(), ..whole.clone() };
+        let not_noted = Found { increments: [(3, 2)].into(), ..complete.clone() };
         assert_eq!(lost(&record, &not_noted), [record[0]]);
         // Two clients were acknowledged for the same value, so one update is lost.
         let twice = [record[0], record[1], record[1]];
-        assert_eq!(lost(&twice, &whole), [record[1]]);
+        assert_eq!(lost(&twice, &complete), [record[1]]);
     }
 
     #[apply(system_test)]

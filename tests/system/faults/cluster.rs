@@ -155,7 +155,7 @@ impl Cluster {
         let name = name(number);
         let dir = self.dir.join(&name);
         let mount = |disk: Disk, size: &str| disk::Small::mount(&disk.below(&dir), size);
-        // Room for the database with its WAL, and for a second copy during a rewind or reinitialization.
+        // Space for the database with its WAL, and for a second copy during a rewind or reinitialization.
         let disks = [mount(Disk::Data, "400m"), mount(Disk::Store, "16m")];
         give_to_postgres(&dir);
         let data_dir = dir.join("disk/data");

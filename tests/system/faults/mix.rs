@@ -7,7 +7,7 @@
 use super::cluster::{API_PORT, Make, Mode, NODES, call, name};
 use super::net::address;
 use super::record::Moment;
-use super::scenario::{Stage, WHOLE};
+use super::scenario::{HEALTHY_TIMEOUT, Testbed};
 use super::{checker, servers, store, workload};
 use crate::cluster::harness::http;
 use crate::cluster::harness::store::is_embedded;
@@ -69,13 +69,13 @@ struct Failover {
 }
 
 struct Mix {
-    stage: Stage,
+    testbed: Testbed,
     rng: fastrand::Rng,
     /// Each with the time of its repair.
     damages: Vec<(Moment, Damage)>,
     requests: Vec<JoinHandle<Option<u16>>>,
     failovers: Vec<Failover>,
-    /// When the DCS accepted the mode in `stage.cluster.make`, if it has.
+    /// When the DCS accepted the mode in `testbed.cluster.make`, if it has.
     mode_set: Option<Moment>,
     /// When no synchronous mode was in force. The last period may be open.
     asynchronous: Vec<Range<Moment>>,
@@ -88,7 +88,7 @@ fn key(name: &str) -> Option<Value> {
     store::key(name).map(|text| serde_json::from_str(&text).unwrap_or_default())
 }
 
-/// Whether the `sync` key says that this node has every acknowledged commit.
+/// Whether the `sync` key shows that this node has every acknowledged commit.
 fn is_synchronous(sync: &Value, node: usize) -> bool {
     let is_listed = sync["sync_standby"].as_str().is_some_and(|names| names.split(',').any(|n| n == name(node)));
     sync["leader"] == name(node) || is_listed && sync["quorum"].as_u64().unwrap_or(0) == 0
@@ -105,7 +105,7 @@ fn post(node: usize, path: &'static str, body: Value) -> JoinHandle<Option<u16>>
 
 impl Mix {
     fn now(&self) -> Moment {
-        self.stage.record.now()
+        self.testbed.record.now()
     }
 
     fn is_reachable(&self, node: usize) -> bool {
@@ -119,8 +119,8 @@ impl Mix {
     /// Every event draws the same numbers, so a seed gives the same events whatever the cluster does.
     fn cause(&mut self, event: Event) {
         let (anyone, offset, choice) = (self.rng.usize(0..NODES), self.rng.usize(1..NODES), self.rng.u8(0..3));
-        let lasts = Duration::from_millis(self.rng.u64(1000..self.stage.cluster.make.ttl * 2000));
-        let leader = self.stage.cluster.leader().unwrap_or(anyone);
+        let lasts = Duration::from_millis(self.rng.u64(1000..self.testbed.cluster.make.ttl * 2000));
+        let leader = self.testbed.cluster.leader().unwrap_or(anyone);
         let standby = (leader + offset) % NODES;
         let victim = if choice == 0 { standby } else { leader };
         let handover = json!({"leader": name(leader), "candidate": name(standby)});
@@ -142,21 +142,22 @@ impl Mix {
             Event::ModeChange => self.change_mode(choice),
             Event::StalledStream => {
                 let sql = format!("SELECT pid FROM pg_stat_replication WHERE application_name = '{}'", name(standby));
-                let pid = workload::ask(&self.stage.cluster.ways(leader).socket, &sql).map(|pid| pid.parse().unwrap());
+                let pid =
+                    workload::ask(&self.testbed.cluster.ways(leader).socket, &sql).map(|pid| pid.parse().unwrap());
                 damage = pid.inspect(|pid| kill("STOP", *pid)).map(|pid| Damage::StoppedSender { node: leader, pid });
             }
             Event::FrozenAgent => {
-                self.stage.cluster.signal_agent(victim, "STOP");
+                self.testbed.cluster.signal_agent(victim, "STOP");
                 damage = Some(Damage::FrozenAgent(victim));
             }
             Event::LostNode => {
                 // The DCS needs two of the three nodes.
                 self.repair(|_, damage| matches!(damage, Damage::LostNode(_)));
-                self.stage.cluster.kill_node(victim);
+                self.testbed.cluster.kill_node(victim);
                 damage = Some(Damage::LostNode(victim));
             }
         }
-        let (now, mode) = (self.now(), self.stage.cluster.make.mode);
+        let (now, mode) = (self.now(), self.testbed.cluster.make.mode);
         let lasting = damage.map(|damage| format!(", {damage:?} for {lasts:.1?}")).unwrap_or_default();
         let line = format!(
             "{:.3} ({now:.1?}) {event:?}: leader {leader}, standby {standby}, {mode:?}{lasting}",
@@ -168,7 +169,7 @@ impl Mix {
     }
 
     fn change_mode(&mut self, choice: u8) {
-        let mode = match (self.stage.cluster.make.mode, choice) {
+        let mode = match (self.testbed.cluster.make.mode, choice) {
             (Mode::Synchronous | Mode::Quorum, 0) => Mode::Asynchronous,
             (Mode::Synchronous, _) | (Mode::Asynchronous, 1) => Mode::Quorum,
             (Mode::Quorum | Mode::Asynchronous, _) => Mode::Synchronous,
@@ -176,11 +177,11 @@ impl Mix {
         if mode == Mode::Asynchronous && self.asynchronous.last().is_none_or(|period| period.end != Moment::MAX) {
             self.asynchronous.push(self.now()..Moment::MAX);
         }
-        (self.stage.cluster.make.mode, self.mode_set) = (mode, None);
+        (self.testbed.cluster.make.mode, self.mode_set) = (mode, None);
     }
 
     fn repair(&mut self, is_due: impl Fn(Moment, Damage) -> bool) {
-        let cluster = &mut self.stage.cluster;
+        let cluster = &mut self.testbed.cluster;
         for (_, damage) in self.damages.extract_if(.., |(at, damage)| is_due(*at, *damage)) {
             match damage {
                 Damage::StoppedSender { node, pid } if cluster.network.pids(node).contains(&pid) => kill("CONT", pid),
@@ -193,7 +194,7 @@ impl Mix {
 
     /// Repairs what is due, repeats a change of the mode until it succeeds, and notes what the cluster promises.
     fn tick(&mut self) {
-        let (now, mode) = (self.now(), self.stage.cluster.make.mode);
+        let (now, mode) = (self.now(), self.testbed.cluster.make.mode);
         self.repair(|at, _| at <= now);
         if self.mode_set.is_none() {
             let patch = json!({"synchronous_mode": mode.setting()});
@@ -201,7 +202,7 @@ impl Mix {
             self.mode_set = (config["synchronous_mode"] == mode.setting()).then(|| self.now());
         }
         let Some(sync) = key("sync") else { return };
-        let writes = self.stage.record.accepted_since(now.saturating_sub(TICK));
+        let writes = self.testbed.record.accepted_since(now.saturating_sub(TICK));
         let is_in_force = mode != Mode::Asynchronous
             && self.mode_set.is_some_and(|at| at + MODE_DELAY < now)
             && sync["sync_standby"].as_str().is_some_and(|names| !names.is_empty())
@@ -233,23 +234,23 @@ impl Mix {
         self.rng.shuffle(&mut events);
         for event in events {
             self.cause(event);
-            let next = self.now() + Duration::from_millis(self.rng.u64(200..self.stage.cluster.make.ttl * 800));
+            let next = self.now() + Duration::from_millis(self.rng.u64(200..self.testbed.cluster.make.ttl * 800));
             self.run_until("the next event", 60, |mix| mix.now() >= next);
         }
         self.repair(|_, _| true);
-        self.run_until("the replies and the mode", WHOLE, |mix| {
+        self.run_until("the replies and the mode", HEALTHY_TIMEOUT, |mix| {
             let mut replies = mix.requests.iter().chain(mix.failovers.iter().map(|failover| &failover.reply));
             mix.mode_set.is_some() && replies.all(JoinHandle::is_finished)
         });
         self.requests.clear();
-        self.run_until("a healthy cluster without a pending request", WHOLE, |mix| {
+        self.run_until("a healthy cluster without a pending request", HEALTHY_TIMEOUT, |mix| {
             let Some(request) = key("failover") else { return false };
             if !request["scheduled_at"].is_null() {
                 call(0, API_PORT, "DELETE", "/switchover", None);
             }
-            request["member"].is_null() && mix.stage.cluster.ailment().is_none()
+            request["member"].is_null() && mix.testbed.cluster.ailment().is_none()
         });
-        self.stage.steady();
+        self.testbed.steady();
         self.tick();
         self.check();
         self.check_incidents(began);
@@ -257,7 +258,7 @@ impl Mix {
 
     /// Moves `promised_since` to the last takeover for which the operator had accepted loss.
     fn note_accepted_loss(&mut self) {
-        let takeovers = checker::takeovers(&self.stage.record.accepted_since(Moment::ZERO));
+        let takeovers = checker::takeovers(&self.testbed.record.accepted_since(Moment::ZERO));
         let is_asynchronous = |at: &Moment| self.asynchronous.iter().any(|period| period.contains(at));
         let mut accepted: Vec<Moment> = takeovers.iter().map(|(at, _)| *at).filter(is_asynchronous).collect();
         for failover in self.failovers.drain(..) {
@@ -270,14 +271,14 @@ impl Mix {
 
     fn check(&mut self) {
         self.note_accepted_loss();
-        let done = self.stage.record.done_since(self.promised_since);
-        let lost = checker::lost(&done, &self.stage.rows().1);
+        let done = self.testbed.record.done_since(self.promised_since);
+        let lost = checker::lost(&done, &self.testbed.rows().1);
         assert!(lost.is_empty(), "{} acknowledged writes are lost: {:?}\n{}", lost.len(), lost[0], self.evidence());
-        let accepted = self.stage.record.accepted_since(Moment::ZERO);
+        let accepted = self.testbed.record.accepted_since(Moment::ZERO);
         assert_eq!(checker::overlaps(&accepted), [], "two primaries\n{}", self.evidence());
         // Only a new copy repairs a data directory whose source was lost in the middle of pg_rewind.
-        let interrupted = self.stage.cluster.nodes_that_logged("pg_rewind was interrupted");
-        let mut copied = self.stage.cluster.nodes_that_logged("Removing data directory");
+        let interrupted = self.testbed.cluster.nodes_that_logged("pg_rewind was interrupted");
+        let mut copied = self.testbed.cluster.nodes_that_logged("Removing data directory");
         copied.retain(|node| !interrupted.contains(node));
         assert!(copied.is_empty(), "nodes {copied:?} were copied again\n{}", self.evidence());
         let takeovers = checker::takeovers(&accepted);
@@ -299,15 +300,15 @@ impl Mix {
         }
         let all = incidents(&notes);
         let evidence = || format!("{}\n{}\n{}", json!(all), json!(notes), self.evidence());
-        let takeovers = checker::takeovers(&self.stage.record.accepted_since(since));
+        let takeovers = checker::takeovers(&self.testbed.record.accepted_since(since));
         for pair in takeovers.windows(2).filter(|pair| pair[0].1.node != pair[1].1.node) {
             let new = (Some(name(pair[1].1.node)), Some(Timeline(pair[1].1.timeline)));
             let records: Vec<_> = all.iter().filter(|it| (it.new_leader.clone(), it.timeline) == new).collect();
             let is_once = records.iter().skip(1).all(|it| !it.changes_leader());
             assert!(is_once, "several records for {pair:?}\n{}", evidence());
         }
-        let done = self.stage.record.done_since(since);
-        for found in checker::lost(&done, &self.stage.rows().1) {
+        let done = self.testbed.record.done_since(since);
+        for found in checker::lost(&done, &self.testbed.rows().1) {
             // Of two increments to the same value, the checker names the second, but the first is the lost one.
             let lost = done.iter().filter(|it| it.step == found.step).min_by_key(|it| it.accepted.by.timeline).unwrap();
             let mut later = all.iter().filter(|it| it.timeline > Some(Timeline(lost.accepted.by.timeline)));
@@ -317,22 +318,22 @@ impl Mix {
 
     /// Each promotion leaves a copy of the current WAL segment. Those would fill the small disks after 20 timelines.
     fn recycle_wal(&self) {
-        let stage = &self.stage;
+        let testbed = &self.testbed;
         let run = |node, sql: &str| {
-            stage.until(sql, || workload::ask(&stage.cluster.ways(node).socket, &format!("{sql}; SELECT 1")))
+            testbed.until(sql, || workload::ask(&testbed.cluster.ways(node).socket, &format!("{sql}; SELECT 1")))
         };
-        let leader = stage.until("a leader", || stage.cluster.leader());
+        let leader = testbed.until("a leader", || testbed.cluster.leader());
         for _ in 0..6 {
             run(leader, "SELECT txid_current(), pg_switch_wal()");
         }
         run(leader, "CHECKPOINT");
-        stage.steady();
-        stage.rows();
+        testbed.steady();
+        testbed.rows();
         (0..NODES).for_each(|node| drop(run(node, "CHECKPOINT")));
     }
 
     fn evidence(&self) -> String {
-        let cluster = &self.stage.cluster;
+        let cluster = &self.testbed.cluster;
         format!("{}\nnot healthy: {:?}\n{}", self.events.join("\n"), cluster.ailment(), cluster.logs())
     }
 }
@@ -347,10 +348,10 @@ fn faults_and_operator_actions_in_a_row_lose_nothing() {
     eprintln!("PATRONI_FAULTS_SEED={seed}");
     let ttl = number("PATRONI_FAULTS_TTL").unwrap_or(if servers::have_leases() && !is_embedded() { 6 } else { 20 });
     let make = Make { ttl, copies_diverged: false, ..Make::ours(Mode::Synchronous) };
-    let stage = Stage::set("faults-actions", make);
-    stage.steady();
+    let testbed = Testbed::set("faults-actions", make);
+    testbed.steady();
     let mut mix = Mix {
-        stage,
+        testbed,
         rng: fastrand::Rng::with_seed(seed),
         damages: Vec::new(),
         requests: Vec::new(),

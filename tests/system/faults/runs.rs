@@ -2,7 +2,7 @@
 
 use super::cluster::{Make, Mode, NODES};
 use super::kinds::{Fault, HANG, Lasts};
-use super::scenario::{Outcome, Stage, Trouble, violations};
+use super::scenario::{Outcome, Testbed, Trouble, violations};
 use crate::cluster::harness::store::is_embedded;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 /// Injects the faults one after another. None may cause split brain or, in a synchronous mode, lose a write.
 fn none_does_harm(test: &str, make: Make, faults: &[Fault]) {
     let mode = make.mode;
-    let mut stage = Stage::set(test, make);
-    let outcomes: Vec<_> = faults.iter().map(|fault| stage.suffer(&(*fault).into())).collect();
-    judge(stage, mode, &outcomes);
+    let mut testbed = Testbed::set(test, make);
+    let outcomes: Vec<_> = faults.iter().map(|fault| testbed.suffer(&(*fault).into())).collect();
+    judge(testbed, mode, &outcomes);
 }
 
-fn judge(stage: Stage, mode: Mode, outcomes: &[Outcome]) {
+fn judge(testbed: Testbed, mode: Mode, outcomes: &[Outcome]) {
     let found = violations(mode, outcomes);
-    assert!(found.is_empty(), "{}\n{}", found.join("\n"), stage.cluster.logs());
-    assert_eq!(stage.end(), []);
+    assert!(found.is_empty(), "{}\n{}", found.join("\n"), testbed.cluster.logs());
+    assert_eq!(testbed.end(), []);
 }
 
 /// The faults in `PATRONI_FAULTS_ONLY`, or all of them.
@@ -61,15 +61,15 @@ fn the_shortest_lease_gives_no_second_primary() {
 #[apply(system_test)]
 #[needs(Network)]
 fn a_standby_without_space_for_a_wal_segment_leaves_the_promotion_to_another() {
-    let mut stage = Stage::set("faults-segment", Make::ours(Mode::Quorum));
-    stage.steady();
-    let leader = stage.until("a leader", || stage.cluster.leader());
+    let mut testbed = Testbed::set("faults-segment", Make::ours(Mode::Quorum));
+    testbed.steady();
+    let leader = testbed.until("a leader", || testbed.cluster.leader());
     let (tight, other) = ((leader + 1) % NODES, (leader + 2) % NODES);
-    stage.cluster.fill_disk_but(tight, 8 << 20);
-    stage.cluster.wait("the report of a full disk", 30, || stage.cluster.status(tight)["disk_full"] == true);
-    stage.cluster.kill_agent(leader);
-    stage.cluster.kill_postmaster(leader);
-    stage.cluster.wait("a failover to the other standby", 90, || stage.cluster.leader() == Some(other));
+    testbed.cluster.fill_disk_but(tight, 8 << 20);
+    testbed.cluster.wait("the report of a full disk", 30, || testbed.cluster.status(tight)["disk_full"] == true);
+    testbed.cluster.kill_agent(leader);
+    testbed.cluster.kill_postmaster(leader);
+    testbed.cluster.wait("a failover to the other standby", 90, || testbed.cluster.leader() == Some(other));
 }
 
 #[apply(system_test)]
@@ -94,12 +94,12 @@ fn no_fault_does_harm_with_a_quorum() {
 #[needs(Full, Network)]
 fn failsafe_mode_keeps_the_primary_without_the_dcs() {
     let make = Make { failsafe: true, ..Make::ours(Mode::Synchronous) };
-    let mut stage = Stage::set("faults-failsafe", make);
-    let outcome = stage.suffer(&Fault::StoreStopped.into());
-    assert!(!outcome.moved && outcome.outage < Duration::from_secs(5), "{outcome:?}\n{}", stage.cluster.logs());
+    let mut testbed = Testbed::set("faults-failsafe", make);
+    let outcome = testbed.suffer(&Fault::StoreStopped.into());
+    assert!(!outcome.moved && outcome.outage < Duration::from_secs(5), "{outcome:?}\n{}", testbed.cluster.logs());
     let mut outcomes = vec![outcome];
-    outcomes.extend([Fault::CutOff, Fault::NodeFrozen].map(|fault| stage.suffer(&fault.into())));
-    judge(stage, Mode::Synchronous, &outcomes);
+    outcomes.extend([Fault::CutOff, Fault::NodeFrozen].map(|fault| testbed.suffer(&fault.into())));
+    judge(testbed, Mode::Synchronous, &outcomes);
 }
 
 /// Before 3.4.31 and 3.5.13, an etcd leader whose disk stalled revokes, when it resumes, leases that were renewed in
@@ -107,19 +107,19 @@ fn failsafe_mode_keeps_the_primary_without_the_dcs() {
 #[apply(system_test)]
 #[needs(Full, Etcd3, Network)]
 fn a_stalled_etcd_leader_causes_no_takeover_during_a_lease() {
-    let mut stage = Stage::set("faults-slow-etcd", Make::ours(Mode::Asynchronous));
+    let mut testbed = Testbed::set("faults-slow-etcd", Make::ours(Mode::Asynchronous));
     let faults = vec![(Fault::StoreDiskHangs, Duration::ZERO), (Fault::CutOff, HANG - Duration::from_secs(2))];
-    let outcome = stage.suffer(&Trouble { faults, lasts: Lasts::UntilTakeover });
-    judge(stage, Mode::Asynchronous, &[outcome]);
+    let outcome = testbed.suffer(&Trouble { faults, lasts: Lasts::UntilTakeover });
+    judge(testbed, Mode::Asynchronous, &[outcome]);
 }
 
 /// Shows that the checker detects the split brain that the other tests rule out.
 #[apply(system_test)]
 #[needs(Full, Network)]
 fn without_a_guard_the_checker_finds_two_primaries() {
-    let mut stage = Stage::set("faults-bare", Make::unguarded(Mode::Asynchronous));
+    let mut testbed = Testbed::set("faults-bare", Make::unguarded(Mode::Asynchronous));
     for fault in [Fault::AgentKilled, Fault::AgentFrozen] {
-        let outcome = stage.suffer(&fault.into());
+        let outcome = testbed.suffer(&fault.into());
         let sent_after: usize = outcome.overlaps.iter().map(|overlap| overlap.sent_after).sum();
         assert!(sent_after > 0 && !violations(Mode::Asynchronous, &[outcome]).is_empty(), "{fault:?}");
     }
@@ -137,7 +137,7 @@ fn no_mix_of_faults_does_harm() {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mode = [Mode::Asynchronous, Mode::Synchronous, Mode::Quorum][rng.usize(0..3)];
     let make = Make { failsafe: rng.bool(), ..Make::ours(mode) };
-    let mut stage = Stage::set("faults-mix", make);
+    let mut testbed = Testbed::set("faults-mix", make);
     let end = Instant::now() + time;
     let mut outcomes = Vec::new();
     while Instant::now() < end {
@@ -149,9 +149,9 @@ fn no_mix_of_faults_does_harm() {
             }
         }
         let trouble = Trouble { faults, lasts: Lasts::Seconds(rng.u64(1..35)) };
-        outcomes.push(stage.suffer(&trouble));
+        outcomes.push(testbed.suffer(&trouble));
     }
-    judge(stage, mode, &outcomes);
+    judge(testbed, mode, &outcomes);
 }
 
 /// Runs the same faults with another agent and only reports the results. `PATRONI_FAULTS_AGENT` is the binary, and
@@ -165,8 +165,8 @@ fn what_another_agent_makes_of_the_faults() {
         Ok("quorum") => Mode::Quorum,
         _ => Mode::Asynchronous,
     };
-    let mut stage = Stage::set("faults-other", Make::other(program, mode));
+    let mut testbed = Testbed::set("faults-other", Make::other(program, mode));
     for fault in chosen() {
-        stage.suffer(&fault.into());
+        testbed.suffer(&fault.into());
     }
 }

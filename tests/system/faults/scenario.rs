@@ -20,7 +20,7 @@ const BESIDE: Duration = Duration::from_secs(3);
 const THAW: Duration = Duration::from_secs(2);
 /// The timeouts for a takeover and for full recovery. They are long for the sake of slow machines.
 const TAKEOVER: Duration = Duration::from_secs(90);
-pub const WHOLE: u64 = 120;
+pub const HEALTHY_TIMEOUT: u64 = 120;
 
 /// Concurrent faults and their duration.
 #[derive(Clone, Debug)]
@@ -61,14 +61,14 @@ pub struct Outcome {
 }
 
 /// A cluster under load.
-pub struct Stage {
+pub struct Testbed {
     pub cluster: Cluster,
     _load: Load,
     pub record: Record,
     thaws: Vec<(usize, Moment)>,
 }
 
-impl Stage {
+impl Testbed {
     pub fn set(test: &str, make: Make) -> Self {
         let cluster = Cluster::start(test, make);
         let record = Record::new();
@@ -95,7 +95,7 @@ impl Stage {
             }
             fault.mend(&mut self.cluster, node);
         }
-        self.cluster.wait_healthy(WHOLE);
+        self.cluster.wait_healthy(HEALTHY_TIMEOUT);
         let healed = self.record.now() - mended;
         self.steady();
         let outcome = self.judge(trouble, leader, began, injected, healed);
@@ -105,12 +105,12 @@ impl Stage {
 
     /// Retries until `ask` returns a value.
     pub fn until<T>(&self, what: &str, ask: impl Fn() -> Option<T>) -> T {
-        let mut answer = None;
+        let mut response = None;
         self.cluster.wait(what, 30, || {
-            answer = ask();
-            answer.is_some()
+            response = ask();
+            response.is_some()
         });
-        answer.unwrap()
+        response.unwrap()
     }
 
     /// Waits for some writes, and lets the cluster work for a while.
@@ -189,7 +189,7 @@ impl Stage {
         all.iter().filter(|write| !at_thaw(write)).copied().collect()
     }
 
-    /// Judges the whole record.
+    /// Judges the complete record.
     pub fn end(self) -> Vec<Overlap> {
         checker::overlaps(&self.but_at_thaws(&self.record.accepted_since(Moment::ZERO)))
     }

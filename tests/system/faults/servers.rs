@@ -122,8 +122,8 @@ pub fn key(path: &str) -> Option<String> {
                 let reply =
                     http::request_at(socket(node), "GET", &format!("/v2/keys{path}?quorum=true"), None, TIMEOUT)?;
                 let json = reply.json();
-                let is_answer = json.get("node").is_some() || json["errorCode"] == 100;
-                return is_answer.then(|| json["node"]["value"].as_str().unwrap_or_default().to_owned());
+                let is_response = json.get("node").is_some() || json["errorCode"] == 100;
+                return is_response.then(|| json["node"]["value"].as_str().unwrap_or_default().to_owned());
             }
             () => return etcd_key(node, path),
         };
@@ -143,8 +143,8 @@ fn etcd_key(node: usize, path: &str) -> Option<String> {
 /// The node that runs the DCS leader.
 pub fn leader() -> Option<usize> {
     if is_consul() {
-        let told = |node| call(node, STORE_PORT, "GET", "/v1/status/leader", None).as_str().map(str::to_owned);
-        let leader = (0..NODES).find_map(|node| told(node).filter(|text| !text.is_empty()))?;
+        let reported = |node| call(node, STORE_PORT, "GET", "/v1/status/leader", None).as_str().map(str::to_owned);
+        let leader = (0..NODES).find_map(|node| reported(node).filter(|text| !text.is_empty()))?;
         return (0..NODES).find(|node| leader == format!("{}:{PEER_PORT}", address(*node)));
     }
     if is_zookeeper() {

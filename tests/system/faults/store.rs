@@ -77,12 +77,12 @@ pub fn ailment() -> Option<String> {
             .map(|n| format!("the store's server of node {n} is not healthy"));
     }
     let nodes = nodes();
-    let is_whole = |found: &Found| {
+    let is_healthy = |found: &Found| {
         let votes = found.member.as_ref().is_some_and(|member| member.voter);
         let Ok(status) = &found.status else { return false };
         votes && status.leader.is_some() && status.members.len() == NODES
     };
-    (nodes.len() != NODES || !nodes.iter().all(is_whole)).then(|| format!("nodes of the store: {nodes:?}"))
+    (nodes.len() != NODES || !nodes.iter().all(is_healthy)).then(|| format!("nodes of the store: {nodes:?}"))
 }
 
 fn embedded() -> RaftSettings {

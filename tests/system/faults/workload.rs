@@ -201,6 +201,6 @@ fn with<T>(way: &Way, work: impl AsyncFn(&Connection) -> Result<T, tokio_postgre
         let connection =
             Connection::open(way, "-c application_name=test", Duration::from_secs(15)).await.ok_or("no connection")?;
         let work = tokio::time::timeout(Duration::from_secs(20), work(&connection)).await;
-        work.map_err(|_| "no answer")?.map_err(|error| error.to_string())
+        work.map_err(|_| "no response")?.map_err(|error| error.to_string())
     })
 }

@@ -31,7 +31,7 @@ impl Demo {
         let ports = listeners.map(|listener| listener.local_addr().unwrap().port());
         let demo = Self { name, ports, bases: [host, built], _made: made };
         demo.compose(&["up", "--build", "-d"]);
-        demo.is_whole(3);
+        demo.wait_healthy(3);
         demo
     }
 
@@ -64,12 +64,12 @@ impl Demo {
     }
 
     /// Waits for `count` members: one leader and streaming replicas.
-    fn is_whole(&self, count: usize) {
+    fn wait_healthy(&self, count: usize) {
         wait(150, || {
             let members = self.members()?;
             let states = |role: &str, state: &str| members.iter().filter(|m| m[1] == role && m[2] == state).count();
-            let whole = states("Leader", "running") == 1 && states("Quorum Standby", "streaming") == count - 1;
-            if whole { Ok(()) } else { Err(format!("{members:?}")) }
+            let is_healthy = states("Leader", "running") == 1 && states("Quorum Standby", "streaming") == count - 1;
+            if is_healthy { Ok(()) } else { Err(format!("{members:?}")) }
         });
     }
 
@@ -128,15 +128,15 @@ fn a_killed_leader_is_replaced_and_a_new_member_can_lead() {
     assert!(away < 12, "{away} s");
     assert_ne!(demo.leader(), leader);
     docker(&["start", &leader]);
-    demo.is_whole(3);
+    demo.wait_healthy(3);
 
     demo.compose(&["up", "-d", "--no-recreate", "--scale", "more=1"]);
-    demo.is_whole(4);
+    demo.wait_healthy(4);
     let members = demo.members().unwrap();
     let joined = &members.iter().find(|member| !member[0].starts_with("patroni")).unwrap()[0];
     let address = docker(&["exec", joined, "hostname", "-i"]);
-    let said = docker(&["exec", joined, "patronictl", "--strict", "switchover", "--candidate", joined, "--force"]);
-    assert!(said.contains("Successfully switched over"), "{said}");
+    let output = docker(&["exec", joined, "patronictl", "--strict", "switchover", "--candidate", joined, "--force"]);
+    assert!(output.contains("Successfully switched over"), "{output}");
     wait(60, || match ask(demo.ports[0], "SELECT host(inet_server_addr())")? {
         server if server == address => Ok(()),
         server => Err(format!("port 5000 leads to {server}, not to {address}")),
@@ -159,7 +159,7 @@ fn no_container_fault_loses_a_row() {
             "network disconnect" => docker(&["network", "connect", &network, &leader]),
             _ => demo.compose(&["up", "-d"]),
         };
-        demo.is_whole(3);
+        demo.wait_healthy(3);
     }
     let around = docker(&["ps", "--format", "{{.Names}}", "--filter", &format!("name={}.(etcd|haproxy)", demo.name)]);
     assert_eq!(around.lines().count(), 4, "{around}");

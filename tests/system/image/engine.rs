@@ -13,7 +13,7 @@ pub fn programs() -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap().to_owned()
 }
 
-fn said(command: &mut Command, output: &Output) -> String {
+fn describe(command: &mut Command, output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     format!("{command:?}: {}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
@@ -22,7 +22,7 @@ fn said(command: &mut Command, output: &Output) -> String {
 #[track_caller]
 pub fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", said(command, &output));
+    assert!(output.status.success(), "{}", describe(command, &output));
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
@@ -38,7 +38,7 @@ pub fn tried(arguments: &[&str]) -> Result<String, String> {
     let output = command.args(arguments).output().unwrap();
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-        false => Err(said(&mut command, &output)),
+        false => Err(describe(&mut command, &output)),
     }
 }
 
@@ -48,7 +48,7 @@ pub fn wait<T>(seconds: u64, mut ask: impl FnMut() -> Result<T, String>) -> T {
     let end = Instant::now() + Duration::from_secs(seconds);
     loop {
         match ask() {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(excuse) => assert!(Instant::now() < end, "after {seconds} s: {excuse}"),
         }
         std::thread::sleep(Duration::from_millis(200));

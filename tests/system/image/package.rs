@@ -44,7 +44,7 @@ fn the_package_takes_the_place_of_debians() {
         test -e /lib/systemd/system/patroni@.service -a -e /lib/systemd/system/patroni.service
         test -x /usr/share/patroni/pg_clonecluster_patroni -a -L /usr/bin/patroni_aws
         echo \"is: $(patroni --build-version)\"; patronictl version";
-    let said = docker(&[
+    let output = docker(&[
         "run",
         "--name",
         &name,
@@ -56,5 +56,5 @@ fn the_package_takes_the_place_of_debians() {
         script,
     ]);
     std::fs::remove_dir_all(folder).unwrap();
-    assert!(said.contains("is: patroni ") && said.contains("in Rust"), "{said}");
+    assert!(output.contains("is: patroni ") && output.contains("in Rust"), "{output}");
 }

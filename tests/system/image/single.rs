@@ -97,7 +97,7 @@ fn a_mounted_file_applies_and_postgresql_stops_cleanly() {
 
 #[apply(system_test)]
 #[needs(Image, Docker)]
-fn the_image_says_what_it_is_and_keeps_no_packages() {
+fn the_image_reports_what_it_is_and_keeps_no_packages() {
     let image = image();
     let label = |name: &str| {
         docker(&["inspect", "-f", &format!("{{{{index .Config.Labels \"org.opencontainers.image.{name}\"}}}}"), &image])

@@ -255,17 +255,17 @@ fn sentences_of_the_log() {
     let mut text = String::new();
     sources(&root().join("src"), &mut text);
     // Join string literals that continue on the next line.
-    let mut whole = String::new();
+    let mut joined = String::new();
     for (at, part) in text.split("\\\n").enumerate() {
-        whole.push_str(if at == 0 { part } else { part.trim_start() });
+        joined.push_str(if at == 0 { part } else { part.trim_start() });
     }
-    let whole = whole.replace("\\\"", "\"");
+    let joined = joined.replace("\\\"", "\"");
     let page = read("docs/operating/troubleshoot.md");
     let mut rows = table(&page, "| the log says | it means | what to do |");
     rows.extend(table(&page, "| `patronictl` says | it means | what to do |"));
     for sentence in rows.iter().flat_map(|row| codes(&row[0])) {
         for part in sentence.split("...").map(str::trim).filter(|part| !part.is_empty()) {
-            assert!(whole.contains(part), "nothing in src says \"{part}\" (of \"{sentence}\")");
+            assert!(joined.contains(part), "nothing in src contains \"{part}\" (of \"{sentence}\")");
         }
     }
     assert!(rows.len() > 20, "{}", rows.len());

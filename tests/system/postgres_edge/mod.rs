@@ -132,11 +132,11 @@ async fn standby(primary: &Member, change: impl FnOnce(&mut Settings)) -> (Membe
 async fn eventually<T: std::fmt::Debug>(what: &str, mut ask: impl AsyncFnMut() -> T, wanted: impl Fn(&T) -> bool) -> T {
     let mut last = None;
     for _ in 0..600 {
-        let answer = ask().await;
-        if wanted(&answer) {
-            return answer;
+        let response = ask().await;
+        if wanted(&response) {
+            return response;
         }
-        last = Some(answer);
+        last = Some(response);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     panic!("{what}: {last:?}");
@@ -153,7 +153,7 @@ async fn show(server: &Server, name: &str) -> Result<String, SqlError> {
 }
 
 #[apply(system_test)]
-fn a_server_lives_and_is_adopted() {
+fn a_server_runs_and_is_adopted() {
     as_postgres(async {
         let (member, postmaster) = primary(|s| {
             s.postgresql.parameters.insert("archive_mode".to_owned(), "on".to_owned());
@@ -415,6 +415,6 @@ fn a_promotion_is_known_from_the_disk_although_the_server_died_at_once() {
         kill_process(Pid::from_raw(postmaster.pid).unwrap(), Signal::KILL).unwrap();
         tokio::time::timeout(TIMEOUT, second.server.exited(postmaster)).await.unwrap();
         assert_eq!(second.server.look().await.newest_timeline, Some(Timeline(2)));
-        assert_eq!(first.server.look().await.newest_timeline, Some(Timeline(1)), "it has heard of nothing");
+        assert_eq!(first.server.look().await.newest_timeline, Some(Timeline(1)), "it has received nothing");
     });
 }

@@ -42,7 +42,7 @@ fn only_a_pause_for_too_low_limits_is_ended() {
             standby(&primary, |s| set(s, &[("wal_retrieve_retry_interval", "100ms")])).await;
         let is_paused = async || standby.sql("SELECT pg_is_wal_replay_paused()").await;
         standby.sql("SELECT pg_wal_replay_pause()").await;
-        eventually("an answer", async || standby.server.resume_replay().await, Result::is_ok).await.unwrap();
+        eventually("a response", async || standby.server.resume_replay().await, Result::is_ok).await.unwrap();
         assert_eq!(is_paused().await, "t");
         standby.sql("SELECT pg_wal_replay_resume()").await;
         // Older servers shut down instead of pausing.

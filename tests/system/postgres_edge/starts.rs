@@ -35,7 +35,7 @@ fn a_failed_start_is_explained_and_a_wrong_mode_is_repaired() {
                 tokio::time::timeout(TIMEOUT, member.server.exited(postmaster)).await.unwrap();
             }
         };
-        let says = async |member: &Member, text: &str| {
+        let fails_with = async |member: &Member, text: &str| {
             let failure = async || member.server.look().await.start_failure.unwrap_or_default();
             eventually(text, failure, |failure| failure.starts_with("FATAL:") && failure.contains(text)).await;
         };
@@ -46,13 +46,13 @@ fn a_failed_start_is_explained_and_a_wrong_mode_is_repaired() {
             s.postgresql.pg_hba = Some(vec!["nonsense".to_owned()]);
         });
         fail(&member).await;
-        says(&member, "pg_hba.conf").await;
+        fails_with(&member, "pg_hba.conf").await;
         // This one goes to standard error.
         member.reconfigure(|s| {
             s.postgresql.parameters.insert("shared_preload_libraries".to_owned(), "no_such_library".to_owned());
         });
         fail(&member).await;
-        says(&member, "no_such_library").await;
+        fails_with(&member, "no_such_library").await;
 
         member.reconfigure(|s| *s = good);
         let pgpass = member.settings.postgresql.pgpass.clone().unwrap();

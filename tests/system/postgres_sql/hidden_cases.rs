@@ -140,7 +140,7 @@ fn a_standby_flags_wal_beyond_its_reported_position() {
 }
 
 #[apply(system_test)]
-fn two_promotions_at_the_same_position_are_told_apart() {
+fn two_promotions_at_the_same_position_are_distinguished() {
     as_postgres(async {
         let mut primary = Node::primary("primary").await;
         users::create_others(&primary.server.instance).await.unwrap();

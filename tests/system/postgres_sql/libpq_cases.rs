@@ -110,7 +110,7 @@ fn certificate_files_work_as_in_libpq_and_failures_name_their_cause() {
         openssl(&node, "pkey -in client.key -outform DER -out client.der");
         restart(&mut node, "hostssl all,replication all 127.0.0.1/32 cert", &["ssl=on", "ssl_ca_file=../client.crt"])
             .await;
-        let usual = "host=127.0.0.1 sslmode=verify-full sslrootcert=DIR/data/server.crt sslcert=DIR/client.crt \
+        let default = "host=127.0.0.1 sslmode=verify-full sslrootcert=DIR/data/server.crt sslcert=DIR/client.crt \
                      sslkey=DIR/client.key";
         for (change, cause) in [
             ("", None),
@@ -122,7 +122,7 @@ fn certificate_files_work_as_in_libpq_and_failures_name_their_cause() {
             ("sslrootcert=DIR/missing.crt", Some("missing.crt")),
             ("sslcert=DIR/missing.crt sslmode=prefer", Some("requires a valid client certificate")),
         ] {
-            let options = format!("{usual} {change}");
+            let options = format!("{default} {change}");
             assert_eq!(psql_logs_in(&node, &options), cause.is_none(), "psql, {change}");
             for error in agent_errors(&node, &options).await {
                 assert_eq!(error.is_some(), cause.is_some(), "{change}: {error:?}");

@@ -54,11 +54,11 @@ async fn standby_of(primary: &Node) -> Node {
 async fn eventually<T: std::fmt::Debug>(what: &str, mut ask: impl AsyncFnMut() -> T, wanted: impl Fn(&T) -> bool) -> T {
     let mut last = None;
     for _ in 0..1800 {
-        let answer = ask().await;
-        if wanted(&answer) {
-            return answer;
+        let response = ask().await;
+        if wanted(&response) {
+            return response;
         }
-        last = Some(answer);
+        last = Some(response);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     panic!("{what}: {last:?}");
@@ -67,8 +67,8 @@ async fn eventually<T: std::fmt::Debug>(what: &str, mut ask: impl AsyncFnMut() -
 /// Retries a few times on error, because a statement times out after two seconds even on a busy machine.
 async fn patiently<T, E: std::fmt::Debug>(mut ask: impl AsyncFnMut() -> Result<T, E>) -> T {
     for _ in 1..10 {
-        if let Ok(answer) = ask().await {
-            return answer;
+        if let Ok(response) = ask().await {
+            return response;
         }
     }
     ask().await.unwrap()
@@ -257,8 +257,8 @@ fn a_frozen_server_does_not_freeze_the_agent() {
         status_of(&node.server).await;
         node.signal_all(Signal::STOP);
         let time_limit = Duration::from_secs(12);
-        let answer = tokio::time::timeout(time_limit, node.server.status.status()).await.expect("no deadline");
-        assert!(matches!(answer, Err(PgError::NoConnection(_) | PgError::TimedOut(_))), "{answer:?}");
+        let response = tokio::time::timeout(time_limit, node.server.status.status()).await.expect("no deadline");
+        assert!(matches!(response, Err(PgError::NoConnection(_) | PgError::TimedOut(_))), "{response:?}");
         assert_eq!(readiness::readiness(&node.server.instance).await, Readiness::NoResponse);
         let timeline = tokio::time::timeout(time_limit, replication::own_timeline(&node.server.instance))
             .await

@@ -47,15 +47,15 @@ pub struct Parameters {
 
 impl Parameters {
     pub fn of(variant: Option<Variant>) -> Self {
-        let usual = Self { dcs: Dcs::selected().unwrap_or(Dcs::Etcd3), major: None };
+        let default = Self { dcs: Dcs::selected().unwrap_or(Dcs::Etcd3), major: None };
         match variant {
-            None => usual,
-            Some(Variant::Consul) => Self { dcs: Dcs::Consul, ..usual },
-            Some(Variant::Etcd2) => Self { dcs: Dcs::Etcd2, ..usual },
-            Some(Variant::Kubernetes) => Self { dcs: Dcs::Kubernetes, ..usual },
-            Some(Variant::Raft) => Self { dcs: Dcs::Raft, ..usual },
-            Some(Variant::ZooKeeper) => Self { dcs: Dcs::ZooKeeper, ..usual },
-            Some(Variant::Postgres18) => Self { major: Some(18), ..usual },
+            None => default,
+            Some(Variant::Consul) => Self { dcs: Dcs::Consul, ..default },
+            Some(Variant::Etcd2) => Self { dcs: Dcs::Etcd2, ..default },
+            Some(Variant::Kubernetes) => Self { dcs: Dcs::Kubernetes, ..default },
+            Some(Variant::Raft) => Self { dcs: Dcs::Raft, ..default },
+            Some(Variant::ZooKeeper) => Self { dcs: Dcs::ZooKeeper, ..default },
+            Some(Variant::Postgres18) => Self { major: Some(18), ..default },
         }
     }
 

@@ -9,7 +9,7 @@ const VOLUMES: &str = "<volumeSet><item><volumeId>vol-NUMBER</volumeId><attachme
 const KEY: &str =
     r#"{"AccessKeyId": "ID", "SecretAccessKey": "secret", "Token": "session", "Expiration": "2030-01-01T00:00:00Z"}"#;
 
-fn answer(request: &Seen) -> (u16, String) {
+fn respond(request: &Seen) -> (u16, String) {
     let action = request.body.split('&').next().unwrap_or_default();
     let text = match (request.line.as_str(), action) {
         ("PUT /latest/api/token", _) => "token".to_owned(),
@@ -48,7 +48,7 @@ fn posts(mock: &Mock) -> Vec<Seen> {
 
 #[apply(system_test)]
 fn instance_and_volumes_are_tagged() {
-    let mock = Mock::start(|request, _| answer(request));
+    let mock = Mock::start(|request, _| respond(request));
     let (code, log) = aws(&mock, &["on_role_change", "primary", "my cluster&x"], &[]);
     assert_eq!((code, log), (0, vec!["INFO: Found credentials from IAM Role: the-role".to_owned()]));
     let seen = mock.take();
@@ -77,26 +77,27 @@ fn instance_and_volumes_are_tagged() {
 }
 
 #[apply(system_test)]
-fn a_refusal_is_told_and_tried_again() {
+fn a_refusal_is_logged_and_tried_again() {
     let mock = Mock::start(|request, number| match number {
         2 | 3 => {
             (503, "<Errors><Error><Code>Busy</Code><Message>Later &amp; slower</Message></Error></Errors>".to_owned())
         }
-        _ => answer(request),
+        _ => respond(request),
     });
     let (code, log) =
         aws(&mock, &["on_start", "replica", "a"], &[("AWS_ACCESS_KEY_ID", "A"), ("AWS_SECRET_ACCESS_KEY", "B")]);
-    let told = ["INFO: Found credentials in environment variables.", "WARNING: CreateTags: Busy: Later & slower"];
-    assert_eq!((code, log), (0, told.map(str::to_owned).to_vec()));
+    let expected_log =
+        ["INFO: Found credentials in environment variables.", "WARNING: CreateTags: Busy: Later & slower"];
+    assert_eq!((code, log), (0, expected_log.map(str::to_owned).to_vec()));
     assert_eq!(posts(&mock).len(), 6);
 }
 
 #[apply(system_test)]
 fn elsewhere_than_on_ec2_nothing_is_done() {
-    let silent = Mock::start(|_, _| (404, String::new()));
+    let not_found = Mock::start(|_, _| (404, String::new()));
     let nothing = (0, vec!["ERROR: cannot query AWS meta-data".to_owned()]);
-    assert_eq!(aws(&silent, &["on_stop", "replica", "a"], &[]), nothing);
-    let mock = Mock::start(|request, _| answer(request));
+    assert_eq!(aws(&not_found, &["on_stop", "replica", "a"], &[]), nothing);
+    let mock = Mock::start(|request, _| respond(request));
     assert_eq!(aws(&mock, &["on_stop", "replica", "a"], &[("AWS_EC2_METADATA_DISABLED", "true")]), nothing);
     assert!(mock.take().is_empty());
     let odd = Mock::start(|_, _| (200, "{}".to_owned()));
@@ -116,7 +117,7 @@ fn credentials_are_looked_for_in_the_order_of_boto3() {
     )
     .unwrap();
     std::fs::write(home.join(".aws/config"), "[profile other]\nrole_arn = arn:aws:iam::1:role/x\n").unwrap();
-    let mock = Mock::start(|request, _| answer(request));
+    let mock = Mock::start(|request, _| respond(request));
     let container = mock.url() + "/container";
     let home_variable = ("HOME", home.to_str().unwrap());
     let container_variable = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", container.as_str());
@@ -140,7 +141,7 @@ fn credentials_are_looked_for_in_the_order_of_boto3() {
 }
 
 #[apply(system_test)]
-fn wrong_arguments_have_the_answer_of_the_original() {
+fn wrong_arguments_have_the_response_of_python_patroni() {
     let folder = folder("aws-usage");
     let mock = Mock::start(|_, _| (404, String::new()));
     for program in companion(&folder, "patroni_aws") {
@@ -151,13 +152,13 @@ fn wrong_arguments_have_the_answer_of_the_original() {
             command.args(words).env("AWS_EC2_METADATA_DISABLED", "true");
             command.env("AWS_EC2_METADATA_SERVICE_ENDPOINT", mock.url()).env("AWS_ENDPOINT_URL", mock.url());
             let output = command.output().unwrap();
-            let said = String::from_utf8(output.stderr).unwrap();
-            if said.contains("No module named 'boto3'") {
+            let stderr = String::from_utf8(output.stderr).unwrap();
+            if stderr.contains("No module named 'boto3'") {
                 // Python's version is compared only if it can run.
                 continue;
             }
             let usage = format!("Usage: {} action role name\n", program.display());
-            assert_eq!((output.status.code(), said), (Some(1), usage), "{words:?}");
+            assert_eq!((output.status.code(), stderr), (Some(1), usage), "{words:?}");
         }
     }
     assert!(mock.take().is_empty());

@@ -5,7 +5,7 @@ use super::{OURS, companion, folder, logged, run};
 use serde_json::{Value, json};
 use std::process::Command;
 
-fn answer(request: &Seen, number: usize) -> (u16, String) {
+fn respond(request: &Seen, number: usize) -> (u16, String) {
     let text = match request.line.as_str() {
         "GET /status" => r#""OK""#,
         "GET /ill/status" => r#"{"database": "down"}"#,
@@ -24,16 +24,16 @@ fn both(path: &str, words: &str, code: i32, log: &[&str], sent: &[Value]) {
     static NUMBER: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
     let folder = folder(&format!("barman-{}", NUMBER.fetch_add(1, std::sync::atomic::Ordering::Relaxed)));
     for program in companion(&folder, "patroni_barman") {
-        let api = Mock::start(answer);
+        let api = Mock::start(respond);
         let mut command = Command::new(&program);
         command.args(["--api-url", &(api.url() + path), "--retry-wait=0", "--max-retries", "2"]);
         let ran = run(command.args(words.split(' ')));
-        let said: Vec<String> = logged(&ran.err)
+        let messages: Vec<String> = logged(&ran.err)
             .into_iter()
             .filter(|line| !line.starts_with("WARNING: pg-backup-api responded with"))
             .collect();
         let wanted: Vec<String> = log.iter().map(|line| line.replace("URL", &api.url())).collect();
-        assert_eq!((ran.code, said), (code, wanted), "{} {words}: {}", program.display(), ran.err);
+        assert_eq!((ran.code, messages), (code, wanted), "{} {words}: {}", program.display(), ran.err);
         let bodies = api.take().into_iter().filter(|request| request.line.starts_with("POST"));
         let bodies: Vec<Value> = bodies.map(|request| serde_json::from_str(&request.body).unwrap()).collect();
         assert_eq!(bodies, sent, "{} {words}", program.display());
@@ -42,7 +42,7 @@ fn both(path: &str, words: &str, code: i32, log: &[&str], sent: &[Value]) {
 }
 
 #[apply(system_test)]
-fn a_backup_is_restored_as_by_the_original() {
+fn a_backup_is_restored_as_by_python_patroni() {
     let order = json!({
         "type": "recovery", "backup_id": "latest", "remote_ssh_command": "ssh", "destination_directory": "/data"
     });
@@ -89,7 +89,7 @@ fn a_backup_is_restored_as_by_the_original() {
 }
 
 #[apply(system_test)]
-fn a_configuration_is_switched_as_by_the_original() {
+fn a_configuration_is_switched_as_by_python_patroni() {
     let created = "INFO: Created the config switch operation with ID 20261221T1";
     let switch = |more: &str, role: &str| format!("config-switch --barman-server {more} on_role_change {role} main");
     both(
@@ -138,7 +138,7 @@ fn an_api_that_is_not_well_is_left_alone() {
     let reason = "ERROR: pg-backup-api is not working: ApiNotOk(\"pg-backup-api is currently not up and running at URL/ill/: \
                   {'database': 'down'}\")";
     both("/ill/", "recover --barman-server a --ssh-command b --datadir c", 254, &[reason], &[]);
-    let api = Mock::start(answer);
+    let api = Mock::start(respond);
     for program in companion(&folder("barman-help"), "patroni_barman") {
         let ran = run(Command::new(program).args(["--api-url", &api.url()]));
         assert!(ran.code == 255 && ran.out.contains("config-switch") && api.take().is_empty(), "{}", ran.err);
@@ -149,7 +149,7 @@ fn an_api_that_is_not_well_is_left_alone() {
 #[apply(system_test)]
 fn an_api_that_is_away_for_a_moment_is_asked_again() {
     let api = Mock::start(
-        |request, number| if matches!(number, 0 | 3) { (0, String::new()) } else { answer(request, number) },
+        |request, number| if matches!(number, 0 | 3) { (0, String::new()) } else { respond(request, number) },
     );
     let mut command = Command::new(OURS);
     command.args(["barman", "--api-url", &api.url(), "--retry-wait=0", "recover", "--loop-wait=0"]);
@@ -160,7 +160,7 @@ fn an_api_that_is_away_for_a_moment_is_asked_again() {
     assert_eq!(lines, ["GET /status", "GET /status", "POST /servers/a%20b%2Fc%3Fd/operations", look, look]);
 
     // An operation that may have started is not requested twice.
-    let api = Mock::start(|request, number| if number == 1 { (0, String::new()) } else { answer(request, number) });
+    let api = Mock::start(|request, number| if number == 1 { (0, String::new()) } else { respond(request, number) });
     let mut command = Command::new(OURS);
     command.args(["barman", "--api-url", &api.url(), "--retry-wait=0", "recover", "--loop-wait=0"]);
     let ran = run(command.args(["--barman-server=a", "--ssh-command=ssh", "--datadir=/data"]));

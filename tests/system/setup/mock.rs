@@ -28,9 +28,9 @@ pub struct Mock {
 }
 
 impl Mock {
-    /// `answer` receives a request and its index, and returns status and body. Status 0 closes the connection without a
-    /// response.
-    pub fn start(answer: impl Fn(&Seen, usize) -> (u16, String) + Send + 'static) -> Self {
+    /// `respond` receives a request and its index, and returns status and body. Status 0 closes the connection
+    /// without a response.
+    pub fn start(respond: impl Fn(&Seen, usize) -> (u16, String) + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -40,7 +40,7 @@ impl Mock {
                 let Some(request) = read(&stream) else { continue };
                 let number = kept.lock().unwrap().len();
                 kept.lock().unwrap().push(request.clone());
-                let (status, body) = answer(&request, number);
+                let (status, body) = respond(&request, number);
                 if status > 0 {
                     let length = body.len();
                     let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");

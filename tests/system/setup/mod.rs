@@ -21,7 +21,7 @@ const OURS: &str = env!("CARGO_BIN_EXE_patroni");
 const GOOD: &str = include_str!("good.yml");
 
 /// Python's `patroni`, if it is installed.
-fn original() -> Option<PathBuf> {
+fn python_patroni() -> Option<PathBuf> {
     Some(installed::python()?.join("patroni"))
 }
 
@@ -29,7 +29,7 @@ fn original() -> Option<PathBuf> {
 fn companion(folder: &Path, name: &str) -> Vec<PathBuf> {
     let link = folder.join(name);
     std::os::unix::fs::symlink(OURS, &link).unwrap();
-    [link].into_iter().chain(original().map(|patroni| patroni.with_file_name(name))).collect()
+    [link].into_iter().chain(python_patroni().map(|patroni| patroni.with_file_name(name))).collect()
 }
 
 /// The lines of a log without timestamps and without Python's tracebacks.
@@ -64,12 +64,12 @@ fn run(command: &mut Command) -> Ran {
 }
 
 /// A DNS lookup may time out for one program and succeed for the other.
-fn one_answer_of_names(text: &str) -> String {
+fn one_response_of_names(text: &str) -> String {
     text.replace("[Errno -3] Temporary failure in name resolution", "[Errno -2] Name or service not known")
 }
 
 /// Prints the output of Patroni's validator for each file.
-const ASK_ORIGINAL: &str = "
+const PYTHON_VALIDATOR: &str = "
 import json, sys
 from patroni.config import Config, ConfigParseError
 from patroni.validator import populate_validate_params, schema
@@ -92,7 +92,7 @@ fn without_place<'a>(line: &'a str, file: &Path) -> &'a str {
 
 #[apply(system_test)]
 #[needs(Python)]
-fn messages_and_codes_are_those_of_the_original() {
+fn messages_and_codes_are_those_of_python_patroni() {
     let theirs = installed::python_bin().join("patroni");
     let folder = folder("validate");
     let mut files = Vec::new();
@@ -105,14 +105,14 @@ fn messages_and_codes_are_those_of_the_original() {
     }
     let path = bin_path();
     let mut python = Command::new(theirs.parent().unwrap().join("python"));
-    let answers = run(python.args(["-c", ASK_ORIGINAL]).args(&files).env("PATH", &path));
-    assert_eq!(answers.code, 0, "{}", answers.err);
-    let answers: Vec<Vec<String>> = serde_json::from_str(&one_answer_of_names(&answers.out)).unwrap();
-    assert_eq!(answers.len(), files.len());
+    let responses = run(python.args(["-c", PYTHON_VALIDATOR]).args(&files).env("PATH", &path));
+    assert_eq!(responses.code, 0, "{}", responses.err);
+    let responses: Vec<Vec<String>> = serde_json::from_str(&one_response_of_names(&responses.out)).unwrap();
+    assert_eq!(responses.len(), files.len());
     let mut wrong = Vec::new();
-    for ((file, theirs), change) in files.iter().zip(answers).zip(CHANGES) {
+    for ((file, theirs), change) in files.iter().zip(responses).zip(CHANGES) {
         let ours = run(Command::new(OURS).args(["--validate-config", "-i"]).arg(file).env("PATH", &path));
-        let err = one_answer_of_names(&ours.err);
+        let err = one_response_of_names(&ours.err);
         let lines = err.lines().filter(|line| !line.starts_with("warning: "));
         let lines: Vec<&str> = lines.map(|line| without_place(line, file)).collect();
         if (ours.code, &lines) != (i32::from(!theirs.is_empty()), &theirs.iter().map(String::as_str).collect()) {
@@ -129,7 +129,7 @@ fn messages_and_codes_are_those_of_the_original() {
 }
 
 #[apply(system_test)]
-fn the_configuration_is_printed_as_the_original_prints_it() {
+fn the_configuration_is_printed_as_in_python_patroni() {
     let folder = folder("print");
     let file = folder.join("good.yml");
     let long = "note: a text that is longer than eighty columns, so that it is folded when it is written, twice\n";
@@ -141,7 +141,7 @@ fn the_configuration_is_printed_as_the_original_prints_it() {
     let ours = print(Path::new(OURS));
     assert_eq!(ours.code, 0, "{}", ours.err);
     assert!(ours.out.contains("\n  bin_dir: ''\n") && ours.out.contains("scope: batman\n"), "{}", ours.out);
-    if let Some(theirs) = original() {
+    if let Some(theirs) = python_patroni() {
         assert_eq!(ours.out, print(&theirs).out);
     }
     std::fs::remove_dir_all(&folder).unwrap();
@@ -176,7 +176,7 @@ fn a_taken_port_is_an_error_unless_it_is_ignored() {
 }
 
 #[apply(system_test)]
-fn usage_has_the_codes_of_the_original() {
+fn usage_has_the_codes_of_python_patroni() {
     let ours = |arguments: &[&str]| run(Command::new(OURS).args(arguments));
     assert_eq!(ours(&["--version"]).out, "patroni 4.1.6\n");
     assert_eq!(ours(&["--vers"]).code, 0);
@@ -198,7 +198,7 @@ fn assert_same_settings(ours: &str, theirs: &str) {
 }
 
 #[apply(system_test)]
-fn the_sample_is_that_of_the_original() {
+fn the_sample_is_that_of_python_patroni() {
     let sample = |program: &Path, path: &std::ffi::OsStr| {
         run(Command::new(program).arg("--generate-sample-config").env("PATH", path).env("PATRONI_SCOPE", "batman"))
     };
@@ -209,7 +209,7 @@ fn the_sample_is_that_of_the_original() {
     let nowhere = sample(Path::new(OURS), "/nowhere".as_ref());
     assert_eq!(nowhere.code, 1);
     assert_eq!(nowhere.err, "Failed to get postgres version: [Errno 2] No such file or directory: 'postgres'\n");
-    if let Some(theirs) = original() {
+    if let Some(theirs) = python_patroni() {
         assert_same_settings(&ours.out, &sample(&theirs, &path).out);
     }
     let folder = folder("sample");
@@ -222,7 +222,7 @@ fn the_sample_is_that_of_the_original() {
 }
 
 #[apply(system_test)]
-fn the_configuration_of_a_running_server_is_that_of_the_original() {
+fn the_configuration_of_a_running_server_is_that_of_python_patroni() {
     let postgres = Postgres::start("generate");
     let ours = postgres.ours();
     let dsn = format!("host=127.0.0.1 port={} user=postgres dbname=postgres password=secret", postgres.port);
@@ -241,7 +241,7 @@ fn the_configuration_of_a_running_server_is_that_of_the_original() {
         assert!(made.out.contains(&part), "{part}: {}", made.out);
     }
     let url = format!("postgresql://postgres:secret@127.0.0.1:{}/postgres?sslmode=disable", postgres.port);
-    if let Some(theirs) = original() {
+    if let Some(theirs) = python_patroni() {
         assert_same_settings(&made.out, &postgres.generate(&theirs, &dsn).out);
         assert_same_settings(&postgres.generate(&ours, &url).out, &postgres.generate(&theirs, &url).out);
     }
@@ -267,9 +267,9 @@ fn a_server_that_cannot_be_asked_is_named() {
     let of = |dsn: &str| run(Command::new(OURS).args(["--generate-config", "--dsn", dsn]).env("USER", "x"));
     let unreadable = of("foo");
     assert_eq!((unreadable.code, unreadable.err.as_str()), (1, "Failed to parse DSN string\n"));
-    let silent = of("host=127.0.0.1 port=1 password=x");
-    assert_eq!(silent.code, 1);
-    assert!(silent.err.starts_with("Failed to establish PostgreSQL connection: "), "{}", silent.err);
+    let unreachable = of("host=127.0.0.1 port=1 password=x");
+    assert_eq!(unreachable.code, 1);
+    assert!(unreachable.err.starts_with("Failed to establish PostgreSQL connection: "), "{}", unreachable.err);
     let unknown = of("host=127.0.0.1 port=1 password=x foo=bar");
     assert!(unknown.code == 1 && unknown.err.contains("\"foo\""), "{}", unknown.err);
     // There is no terminal to prompt for a password.

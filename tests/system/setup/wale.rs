@@ -17,7 +17,7 @@ esac
 const NAMES: &str =
     r"name\tlast_modified\texpanded_size_bytes\twal_segment_backup_start\twal_segment_offset_backup_start\n";
 const BACKUP: &str = r"base_1\t2026\t1000000000\t000000010000000000000002\t00000040\n";
-const USUAL: &str = "threshold_size=10.0 GiB, threshold_percent=30, threshold_percent_size=286.1 MiB, backup_size=953.7 MiB, \
+const DEFAULT_THRESHOLDS: &str = "threshold_size=10.0 GiB, threshold_percent=30, threshold_percent_size=286.1 MiB, backup_size=953.7 MiB, \
                      backup_diff=0 Bytes, is_size_thresh_ok=True, is_percentage_thresh_ok=True";
 
 struct Work(PathBuf);
@@ -58,11 +58,11 @@ impl Drop for Work {
 }
 
 #[apply(system_test)]
-fn a_replica_is_made_of_a_backup_as_by_the_original() {
+fn a_replica_is_made_of_a_backup_as_by_python_patroni() {
     let work = Work::new("wale");
     let (listed, fetched) =
         ("backup-list --detail LATEST\n", format!("backup-fetch {}/data LATEST\n", work.0.display()));
-    let ok = format!("INFO: Thresholds are OK, using wal-e basebackup: {USUAL}");
+    let ok = format!("INFO: Thresholds are OK, using wal-e basebackup: {DEFAULT_THRESHOLDS}");
     let both = format!("{listed}{fetched}");
     let (one, two) = (format!("{NAMES}{BACKUP}"), format!("{NAMES}{BACKUP}{BACKUP}"));
     let unasked = "--connstring=";
@@ -105,11 +105,11 @@ fn a_replica_is_made_of_a_backup_as_by_the_original() {
             assert_eq!(restore(wrong, &one, (0, 0)), (2, vec![], String::new()), "{name} {wrong:?}");
         }
         let away = "--connstring=host=127.0.0.1 port=1 dbname=postgres user=postgres";
-        let silent = "ERROR: could not determine difference with the leader location".to_owned();
+        let unreachable = "ERROR: could not determine difference with the leader location".to_owned();
         let (code, log, calls) = restore(&[away], &one, (0, 0));
-        assert_eq!((code, log, calls.as_str()), (2, vec![silent.clone(); 2], listed), "{name}");
+        assert_eq!((code, log, calls.as_str()), (2, vec![unreachable.clone(); 2], listed), "{name}");
         let without = "INFO: continue with base backup from S3 since leader is not available".to_owned();
-        let wanted = (0, vec![silent, without, ok.clone()], both.clone());
+        let wanted = (0, vec![unreachable, without, ok.clone()], both.clone());
         assert_eq!(restore(&[away, "--no_leader=1", "--retries=0"], &one, (0, 0)), wanted, "{name}");
     }
 }

@@ -1,7 +1,7 @@
 //! `patroni join --adopt` and `patroni leave --keep-running`, on Debian's layout.
 
-use crate::tutorial::lab::Lab;
 use crate::tutorial::page::token_in;
+use crate::tutorial::testbed::Testbed;
 
 const SLOTS: &str = "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots";
 const STARTED: &str = "SELECT pg_postmaster_start_time()";
@@ -9,78 +9,79 @@ const INIT: &str = "patroni init --name prod --adopt --ttl 20";
 const LOGIN: &str = "host=db1 user=replicator password=secret dbname=postgres";
 
 /// A primary on db1, and standbys with these further options of pg_basebackup.
-fn servers(standbys: &[(&str, &str)]) -> Lab {
-    let mut lab = Lab::new();
-    let major = lab.major;
+fn servers(standbys: &[(&str, &str)]) -> Testbed {
+    let mut testbed = Testbed::new();
+    let major = testbed.major;
     let configure = format!(
         "pg_ctlcluster {major} main stop; pg_conftool set listen_addresses '*'; pg_conftool set wal_level logical
         echo 'host all,replication replicator 10.0.0.0/24 md5' >>/etc/postgresql/{major}/main/pg_hba.conf"
     );
-    lab.install("db1");
-    lab.ok("db1", &format!("{configure}; pg_ctlcluster {major} main start"));
-    lab.sql("db1", "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'");
-    lab.sql("db1", "CREATE TABLE t (n int); GRANT ALL ON t TO replicator");
+    testbed.install("db1");
+    testbed.ok("db1", &format!("{configure}; pg_ctlcluster {major} main start"));
+    testbed.sql("db1", "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'secret'");
+    testbed.sql("db1", "CREATE TABLE t (n int); GRANT ALL ON t TO replicator");
     for (host, options) in standbys {
-        lab.install(host);
+        testbed.install(host);
         let script = format!(
             "{configure}; cd /var/lib/postgresql/{major}; rm -r main
             sudo -u postgres pg_basebackup -d '{LOGIN}' -D main -c fast -NR {options}
             chmod 750 main; pg_ctlcluster {major} main start"
         );
-        lab.ok(host, &script);
-        streams(&lab, host);
+        testbed.ok(host, &script);
+        streams(&testbed, host);
     }
-    lab
+    testbed
 }
 
-fn shows(lab: &Lab, host: &str, sql: &str, expected: &str) {
-    lab.until(host, &format!("cd /; shown=$(sudo -u postgres psql -Atc \"{sql}\"); test \"$shown\" = '{expected}'"));
+fn shows(testbed: &Testbed, host: &str, sql: &str, expected: &str) {
+    testbed
+        .until(host, &format!("cd /; shown=$(sudo -u postgres psql -Atc \"{sql}\"); test \"$shown\" = '{expected}'"));
 }
 
-fn streams(lab: &Lab, host: &str) {
-    shows(lab, host, "SELECT status FROM pg_stat_wal_receiver", "streaming");
+fn streams(testbed: &Testbed, host: &str) {
+    shows(testbed, host, "SELECT status FROM pg_stat_wal_receiver", "streaming");
 }
 
-fn init(lab: &mut Lab, options: &str) -> String {
-    format!("patroni join db1 {} --adopt", token_in(&lab.ok("db1", &format!("{INIT} {options}"))).unwrap())
+fn init(testbed: &mut Testbed, options: &str) -> String {
+    format!("patroni join db1 {} --adopt", token_in(&testbed.ok("db1", &format!("{INIT} {options}"))).unwrap())
 }
 
 #[apply(system_test)]
 #[needs(Hosts)]
 #[real_time]
 fn the_page_works() {
-    let lab = &mut servers(&[("db2", "-CS standby2"), ("db3", "-CS standby3")]);
-    super::follow(lab, "docs/getting-started/adopt.md", &[]);
-    lab.sql("db1", "INSERT INTO t VALUES (1)");
-    shows(lab, "db2", "TABLE t", "1");
-    assert_eq!([lab.sql("db1", SLOTS), lab.sql("db2", SLOTS)], ["standby2", ""]);
+    let testbed = &mut servers(&[("db2", "-CS standby2"), ("db3", "-CS standby3")]);
+    super::follow(testbed, "docs/getting-started/adopt.md", &[]);
+    testbed.sql("db1", "INSERT INTO t VALUES (1)");
+    shows(testbed, "db2", "TABLE t", "1");
+    assert_eq!([testbed.sql("db1", SLOTS), testbed.sql("db2", SLOTS)], ["standby2", ""]);
 }
 
 #[apply(system_test)]
 #[needs(Full, Hosts)]
 fn refusals_change_nothing_and_a_pair_has_a_way_back() {
-    let lab = &mut servers(&[("db2", "-CS db2")]);
-    let (major, started) = (lab.major, lab.sql("db1", STARTED));
-    lab.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = '*'");
-    lab.sql("db1", "SELECT pg_reload_conf()");
-    lab.refused("db1", INIT, "commits wait for no standby");
-    lab.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = ''");
-    lab.sql("db1", "SELECT pg_reload_conf()");
+    let testbed = &mut servers(&[("db2", "-CS db2")]);
+    let (major, started) = (testbed.major, testbed.sql("db1", STARTED));
+    testbed.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = '*'");
+    testbed.sql("db1", "SELECT pg_reload_conf()");
+    testbed.refused("db1", INIT, "commits wait for no standby");
+    testbed.sql("db1", "ALTER SYSTEM SET synchronous_standby_names = ''");
+    testbed.sql("db1", "SELECT pg_reload_conf()");
     let cache = format!("/var/lib/postgresql/{major}/main/patroni.dynamic.json");
     let managed = format!("touch {cache}; trap 'rm {cache}' EXIT");
-    lab.refused("db1", &format!("{managed}; {INIT}"), "To another DCS");
-    let join = init(lab, "--vip 10.0.0.100");
-    lab.install("db3");
-    lab.refused("db3", &join, "it is not a standby");
-    lab.ok(
+    testbed.refused("db1", &format!("{managed}; {INIT}"), "To another DCS");
+    let join = init(testbed, "--vip 10.0.0.100");
+    testbed.install("db3");
+    testbed.refused("db3", &join, "it is not a standby");
+    testbed.ok(
         "db3",
         &format!("touch /var/lib/postgresql/{major}/main/standby.signal; pg_ctlcluster {major} main restart"),
     );
-    lab.refused("db3", &join, "system identifier");
-    lab.refused("db2", &format!("{join} --port 5440"), "must run on port 5440");
-    lab.refused("db2", &format!("{managed}; {join}"), "Patroni manages it");
+    testbed.refused("db3", &join, "system identifier");
+    testbed.refused("db2", &format!("{join} --port 5440"), "must run on port 5440");
+    testbed.refused("db2", &format!("{managed}; {join}"), "Patroni manages it");
     for name in ["repmgrd", "pg_autoctl"] {
-        lab.refused(
+        testbed.refused(
             "db2",
             &format!("cp /bin/sleep {name}; ./{name} 100 & trap 'kill $!' EXIT; {join}"),
             &format!("{name} is running"),
@@ -91,78 +92,79 @@ fn refusals_change_nothing_and_a_pair_has_a_way_back() {
         ("restore_command", "false", "would be lost"),
         ("listen_addresses", "localhost", "does not listen"),
     ] {
-        lab.sql("db2", &format!("ALTER SYSTEM SET {name} = '{value}'"));
-        lab.ok("db2", &format!("pg_ctlcluster {major} main restart"));
-        streams(lab, "db2");
-        lab.refused("db2", &join, reason);
-        lab.sql("db2", &format!("ALTER SYSTEM RESET {name}"));
+        testbed.sql("db2", &format!("ALTER SYSTEM SET {name} = '{value}'"));
+        testbed.ok("db2", &format!("pg_ctlcluster {major} main restart"));
+        streams(testbed, "db2");
+        testbed.refused("db2", &join, reason);
+        testbed.sql("db2", &format!("ALTER SYSTEM RESET {name}"));
     }
-    lab.ok("db2", &format!("pg_conftool set max_wal_size 900MB; pg_ctlcluster {major} main restart"));
-    streams(lab, "db2");
-    lab.refused("db2", &join, "--witness");
-    assert!(lab.ok("db2", &format!("{join} --dry-run")).contains("override max_wal_size: 900MB becomes"));
-    lab.ok("db2", &format!("test ! -e /etc/patroni -a ! -e ~postgres/patroni -a -d /etc/postgresql/{major}/main"));
-    assert!(!lab.ok("db1", "patronictl member list").contains("db2"));
-    lab.ok("db2", &format!("echo y | {join}"));
+    testbed.ok("db2", &format!("pg_conftool set max_wal_size 900MB; pg_ctlcluster {major} main restart"));
+    streams(testbed, "db2");
+    testbed.refused("db2", &join, "--witness");
+    assert!(testbed.ok("db2", &format!("{join} --dry-run")).contains("override max_wal_size: 900MB becomes"));
+    testbed.ok("db2", &format!("test ! -e /etc/patroni -a ! -e ~postgres/patroni -a -d /etc/postgresql/{major}/main"));
+    assert!(!testbed.ok("db1", "patronictl member list").contains("db2"));
+    testbed.ok("db2", &format!("echo y | {join}"));
 
     let leave = "patroni leave --keep-running --force";
-    lab.refused("db1", leave, "db2 is a member too");
-    lab.ok("db1", "patronictl member remove db2 --force");
-    lab.refused("db2", leave, "was removed");
-    shows(lab, "db1", SLOTS, "");
-    lab.until("db1", "ip address | grep 10.0.0.100");
+    testbed.refused("db1", leave, "db2 is a member too");
+    testbed.ok("db1", "patronictl member remove db2 --force");
+    testbed.refused("db2", leave, "was removed");
+    shows(testbed, "db1", SLOTS, "");
+    testbed.until("db1", "ip address | grep 10.0.0.100");
     for place in ["10.0.0.1/5000", "10.0.0.100/5432"] {
-        lab.refused("db1", &format!("exec 3<>/dev/tcp/{place}; {leave}"), &place.replace('/', ":"));
+        testbed.refused("db1", &format!("exec 3<>/dev/tcp/{place}; {leave}"), &place.replace('/', ":"));
     }
-    lab.ok("db1", "patronictl edit-config --force -s synchronous_mode_strict=true");
-    shows(lab, "db1", "SELECT current_setting('synchronous_standby_names') <> ''", "t");
-    let output = lab.ok("db1", leave);
+    testbed.ok("db1", "patronictl edit-config --force -s synchronous_mode_strict=true");
+    shows(testbed, "db1", "SELECT current_setting('synchronous_standby_names') <> ''", "t");
+    let output = testbed.ok("db1", leave);
     // No guard is left that could stop the server.
-    lab.until("db1", "! pgrep patroni");
-    lab.sql("db1", "INSERT INTO t VALUES (1)");
-    assert_eq!(lab.sql("db1", STARTED), started);
+    testbed.until("db1", "! pgrep patroni");
+    testbed.sql("db1", "INSERT INTO t VALUES (1)");
+    assert_eq!(testbed.sql("db1", STARTED), started);
     let restart = output.lines().find(|line| line.contains("pg_ctl restart")).unwrap();
-    lab.ok("db1", &format!("cd /; sudo -u postgres {restart}"));
-    lab.ok("db3", &format!("psql '{LOGIN} sslmode=require' -c 'INSERT INTO t VALUES (2)'"));
+    testbed.ok("db1", &format!("cd /; sudo -u postgres {restart}"));
+    testbed.ok("db3", &format!("psql '{LOGIN} sslmode=require' -c 'INSERT INTO t VALUES (2)'"));
 }
 
 #[apply(system_test)]
 #[needs(Full, Hosts)]
 fn leftover_settings_and_a_short_replay_lag_are_no_obstacle() {
-    let lab = &mut servers(&[("db2", "")]);
+    let testbed = &mut servers(&[("db2", "")]);
     let leftovers = r"# caf\xe9\nsynchronous_standby_names = gone\nrecovery_min_apply_delay = 1h\n";
-    lab.ok("db1", &format!("printf '{leftovers}' >>/etc/postgresql/{}/main/postgresql.conf", lab.major));
-    lab.sql("db2", "ALTER SYSTEM SET max_standby_streaming_delay = -1");
+    testbed.ok("db1", &format!("printf '{leftovers}' >>/etc/postgresql/{}/main/postgresql.conf", testbed.major));
+    testbed.sql("db2", "ALTER SYSTEM SET max_standby_streaming_delay = -1");
     for (host, names) in [("db1", ""), ("db2", "gone")] {
-        lab.sql(host, &format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"));
-        lab.sql(host, "SELECT pg_reload_conf()");
+        testbed.sql(host, &format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"));
+        testbed.sql(host, "SELECT pg_reload_conf()");
     }
-    lab.ok("db2", "setsid -f sudo -u postgres psql -c 'TABLE t; SELECT pg_sleep(600)' &>/dev/null </dev/null");
+    testbed.ok("db2", "setsid -f sudo -u postgres psql -c 'TABLE t; SELECT pg_sleep(600)' &>/dev/null </dev/null");
     let reader = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    shows(lab, "db2", &format!("SELECT count(*) {reader}"), "1");
-    lab.sql("db1", "TRUNCATE t");
-    let join = init(lab, "");
-    lab.sql("db1", "INSERT INTO t VALUES (1)");
+    shows(testbed, "db2", &format!("SELECT count(*) {reader}"), "1");
+    testbed.sql("db1", "TRUNCATE t");
+    let join = init(testbed, "");
+    testbed.sql("db1", "INSERT INTO t VALUES (1)");
     let unblock = format!("sudo -u postgres psql -c \"SELECT pg_terminate_backend(pid) {reader}\"");
-    lab.ok("db2", &format!("{join} --force 2>&1 | {{ grep -m1 'to replay' && {unblock} && grep 'now a member'; }}"));
-    shows(lab, "db1", "SELECT sync_state FROM pg_stat_replication", "quorum");
-    shows(lab, "db2", "SHOW synchronous_standby_names", "");
-    assert_eq!(lab.sql("db2", "SHOW recovery_min_apply_delay"), "0");
+    testbed
+        .ok("db2", &format!("{join} --force 2>&1 | {{ grep -m1 'to replay' && {unblock} && grep 'now a member'; }}"));
+    shows(testbed, "db1", "SELECT sync_state FROM pg_stat_replication", "quorum");
+    shows(testbed, "db2", "SHOW synchronous_standby_names", "");
+    assert_eq!(testbed.sql("db2", "SHOW recovery_min_apply_delay"), "0");
 }
 
 #[apply(system_test)]
 #[needs(Full, Hosts)]
 fn a_killed_join_can_be_repeated_and_other_consumers_keep_streaming() {
-    let lab = &mut servers(&[("db2", "-CS old"), ("db3", "")]);
-    let major = lab.major;
+    let testbed = &mut servers(&[("db2", "-CS old"), ("db3", "")]);
+    let major = testbed.major;
     let data = format!("/var/lib/postgresql/{major}/main");
     let auto = format!("{data}/postgresql.auto.conf");
-    lab.ok("db3", &format!("cat {auto} >/etc/postgresql/{major}/main/conf.d/standby.conf; : >{auto}"));
-    lab.sql("db1", "CREATE PUBLICATION p FOR TABLE t");
-    lab.sql("db4", "CREATE TABLE t (n int)");
-    lab.sql("db4", &format!("CREATE SUBSCRIPTION s CONNECTION '{LOGIN}' PUBLICATION p"));
-    let starts = |lab: &mut Lab| ["db1", "db2", "db3"].map(|host| lab.sql(host, STARTED));
-    let (before, join) = (starts(lab), init(lab, "") + " --force");
+    testbed.ok("db3", &format!("cat {auto} >/etc/postgresql/{major}/main/conf.d/standby.conf; : >{auto}"));
+    testbed.sql("db1", "CREATE PUBLICATION p FOR TABLE t");
+    testbed.sql("db4", "CREATE TABLE t (n int)");
+    testbed.sql("db4", &format!("CREATE SUBSCRIPTION s CONNECTION '{LOGIN}' PUBLICATION p"));
+    let starts = |testbed: &mut Testbed| ["db1", "db2", "db3"].map(|host| testbed.sql(host, STARTED));
+    let (before, join) = (starts(testbed), init(testbed, "") + " --force");
     let steps = [
         "This will",
         "to accept",
@@ -176,43 +178,43 @@ fn a_killed_join_can_be_repeated_and_other_consumers_keep_streaming() {
     ];
     // A run can get a step further before the signal arrives, so the next one may not print its line.
     for (count, step) in (1..).zip(steps) {
-        lab.ok(
+        testbed.ok(
             "db2",
             &format!("exec 3< <(exec {join} 2>&1); grep -Em1 '{step}|now a member' <&3; kill -KILL $! || true"),
         );
-        lab.sql("db1", "INSERT INTO t VALUES (1)");
+        testbed.sql("db1", "INSERT INTO t VALUES (1)");
         for host in ["db2", "db3", "db4"] {
-            shows(lab, host, "SELECT count(*) FROM t", &format!("{count}"));
+            shows(testbed, host, "SELECT count(*) FROM t", &format!("{count}"));
         }
     }
-    lab.ok("db2", &join);
-    lab.ok("db3", &join);
-    shows(lab, "db1", "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'", "2");
-    assert_eq!((starts(lab), lab.sql("db1", SLOTS)), (before, "db2 db3 s".to_owned()));
-    assert_eq!(lab.ok("db2", &format!("stat -c %a {data}; pg_lsclusters --no-header")), "750\n");
-    lab.ok("db2", &format!("grep -qx KillMode=none /run/systemd/system/postgresql@{major}-main.service.d/*"));
-    lab.until("db1", "patronictl switchover --candidate db2 --force");
-    assert_eq!(lab.leader("db2", "db1", 2), "db2");
+    testbed.ok("db2", &join);
+    testbed.ok("db3", &join);
+    shows(testbed, "db1", "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'", "2");
+    assert_eq!((starts(testbed), testbed.sql("db1", SLOTS)), (before, "db2 db3 s".to_owned()));
+    assert_eq!(testbed.ok("db2", &format!("stat -c %a {data}; pg_lsclusters --no-header")), "750\n");
+    testbed.ok("db2", &format!("grep -qx KillMode=none /run/systemd/system/postgresql@{major}-main.service.d/*"));
+    testbed.until("db1", "patronictl switchover --candidate db2 --force");
+    assert_eq!(testbed.leader("db2", "db1", 2), "db2");
     // The former connection in the included file must not apply when the agent wants none.
-    lab.ok("db3", "echo 'tags: {nostream: true}' >>/etc/patroni/patroni.yml; systemctl reload patroni");
-    shows(lab, "db3", "SELECT current_setting('primary_conninfo') = ''", "t");
+    testbed.ok("db3", "echo 'tags: {nostream: true}' >>/etc/patroni/patroni.yml; systemctl reload patroni");
+    shows(testbed, "db3", "SELECT current_setting('primary_conninfo') = ''", "t");
 }
 
 #[apply(system_test)]
 #[needs(Full, Hosts)]
 fn a_standby_that_cannot_stream_as_a_member_keeps_its_connection_and_gets_no_agent() {
-    let lab = &mut servers(&[("db2", "-CS old")]);
-    let join = init(lab, "") + " --force";
+    let testbed = &mut servers(&[("db2", "-CS old")]);
+    let join = init(testbed, "") + " --force";
     // The agent's rules admit the member to databases, and reject its replication connections.
     let rules = r#"  pg_hba: ["hostssl all patroni_replication all cert map=patroni_members"]"#;
-    lab.ok("db1", &format!("sed -i '/^membership:/a\\{rules}' /etc/patroni/patroni.yml; systemctl reload patroni"));
-    let (succeeded, output) = lab.run_within("db2", "root", &join, super::TIMEOUT * 2);
+    testbed.ok("db1", &format!("sed -i '/^membership:/a\\{rules}' /etc/patroni/patroni.yml; systemctl reload patroni"));
+    let (succeeded, output) = testbed.run_within("db2", "root", &join, super::TIMEOUT * 2);
     assert!(!succeeded && output.contains("Restored the standby's former connection"), "{output}");
-    lab.sql("db1", "INSERT INTO t VALUES (1)");
-    shows(lab, "db2", "TABLE t", "1");
-    assert_eq!(lab.sql("db1", SLOTS), "old");
-    lab.refused("db2", join.trim_end_matches(" --adopt --force"), "was interrupted");
-    lab.ok("db1", "sed -i '/^  pg_hba: .\"/d' /etc/patroni/patroni.yml; systemctl reload patroni");
-    lab.ok("db2", &format!("test ! -e /etc/patroni; {join}"));
-    assert_eq!(lab.sql("db1", SLOTS), "db2");
+    testbed.sql("db1", "INSERT INTO t VALUES (1)");
+    shows(testbed, "db2", "TABLE t", "1");
+    assert_eq!(testbed.sql("db1", SLOTS), "old");
+    testbed.refused("db2", join.trim_end_matches(" --adopt --force"), "was interrupted");
+    testbed.ok("db1", "sed -i '/^  pg_hba: .\"/d' /etc/patroni/patroni.yml; systemctl reload patroni");
+    testbed.ok("db2", &format!("test ! -e /etc/patroni; {join}"));
+    assert_eq!(testbed.sql("db1", SLOTS), "db2");
 }

@@ -1,7 +1,7 @@
 //! `patroni init`, `patroni join`, and the commands that change the members and their secrets.
 
-use crate::tutorial::lab::{Lab, TIMEOUT};
 use crate::tutorial::page::token_in;
+use crate::tutorial::testbed::{TIMEOUT, Testbed};
 use std::time::{Duration, Instant};
 
 const DIR: &str = "/var/lib/postgresql/patroni";
@@ -9,7 +9,7 @@ const DIR: &str = "/var/lib/postgresql/patroni";
 const FILES: &str =
     "find /etc/patroni /etc/systemd /var/lib/postgresql -path '*/main' -prune -o -print 2>/dev/null | sort || true";
 
-impl Lab {
+impl Testbed {
     /// Runs a command as root, and returns its output.
     pub(super) fn ok(&mut self, host: &str, command: &str) -> String {
         self.power_on(host);
@@ -63,7 +63,7 @@ impl Lab {
         self.ok(member, "patronictl token create").lines().last().unwrap().trim().to_owned()
     }
 
-    /// Waits until `doctor` has no finding. The grades of a busy or nearly full test machine do not count,
+    /// Waits until `doctor` has no finding. The findings of a busy or nearly full test machine do not count,
     /// nor does the lack of backups.
     pub(super) fn is_healthy(&self, host: &str) {
         let own = "a DCS read takes|free of|has no backups";
@@ -76,14 +76,14 @@ impl Lab {
 }
 
 /// Runs the commands of README.md as they are printed.
-pub(super) fn follow_readme(lab: &mut Lab) {
+pub(super) fn follow_readme(testbed: &mut Testbed) {
     let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
     let commands: Vec<_> = readme.lines().filter_map(|line| line.trim().split_once("$ sudo patroni ")).collect();
     assert_eq!(commands.len(), 3);
-    commands.iter().for_each(|(host, _)| lab.install(host));
+    commands.iter().for_each(|(host, _)| testbed.install(host));
     let (started, mut token) = (Instant::now(), String::new());
     for (host, command) in commands {
-        let output = lab.ok(host, &format!("sudo patroni {}", command.replace("TOKEN", &token)));
+        let output = testbed.ok(host, &format!("sudo patroni {}", command.replace("TOKEN", &token)));
         token = token_in(&output).unwrap_or(token);
         assert_eq!(output.contains("Add a third member, or a witness"), host == "db2", "{output}");
     }
@@ -94,92 +94,93 @@ pub(super) fn follow_readme(lab: &mut Lab) {
 #[needs(Request, Hosts)]
 fn benchmark() {
     for _ in 0..3 {
-        follow_readme(&mut Lab::new());
+        follow_readme(&mut Testbed::new());
     }
 }
 
 /// Inserts rows from db5 through the proxies, and notes which were acknowledged.
-pub(super) fn start_load(lab: &mut Lab) {
-    lab.sql("db1", "CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE TABLE t (n int); GRANT ALL ON t TO app");
-    lab.copy("db1", &format!("{DIR}/ca.crt"), "db5", "ca.crt");
-    let uri = lab.ok("db1", "patronictl dsn --uri");
+pub(super) fn start_load(testbed: &mut Testbed) {
+    testbed.sql("db1", "CREATE ROLE app LOGIN PASSWORD 'secret'; CREATE TABLE t (n int); GRANT ALL ON t TO app");
+    testbed.copy("db1", &format!("{DIR}/ca.crt"), "db5", "ca.crt");
+    let uri = testbed.ok("db1", "patronictl dsn --uri");
     assert!(uri.contains("10.0.0.1:5000,10.0.0.2:5000,10.0.0.3:5000/") && uri.contains("sslmode=verify-full"));
-    lab.ok("db5", &format!("export URI='{}' PGUSER=app PGPASSWORD=secret PGSSLROOTCERT=/root/ca.crt", uri.trim()));
+    testbed.ok("db5", &format!("export URI='{}' PGUSER=app PGPASSWORD=secret PGSSLROOTCERT=/root/ca.crt", uri.trim()));
     for host in ["db1", "db2", "10.0.0.3"] {
         let recovery = "sslmode=verify-full dbname=postgres' -Atc 'SELECT pg_is_in_recovery()'";
-        assert_eq!(lab.ok("db5", &format!("psql 'host={host} port=5000 {recovery}")), "f\n");
-        assert_eq!(lab.until("db5", &format!("psql 'host={host} port=5001 {recovery}")), "t\n");
+        assert_eq!(testbed.ok("db5", &format!("psql 'host={host} port=5000 {recovery}")), "f\n");
+        assert_eq!(testbed.until("db5", &format!("psql 'host={host} port=5001 {recovery}")), "t\n");
     }
-    lab.refused("db5", "psql 'host=db1 port=5000 sslmode=disable dbname=postgres' -c ''", "no pg_hba.conf entry");
+    testbed.refused("db5", "psql 'host=db1 port=5000 sslmode=disable dbname=postgres' -c ''", "no pg_hba.conf entry");
     let load = r#"n=0; until [ -e stop ]; do n=$((n + 1)); sleep 0.2
         if timeout 30 psql "$URI" -qc "INSERT INTO t VALUES ($n)" 2>>errors; then echo $n >>written; else echo $n >>failed; fi
         done; touch stopped"#;
-    lab.ok("db5", &format!("touch failed written; setsid bash -c '{load}' </dev/null >/dev/null 2>&1 &"));
-    writes(lab);
+    testbed.ok("db5", &format!("touch failed written; setsid bash -c '{load}' </dev/null >/dev/null 2>&1 &"));
+    writes(testbed);
 }
 
 /// Waits for further acknowledged rows, and returns the number of failures so far.
-pub(super) fn writes(lab: &Lab) -> String {
-    let before: usize = lab.until("db5", "wc -l <written").trim().parse().unwrap();
-    lab.until("db5", &format!("test $(wc -l <written) -gt {}; wc -l <failed", before + 2))
+pub(super) fn writes(testbed: &Testbed) -> String {
+    let before: usize = testbed.until("db5", "wc -l <written").trim().parse().unwrap();
+    testbed.until("db5", &format!("test $(wc -l <written) -gt {}; wc -l <failed", before + 2))
 }
 
 /// Whether a certificate of another host opens PostgreSQL and the embedded store of `member`.
-fn opens(lab: &mut Lab, member: &str, file: &str) -> (bool, bool) {
-    let (address, port) = (member.replace("db", "10.0.0."), lab.sql(member, "SHOW port"));
+fn opens(testbed: &mut Testbed, member: &str, file: &str) -> (bool, bool) {
+    let (address, port) = (member.replace("db", "10.0.0."), testbed.sql(member, "SHOW port"));
     let login = format!("host={address} port={port} user=patroni_rewind sslcert={file} sslkey={file} dbname=postgres");
     let raft = format!(
         "scope: prod\nretry_timeout: 5\nraft: {{partner_addrs: ['{address}:2222'], cacert: now.crt, cert: {file}}}"
     );
-    lab.copy(member, &format!("{DIR}/ca.crt"), "db5", "now.crt");
-    let works = |command: String| lab.run("db5", "root", &command).0;
+    testbed.copy(member, &format!("{DIR}/ca.crt"), "db5", "now.crt");
+    let works = |command: String| testbed.run("db5", "root", &command).0;
     (works(format!("psql '{login}' -c ''")), works(format!("echo \"{raft}\" >old.yml; patronictl -c old.yml list")))
 }
 
-fn setting(lab: &mut Lab, host: &str, pattern: &str) -> String {
-    lab.ok(host, &format!("grep -A1 '{pattern}' {DIR}/settings.yml | sed -n 's/.*password: //p' | tr -d \"'\\n\""))
+fn setting(testbed: &mut Testbed, host: &str, pattern: &str) -> String {
+    testbed.ok(host, &format!("grep -A1 '{pattern}' {DIR}/settings.yml | sed -n 's/.*password: //p' | tr -d \"'\\n\""))
 }
 
 /// Whether these passwords open the REST API and PostgreSQL.
-fn log_in(lab: &Lab, (api, superuser): &(String, String)) -> (bool, bool) {
+fn log_in(testbed: &Testbed, (api, superuser): &(String, String)) -> (bool, bool) {
     let login = format!("PATRONI_CTL_USERNAME=patroni PATRONI_CTL_PASSWORD={api} patronictl reload prod --force");
-    let (_, reloads) = lab.run("db1", "root", &login);
-    let connects = lab.run("db5", "root", &format!("PGUSER=postgres PGPASSWORD={superuser} psql \"$URI\" -c ''")).0;
+    let (_, reloads) = testbed.run("db1", "root", &login);
+    let connects = testbed.run("db5", "root", &format!("PGUSER=postgres PGPASSWORD={superuser} psql \"$URI\" -c ''")).0;
     (reloads.contains("Reload request received") && !reloads.contains("401"), connects)
 }
 
-fn rotate_everything(lab: &mut Lab) {
-    let passwords =
-        |lab: &mut Lab| (setting(lab, "db2", "username: patroni$"), setting(lab, "db2", "username: postgres"));
-    let (old, failures) = (passwords(lab), writes(lab));
-    assert_eq!(log_in(lab, &old), (true, true));
-    lab.ok("db1", "patronictl rotate passwords --force");
-    let new = passwords(lab);
-    assert_eq!((log_in(lab, &old), log_in(lab, &new)), ((false, false), (true, true)));
+fn rotate_everything(testbed: &mut Testbed) {
+    let passwords = |testbed: &mut Testbed| {
+        (setting(testbed, "db2", "username: patroni$"), setting(testbed, "db2", "username: postgres"))
+    };
+    let (old, failures) = (passwords(testbed), writes(testbed));
+    assert_eq!(log_in(testbed, &old), (true, true));
+    testbed.ok("db1", "patronictl rotate passwords --force");
+    let new = passwords(testbed);
+    assert_eq!((log_in(testbed, &old), log_in(testbed, &new)), ((false, false), (true, true)));
     for option in ["", "--authority"] {
-        lab.copy("db2", &format!("{DIR}/member.pem"), "db5", "before.pem");
-        assert_eq!(opens(lab, "db3", "before.pem"), (true, true));
-        let output = lab.ok("db2", &format!("patronictl rotate certificates {option} --force"));
+        testbed.copy("db2", &format!("{DIR}/member.pem"), "db5", "before.pem");
+        assert_eq!(opens(testbed, "db3", "before.pem"), (true, true));
+        let output = testbed.ok("db2", &format!("patronictl rotate certificates {option} --force"));
         assert!(!output.contains("raft.cacert") && !output.contains("revoked"), "patronictl was rejected: {output}");
-        assert_eq!(opens(lab, "db3", "before.pem"), (false, false));
-        lab.ok("db5", &format!("{} cmp -s ca.crt now.crt", if option.is_empty() { "" } else { "!" }));
+        assert_eq!(opens(testbed, "db3", "before.pem"), (false, false));
+        testbed.ok("db5", &format!("{} cmp -s ca.crt now.crt", if option.is_empty() { "" } else { "!" }));
     }
-    assert_eq!(writes(lab), failures, "{}", lab.ok("db5", "cat errors"));
+    assert_eq!(writes(testbed), failures, "{}", testbed.ok("db5", "cat errors"));
 }
 
 #[apply(system_test)]
 #[needs(Hosts)]
 #[real_time]
 fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_load() {
-    let mut lab = Lab::new();
-    let lab = &mut lab;
-    lab.install("db5");
-    follow_readme(lab);
-    lab.is_healthy("db3");
-    lab.until("db1", "patronictl list | grep -c 'Quorum Standby' | grep -qx 2");
-    assert_eq!(lab.sql("db1", "SHOW data_checksums"), "on");
+    let mut testbed = Testbed::new();
+    let testbed = &mut testbed;
+    testbed.install("db5");
+    follow_readme(testbed);
+    testbed.is_healthy("db3");
+    testbed.until("db1", "patronictl list | grep -c 'Quorum Standby' | grep -qx 2");
+    assert_eq!(testbed.sql("db1", "SHOW data_checksums"), "on");
     assert_eq!(
-        lab.ok(
+        testbed.ok(
             "db2",
             &format!(
                 "patroni --validate-config -i /etc/patroni/patroni.yml; find {DIR} /etc/patroni -type f ! -perm 600"
@@ -187,48 +188,52 @@ fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_l
         ),
         ""
     );
-    start_load(lab);
+    start_load(testbed);
 
-    lab.copy("db1", &format!("{DIR}/member.pem"), "db5", "lost.pem");
-    assert_eq!(opens(lab, "db2", "lost.pem"), (true, true));
-    lab.replace("db1");
-    let leader = lab.leader("db2", "db1", 1);
-    writes(lab);
-    let join = lab.join_command("db2");
-    let doctor = lab.ok("db2", "patronictl doctor || true");
+    testbed.copy("db1", &format!("{DIR}/member.pem"), "db5", "lost.pem");
+    assert_eq!(opens(testbed, "db2", "lost.pem"), (true, true));
+    testbed.replace("db1");
+    let leader = testbed.leader("db2", "db1", 1);
+    writes(testbed);
+    let join = testbed.join_command("db2");
+    let doctor = testbed.ok("db2", "patronictl doctor || true");
     assert!(doctor.contains("member remove db1") && !doctor.contains("raft remove") && !doctor.contains("on purpose"));
-    lab.refused("db1", &join, "run `patronictl member remove db1`");
-    lab.refused("db2", "patronictl rotate passwords --force", "the agent of db1 is not running");
-    lab.refused("db2", "patronictl member remove db3 --force", "would have no majority");
-    lab.ok("db2", "patronictl member remove db1 --force");
-    assert_eq!(opens(lab, "db2", "lost.pem"), (false, false));
-    lab.until("db2", "! patronictl raft | grep 10.0.0.1");
-    lab.until(&leader, "test ! -e /var/lib/postgresql/prod/data/pg_replslot/db1");
-    lab.ok("db1", &join);
-    lab.is_healthy("db1");
+    testbed.refused("db1", &join, "run `patronictl member remove db1`");
+    testbed.refused("db2", "patronictl rotate passwords --force", "the agent of db1 is not running");
+    testbed.refused("db2", "patronictl member remove db3 --force", "would have no majority");
+    testbed.ok("db2", "patronictl member remove db1 --force");
+    assert_eq!(opens(testbed, "db2", "lost.pem"), (false, false));
+    testbed.until("db2", "! patronictl raft | grep 10.0.0.1");
+    testbed.until(&leader, "test ! -e /var/lib/postgresql/prod/data/pg_replslot/db1");
+    testbed.ok("db1", &join);
+    testbed.is_healthy("db1");
 
-    rotate_everything(lab);
+    rotate_everything(testbed);
 
     // The leader leaves.
-    let leader = lab.leader("db1", "", 2);
-    lab.refused(&leader, &format!("patronictl member remove {leader} --force"), "run the command on another member");
-    assert!(lab.ok("db1", &format!("patronictl member remove {leader} --force")).contains("or a witness"));
-    lab.until(&leader, "! systemctl is-active patroni && test ! -e /var/lib/postgresql/prod/data/postmaster.pid");
-    assert!(lab.ok(&leader, "runuser -u postgres -- patroni /etc/patroni/patroni.yml").contains("was removed"));
-    writes(lab);
-    lab.until("db5", "touch stop; test -e stopped");
-    let missing = lab.ok("db5", "psql \"$URI\" -Atc 'SELECT n FROM t' | sort | comm -13 - <(sort written)");
+    let leader = testbed.leader("db1", "", 2);
+    testbed.refused(
+        &leader,
+        &format!("patronictl member remove {leader} --force"),
+        "run the command on another member",
+    );
+    assert!(testbed.ok("db1", &format!("patronictl member remove {leader} --force")).contains("or a witness"));
+    testbed.until(&leader, "! systemctl is-active patroni && test ! -e /var/lib/postgresql/prod/data/postmaster.pid");
+    assert!(testbed.ok(&leader, "runuser -u postgres -- patroni /etc/patroni/patroni.yml").contains("was removed"));
+    writes(testbed);
+    testbed.until("db5", "touch stop; test -e stopped");
+    let missing = testbed.ok("db5", "psql \"$URI\" -Atc 'SELECT n FROM t' | sort | comm -13 - <(sort written)");
     assert_eq!(missing, "", "acknowledged rows are lost");
 }
 
 #[apply(system_test)]
 #[needs(Full, Hosts)]
 fn bad_input_changes_nothing_and_names_the_remedy() {
-    let mut lab = Lab::new();
-    let lab = &mut lab;
-    ["db1", "db2"].into_iter().for_each(|host| lab.install(host));
-    let untouched = lab.ok("db1", FILES);
-    lab.ok("db1", "ip address add 10.0.1.1/24 dev eth0");
+    let mut testbed = Testbed::new();
+    let testbed = &mut testbed;
+    ["db1", "db2"].into_iter().for_each(|host| testbed.install(host));
+    let untouched = testbed.ok("db1", FILES);
+    testbed.ok("db1", "ip address add 10.0.1.1/24 dev eth0");
     for (options, reason) in [
         ("", "10.0.0.1, 10.0.1.1; choose one with --address"),
         ("--address 10.0.0.2", "not an address of this host"),
@@ -244,25 +249,26 @@ fn bad_input_changes_nothing_and_names_the_remedy() {
         ("--address 10.0.0.1 --dcs-url consul://10.0.0.1 --ttl 6", "choose 20 or more"),
         ("--member 'a b'", "use up to 63 letters"),
     ] {
-        lab.refused("db1", &format!("patroni init --name prod {options}"), reason);
+        testbed.refused("db1", &format!("patroni init --name prod {options}"), reason);
     }
     assert!(
-        lab.ok("db1", "patroni init --name prod --address 10.0.0.1 --dry-run").contains("synchronous_mode: quorum")
+        testbed.ok("db1", "patroni init --name prod --address 10.0.0.1 --dry-run").contains("synchronous_mode: quorum")
     );
-    assert_eq!(lab.ok("db1", FILES), untouched);
+    assert_eq!(testbed.ok("db1", FILES), untouched);
     // A run that was interrupted before its last file.
-    lab.ok("db1", "umask 077; patroni init --name prod --address 10.0.0.1 --no-start; rm /etc/patroni/patroni.yml");
-    let token = token_in(&lab.ok("db1", "patroni init --name prod --address 10.0.0.1 --ttl 20")).unwrap();
-    assert!(lab.ok("db1", "patroni init --name prod").contains("already"));
-    lab.refused("db1", "patroni init --name other", "is a member of prod");
-    lab.ok("db1", &format!("! grep -r {} {DIR}", token.split('.').nth(1).unwrap()));
+    testbed.ok("db1", "umask 077; patroni init --name prod --address 10.0.0.1 --no-start; rm /etc/patroni/patroni.yml");
+    let token = token_in(&testbed.ok("db1", "patroni init --name prod --address 10.0.0.1 --ttl 20")).unwrap();
+    assert!(testbed.ok("db1", "patroni init --name prod").contains("already"));
+    testbed.refused("db1", "patroni init --name other", "is a member of prod");
+    testbed.ok("db1", &format!("! grep -r {} {DIR}", token.split('.').nth(1).unwrap()));
 
     let (untouched, members) =
-        (lab.ok("db2", FILES), lab.ok("db1", "patronictl member list; patronictl raft -f tsv | cut -f1"));
-    let expired = token_in(&lab.ok("db1", "patronictl token create --ttl 1s")).unwrap();
-    let revoked = token_in(&lab.ok("db1", "patronictl token create")).unwrap();
-    lab.ok("db1", &format!("patronictl token revoke {}; sleep 1; ! patronictl token list | grep {0}", &revoked[..8]));
-    lab.ok(
+        (testbed.ok("db2", FILES), testbed.ok("db1", "patronictl member list; patronictl raft -f tsv | cut -f1"));
+    let expired = token_in(&testbed.ok("db1", "patronictl token create --ttl 1s")).unwrap();
+    let revoked = token_in(&testbed.ok("db1", "patronictl token create")).unwrap();
+    testbed
+        .ok("db1", &format!("patronictl token revoke {}; sleep 1; ! patronictl token list | grep {0}", &revoked[..8]));
+    testbed.ok(
         "db2",
         "mkdir /tmp/16; for p in postgres initdb pg_ctl pg_basebackup pg_controldata pg_rewind; do
         printf '#!/bin/sh\\necho postgres \\\\(PostgreSQL\\\\) 99.1\\n' >/tmp/16/$p; done; chmod -R 755 /tmp/16",
@@ -281,43 +287,43 @@ fn bad_input_changes_nothing_and_names_the_remedy() {
         (format!("db1 {token} --bin-dir /tmp/16"), "but this host has 99"),
         (format!("db1 {token} --data-dir /usr"), "is not empty"),
     ] {
-        lab.refused("db2", &format!("patroni join {arguments}"), reason);
+        testbed.refused("db2", &format!("patroni join {arguments}"), reason);
     }
     for (host, port, reason) in [
         ("db2", 2222, "db1 cannot connect to 10.0.0.2:2222"),
         ("db1", 5433, "this host cannot connect to 10.0.0.1:5433"),
     ] {
-        lab.ok(host, &format!("nft 'add table ip t; add chain t c {{ type filter hook input priority 0; }}; add rule t c iif eth0 tcp dport {port} drop'"));
-        lab.refused("db2", &format!("patroni join db1 {token}"), reason);
-        lab.ok(host, "nft delete table ip t");
+        testbed.ok(host, &format!("nft 'add table ip t; add chain t c {{ type filter hook input priority 0; }}; add rule t c iif eth0 tcp dport {port} drop'"));
+        testbed.refused("db2", &format!("patroni join db1 {token}"), reason);
+        testbed.ok(host, "nft delete table ip t");
     }
-    assert!(lab.ok("db2", &format!("patroni join db1 {token} --dry-run")).contains("Nothing was changed"));
+    assert!(testbed.ok("db2", &format!("patroni join db1 {token} --dry-run")).contains("Nothing was changed"));
     assert_eq!(
-        (lab.ok("db2", FILES), lab.ok("db1", "patronictl member list; patronictl raft -f tsv | cut -f1")),
+        (testbed.ok("db2", FILES), testbed.ok("db1", "patronictl member list; patronictl raft -f tsv | cut -f1")),
         (untouched, members)
     );
-    lab.install("db4");
-    lab.refused(
+    testbed.install("db4");
+    testbed.refused(
         "db4",
         &format!("for n in 1 2 3 4 5; do ! patroni join db1 {wrong}; done; patroni join db1 {wrong}"),
         "too many failed",
     );
-    assert!(lab.logs().contains("Refused the join request from 10.0.0.4: the token is wrong"));
+    assert!(testbed.logs().contains("Refused the join request from 10.0.0.4: the token is wrong"));
 
     // Interrupted ever later, until one run gets through.
     let script = format!(
         "n=20; until timeout -s KILL ${{n}}e-3 patroni join db1 {token} --no-start; do n=$((n * 6 / 5)); sleep 0.1; done"
     );
-    lab.ok("db2", &format!("({script}) >/dev/null 2>&1; echo ' {}' | patroni join db1 -", token.to_uppercase()));
-    assert_eq!(lab.leader("db2", "", 1), "db1");
+    testbed.ok("db2", &format!("({script}) >/dev/null 2>&1; echo ' {}' | patroni join db1 -", token.to_uppercase()));
+    assert_eq!(testbed.leader("db2", "", 1), "db1");
 
-    repair_two_hosts(lab);
+    repair_two_hosts(testbed);
 }
 
-fn repair_two_hosts(lab: &mut Lab) {
-    lab.sql("db1", "CREATE TABLE t AS SELECT 7");
-    lab.until("db2", "cd /; runuser -u postgres -- psql -p 5433 -c 'TABLE t'");
-    lab.ok("db2", "ip address add 10.0.0.7/24 dev eth0");
+fn repair_two_hosts(testbed: &mut Testbed) {
+    testbed.sql("db1", "CREATE TABLE t AS SELECT 7");
+    testbed.until("db2", "cd /; runuser -u postgres -- psql -p 5433 -c 'TABLE t'");
+    testbed.ok("db2", "ip address add 10.0.0.7/24 dev eth0");
     for (command, reason) in [
         ("recover --force", "a majority of the hosts responds"),
         ("leave --force", "run `patronictl member remove db2`"),
@@ -325,145 +331,149 @@ fn repair_two_hosts(lab: &mut Lab) {
         ("set-address 10.0.0.1 --force", "db1 has the address"),
         ("set-address 10.0.0.7", "nothing was changed"),
     ] {
-        lab.refused("db2", &format!("patroni {command}"), reason);
+        testbed.refused("db2", &format!("patroni {command}"), reason);
     }
-    lab.ok(
+    testbed.ok(
         "db2",
         "systemctl is-active patroni; systemctl stop patroni; sed -i s/10.0.0.2/10.0.0.7/ /etc/patroni/patroni.yml",
     );
-    lab.refused("db2", "runuser -u postgres -- patroni /etc/patroni/patroni.yml", "patroni set-address");
-    lab.ok("db2", "echo y | patroni set-address 10.0.0.7");
-    assert_eq!(lab.ok("db1", "patronictl raft -f tsv | cut -f1"), "Node\n10.0.0.1:2222\n10.0.0.7:2222\n");
+    testbed.refused("db2", "runuser -u postgres -- patroni /etc/patroni/patroni.yml", "patroni set-address");
+    testbed.ok("db2", "echo y | patroni set-address 10.0.0.7");
+    assert_eq!(testbed.ok("db1", "patronictl raft -f tsv | cut -f1"), "Node\n10.0.0.1:2222\n10.0.0.7:2222\n");
 
-    lab.power_off("db1");
-    lab.refused("db2", "patronictl list", "patroni recover");
-    assert!(lab.ok("db2", "patroni recover --force").contains("Commits that may be missing"));
-    assert!(lab.ok("db2", "patroni recover --force").contains("already"));
-    lab.sql("db2", "INSERT INTO t VALUES (8)");
-    let join = lab.join_command("db2");
-    lab.refused("db1", &join, "this host was removed");
-    lab.until("db1", "grep 'patroni leave' /var/log/patroni.log");
-    let marker = lab.until("db1", &format!("ls {DIR}/raft/revoked-* | grep -E 'revoked-[0-9a-f]+$'"));
-    lab.refused("db1", "patroni recover --force", &format!("`rm {}`", marker.trim()));
-    lab.ok("db1", "patroni leave --force; patroni leave; test -e /var/lib/postgresql/prod/data.left-*/PG_VERSION");
-    lab.ok("db1", &join);
-    assert_eq!(lab.sql("db1", "TABLE t"), "7\n8");
+    testbed.power_off("db1");
+    testbed.refused("db2", "patronictl list", "patroni recover");
+    assert!(testbed.ok("db2", "patroni recover --force").contains("Commits that may be missing"));
+    assert!(testbed.ok("db2", "patroni recover --force").contains("already"));
+    testbed.sql("db2", "INSERT INTO t VALUES (8)");
+    let join = testbed.join_command("db2");
+    testbed.refused("db1", &join, "this host was removed");
+    testbed.until("db1", "grep 'patroni leave' /var/log/patroni.log");
+    let marker = testbed.until("db1", &format!("ls {DIR}/raft/revoked-* | grep -E 'revoked-[0-9a-f]+$'"));
+    testbed.refused("db1", "patroni recover --force", &format!("`rm {}`", marker.trim()));
+    testbed.ok("db1", "patroni leave --force; patroni leave; test -e /var/lib/postgresql/prod/data.left-*/PG_VERSION");
+    testbed.ok("db1", &join);
+    assert_eq!(testbed.sql("db1", "TABLE t"), "7\n8");
 }
 
 #[apply(system_test)]
 #[needs(Full, Full, Hosts)]
 #[real_time]
 fn a_distant_cluster_survives_a_new_authority_and_a_standby_that_returns_too_late() {
-    let lab = &mut Lab::new();
-    follow_readme(lab);
-    lab.ok("db1", "patronictl edit-config --force -s ttl=20 -s loop_wait=5 -s retry_timeout=7");
-    lab.ok("db1", "patronictl edit-config --force -p max_slot_wal_keep_size=32MB -p wal_keep_size=16MB");
-    lab.ok("db3", "systemctl stop patroni");
+    let testbed = &mut Testbed::new();
+    follow_readme(testbed);
+    testbed.ok("db1", "patronictl edit-config --force -s ttl=20 -s loop_wait=5 -s retry_timeout=7");
+    testbed.ok("db1", "patronictl edit-config --force -p max_slot_wal_keep_size=32MB -p wal_keep_size=16MB");
+    testbed.ok("db3", "systemctl stop patroni");
     for number in 0..6 {
-        lab.sql("db1", &format!("CREATE TABLE t{number} AS SELECT 7; SELECT pg_switch_wal(); CHECKPOINT"));
+        testbed.sql("db1", &format!("CREATE TABLE t{number} AS SELECT 7; SELECT pg_switch_wal(); CHECKPOINT"));
     }
-    lab.ok("db3", "systemctl start patroni");
-    lab.until(
+    testbed.ok("db3", "systemctl start patroni");
+    testbed.until(
         "db3",
         "cd /; runuser -u postgres -- psql -p 5433 -c 'TABLE t5'; grep 'missing WAL' /var/log/patroni.log",
     );
-    lab.leader("db1", "", 2);
+    testbed.leader("db1", "", 2);
 
-    let started = lab.sql("db1", "SELECT pg_postmaster_start_time()");
+    let started = testbed.sql("db1", "SELECT pg_postmaster_start_time()");
     for host in ["db1", "db2", "db3"] {
         let (address, relay) = (host.replace("db", "10.0.0."), include_str!("delay.py"));
-        lab.ok(host, &format!("setsid python3 -c '{relay}' {address} </dev/null >/dev/null 2>&1 &"));
-        lab.until(host, "ss -ltn | grep :2223");
-        lab.ok(host, "nft 'add table ip t; add chain t c { type nat hook prerouting priority 0; }; add rule t c iif eth0 tcp dport 2222 redirect to 2223'");
+        testbed.ok(host, &format!("setsid python3 -c '{relay}' {address} </dev/null >/dev/null 2>&1 &"));
+        testbed.until(host, "ss -ltn | grep :2223");
+        testbed.ok(host, "nft 'add table ip t; add chain t c { type nat hook prerouting priority 0; }; add rule t c iif eth0 tcp dport 2222 redirect to 2223'");
     }
-    lab.until("db1", "patronictl raft | grep -c running | grep -qx 3");
-    lab.ok("db1", "patronictl rotate certificates --authority --force");
-    assert_eq!(lab.sql("db1", "SELECT pg_postmaster_start_time()"), started);
+    testbed.until("db1", "patronictl raft | grep -c running | grep -qx 3");
+    testbed.ok("db1", "patronictl rotate certificates --authority --force");
+    assert_eq!(testbed.sql("db1", "SELECT pg_postmaster_start_time()"), started);
 }
 
 #[apply(system_test)]
 #[needs(Hosts)]
 fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
-    let mut lab = Lab::new();
-    let lab = &mut lab;
-    ["db1", "db2", "db3"].into_iter().for_each(|host| lab.install(host));
+    let mut testbed = Testbed::new();
+    let testbed = &mut testbed;
+    ["db1", "db2", "db3"].into_iter().for_each(|host| testbed.install(host));
     let psql = |sql: &str| format!("cd /; runuser -u postgres -- psql -Atc \"{sql}\"");
     let (major, kept) = (
-        lab.major,
+        testbed.major,
         "SELECT pg_postmaster_start_time(), slot_name FROM pg_replication_slots WHERE slot_name = 'backup'",
     );
-    lab.ok(
+    testbed.ok(
         "db1",
         &format!(
             "pg_conftool set work_mem 9MB; pg_conftool set listen_addresses '*'; pg_ctlcluster {major} main restart"
         ),
     );
-    lab.ok("db1", &psql("CREATE TABLE t AS SELECT 7; SELECT pg_create_physical_replication_slot('backup')"));
-    let before = lab.ok("db1", &psql(kept));
-    let output = lab.ok("db1", "patroni init --name prod --adopt --ttl 20");
+    testbed.ok("db1", &psql("CREATE TABLE t AS SELECT 7; SELECT pg_create_physical_replication_slot('backup')"));
+    let before = testbed.ok("db1", &psql(kept));
+    let output = testbed.ok("db1", "patroni init --name prod --adopt --ttl 20");
     assert!(output.contains("pg_hba needs rules") && output.contains("keep connecting to 10.0.0.1:5432"));
     let token = token_in(&output).unwrap();
-    assert!(lab.ok("db1", "runuser -u nobody -- patronictl list").contains("try sudo"));
-    lab.ok("db1", &format!("grep -qx manual /etc/postgresql/patroni-{major}-main/start.conf"));
+    assert!(testbed.ok("db1", "runuser -u nobody -- patronictl list").contains("try sudo"));
+    testbed.ok("db1", &format!("grep -qx manual /etc/postgresql/patroni-{major}-main/start.conf"));
     // A purge drops the clusters that have this file.
-    lab.ok("db1", &format!("! ls /etc/postgresql/{major}/*/postgresql.conf"));
-    lab.ok("db1", &format!("! pg_ctlcluster {major} main stop && ! pg_dropcluster --stop {major} main"));
-    lab.ok("db1", &format!("grep -qx KillMode=none /run/systemd/system/postgresql@{major}-main.service.d/*"));
-    lab.ok("db2", &format!("patroni join db1 {token}"));
-    lab.ok("db3", &format!("pg_dropcluster --stop {major} main; sed -i /^postgres:/d /etc/passwd /etc/shadow /etc/group /etc/gshadow; chown root: /var/lib/postgresql"));
-    assert!(!lab.ok("db3", &format!("patroni join db2 {token} --witness")).contains("Add a third member"));
-    lab.ok(
+    testbed.ok("db1", &format!("! ls /etc/postgresql/{major}/*/postgresql.conf"));
+    testbed.ok("db1", &format!("! pg_ctlcluster {major} main stop && ! pg_dropcluster --stop {major} main"));
+    testbed.ok("db1", &format!("grep -qx KillMode=none /run/systemd/system/postgresql@{major}-main.service.d/*"));
+    testbed.ok("db2", &format!("patroni join db1 {token}"));
+    testbed.ok("db3", &format!("pg_dropcluster --stop {major} main; sed -i /^postgres:/d /etc/passwd /etc/shadow /etc/group /etc/gshadow; chown root: /var/lib/postgresql"));
+    assert!(!testbed.ok("db3", &format!("patroni join db2 {token} --witness")).contains("Add a third member"));
+    testbed.ok(
         "db3",
         &format!("grep -c 'PRIVATE KEY' {DIR}/state.json | grep -qx 1; ! grep -E 'password\": \"' {DIR}/state.json"),
     );
-    assert_eq!(lab.ok("db1", &psql(kept)), before);
+    assert_eq!(testbed.ok("db1", &psql(kept)), before);
 
     // The witness cannot replace its state file, so the rotation stays in its first phase while the leader changes.
-    lab.ok("db3", &format!("mount --bind {DIR}/state.json {DIR}/state.json"));
+    testbed.ok("db3", &format!("mount --bind {DIR}/state.json {DIR}/state.json"));
     let rotate = "patronictl rotate certificates --authority --force >/dev/null 2>&1 &";
-    lab.until("db2", &format!("{rotate} sleep 3; grep -c BEGIN {DIR}/ca.crt | grep -qx 2"));
-    lab.ok("db2", "patronictl operation --abort");
-    lab.refused("db2", "patronictl rotate passwords --force", "run patronictl rotate certificates --authority first");
-    lab.until("db2", "patronictl member list | grep 'witness | running'");
-    lab.power_off("db3");
-    lab.until("db2", "patronictl member list | grep 'witness | not running'");
-    lab.refused("db2", "patronictl rotate certificates --authority --force", "cannot take part");
-    lab.power_on("db3");
-    lab.until("db2", "patronictl raft | grep -c running | grep -qx 3 && patronictl list | grep 'Quorum Standby'");
-    lab.power_off("db1");
-    assert_eq!(lab.leader("db2", "db1", 0), "db2");
+    testbed.until("db2", &format!("{rotate} sleep 3; grep -c BEGIN {DIR}/ca.crt | grep -qx 2"));
+    testbed.ok("db2", "patronictl operation --abort");
+    testbed.refused(
+        "db2",
+        "patronictl rotate passwords --force",
+        "run patronictl rotate certificates --authority first",
+    );
+    testbed.until("db2", "patronictl member list | grep 'witness | running'");
+    testbed.power_off("db3");
+    testbed.until("db2", "patronictl member list | grep 'witness | not running'");
+    testbed.refused("db2", "patronictl rotate certificates --authority --force", "cannot take part");
+    testbed.power_on("db3");
+    testbed.until("db2", "patronictl raft | grep -c running | grep -qx 3 && patronictl list | grep 'Quorum Standby'");
+    testbed.power_off("db1");
+    assert_eq!(testbed.leader("db2", "db1", 0), "db2");
     // `list` shows the holder of the lock as the leader before its promotion has ended.
     let port = "$(sed -n 4p /var/lib/postgresql/prod/data/postmaster.pid)";
-    lab.until("db2", &format!("cd /; runuser -u postgres -- psql -p {port} -c 'SELECT pg_current_wal_lsn()'"));
+    testbed.until("db2", &format!("cd /; runuser -u postgres -- psql -p {port} -c 'SELECT pg_current_wal_lsn()'"));
     assert_eq!(
-        lab.sql("db2", "INSERT INTO t VALUES (8); SELECT count(*), current_setting('work_mem') FROM t"),
+        testbed.sql("db2", "INSERT INTO t VALUES (8); SELECT count(*), current_setting('work_mem') FROM t"),
         "INSERT 0 1\n2|9MB"
     );
-    lab.power_on("db1");
-    lab.leader("db2", "", 1);
-    lab.ok("db1", &format!("test ! -L /etc/postgresql/{major}/main"));
-    lab.ok("db3", "patronictl list");
-    lab.ok("db1", "patronictl rotate certificates --authority --force; patronictl rotate passwords --force");
-    lab.is_healthy("db1");
-    lab.ok("db1", "patronictl member remove db3 --force");
-    lab.until("db3", "! systemctl is-active patroni");
+    testbed.power_on("db1");
+    testbed.leader("db2", "", 1);
+    testbed.ok("db1", &format!("test ! -L /etc/postgresql/{major}/main"));
+    testbed.ok("db3", "patronictl list");
+    testbed.ok("db1", "patronictl rotate certificates --authority --force; patronictl rotate passwords --force");
+    testbed.is_healthy("db1");
+    testbed.ok("db1", "patronictl member remove db3 --force");
+    testbed.until("db3", "! systemctl is-active patroni");
     let purge = "rm /etc/systemd/system/patroni.service; deploy/debian/maintainer/postrm purge";
-    assert_eq!(lab.ok("db3", &format!("{purge}; find /etc/systemd /etc/patroni -xtype l")), "");
+    assert_eq!(testbed.ok("db3", &format!("{purge}; find /etc/systemd /etc/patroni -xtype l")), "");
 }
 
 #[apply(system_test)]
 #[needs(Full, Hosts)]
 fn an_existing_dcs_and_own_certificates_are_used() {
-    let mut lab = Lab::new();
-    let lab = &mut lab;
-    lab.start_etcd();
-    ["db1", "db2"].into_iter().for_each(|host| lab.install(host));
-    lab.ok(
+    let mut testbed = Testbed::new();
+    let testbed = &mut testbed;
+    testbed.start_etcd();
+    ["db1", "db2"].into_iter().for_each(|host| testbed.install(host));
+    testbed.ok(
         "db1",
         "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.crt -days 99 2>/dev/null",
     );
-    lab.copy("db1", "ca.key ca.crt", "db2", "ca.pem");
-    lab.ok("db1", "cat ca.key ca.crt >ca.pem");
+    testbed.copy("db1", "ca.key ca.crt", "db2", "ca.pem");
+    testbed.ok("db1", "cat ca.key ca.crt >ca.pem");
     let issue = |address: &str| {
         format!(
             "install -d -o postgres /etc/own; openssl x509 -in ca.pem >/etc/own/ca.crt
@@ -474,16 +484,20 @@ fn an_existing_dcs_and_own_certificates_are_used() {
     };
     let own = "--cert-file /etc/own/crt --key-file /etc/own/key --ca-file /etc/own/ca.crt";
     let init = format!("patroni init --name prod --dcs-url etcd3://10.0.0.11,10.0.0.12 --ttl 20 {own}");
-    lab.refused("db1", &format!("{}\n{init}", issue("10.0.0.9")), "must be issued by the cluster's CA for 10.0.0.1");
-    let token = token_in(&lab.ok("db1", &format!("{}\n{init}", issue("10.0.0.1")))).unwrap();
-    lab.ok("db2", &issue("10.0.0.2"));
-    lab.refused("db2", &init, "has a cluster named prod already");
-    lab.refused("db2", &format!("patroni join 10.0.0.1 {token}"), "add --cert-file");
-    lab.refused("db2", &format!("patroni join 10.0.0.1 {token} {own} --witness"), "needs no witness");
-    assert!(!lab.ok("db2", &format!("patroni join 10.0.0.1 {token} {own}")).contains("witness"));
-    lab.refused("db2", "patronictl rotate certificates --force", "your own certificates");
-    lab.ok("db2", "patronictl rotate passwords --force");
-    lab.is_healthy("db2");
-    lab.ok("db2", "patronictl member remove db1 --force");
-    assert_eq!(lab.leader("db2", "", 0), "db2");
+    testbed.refused(
+        "db1",
+        &format!("{}\n{init}", issue("10.0.0.9")),
+        "must be issued by the cluster's CA for 10.0.0.1",
+    );
+    let token = token_in(&testbed.ok("db1", &format!("{}\n{init}", issue("10.0.0.1")))).unwrap();
+    testbed.ok("db2", &issue("10.0.0.2"));
+    testbed.refused("db2", &init, "has a cluster named prod already");
+    testbed.refused("db2", &format!("patroni join 10.0.0.1 {token}"), "add --cert-file");
+    testbed.refused("db2", &format!("patroni join 10.0.0.1 {token} {own} --witness"), "needs no witness");
+    assert!(!testbed.ok("db2", &format!("patroni join 10.0.0.1 {token} {own}")).contains("witness"));
+    testbed.refused("db2", "patronictl rotate certificates --force", "your own certificates");
+    testbed.ok("db2", "patronictl rotate passwords --force");
+    testbed.is_healthy("db2");
+    testbed.ok("db2", "patronictl member remove db1 --force");
+    assert_eq!(testbed.leader("db2", "", 0), "db2");
 }

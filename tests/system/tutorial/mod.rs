@@ -10,18 +10,18 @@ mod backups;
 mod defaults;
 mod drivers;
 mod first_week;
-pub mod lab;
 mod lease;
 mod membership;
 mod page;
 mod red_hat;
 mod sessions;
+pub mod testbed;
 mod unusual;
 mod vip;
 
-use lab::{Lab, TIMEOUT};
 use page::Step;
 use std::time::{Duration, Instant};
+use testbed::{TIMEOUT, Testbed};
 
 /// The only commands that are not run. A host boots with their results: the packages and the built binaries.
 const SKIPPED: [&str; 6] = [
@@ -42,32 +42,34 @@ const REPEATED: [&str; 5] = [" list", "patronictl switchover", "systemctl is-act
 #[apply(system_test)]
 #[needs(Hosts)]
 fn the_install_page_works() {
-    let mut lab = Lab::new();
-    lab.start_etcd();
-    follow(&mut lab, "docs/getting-started/install.md", &["db1", "db2"]);
-    assert_eq!(lab.ok("db2", "pg_lsclusters --no-header"), "", "Debian's tools could stop or delete the server");
-    assert_eq!(lab.ok("db2", "curl -so /dev/null -w '%{http_code}' -X POST http://10.0.0.2:8008/reload"), "401");
+    let mut testbed = Testbed::new();
+    testbed.start_etcd();
+    follow(&mut testbed, "docs/getting-started/install.md", &["db1", "db2"]);
+    assert_eq!(testbed.ok("db2", "pg_lsclusters --no-header"), "", "Debian's tools could stop or delete the server");
+    assert_eq!(testbed.ok("db2", "curl -so /dev/null -w '%{http_code}' -X POST http://10.0.0.2:8008/reload"), "401");
 }
 
 #[apply(system_test)]
 #[needs(Hosts)]
 #[real_time]
 fn the_tutorial_works() {
-    let mut lab = Lab::with_package();
-    follow(&mut lab, "docs/getting-started/tutorial.md", &["db1", "db2", "db3"]);
-    let data =
-        |lab: &Lab| lab.run("db1", "postgres", "pg_dump --data-only --inserts | grep INSERT; patronictl show-config");
-    let before = data(&lab);
+    let mut testbed = Testbed::with_package();
+    follow(&mut testbed, "docs/getting-started/tutorial.md", &["db1", "db2", "db3"]);
+    let data = |testbed: &Testbed| {
+        testbed.run("db1", "postgres", "pg_dump --data-only --inserts | grep INSERT; patronictl show-config")
+    };
+    let before = data(&testbed);
     assert!(before.0, "{}", before.1);
-    follow(&mut lab, "docs/operating/disasters.md", &["db1", "db2", "db3"]);
-    assert_eq!(data(&lab), before);
+    follow(&mut testbed, "docs/operating/disasters.md", &["db1", "db2", "db3"]);
+    assert_eq!(data(&testbed), before);
 }
 
 /// Runs all steps of a page. The prompt `all` stands for `hosts`.
-fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
+fn follow(testbed: &mut Testbed, path: &str, hosts: &[&str]) {
     let page = std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     // The pages are written for PostgreSQL 15.
-    let page = page.replace("/15/", &format!("/{}/", lab.major)).replace(" 15 main", &format!(" {} main", lab.major));
+    let page =
+        page.replace("/15/", &format!("/{}/", testbed.major)).replace(" 15 main", &format!(" {} main", testbed.major));
     // All hosts have the built packages.
     let page = page.replace("root@build#", "root@db1#");
     let steps = page::steps(&page);
@@ -78,20 +80,20 @@ fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
         let step = &Step { command: step.command.replace("TOKEN", &token), ..step };
         for host in if step.host == "all" { hosts.to_vec() } else { vec![step.host.as_str()] } {
             println!("{}@{host}: {}", step.user, step.command.lines().next().unwrap());
-            lab.power_on(host);
+            testbed.power_on(host);
             if step.command == POWER_OFF {
-                lab.power_off(host);
+                testbed.power_off(host);
                 has_failed_over = true;
                 continue;
             }
             if step.command == REBOOT {
-                lab.ok(host, "systemctl stop patroni");
-                lab.power_off(host);
+                testbed.ok(host, "systemctl stop patroni");
+                testbed.power_off(host);
                 continue;
             }
-            let output = run(lab, host, step, has_failed_over).unwrap_or_else(|output| {
+            let output = run(testbed, host, step, has_failed_over).unwrap_or_else(|output| {
                 let Step { line, command, output: shown, .. } = step;
-                panic!("{path}:{line} on {host}: {command}\n--- shown\n{shown}--- actual\n{output}{}", lab.logs());
+                panic!("{path}:{line} on {host}: {command}\n--- shown\n{shown}--- actual\n{output}{}", testbed.logs());
             });
             token = page::token_in(&output).unwrap_or(token);
         }
@@ -99,13 +101,13 @@ fn follow(lab: &mut Lab, path: &str, hosts: &[&str]) {
 }
 
 /// Returns the last output in either case.
-fn run(lab: &Lab, host: &str, step: &Step, has_failed_over: bool) -> Result<String, String> {
+fn run(testbed: &Testbed, host: &str, step: &Step, has_failed_over: bool) -> Result<String, String> {
     let end = Instant::now() + TIMEOUT;
     let may_repeat = REPEATED.iter().any(|part| step.command.contains(part));
     // A playbook runs many commands.
     let timeout = if step.command.starts_with("ansible-playbook") { TIMEOUT * 3 } else { TIMEOUT };
     loop {
-        let (succeeded, output) = lab.run_within(host, &step.user, &step.command, timeout);
+        let (succeeded, output) = testbed.run_within(host, &step.user, &step.command, timeout);
         let is_shown =
             page::matches(&step.output, &output) || has_failed_over && page::matches(&swapped(&step.output), &output);
         if succeeded && is_shown {

@@ -176,7 +176,7 @@ fn a_python_coordinator_is_notified() {
 
 #[apply(system_test)]
 #[needs(Full, Python, Citus, NotKubernetes, NotRaft)]
-fn a_worker_in_python_is_heard() {
+fn events_of_a_python_worker_are_received() {
     mixed("citus-python-1", &[1]);
 }
 
@@ -207,9 +207,9 @@ fn events_come_by_either_path() {
         let event = json!({"type": "after_promote", "group": group, "leader": "x", "timeout": 5, "cooldown": 5});
         assert_eq!(groups.cluster.nodes[0].send("POST", path, &event).code, 200);
         let line = format!("\"group\":{group}");
-        let heard =
+        let is_received =
             || groups.cluster.nodes[0].log().lines().any(|l| l.contains("Discarding event") && l.contains(&line));
-        groups.cluster.wait("the event to be heard", 10, heard);
+        groups.cluster.wait("the event to be received", 10, is_received);
     }
 }
 

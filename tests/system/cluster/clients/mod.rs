@@ -39,8 +39,8 @@ fn query(port: u16, database: &str, sql: &str) -> String {
 
 /// The member that a connection to this port reaches.
 fn reached(cluster: &Cluster, port: u16, database: &str) -> Result<usize, String> {
-    let answer = query(port, database, "SHOW port");
-    cluster.nodes.iter().position(|node| node.pg_port.to_string() == answer).ok_or(answer)
+    let response = query(port, database, "SHOW port");
+    cluster.nodes.iter().position(|node| node.pg_port.to_string() == response).ok_or(response)
 }
 
 /// A client that runs in the background.

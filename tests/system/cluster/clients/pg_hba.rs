@@ -1,7 +1,7 @@
 //! The proxy applies the rules that the server has loaded, also where its own member has others.
 
 use super::sessions::client::{Client, PASSWORD};
-use super::sessions::stage::{Stage, member};
+use super::sessions::fixture::{Fixture, member};
 use super::{reload, wait_metric};
 use crate::cluster::harness::{Cluster, NodeOptions};
 use crate::common::process::free_ports;
@@ -46,9 +46,10 @@ fn a_client_with_tls_never_gets_the_trust_rule_of_a_member() {
     cluster.nodes[1].start();
 
     configure(&cluster, INVALID);
-    let doctor_says = |cluster: &Cluster, text| cluster.wait(text, 30, || cluster.ctl(&["doctor"]).1.contains(text));
-    doctor_says(&cluster, "pg_hba.conf is invalid, so the previous rules still apply");
-    doctor_says(&cluster, "CRITICAL  pg_hba of");
+    let wait_for_finding =
+        |cluster: &Cluster, text| cluster.wait(text, 30, || cluster.ctl(&["doctor"]).1.contains(text));
+    wait_for_finding(&cluster, "pg_hba.conf is invalid, so the previous rules still apply");
+    wait_for_finding(&cluster, "CRITICAL  pg_hba of");
     assert!(server_trusts() && !is_admitted());
 
     // The primary's next agent has never seen the loaded rules.
@@ -98,11 +99,11 @@ fn strict_holds_for_many_files() {
 }
 
 fn compare_generated_files(seeds: std::ops::RangeInclusive<u64>) {
-    let (stage, primary) = (Stage::new("proxy-strict", 1), free_ports(1)[0]);
-    stage.sql("CREATE DATABASE app");
-    stage.reload(&json!({"proxy": {"primary_listen": format!("127.0.0.1:{primary}"), "unlisted_clients": "strict"}}));
-    stage.wait_metric("proxy_listening", "primary", 1);
-    let (node, mut results) = (&stage.cluster.nodes[0], std::collections::BTreeSet::new());
+    let (fixture, primary) = (Fixture::new("proxy-strict", 1), free_ports(1)[0]);
+    fixture.sql("CREATE DATABASE app");
+    fixture.reload(&json!({"proxy": {"primary_listen": format!("127.0.0.1:{primary}"), "unlisted_clients": "strict"}}));
+    fixture.wait_metric("proxy_listening", "primary", 1);
+    let (node, mut results) = (&fixture.cluster.nodes[0], std::collections::BTreeSet::new());
     for seed in seeds {
         let marker = format!("seed{seed}");
         let mut lines = vec![
@@ -115,13 +116,13 @@ fn compare_generated_files(seeds: std::ops::RangeInclusive<u64>) {
         reload(node, &json!({"postgresql": {"pg_hba": lines}}));
         // With the new rules, the server goes on to look for that database, and the session port asks for a password.
         let has_rules = |(port, code)| Client::open(2, port).log_in("boss", &marker, "wrong") == code;
-        stage
+        fixture
             .cluster
-            .wait("the rules", 30, || [(node.pg_port, "3D000"), (stage.port, "28P01")].into_iter().all(has_rules));
+            .wait("the rules", 30, || [(node.pg_port, "3D000"), (fixture.port, "28P01")].into_iter().all(has_rules));
         for (host, user) in [(2, "app"), (2, "other"), (3, "app"), (4, "other")] {
             for (database, password) in [("postgres", PASSWORD), ("app", PASSWORD), ("app", "wrong")] {
                 let admits = |port| Client::open(host, port).with_tls().log_in(user, database, password).is_empty();
-                let result = [node.pg_port, primary, stage.port].map(admits);
+                let result = [node.pg_port, primary, fixture.port].map(admits);
                 assert!(result[0] || result == [false; 3], "{user} to {database} from {host}: {result:?} {lines:#?}");
                 results.insert(result);
             }
@@ -132,8 +133,8 @@ fn compare_generated_files(seeds: std::ops::RangeInclusive<u64>) {
 
 #[apply(system_test)]
 fn an_edit_that_would_open_the_proxy_is_refused() {
-    let stage = Stage::new("proxy-edit", 1);
-    let (cluster, member) = (&stage.cluster, "host all all 127.0.0.1/32 md5");
+    let fixture = Fixture::new("proxy-edit", 1);
+    let (cluster, member) = (&fixture.cluster, "host all all 127.0.0.1/32 md5");
     let edit = |rules: &str| cluster.ctl(&["edit-config", "--force", "-s", &format!("postgresql.pg_hba=[{rules}]")]);
     assert_eq!(edit(&format!("host all all 127.0.0.5/32 reject, {member}")).0, 0);
     let before = cluster.ctl(&["show-config"]);
@@ -148,7 +149,7 @@ fn an_edit_that_would_open_the_proxy_is_refused() {
         }
     }
     assert_eq!(cluster.ctl(&["show-config"]), before);
-    stage.reload(&json!({"proxy": {"unlisted_clients": "admit"}}));
+    fixture.reload(&json!({"proxy": {"unlisted_clients": "admit"}}));
     let (code, text) = edit(member);
     assert!(code == 0 && text.contains("from 127.0.0.5/32 will gain access through the proxy"), "{text}");
 }

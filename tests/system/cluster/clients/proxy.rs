@@ -136,11 +136,11 @@ fn reloads_and_limits() {
     let [proxy] = proxies(&cluster).try_into().unwrap();
     let descriptors = || shell(&cluster.dir, &format!("ls /proc/{proxy}/fd")).1.lines().count();
     let before = descriptors();
-    let silent: Vec<_> = (0..300).map(|_| TcpStream::connect(local(ports[0])).unwrap()).collect();
+    let idle: Vec<_> = (0..300).map(|_| TcpStream::connect(local(ports[0])).unwrap()).collect();
     cluster.wait("some to be accepted", 20, || descriptors() > before + 20);
     assert_eq!(node.get("/primary").code, 200);
     assert!(descriptors() < before + 60);
-    drop(silent);
+    drop(idle);
 
     reload(
         node,

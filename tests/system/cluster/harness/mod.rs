@@ -50,7 +50,7 @@ impl Cluster {
             uses_template: true,
             uses_containers: false,
         };
-        wait_for("the store to answer", 15, || cluster.store.read("/").is_some());
+        wait_for("the store to respond", 15, || cluster.store.read("/").is_some());
         cluster
     }
 
@@ -216,13 +216,13 @@ impl Cluster {
     pub fn switch_over_by(&self, to: usize, mut ask: impl FnMut() -> (u16, String)) {
         let success = (200, format!("Successfully switched over to \"{}\"", self.nodes[to].name));
         self.wait("the switchover", 60, || {
-            let answer = ask();
-            if answer == success {
+            let response = ask();
+            if response == success {
                 return true;
             }
-            eprintln!("no switchover yet: {answer:?}");
+            eprintln!("no switchover yet: {response:?}");
             // Another member may have won the race.
-            assert!([200, 412, 503].contains(&answer.0), "{answer:?}\n{}", self.logs());
+            assert!([200, 412, 503].contains(&response.0), "{response:?}\n{}", self.logs());
             // A switchover may succeed even though its request timed out.
             self.leader() == Some(to)
         });

@@ -171,7 +171,7 @@ impl Node {
         self.sessions.run(self.pg_port, &self.data_dir, sql)
     }
 
-    /// Whether the server accepts a new login of the superuser with the usual password.
+    /// Whether the server accepts a new login of the superuser with the default password.
     pub fn accepts_login(&self) -> bool {
         self.sessions.close();
         self.sql("SELECT 1").is_ok()

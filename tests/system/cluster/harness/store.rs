@@ -208,8 +208,8 @@ impl Store {
             Endpoint::Raft(nodes) => {
                 let action = Action::DeletePrefix { prefix: prefix.to_owned() };
                 let change = Command { id: 1, writer: 0, session: None, action };
-                let answer = ask(&guest(nodes.clone(), None), Request::Write(change), TIMEOUT);
-                assert!(matches!(answer, Some(Response::Applied(Ok(_)))), "{answer:?}");
+                let response = ask(&guest(nodes.clone(), None), Request::Write(change), TIMEOUT);
+                assert!(matches!(response, Some(Response::Applied(Ok(_)))), "{response:?}");
             }
         }
     }

@@ -140,7 +140,7 @@ fn a_switchover_a_crash_and_a_dcs_outage_are_recorded_and_posted_once() {
     assert!(code == 0 && table.contains("could not reach the DCS") && table.contains("| switchover "), "{table}");
     eprint!("{table}");
 
-    // A single member has the whole record in its file.
+    // A single member has the complete record in its file.
     let (before, leader) = (listed(&cluster), cluster.wait_leader(40));
     let standby = (leader + 1) % 3;
     cluster.wait("the exchange", 20, || cluster.nodes[standby].get("/incidents").json()["incidents"] == json!(before));

@@ -14,7 +14,7 @@ pub struct Receiver {
 #[derive(Default)]
 struct Received {
     is_down: bool,
-    is_silent: bool,
+    is_unresponsive: bool,
     accepted: Vec<Value>,
     refused: Vec<Value>,
 }
@@ -36,12 +36,12 @@ impl Receiver {
         let (listener, state) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<Mutex<Received>>::default());
         let (url, kept) = (format!("http://{}/hook?token=secret", listener.local_addr().unwrap()), Arc::clone(&state));
         std::thread::spawn(move || {
-            let mut unanswered = Vec::new();
+            let mut without_response = Vec::new();
             for (number, stream) in listener.incoming().flatten().enumerate() {
                 let accepts = number > 0 && !kept.lock().unwrap().is_down;
-                let status = if accepts { (!kept.lock().unwrap().is_silent).then_some(200) } else { Some(503) };
+                let status = if accepts { (!kept.lock().unwrap().is_unresponsive).then_some(200) } else { Some(503) };
                 let body = receive(&stream, status);
-                unanswered.extend(status.is_none().then_some(stream));
+                without_response.extend(status.is_none().then_some(stream));
                 let kept = &mut *kept.lock().unwrap();
                 if accepts { kept.accepted.extend(body) } else { kept.refused.extend(body) }
             }
@@ -53,9 +53,9 @@ impl Receiver {
         self.state.lock().unwrap().is_down = is_down;
     }
 
-    /// While it is silent, it accepts messages but does not respond.
-    pub fn set_silent(&self, is_silent: bool) {
-        self.state.lock().unwrap().is_silent = is_silent;
+    /// While it is unresponsive, it accepts messages but does not respond.
+    pub fn set_unresponsive(&self, is_unresponsive: bool) {
+        self.state.lock().unwrap().is_unresponsive = is_unresponsive;
     }
 
     /// The `id` of the first message of this type that was refused.

@@ -22,7 +22,7 @@ const STOP: &str = "pg_ctl stop --silent";
 const START: &str = "pg_ctl start --silent --log manual.log";
 const RESTORE: &str = "rm -r $PGDATA && mv backup $PGDATA";
 
-fn wait_whole_cycle(cluster: &Cluster) {
+fn wait_complete_cycle(cluster: &Cluster) {
     let logged = cluster.nodes[0].log().len();
     cluster.wait("a cycle of the leader", 20, || cluster.nodes[0].log()[logged..].matches("no action").count() > 1);
 }
@@ -33,7 +33,7 @@ fn snapshot(cluster: &Cluster) {
 
 fn write_rows(cluster: &Cluster) {
     cluster.nodes[0].sql("CREATE TABLE lost AS SELECT generate_series(1, 3000)").unwrap();
-    wait_whole_cycle(cluster);
+    wait_complete_cycle(cluster);
 }
 
 /// The reported loss, once the rows are gone.
@@ -54,7 +54,7 @@ fn unobserved(cluster: &Cluster, commands: &[&str]) {
 #[needs(Full)]
 fn while_the_agent_is_down() {
     let mut cluster = single_member("incidents-restore");
-    wait_whole_cycle(&cluster);
+    wait_complete_cycle(&cluster);
     assert_eq!(cluster.nodes[0].stop(), 0);
     cluster.nodes[0].start();
     assert_eq!(loss(&cluster, 1)["text"], "unknown");
@@ -82,7 +82,7 @@ fn with_a_manual_start_before_that_of_the_agent() {
 #[apply(system_test)]
 fn while_the_agent_runs() {
     let cluster = single_member("incidents-swap");
-    wait_whole_cycle(&cluster);
+    wait_complete_cycle(&cluster);
     unobserved(&cluster, &[STOP, "cp -a $PGDATA backup"]);
     let mut losses = vec![loss(&cluster, 1)["text"].clone()];
 

@@ -35,14 +35,14 @@ fn a_restarted_sender_continues_a_post_until_it_is_accepted() {
 #[needs(Full)]
 fn a_sender_that_is_killed_before_it_learns_of_the_acceptance_repeats_the_same_id() {
     let receiver = Receiver::start();
-    receiver.set_silent(true);
+    receiver.set_unresponsive(true);
     let mut cluster = start("incidents-repeat", 2, &json!({"webhook": {"url": receiver.url}}));
     cluster.switch_over(0, 1);
     cluster.wait("the acceptance", 40, || !receiver.received("incident").is_empty());
     cluster.pause();
     cluster.nodes[1].kill_agent();
     let before = receiver.field("incident", "id");
-    receiver.set_silent(false);
+    receiver.set_unresponsive(false);
     cluster.nodes[1].start();
     cluster.wait("the post", 40, || cluster.nodes[0].get("/incidents").body.contains("\"posted\""));
     assert_eq!(receiver.field("incident", "id"), vec![before[0].clone(); before.len() + 1]);

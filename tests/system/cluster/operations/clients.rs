@@ -46,7 +46,7 @@ fn upgrade_under_load(cluster: &Cluster, versions: &Versions, port: u16, meanwhi
 
 #[apply(system_test)]
 #[needs(Full, TwoMajors)]
-fn clients_wait_for_the_new_version_beyond_their_usual_timeouts() {
+fn clients_wait_for_the_new_version_beyond_their_default_timeouts() {
     let proxy_port = free_ports(1)[0];
     let proxy = json!({"proxy": {"primary_listen": format!("127.0.0.1:{proxy_port}"), "wait_timeout": 2}});
     let (cluster, versions, _pooler, port) = start("upgrade-clients", 1, &proxy);

@@ -128,7 +128,7 @@ impl Trial {
         drop(writers);
         match is_new {
             true => self.versions.check(&self.cluster, primary, &to),
-            false => self.versions.check_whole(&self.cluster, &self.versions.from),
+            false => self.versions.check_healthy(&self.cluster, &self.versions.from),
         }
         is_new
     }
@@ -145,7 +145,7 @@ impl Trial {
         if victim.is_none() || self.settle() {
             succeeds(&self.cluster, &arguments);
         }
-        self.versions.check_whole(&self.cluster, &self.versions.from);
+        self.versions.check_healthy(&self.cluster, &self.versions.from);
     }
 
     /// Upgrades for good, with a kill during `--finish`.
@@ -155,7 +155,7 @@ impl Trial {
         }
         self.kill_at(&["upgrade", "--finish", "--force"], &["finish"], victim);
         assert!(self.settle());
-        self.versions.check_whole(&self.cluster, &self.versions.to);
+        self.versions.check_healthy(&self.cluster, &self.versions.to);
         self.versions.amcheck(&self.cluster, &self.cluster.nodes[self.cluster.wait_leader(30)]);
     }
 }
@@ -241,7 +241,7 @@ fn a_power_cut_during_pg_upgrade_is_reverted() {
         trial.hosts[0].cut(&mut trial.cluster.nodes[0], loss);
         trial.cluster.nodes[0].start_in_container();
         assert!(!trial.settle());
-        trial.versions.check_whole(&trial.cluster, &trial.versions.from);
+        trial.versions.check_healthy(&trial.cluster, &trial.versions.from);
     }
 }
 

@@ -34,11 +34,11 @@ pub fn fill(cluster: &mut Cluster, mut config: impl FnMut(&Cluster, usize) -> Va
             cluster.wait("a leader", 60, || cluster.nodes[number].get("/leader").code == 200);
         }
     }
-    assert_eq!(wait_whole(cluster), 0);
+    assert_eq!(wait_healthy(cluster), 0);
 }
 
 /// Waits until no operation runs, one member is the primary and all others stream. Returns the side of the primary.
-pub fn wait_whole(cluster: &Cluster) -> usize {
+pub fn wait_healthy(cluster: &Cluster) -> usize {
     let mut primary = None;
     cluster.wait("one primary and three streaming standbys", 180, || {
         let views = [0, 2].map(|node| cluster.nodes[node].get("/cluster").json());
@@ -91,7 +91,7 @@ fn switch_under_load(test: &str, count: usize, dcs: &Value) -> Duration {
         let (code, text) = cluster.ctl(&["switch-cluster", source, target, "--force"]);
         assert!(code == 0 && text.contains(&format!("{target} has the primary")), "{text}\n{}", cluster.logs());
         eprint!("{text}");
-        assert_eq!(wait_whole(&cluster), 1 - from);
+        assert_eq!(wait_healthy(&cluster), 1 - from);
         for port in [ports[0], ports[2]] {
             assert_eq!(through(port, &insert(0)), (0, String::new()), "the proxies lead to the new primary");
         }
@@ -179,7 +179,7 @@ fn a_restored_dcs_does_not_promote_the_source_again() {
     let mut backup = cluster.store.read("/service/batman/").unwrap();
     backup.retain(|key, _| !key.contains("/members/") && !key.ends_with("/leader"));
     let (code, text) = cluster.ctl(&["switch-cluster", "batman", "far", "--force"]);
-    assert_eq!((code, wait_whole(&cluster)), (0, 1), "{text}");
+    assert_eq!((code, wait_healthy(&cluster)), (0, 1), "{text}");
 
     for node in [1, 0] {
         cluster.nodes[node].stop();
@@ -188,7 +188,7 @@ fn a_restored_dcs_does_not_promote_the_source_again() {
     assert!(backup.iter().all(|(key, value)| cluster.store.put(key, value)));
     cluster.nodes[..2].iter_mut().for_each(Node::start);
     cluster.wait("the corrected configuration", 60, || key(&cluster, 0, "config")["standby_cluster"].is_object());
-    assert_eq!(wait_whole(&cluster), 1);
+    assert_eq!(wait_healthy(&cluster), 1);
     assert!(
         cluster.nodes[..2].iter().all(|node| !node.log().contains("promoted self to leader")),
         "{}",

@@ -1,7 +1,7 @@
 //! A switch between two clusters during which patronictl and one other process are killed, or their link is cut.
 
 use super::in_background;
-use super::switch::{SCOPES, fill, key, wait_whole};
+use super::switch::{SCOPES, fill, key, wait_healthy};
 use super::{check_rows, start_writers};
 use crate::cluster::harness::{Cluster, Node, Way};
 use crate::common::process::{self, deadline};
@@ -159,7 +159,7 @@ impl Trial {
     fn check_result(&mut self) {
         let (cluster, target) = (&self.cluster, 1 - self.source);
         cluster.wait("the end on the target", 120, || key(cluster, target, "operation")["state"] != "running");
-        let primary = wait_whole(cluster);
+        let primary = wait_healthy(cluster);
         let record = key(cluster, target, "operation");
         eprintln!("  {} {} {}", record["state"], record["step"], record["error"]);
         assert_eq!(record["step"], if primary == target { "promote" } else { "revert" }, "{}", cluster.logs());

@@ -97,7 +97,7 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     assert_eq!(promoted.sql("SELECT (SELECT count(*) FROM acknowledged), count(*) FROM scratch").unwrap(), "1|0");
     assert!(!is_full || promoted.sql("SELECT count(*) FROM large").unwrap() == "140000");
     succeeds(&cluster, &["upgrade", "--finish", "--force"]);
-    versions.check_whole(&cluster, &versions.to);
+    versions.check_healthy(&cluster, &versions.to);
 }
 
 /// A tmpfs.
@@ -150,7 +150,7 @@ fn a_rollback_returns_to_the_kept_standby_in_debians_layout_and_on_a_mount_point
 
     fails_with(&cluster, &["upgrade", "--rollback"], &["LOSES EVERY TRANSACTION COMMITTED SINCE THEN"]);
     assert!(succeeds(&cluster, &["upgrade", "--rollback", "--force"]).contains("rolled back"));
-    versions.check_whole(&cluster, &versions.from);
+    versions.check_healthy(&cluster, &versions.from);
     assert_eq!(cluster.nodes[2].sql("SELECT count(*), pg_is_in_recovery() FROM acknowledged").unwrap(), "0|f");
 }
 
@@ -182,10 +182,10 @@ fn obstacles_are_reported_and_failures_return_to_the_old_version() {
     primary.sql("DROP FUNCTION old; CREATE TABLE odd (x regproc)").unwrap();
     fails_with(&cluster, &["upgrade", "--to", &versions.to, "--check"], &["on a copy of the schema", "public.odd.x"]);
     primary.sql("DROP TABLE odd").unwrap();
-    // Without an answer to its question, patronictl stops after the plan.
+    // Without a confirmation, patronictl stops after the plan.
     fails_with(&cluster, &upgrade[..3], &["Estimated write downtime", "No standby stays on"]);
     assert_eq!(postmasters(&cluster), before);
-    versions.check_whole(&cluster, &versions.from);
+    versions.check_healthy(&cluster, &versions.from);
 
     // The real run fails after it has linked the files, and then the first start fails.
     let (fail, refuse) = (cluster.dir.join("fail"), cluster.dir.join("refuse"));
@@ -200,7 +200,7 @@ fn obstacles_are_reported_and_failures_return_to_the_old_version() {
     for (switch, message) in [(fail, "failed: pg_upgrade failed"), (refuse, "does not start")] {
         std::fs::write(switch, "").unwrap();
         fails_with(&cluster, &upgrade, &[message]);
-        versions.check_whole(&cluster, &versions.from);
+        versions.check_healthy(&cluster, &versions.from);
         assert_eq!(primary.sql("SELECT timeline_id FROM pg_control_checkpoint()").unwrap(), "1");
     }
 
@@ -211,7 +211,7 @@ fn obstacles_are_reported_and_failures_return_to_the_old_version() {
     assert!(succeeds(&cluster, &upgrade).contains("WARNING postgres-1: its latest checkpoint is at"));
     fails_with(&cluster, &["upgrade", "--rollback"], &["no standby was kept"]);
     succeeds(&cluster, &["upgrade", "--finish", "--force"]);
-    versions.check_whole(&cluster, &versions.to);
+    versions.check_healthy(&cluster, &versions.to);
     assert_eq!(
         (cluster.nodes[1].sql("SELECT sum(id) FROM acknowledged").unwrap(), &record(&cluster)["state"]),
         ("3".to_owned(), &json!("done"))
@@ -242,7 +242,7 @@ fn a_restored_dcs_is_corrected_and_a_member_that_was_away_is_copied() {
     cluster.nodes[2].start();
     wait_in_service(&cluster);
     succeeds(&cluster, &["upgrade", "--finish", "--force"]);
-    versions.check_whole(&cluster, &versions.to);
+    versions.check_healthy(&cluster, &versions.to);
     assert!(cluster.nodes.iter().all(|node| node.sql("SELECT id FROM acknowledged").as_deref() == Ok("1")));
     assert!(cluster.nodes[2].data_dir.with_added_extension("failed").join("PG_VERSION").exists());
 }

@@ -103,7 +103,7 @@ impl Versions {
 
     /// Checks that all members are in service on this version, and that no file of the other is left.
     #[track_caller]
-    pub fn check_whole(&self, cluster: &Cluster, major: &str) {
+    pub fn check_healthy(&self, cluster: &Cluster, major: &str) {
         super::wait_in_service(cluster);
         for (number, node) in cluster.nodes.iter().enumerate() {
             self.check(cluster, node, major);

@@ -86,7 +86,7 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
 
 #[apply(system_test)]
 #[needs(Full, Etcd3)]
-fn many_members_are_a_table_and_a_silent_leader_has_a_countdown() {
+fn many_members_are_a_table_and_an_unreachable_leader_has_a_countdown() {
     let (cluster, mut browser) = start("ui-many", &[json!({}), json!({})]);
     cluster.wait_streaming(1, 60);
     let member = json!({"role": "replica", "state": "running", "timeline": 1, "tags": {"nostream": true}}).to_string();

@@ -19,7 +19,7 @@ fn history(lines: u32) -> History {
 }
 
 #[apply(system_test)]
-fn a_long_history_leaves_room_for_the_configuration() {
+fn a_long_history_leaves_space_for_the_configuration() {
     on_api_server(async {
         let bench = KubernetesBench::new(false).await;
         bench.make_namespace("long").await;

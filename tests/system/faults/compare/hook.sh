@@ -1,6 +1,6 @@
 # shellcheck shell=sh
 # Usage: hook.sh PART [SOURCE TARGET]. Every command of patroni.yml; `archive` and `restore` are cp.
-# `stall` in stage.sh writes the files that delay it.
+# `stall` in testbed.sh writes the files that delay it.
 home=${0%/*}
 
 hold() {

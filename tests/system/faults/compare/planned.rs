@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 struct Planned {
     settings: Value,
     prepare: String,
-    courses: Vec<Course>,
+    endings: Vec<Ending>,
     conditions: Vec<Condition>,
     actions: Vec<Action>,
     trades: BTreeMap<String, Trade>,
@@ -20,7 +20,7 @@ struct Planned {
 /// When a condition ends.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Course {
+struct Ending {
     name: String,
     text: String,
     script: String,
@@ -31,9 +31,9 @@ struct Course {
 struct Condition {
     name: String,
     text: String,
-    courses: Vec<String>,
+    endings: Vec<String>,
     /// Runs before the action, and fails unless the condition has taken effect.
-    stage: String,
+    setup: String,
     /// One command.
     repair: String,
     /// Runs after the action and the repair, and counts what a replication client has missed.
@@ -52,11 +52,11 @@ struct Action {
 }
 
 impl Planned {
-    fn row(&self, action: &Action, condition: &Condition, course: &Course) -> Row {
-        let name = format!("{}-{}-{}", action.name, condition.name, course.name);
+    fn row(&self, action: &Action, condition: &Condition, ending: &Ending) -> Row {
+        let name = format!("{}-{}-{}", action.name, condition.name, ending.name);
         let mut steps = vec![
-            Step::Run(format!("echo {} >course; {}", course.name, condition.stage)),
-            Step::Run(format!("{} {}", course.script, condition.repair)),
+            Step::Run(format!("echo {} >ending; {}", ending.name, condition.setup)),
+            Step::Run(format!("{} {}", ending.script, condition.repair)),
         ];
         steps.extend(action.steps.iter().cloned());
         steps.push(Step::Run(format!("await_repair; {}", condition.check)));
@@ -65,7 +65,7 @@ impl Planned {
         Row {
             name,
             action: action.text.clone(),
-            condition: format!("{} {}", condition.text, course.text),
+            condition: format!("{} {}", condition.text, ending.text),
             mode: Mode::Asynchronous,
             members: 2,
             settings: self.settings.clone(),
@@ -82,9 +82,9 @@ pub fn rows() -> Vec<Row> {
     let planned: Planned = serde_json::from_value(table).unwrap();
     let mut rows = Vec::new();
     for condition in &planned.conditions {
-        for name in &condition.courses {
-            let course = planned.courses.iter().find(|it| it.name == *name).expect("a course of planned.yml");
-            rows.extend(planned.actions.iter().map(|action| planned.row(action, condition, course)));
+        for name in &condition.endings {
+            let ending = planned.endings.iter().find(|it| it.name == *name).expect("an ending of planned.yml");
+            rows.extend(planned.actions.iter().map(|action| planned.row(action, condition, ending)));
         }
     }
     rows

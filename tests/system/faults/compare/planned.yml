@@ -1,5 +1,5 @@
-# Every action under every condition is a row of `make compare`, named ACTION-CONDITION-COURSE. `Planned` in planned.rs
-# describes the fields, and stage.sh has the functions. The clusters have two members and asynchronous replication.
+# Every action under every condition is a row of `make compare`, named ACTION-CONDITION-ENDING. `Planned` in planned.rs
+# describes the fields, and testbed.sh has the functions. The clusters have two members and asynchronous replication.
 
 settings:
   # Otherwise a standby that has stalled is never elected, and nothing can be lost.
@@ -8,8 +8,8 @@ settings:
   postgresql: {parameters: {wal_level: logical}}
 prepare: retransmit_often 0
 
-# A course runs beside the action. Its argument is the condition's `repair`.
-courses:
+# An ending runs beside the action. Its argument is the condition's `repair`.
+endings:
   - {name: dead, text: hangs, script: stays_dead}
   - {name: stalls, text: stalls for 35 s, script: recovers_after 35}
   - {name: slow, text: is 100 s behind, script: recovers_after 0}
@@ -17,36 +17,36 @@ courses:
 conditions:
   - name: subscriber
     text: a logical client
-    courses: [slow]
-    stage: subscribe; publish 10500; is_backlog_unsent
+    endings: [slow]
+    setup: subscribe; publish 10500; is_backlog_unsent
     repair: "true"
     check: expect_published 10500
   - name: subscriber
     text: a logical client
-    courses: [dead, stalls]
-    stage: subscribe; suspend_client; publish 500; commit 0
+    endings: [dead, stalls]
+    setup: subscribe; suspend_client; publish 500; commit 0
     repair: resume_processes
-    check: "[ $(<course) = dead ] || expect_published 500"
+    check: "[ $(<ending) = dead ] || expect_published 500"
   - name: link
     text: the replication link
-    courses: [dead, stalls]
-    stage: withhold_rows; fill_socket postgres-1
+    endings: [dead, stalls]
+    setup: withhold_rows; fill_socket postgres-1
     repair: release_rows
   - name: receivewal
     text: pg_receivewal
-    courses: [dead, stalls]
-    stage: receive_wal; suspend_client; fill_socket pg_receivewal; commit 0; within 30 has_all_rows 1
+    endings: [dead, stalls]
+    setup: receive_wal; suspend_client; fill_socket pg_receivewal; commit 0; within 30 has_all_rows 1
     repair: resume_processes
-    check: "[ $(<course) = dead ] || expect_received_wal"
+    check: "[ $(<ending) = dead ] || expect_received_wal"
   - name: checkpointer
     text: the checkpointer
-    courses: [dead, stalls]
-    stage: suspend_process 0 checkpointer; commit 0
+    endings: [dead, stalls]
+    setup: suspend_process 0 checkpointer; commit 0
     repair: resume_processes
   - name: archive
     text: "`archive_command`"
-    courses: [dead, stalls]
-    stage: stall 0 copy; switch_wal 0; reached 0 copy; commit 0
+    endings: [dead, stalls]
+    setup: stall 0 copy; switch_wal 0; reached 0 copy; commit 0
     repair: release 0 copy
 
 actions:

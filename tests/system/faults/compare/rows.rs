@@ -43,7 +43,7 @@ pub struct Trade {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// A script with the functions of `stage.sh`. If it fails, the row was not staged.
+    /// A script with the functions of `testbed.sh`. If it fails, the row was not staged.
     Run(String),
     /// A fault of `kinds.rs`, by name.
     Inject(String),

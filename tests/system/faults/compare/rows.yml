@@ -1,4 +1,4 @@
-# The rows of `make compare` that planned.yml does not generate. `Row` in rows.rs describes the fields, and stage.sh has the functions.
+# The rows of `make compare` that planned.yml does not generate. `Row` in rows.rs describes the fields, and testbed.sh has the functions.
 # Each row must fail in a script unless its condition took effect. The longest rows are first, so that they start first.
 
 rows:

@@ -38,7 +38,7 @@ impl<'a> Trial<'a> {
         fs::remove_dir_all(logs).ok();
         fs::create_dir_all(logs).unwrap();
         let trial = Self { row, cluster: Cluster::without_agents(&test, make), logs: logs.to_owned() };
-        fs::write(trial.cluster.dir.join("stage.sh"), source("stage.sh")).unwrap();
+        fs::write(trial.cluster.dir.join("testbed.sh"), source("testbed.sh")).unwrap();
         fs::create_dir(trial.cluster.dir.join("archive")).unwrap();
         give_to_postgres(&trial.cluster.dir.join("archive"));
         (0..row.members).for_each(|node| trial.configure(node));
@@ -145,14 +145,14 @@ impl<'a> Trial<'a> {
     }
 
     fn script(&self, script: &str) {
-        assert!(self.succeeds(script), "{}", process::tail(&self.cluster.dir.join("stage.log"), 3));
+        assert!(self.succeeds(script), "{}", process::tail(&self.cluster.dir.join("testbed.log"), 3));
     }
 
     /// The working directory makes the cluster kill what the script leaves running.
     fn succeeds(&self, script: &str) -> bool {
         let networks: Vec<String> = (0..self.row.members).map(|node| self.cluster.network.path(node)).collect();
         let mut command = Command::new("timeout");
-        command.args(["900", "bash", "-c", &format!("exec >>stage.log 2>&1; source ./stage.sh\n{script}")]);
+        command.args(["900", "bash", "-c", &format!("exec >>testbed.log 2>&1; source ./testbed.sh\n{script}")]);
         command.current_dir(&self.cluster.dir).env_clear().env("NETWORKS", networks.join(" "));
         command.env("PATH", format!("{}:{}", pg_bin().display(), std::env::var("PATH").unwrap()));
         command.env("LOGS", &self.logs);

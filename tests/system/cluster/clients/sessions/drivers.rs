@@ -1,6 +1,6 @@
 //! Real drivers see no error in planned operations.
 
-use super::stage::{Stage, member};
+use super::fixture::{Fixture, member};
 use crate::cluster::clients::{Background, client};
 use crate::cluster::operations::succeeds;
 use crate::cluster::operations::versions::Versions;
@@ -17,7 +17,7 @@ const WRITERS: [(&str, &[&str]); 5] = [
 ];
 const INSERT: &str = "INSERT INTO log (note) VALUES (current_setting('app.driver'))";
 
-fn start_writers(stage: &Stage, ports: &[u16]) -> Vec<Background> {
+fn start_writers(fixture: &Fixture, ports: &[u16]) -> Vec<Background> {
     let first_time = "\\if :ready = 0\nSET app.driver = pgbench;\n\\set ready 1\n\\endif";
     for (name, text) in [
         ("psql.sql", format!("SET app.driver = psql;\n{INSERT} \\watch 0.05\n").as_str()),
@@ -25,13 +25,13 @@ fn start_writers(stage: &Stage, ports: &[u16]) -> Vec<Background> {
         ("pools.py", include_str!("pools.py")),
         ("Pool.java", include_str!("Pool.java")),
     ] {
-        std::fs::write(stage.cluster.dir.join(name), text).unwrap();
+        std::fs::write(fixture.cluster.dir.join(name), text).unwrap();
     }
     let start = |((program, arguments), port): ((&str, &[&str]), &u16)| {
         let mut command = client(program, *port, "postgres");
-        command.args(arguments).current_dir(&stage.cluster.dir).env("HOME", &stage.cluster.dir);
+        command.args(arguments).current_dir(&fixture.cluster.dir).env("HOME", &fixture.cluster.dir);
         command.envs([("PGUSER", "app"), ("PGPASSWORD", "secret"), ("PGSSLMODE", "require")]);
-        Background::start(&stage.cluster, command)
+        Background::start(&fixture.cluster, command)
     };
     WRITERS.into_iter().zip(ports.iter().cycle()).map(start).collect()
 }
@@ -41,10 +41,10 @@ fn start_writers(stage: &Stage, ports: &[u16]) -> Vec<Background> {
 fn no_error_in_switchovers_a_rolling_restart_and_an_upgrade() {
     let ((mut cluster, mut versions), ports) = (Versions::install("session-drivers"), free_ports(3));
     versions.fill(&mut cluster, 3, |cluster, number| member(cluster, ports[number]));
-    let stage = Stage::on(cluster, ports[0]);
-    let (cluster, mut writers) = (&stage.cluster, start_writers(&stage, &ports));
+    let fixture = Fixture::on(cluster, ports[0]);
+    let (cluster, mut writers) = (&fixture.cluster, start_writers(&fixture, &ports));
     let mut all_write = || {
-        let last = stage.sql("SELECT coalesce(max(id), 0) FROM log");
+        let last = fixture.sql("SELECT coalesce(max(id), 0) FROM log");
         let busy =
             format!("SELECT count(*) FROM (SELECT FROM log WHERE id > {last} GROUP BY note HAVING count(*) > 30) t");
         cluster.wait("rows of all drivers", 90, || {
@@ -57,7 +57,7 @@ fn no_error_in_switchovers_a_rolling_restart_and_an_upgrade() {
                     cluster.logs()
                 );
             }
-            stage.sql(&busy) == WRITERS.len().to_string()
+            fixture.sql(&busy) == WRITERS.len().to_string()
         });
         // A pool could hide a closed session.
         assert!(cluster.nodes.iter().all(|node| !node.log().contains("closed the session")), "{}", cluster.logs());
@@ -70,12 +70,12 @@ fn no_error_in_switchovers_a_rolling_restart_and_an_upgrade() {
     }
     succeeds(cluster, &["restart", "batman", "--rolling", "--force"]);
     all_write();
-    let mut session = stage.session();
+    let mut session = fixture.session();
     succeeds(cluster, &["upgrade", "--to", &versions.to, "--force"]);
     all_write();
     assert!(session.must("SHOW server_version").starts_with(&versions.to));
     assert!(session.parameters["server_version"].starts_with(&versions.to));
-    println!("{} transactions\n{}", stage.sql("SELECT count(*) FROM log"), cluster.ctl(&["sessions"]).1);
+    println!("{} transactions\n{}", fixture.sql("SELECT count(*) FROM log"), cluster.ctl(&["sessions"]).1);
     succeeds(cluster, &["upgrade", "--rollback", "--force"]);
     session.assert_closed();
 }

@@ -1,7 +1,7 @@
 //! Random commands give the same results directly and through the port with moves in between.
 
 use super::client::Client;
-use super::stage::Stage;
+use super::fixture::Fixture;
 
 /// `#` stands for a number.
 const COMMANDS: &[&str] = &[
@@ -71,15 +71,15 @@ fn round(random: &mut fastrand::Rng) -> Vec<String> {
     commands
 }
 
-pub fn results_are_equal(stage: &Stage, sessions: usize, moves: usize) {
+pub fn results_are_equal(fixture: &Fixture, sessions: usize, moves: usize) {
     let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     let (mut random, mut open) = (fastrand::Rng::with_seed(seed), Vec::new());
     for user in ["app", "boss"].into_iter().cycle().take(sessions) {
-        let mut direct = Client::new(stage.direct_port(), user, "postgres");
+        let mut direct = Client::new(fixture.direct_port(), user, "postgres");
         let mut record = |command: String| (direct.run(&command), direct.parameters.clone(), command);
         let script: Vec<Vec<_>> =
             (0..=moves).map(|_| round(&mut random).into_iter().map(&mut record).collect()).collect();
-        open.push((Client::new(stage.port, user, "postgres"), script));
+        open.push((Client::new(fixture.port, user, "postgres"), script));
     }
     for index in 0..=moves {
         open.retain_mut(|(client, script)| {
@@ -95,7 +95,7 @@ pub fn results_are_equal(stage: &Stage, sessions: usize, moves: usize) {
             true
         });
         if index < moves {
-            stage.move_sessions();
+            fixture.move_sessions();
         }
     }
     assert!(open.len() * 4 > sessions, "seed {seed}: only {} of {sessions} sessions are left", open.len());

@@ -1,7 +1,7 @@
 //! Each kind of state moves, or closes its session.
 
 use super::client::{Client, SYNC, execute, parse, query};
-use super::stage::Stage;
+use super::fixture::Fixture;
 use patroni::clients::sessions::protocol::frames::message;
 use patroni::cluster::sessions::Reason;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,82 +61,82 @@ const FAILING: &[(&str, &str, &str)] = &[
     ("altered", "ALTER ROLE altered SET statement_timeout = '1h'", "cannot be restored"),
 ];
 
-fn after(stage: &Stage, user: &str, commands: &[&str]) -> Client {
-    let mut client = Client::new(stage.port, user, "postgres");
+fn after(fixture: &Fixture, user: &str, commands: &[&str]) -> Client {
+    let mut client = Client::new(fixture.port, user, "postgres");
     commands.iter().for_each(|command| drop(client.must(command)));
     client
 }
 
-fn with_computed_name(stage: &Stage, database: &str) -> Client {
-    stage.sql(&format!("CREATE DATABASE {database}"));
-    Client::new(stage.direct_port(), "boss", database).must(
+fn with_computed_name(fixture: &Fixture, database: &str) -> Client {
+    fixture.sql(&format!("CREATE DATABASE {database}"));
+    Client::new(fixture.direct_port(), "boss", database).must(
         "CREATE FUNCTION put(k text) RETURNS text LANGUAGE sql AS $$SELECT set_config('ctx.' || k, '1', false)$$",
     );
-    let mut client = Client::new(stage.port, "app", database);
+    let mut client = Client::new(fixture.port, "app", database);
     client.must("SELECT put('key')");
     client
 }
 
 /// Nothing names its setting after the function is gone.
-fn with_former_function(stage: &Stage, database: &str, exists_at_login: bool) -> Client {
+fn with_former_function(fixture: &Fixture, database: &str, exists_at_login: bool) -> Client {
     const CREATE: &str = "CREATE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.key = 1'";
-    stage.sql(&format!("CREATE DATABASE {database}"));
-    let run = |sql| Client::new(stage.direct_port(), "boss", database).must(sql);
-    let log_in = || Client::new(stage.port, "app", database);
+    fixture.sql(&format!("CREATE DATABASE {database}"));
+    let run = |sql| Client::new(fixture.direct_port(), "boss", database).must(sql);
+    let log_in = || Client::new(fixture.port, "app", database);
     let early = (!exists_at_login).then(log_in);
     run(CREATE);
     let mut client = early.unwrap_or_else(log_in);
     client.must("SELECT put()");
     run(if exists_at_login { "SET track_counts = off; DROP FUNCTION put" } else { "DROP FUNCTION put" });
     let deleted = "SELECT pg_stat_get_tuples_deleted('pg_proc'::regclass)";
-    stage.cluster.wait("the statistics", 30, || exists_at_login || run(deleted) != "0");
+    fixture.cluster.wait("the statistics", 30, || exists_at_login || run(deleted) != "0");
     client
 }
 
-fn after_grant(stage: &Stage) -> Client {
-    stage.sql("CREATE DATABASE granted");
-    let run = |sql| Client::new(stage.direct_port(), "boss", "granted").must(sql);
+fn after_grant(fixture: &Fixture) -> Client {
+    fixture.sql("CREATE DATABASE granted");
+    let run = |sql| Client::new(fixture.direct_port(), "boss", "granted").must(sql);
     run("CREATE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.key = 1'");
-    let mut client = Client::new(stage.port, "app", "granted");
+    let mut client = Client::new(fixture.port, "app", "granted");
     client.must("SELECT put()");
     run("GRANT EXECUTE ON FUNCTION put TO app");
     client
 }
 
 /// The server's log shows how often the bodies are read.
-pub fn sessions_share_the_reading_of_functions(stage: &Stage) {
-    stage.sql("CREATE DATABASE logged");
-    stage.sql("ALTER ROLE app IN DATABASE logged SET log_statement = 'all'");
-    let run = |sql| Client::new(stage.direct_port(), "boss", "logged").must(sql);
-    let count = |text| stage.cluster.nodes[stage.leader()].log().matches(text).count();
+pub fn sessions_share_the_reading_of_functions(fixture: &Fixture) {
+    fixture.sql("CREATE DATABASE logged");
+    fixture.sql("ALTER ROLE app IN DATABASE logged SET log_statement = 'all'");
+    let run = |sql| Client::new(fixture.direct_port(), "boss", "logged").must(sql);
+    let count = |text| fixture.cluster.nodes[fixture.leader()].log().matches(text).count();
     run("CREATE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.key = 1'");
-    let clients = [(); 3].map(|()| Client::new(stage.port, "app", "logged"));
+    let clients = [(); 3].map(|()| Client::new(fixture.port, "app", "logged"));
     let reasons = || -> Vec<_> {
-        let own = stage.check().into_iter().filter(|it| it.database == "logged");
+        let own = fixture.check().into_iter().filter(|it| it.database == "logged");
         own.map(|it| it.obstacle.map(|it| it.reason)).collect()
     };
     run("GRANT EXECUTE ON FUNCTION put TO app");
     assert_eq!(reasons(), [None; 3]);
     run("CREATE OR REPLACE FUNCTION put() RETURNS void LANGUAGE sql AS 'SET ctx.new = 1'");
     assert_eq!(reasons(), [Some(Reason::ChangedFunctions); 3]);
-    stage.cluster.wait("the log", 30, || count("hashtextextended") >= 3);
+    fixture.cluster.wait("the log", 30, || count("hashtextextended") >= 3);
     assert_eq!([count("hashtextextended"), count("regexp_split_to_table")], [3, 0]);
     drop(clients);
 }
 
-pub fn state_moves_or_closes(stage: &Stage) {
-    let mut direct = Client::new(stage.direct_port(), "boss", "postgres");
-    let mut moving: Vec<_> = MOVING.iter().map(|(user, commands, ..)| after(stage, user, commands)).collect();
-    let mut staying: Vec<_> = STAYING.iter().map(|(sql, reason)| (after(stage, "app", &[sql]), *reason)).collect();
-    let failing: Vec<_> = FAILING.iter().map(|(user, sql, error)| (after(stage, user, &[sql]), error)).collect();
-    staying.push((with_computed_name(stage, "unlisted"), Reason::ComputedSettings));
-    staying.push((with_former_function(stage, "earlier", true), Reason::ChangedFunctions));
-    staying.push((with_former_function(stage, "later", false), Reason::ChangedFunctions));
-    let mut listed = with_computed_name(stage, "listed");
-    let mut granted = after_grant(stage);
-    stage.sql("ALTER TABLE retyped ALTER n TYPE real");
+pub fn state_moves_or_closes(fixture: &Fixture) {
+    let mut direct = Client::new(fixture.direct_port(), "boss", "postgres");
+    let mut moving: Vec<_> = MOVING.iter().map(|(user, commands, ..)| after(fixture, user, commands)).collect();
+    let mut staying: Vec<_> = STAYING.iter().map(|(sql, reason)| (after(fixture, "app", &[sql]), *reason)).collect();
+    let failing: Vec<_> = FAILING.iter().map(|(user, sql, error)| (after(fixture, user, &[sql]), error)).collect();
+    staying.push((with_computed_name(fixture, "unlisted"), Reason::ComputedSettings));
+    staying.push((with_former_function(fixture, "earlier", true), Reason::ChangedFunctions));
+    staying.push((with_former_function(fixture, "later", false), Reason::ChangedFunctions));
+    let mut listed = with_computed_name(fixture, "listed");
+    let mut granted = after_grant(fixture);
+    fixture.sql("ALTER TABLE retyped ALTER n TYPE real");
 
-    let forecast = stage.check();
+    let forecast = fixture.check();
     for (client, reason) in &mut staying {
         let found = forecast.iter().find(|it| it.client == client.address()).unwrap();
         assert_eq!(found.obstacle.as_ref().map(|it| it.reason), Some(*reason), "{found:?}");
@@ -148,9 +148,9 @@ pub fn state_moves_or_closes(stage: &Stage) {
         staying.len() + failing.len() - 1,
         "{forecast:#?}"
     );
-    stage.assert_forecast(&["15 of 42 sessions would be closed", "2: temporary objects", "in function public.put"]);
+    fixture.assert_forecast(&["15 of 42 sessions would be closed", "2: temporary objects", "in function public.put"]);
 
-    stage.move_after(moving.len() + failing.len() + 2, || {
+    fixture.move_after(moving.len() + failing.len() + 2, || {
         drop(direct.must("ALTER TABLE retyped_later ALTER n TYPE real"))
     });
     for (client, (_, before, command, expected)) in moving.iter_mut().zip(MOVING) {
@@ -163,9 +163,9 @@ pub fn state_moves_or_closes(stage: &Stage) {
         client.assert_closed();
         assert!(client.error.contains(error), "{}", client.error);
     }
-    assert_eq!(stage.sql("SELECT count(*) FROM log WHERE note = 'once'"), "1");
-    stage.wait_metric("proxy_sessions_closed_total", "temporary_objects", 2);
-    stage.wait_metric("proxy_sessions_moved_total", "", 27);
+    assert_eq!(fixture.sql("SELECT count(*) FROM log WHERE note = 'once'"), "1");
+    fixture.wait_metric("proxy_sessions_closed_total", "temporary_objects", 2);
+    fixture.wait_metric("proxy_sessions_moved_total", "", 27);
 }
 
 /// As libpq does it, with a Sync before the data.
@@ -187,17 +187,17 @@ fn repeat(mut client: Client, is_over: &AtomicBool, step: impl Fn(&mut Client)) 
     last.unwrap()
 }
 
-pub fn traffic_continues(stage: &Stage) {
-    let mut direct = Client::new(stage.direct_port(), "boss", "postgres");
+pub fn traffic_continues(fixture: &Fixture) {
+    let mut direct = Client::new(fixture.direct_port(), "boss", "postgres");
     let [mut copied, mut failed, mut failed_early, mut cancelled, mut waiting, notifier, inserter] =
-        [(); 7].map(|()| after(stage, "app", &[]));
+        [(); 7].map(|()| after(fixture, "app", &[]));
     assert_eq!(copy(&mut copied, "log", "0\tcopied\n"), "");
     assert_eq!(copy(&mut failed, "log", "x\tx\n"), "22P02");
     assert_eq!([copy(&mut failed_early, "notes", "x\n"), failed_early.responses()], ["42809", ""]);
     // Its statements make it the last to be restored.
-    let mut listener = after(stage, "app", &["LISTEN news"]);
+    let mut listener = after(fixture, "app", &["LISTEN news"]);
     (0..100).for_each(|number| drop(listener.must(&format!("parse|s{number}|TABLE pg_stats"))));
-    let mut pipeline = after(stage, "app", &["parse|s|INSERT INTO log (note) SELECT 'piped' FROM pg_sleep(0.02)"]);
+    let mut pipeline = after(fixture, "app", &["parse|s|INSERT INTO log (note) SELECT 'piped' FROM pg_sleep(0.02)"]);
     let (request, is_over) = ([&execute("s", &[]), SYNC].concat(), AtomicBool::new(false));
     pipeline.send(&request);
     let [notified, piped, _] = std::thread::scope(|scope| {
@@ -216,7 +216,7 @@ pub fn traffic_continues(stage: &Stage) {
             scope.spawn(move || repeat(pipeline, is_over, pipe)),
             scope.spawn(move || repeat(inserter, is_over, insert)),
         ];
-        stage.move_after(9, || {
+        fixture.move_after(9, || {
             direct.must("NOTIFY news");
             waiting.send(&query("INSERT INTO log (note) VALUES ('waiting')"));
             cancelled.send(&query("INSERT INTO log (note) VALUES ('cancelled')"));
@@ -230,15 +230,15 @@ pub fn traffic_continues(stage: &Stage) {
     for mut client in [copied, failed, failed_early, cancelled] {
         assert_eq!(client.must("SELECT note FROM log WHERE note IN ('waiting', 'cancelled')"), "waiting");
     }
-    stage.wait_sql("SELECT count(*) FROM log WHERE note = 'piped'", &(piped + 1).to_string());
+    fixture.wait_sql("SELECT count(*) FROM log WHERE note = 'piped'", &(piped + 1).to_string());
     listener.must("SELECT");
     assert_eq!(listener.notifications.len(), notified + 1);
-    cancel_a_running_query(stage, &mut waiting);
+    cancel_a_running_query(fixture, &mut waiting);
 }
 
-pub fn cancel_a_running_query(stage: &Stage, client: &mut Client) {
+pub fn cancel_a_running_query(fixture: &Fixture, client: &mut Client) {
     client.send(&query("SELECT pg_sleep(600)"));
-    stage.wait_sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%600%'", "1");
+    fixture.wait_sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%600%'", "1");
     client.cancel();
     assert_eq!(client.responses(), "57014");
 }

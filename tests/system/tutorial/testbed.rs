@@ -53,7 +53,7 @@ impl Holder {
     }
 }
 
-impl Drop for Lab {
+impl Drop for Testbed {
     fn drop(&mut self) {
         let hosts = std::fs::read_dir(self.dir.path()).into_iter().flatten().flatten();
         crate::common::process::check_invariants(hosts.map(|host| host.path().join("log/patroni.log")));
@@ -73,7 +73,7 @@ impl Drop for Holder {
 }
 
 /// The hosts `dbN` at `10.0.0.N`. The fields are dropped in this order.
-pub struct Lab {
+pub struct Testbed {
     hosts: BTreeMap<String, Holder>,
     etcd: Option<Program>,
     /// Holds the mount namespace with the hosts' disks, in the network namespace of the bridge.
@@ -84,7 +84,7 @@ pub struct Lab {
     pub major: u32,
 }
 
-impl Lab {
+impl Testbed {
     pub fn new() -> Self {
         let dir = TempDir::with_prefix("patroni-test-tutorial-").unwrap();
         let bridge = Bridge::new();
@@ -102,15 +102,15 @@ impl Lab {
 
     /// The same with the packages that another script builds.
     pub fn with_result_of(script: &str) -> Self {
-        let lab = Self::new();
-        let (dir, built) = (lab.dir.path().display(), Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap());
-        lab.on_switch(&format!(
+        let testbed = Self::new();
+        let (dir, built) = (testbed.dir.path().display(), Path::new(env!("CARGO_BIN_EXE_patroni")).parent().unwrap());
+        testbed.on_switch(&format!(
             "PATRONI_BUILT='{}' '{ROOT}/scripts/{script}' {dir}/package/; mkdir {dir}/ssh; cd {dir}/ssh
             dropbearkey -t ed25519 -f host_key | grep ^ssh- >authorized_keys
             dropbearconvert dropbear openssh host_key id_ed25519; sed 's/^/* /' authorized_keys >known_hosts",
             built.display()
         ));
-        lab
+        testbed
     }
 
     /// Starts one etcd that serves the addresses 10.0.0.11 to 10.0.0.13.

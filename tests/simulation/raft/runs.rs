@@ -16,12 +16,12 @@ const STORM: Duration = Duration::from_secs(180);
 /// After the last fault, the store must reopen failed files and elect a leader within this time.
 const RECOVERY: Duration = Duration::from_secs(25);
 
-/// The seeds to run: only `PATRONI_RAFT_SEED`, or `PATRONI_RAFT_LIVES` seeds, or the usual number.
-pub fn seeds(usual: u64) -> impl Iterator<Item = u64> {
+/// The seeds to run: only `PATRONI_RAFT_SEED`, or `PATRONI_RAFT_RUNS` seeds, or the default number.
+pub fn seeds(default: u64) -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     match number("PATRONI_RAFT_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("PATRONI_RAFT_LIVES").unwrap_or(usual),
+        None => 0..number("PATRONI_RAFT_RUNS").unwrap_or(default),
     }
 }
 
@@ -41,21 +41,21 @@ thread_local! {
 }
 
 /// Runs on a paused clock. A panic in any background task fails the test.
-pub fn run<T>(seed: u64, life: impl AsyncFnOnce(World) -> T) -> T {
+pub fn run<T>(seed: u64, scenario: impl AsyncFnOnce(World) -> T) -> T {
     static HOOK: std::sync::Once = std::sync::Once::new();
     HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
+        let default = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             PANICS.set(PANICS.get() + 1);
-            usual(info);
+            default(info);
         }));
     });
-    let _told = Seed(seed);
+    let _seed_reporter = Seed(seed);
     PANICS.set(0);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let result = runtime.block_on(async {
         let _printed = super::log::print();
-        life(World::new(seed)).await
+        scenario(World::new(seed)).await
     });
     assert_eq!(PANICS.get(), 0, "something broke down");
     result
@@ -169,7 +169,7 @@ async fn fault(world: &World, all: &[String], chance: &mut Chance) {
 }
 
 /// One run of a store with this number of nodes.
-pub async fn life(world: World, nodes: usize, seed: u64) -> Tally {
+pub async fn random_run(world: World, nodes: usize, seed: u64) -> Tally {
     let mut chance = Chance::with_seed(seed);
     let all: Vec<String> = (1..=nodes).map(address).collect();
     for address in &all {
@@ -223,9 +223,9 @@ async fn all_see(world: &World, all: &[String]) {
         client.act(None, put, TIME_LIMIT).await.unwrap().unwrap();
         for address in all {
             let request = Request::Watch { prefix: key.clone(), after: revision };
-            let question = Envelope::new(TIME_LIMIT, request);
-            let answer = timeout(TIME_LIMIT, world.ask(address, address, &question)).await.unwrap();
-            let Ok(Response::Changes { changes, .. }) = answer else { panic!("{answer:?}") };
+            let envelope = Envelope::new(TIME_LIMIT, request);
+            let response = timeout(TIME_LIMIT, world.ask(address, address, &envelope)).await.unwrap();
+            let Ok(Response::Changes { changes, .. }) = response else { panic!("{response:?}") };
             assert!(changes.is_none_or(|changes| !changes.is_empty()), "{address} did not hear of it");
         }
     }
@@ -236,7 +236,7 @@ fn stores_of_three_and_five_keep_their_guarantees() {
     let mut sum = Tally::default();
     for seed in seeds(20) {
         let nodes = if seed % 3 == 2 { 5 } else { 3 };
-        let tally = run(seed, async |world| life(world, nodes, seed).await);
+        let tally = run(seed, async |world| random_run(world, nodes, seed).await);
         eprintln!("seed {seed}: {tally:?}");
         sum.takeovers += tally.takeovers;
         sum.counts += tally.counts;

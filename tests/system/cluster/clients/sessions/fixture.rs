@@ -8,7 +8,7 @@ use patroni::cluster::sessions::SessionInfo;
 use serde_json::{Value, json};
 
 /// The port is that of the first member.
-pub struct Stage {
+pub struct Fixture {
     pub cluster: Cluster,
     pub port: u16,
 }
@@ -28,7 +28,7 @@ pub fn member(cluster: &Cluster, port: u16) -> Value {
     })
 }
 
-impl Stage {
+impl Fixture {
     pub fn new(name: &str, members: usize) -> Self {
         let (mut cluster, ports) = (Cluster::new(name), free_ports(members));
         for (number, port) in ports.iter().enumerate() {
@@ -40,10 +40,10 @@ impl Stage {
     }
 
     pub fn on(cluster: Cluster, port: u16) -> Self {
-        let stage = Self { cluster, port };
-        stage.sql(include_str!("schema.sql"));
-        stage.wait_metric("proxy_listening", "session", 1);
-        stage
+        let fixture = Self { cluster, port };
+        fixture.sql(include_str!("schema.sql"));
+        fixture.wait_metric("proxy_listening", "session", 1);
+        fixture
     }
 
     pub fn leader(&self) -> usize {

@@ -311,5 +311,5 @@ end() {
         if [ -e "postgres-$member/disk/image" ]; then thaw_disk "$member" 2>/dev/null || true; fi
         if [ -e "postgres-$member/log" ]; then cp "postgres-$member/log" "$LOGS/postgres-$member.log"; fi
     done
-    cp stage.log "$LOGS/"
+    cp testbed.log "$LOGS/"
 }

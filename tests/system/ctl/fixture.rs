@@ -7,16 +7,15 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// A scenario: the arguments of `patronictl` and the state of the cluster.
 #[derive(Clone, Default)]
-pub struct Play {
+pub struct Scenario {
     pub arguments: String,
-    pub answers: String,
+    pub input: String,
     /// Overrides the keys of [`base`]. `None` removes a key.
     pub keys: Vec<(String, Option<String>)>,
     /// Request (`POST /restart`), status and body. Entries for the same request are used in order.
@@ -26,13 +25,13 @@ pub struct Play {
     pub environment: Vec<(String, String)>,
 }
 
-pub fn play(arguments: &str) -> Play {
-    Play { arguments: arguments.to_owned(), ..Play::default() }
+pub fn scenario(arguments: &str) -> Scenario {
+    Scenario { arguments: arguments.to_owned(), ..Scenario::default() }
 }
 
-impl Play {
-    pub fn answers(mut self, answers: &str) -> Self {
-        self.answers = answers.to_owned();
+impl Scenario {
+    pub fn input(mut self, input: &str) -> Self {
+        self.input = input.to_owned();
         self
     }
 
@@ -99,7 +98,7 @@ pub fn base() -> BTreeMap<String, String> {
 }
 
 /// The default responses.
-const ANSWERS: [(&str, u16, &str); 10] = [
+const RESPONSES: [(&str, u16, &str); 10] = [
     ("GET /patroni", 200, r#"{"state":"running","server_version":150018,"patroni":{"version":"4.1.6","name":"x"}}"#),
     ("POST /reload", 202, "reload scheduled"),
     ("POST /restart", 200, "restarted successfully"),
@@ -119,7 +118,7 @@ struct Script {
     requests: Vec<String>,
 }
 
-pub struct Stage {
+pub struct Fixture {
     _etcd: Program,
     etcd_port: u16,
     api_port: u16,
@@ -140,9 +139,9 @@ fn ask(port: u16, path: &str, body: &Value) -> Option<Value> {
     let body = body.to_string();
     let head = format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     stream.write_all(head.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()
 }
 
 fn base64(text: &str) -> String {
@@ -154,7 +153,7 @@ fn put(etcd_port: u16, key: &str, value: &str) {
     ask(etcd_port, "/v3/kv/put", &body).expect("etcd stores a key");
 }
 
-impl Stage {
+impl Fixture {
     pub fn set() -> Self {
         let dir = tempfile::Builder::new().prefix("patroni-test-ctl").tempdir().unwrap();
         let (etcd_port, peer_port) = (free_port(), free_port());
@@ -168,13 +167,13 @@ impl Stage {
                 serve(stream, &shared, etcd_port, api_port);
             }
         });
-        let stage = Self { _etcd: etcd, etcd_port, api_port, script, dir, pg_port: 5432 };
+        let fixture = Self { _etcd: etcd, etcd_port, api_port, script, dir, pg_port: 5432 };
         let end = Instant::now() + Duration::from_secs(60);
         while ask(etcd_port, "/v3/kv/range", &json!({"key": base64("x")})).is_none() {
             assert!(Instant::now() < end, "etcd did not start");
             std::thread::sleep(Duration::from_millis(100));
         }
-        stage
+        fixture
     }
 
     fn clear(&self) {
@@ -184,22 +183,22 @@ impl Stage {
 
     fn entries(&self) -> BTreeMap<String, String> {
         let all = json!({"key": base64("/service/batman/"), "range_end": base64("/service/batman0")});
-        let answer = ask(self.etcd_port, "/v3/kv/range", &all).expect("etcd answers");
+        let response = ask(self.etcd_port, "/v3/kv/range", &all).expect("etcd responds");
         let text = |value: &Value| {
             let bytes = base64::engine::general_purpose::STANDARD.decode(value.as_str().unwrap_or_default()).unwrap();
             String::from_utf8(bytes).unwrap()
         };
-        let entries = answer["kvs"].as_array().cloned().unwrap_or_default();
+        let entries = response["kvs"].as_array().cloned().unwrap_or_default();
         entries.iter().map(|kv| (text(&kv["key"]).replace("/service/batman/", ""), text(&kv["value"]))).collect()
     }
 
     /// A command with the DCS in its environment and without a terminal.
-    pub fn command(&self, program: &str, play: &Play) -> Command {
+    pub fn command(&self, program: &str, scenario: &Scenario) -> Command {
         let dir = self.dir.path().display().to_string();
         let mut command = Command::new("/usr/bin/setsid");
         command.arg("-w").arg(program);
         command.args(
-            shlex::split(&play.arguments)
+            shlex::split(&scenario.arguments)
                 .unwrap()
                 .iter()
                 .map(|a| a.replace("DIR", &dir).replace("ETCDPORT", &self.etcd_port.to_string())),
@@ -207,7 +206,7 @@ impl Stage {
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("PATRONI_ETCD3_HOST", format!("127.0.0.1:{}", self.etcd_port)).env("HOME", &dir).env("TZ", "UTC");
         command.env("LC_ALL", "C.UTF-8");
-        for (name, value) in &play.environment {
+        for (name, value) in &scenario.environment {
             let value = value.replace("DIR", &dir).replace("ETCDPORT", &self.etcd_port.to_string());
             if value.is_empty() {
                 command.env_remove(name)
@@ -220,10 +219,10 @@ impl Stage {
     }
 
     /// Writes the scenario's keys to the DCS and returns its content.
-    pub fn fill(&self, play: &Play) -> BTreeMap<String, String> {
+    pub fn fill(&self, scenario: &Scenario) -> BTreeMap<String, String> {
         self.clear();
         let mut keys = base();
-        for (key, value) in &play.keys {
+        for (key, value) in &scenario.keys {
             match value {
                 Some(value) => keys.insert(key.clone(), value.clone()),
                 None => keys.remove(key),
@@ -247,15 +246,16 @@ impl Stage {
     }
 
     /// Runs a program and returns everything that is compared.
-    pub fn perform(&self, program: &str, play: &Play) -> Value {
-        let before = self.fill(play);
-        let mut script = Script { api: play.api.clone(), ..Script::default() };
-        script.reactions = play.reactions.iter().map(|(r, k, v)| (r.clone(), k.clone(), self.with_ports(v))).collect();
+    pub fn perform(&self, program: &str, scenario: &Scenario) -> Value {
+        let before = self.fill(scenario);
+        let mut script = Script { api: scenario.api.clone(), ..Script::default() };
+        script.reactions =
+            scenario.reactions.iter().map(|(r, k, v)| (r.clone(), k.clone(), self.with_ports(v))).collect();
         *self.script.lock().unwrap() = script;
-        let mut child = self.command(program, play).spawn().unwrap();
+        let mut child = self.command(program, scenario).spawn().unwrap();
         let mut input = child.stdin.take().unwrap();
         // A command that does not prompt may have exited already.
-        input.write_all(play.answers.as_bytes()).ok();
+        input.write_all(scenario.input.as_bytes()).ok();
         drop(input);
         let output = child.wait_with_output().unwrap();
         let after = self.entries();
@@ -266,8 +266,8 @@ impl Stage {
             keys.filter(|k| before.get(*k) != after.get(*k)).map(|k| (k, after.get(k).map(shown))).collect();
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         json!({
-            "arguments": play.arguments,
-            "answers": play.answers,
+            "arguments": scenario.arguments,
+            "input": scenario.input,
             "code": output.status.code(),
             "output": self.masked(&String::from_utf8_lossy(&output.stdout)),
             "errors": errors_of(&self.masked(&errors)),
@@ -335,7 +335,7 @@ pub fn read_request(stream: &mut impl Read) -> Option<(String, String, String)> 
     (!first.is_empty()).then(|| (first, head, String::from_utf8_lossy(&body).into_owned()))
 }
 
-pub fn answer(stream: &mut impl Write, status: u16, body: &str) {
+pub fn respond(stream: &mut impl Write, status: u16, body: &str) {
     let head = format!("HTTP/1.0 {status} X\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
     stream.write_all(head.as_bytes()).ok();
     stream.flush().ok();
@@ -354,12 +354,12 @@ fn serve(mut stream: TcpStream, script: &Mutex<Script>, etcd_port: u16, api_port
     let found: Vec<usize> = (0..script.api.len()).filter(|i| script.api[*i].0 == request).collect();
     let (_, status, text) = match found.as_slice() {
         [] => {
-            let usual = ANSWERS.iter().find(|(r, ..)| *r == request);
-            usual.map_or((String::new(), 404, String::new()), |(r, s, b)| ((*r).to_owned(), *s, (*b).to_owned()))
+            let default = RESPONSES.iter().find(|(r, ..)| *r == request);
+            default.map_or((String::new(), 404, String::new()), |(r, s, b)| ((*r).to_owned(), *s, (*b).to_owned()))
         }
         [only] => script.api[*only].clone(),
         [first, ..] => script.api.remove(*first),
     };
     drop(script);
-    answer(&mut stream, status, &text);
+    respond(&mut stream, status, &text);
 }
