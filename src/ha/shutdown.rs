@@ -20,8 +20,7 @@ const MAX_LOGICAL_GRACE: Duration = Duration::from_secs(240);
 /// How long any other logical client may make no progress.
 const LOGICAL_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is known about a server that has been signalled to stop. A fact that cannot be observed keeps its initial
-/// value, which causes no escalation.
+/// What is known about a server that has been signalled to stop. Progress that cannot be measured is no stall.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StopFacts {
     pub mode: StopMode,

@@ -191,14 +191,15 @@ async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_
 
 /// Waits and terminates WAL senders until the stop must escalate.
 async fn follow_steps(context: &JobContext, facts: &watch::Sender<StopFacts>) -> Escalation {
-    let began = context.server.clock.mono();
     let mut changes = facts.subscribe();
     let mut ticks = tokio::time::interval(POLL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    // Unlike the clock of the lease, the timers' clock stands still while the host is suspended.
+    let began = ticks.tick().await;
     let time_limit = facts.borrow().time_limit();
     let mut terminated = Vec::new();
     loop {
-        let elapsed = context.server.clock.mono().since(began);
+        let elapsed = began.elapsed();
         let step = next_step(&changes.borrow_and_update(), elapsed);
         match step {
             StopStep::Escalate(escalation) => return escalation,

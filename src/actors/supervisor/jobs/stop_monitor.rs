@@ -185,19 +185,24 @@ impl StopMonitor<'_> {
 
     async fn archiver(&self) {
         let server = &self.context.server;
+        if self.facts.borrow().mode != StopMode::Fast || !server.control.has_built_in_archiver() {
+            return;
+        }
         let mut checked_at = server.clock.mono();
         let mut waiting = Stall::NEW;
         let mut stall = Stall::NEW;
-        while self.facts.borrow().mode == StopMode::Fast && server.control.has_built_in_archiver() {
+        loop {
             sleep(POLL).await;
-            if shutdown_point(self.context).await.is_none() {
+            let is_needed = self.context.needs_archiver || server.settings().global.standby_cluster.is_some();
+            self.facts.send_modify(|facts| facts.archiver.is_needed = is_needed);
+            if is_needed || shutdown_point(self.context).await.is_none() {
                 continue;
             }
             let backlog = server.control.archive_backlog().await;
             let now = server.clock.mono();
             let interval = now.since(std::mem::replace(&mut checked_at, now));
             let archiver = ArchiverFacts {
-                is_needed: self.context.needs_archiver || server.settings().global.standby_cluster.is_some(),
+                is_needed,
                 backlog: backlog.unwrap_or(0),
                 waited: waiting.note(Some(()), interval),
                 stalled: stall.note(backlog, interval),
