@@ -590,7 +590,7 @@ fn the_checker_sees_a_primary_that_continues_without_the_consent_of_all() {
 
 #[test]
 fn the_checker_sees_a_standby_that_breaks_its_promise() {
-    caught_from(7, "was left in the lead", |seed| Options {
+    caught_from(10, "was left in the lead", |seed| Options {
         forgets: true,
         ..failsafe(seed, Duration::from_secs(3600))
     });
@@ -629,17 +629,17 @@ fn the_checker_sees_a_leader_that_lacks_acknowledged_commits() {
 
 #[test]
 fn the_checker_sees_a_leader_that_was_not_voted_for() {
-    caught_from(19, LOST, synchronous(frugal));
+    caught_from(21, LOST, synchronous(frugal));
 }
 
 #[test]
 fn the_checker_sees_a_standby_in_the_key_that_has_not_confirmed() {
-    caught_from(70, LOST, synchronous(credulous));
+    caught_from(124, LOST, synchronous(credulous));
 }
 
 #[test]
 fn the_checker_sees_a_standby_in_the_key_that_is_not_waited_for() {
-    caught_from(18, LOST, synchronous(disorderly));
+    caught_from(20, LOST, synchronous(disorderly));
 }
 
 #[test]

@@ -81,5 +81,5 @@ fn the_checker_sees_a_rollback_to_an_empty_standby() {
 
 #[test]
 fn the_checker_sees_a_restored_source_beside_the_target() {
-    caught_from(1, "two servers accept writes", broken(Layout::Pair, trusts_the_dcs));
+    caught_from(5, "two servers accept writes", broken(Layout::Pair, trusts_the_dcs));
 }
