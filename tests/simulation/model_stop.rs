@@ -162,7 +162,9 @@ impl Inner {
         }
         let server = &self.nodes[node].server;
         let delays = server.delays;
-        let has_standby = (0..self.members()).any(|other| self.streams_from(other, now) == Some(node));
+        let is_connected = |other: &usize| self.nodes[*other].server.process.as_ref().is_some_and(|it| it.streaming);
+        let has_standby =
+            (0..self.members()).filter(is_connected).any(|other| self.streams_from(other, now) == Some(node));
         if server.writable(now) && (self.stops.commits.is_empty() || has_standby) {
             self.stops.commits.extend(server.end());
         }
