@@ -64,6 +64,9 @@ pub struct Memory {
     pub failsafe: FailsafeMemory,
     #[serde(default, skip_serializing_if = "is_default")]
     pub operation: OperationMemory,
+    /// At the last check, the DCS knew of the saved switch, and the cluster had the role that this switch gave it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub saw_switched_role: bool,
     #[serde(flatten)]
     pub jobs: JobMemory,
     #[serde(flatten)]

@@ -2,7 +2,9 @@
 //! checkpoint is at 900.
 
 use crate::cluster::operation::*;
-use crate::cluster::{ControlState, NodeStatus, PgState, Revision, Role, ServerIdentity, ServerProbe, ServerState};
+use crate::cluster::{
+    ControlState, NodeStatus, PgState, Revision, Role, ServerIdentity, ServerProbe, ServerState, UpgradeFiles,
+};
 use crate::ha::operation::switch::{SwitchFacts, obstacles};
 use crate::ha::operation::{Action, act};
 use crate::ha::testing::*;
@@ -267,4 +269,55 @@ fn obstacles_name_the_server_and_the_cause() {
     let found =
         obstacles(Source, SwitchFacts { system_id: Some("7"), status: None, probes: &[], checks_divergence: true });
     assert!(found.concat().contains("did not respond in time"), "{found:?}");
+}
+
+/// A leader that has saved the completed switch, and has published a position after the stop.
+fn after_switch(side: Side, is_standby_cluster: bool, has_record: bool) -> View {
+    let done = Operation { state: OperationState::Done, ..record(side, if side == Source { Follow } else { Promote }) };
+    let files = UpgradeFiles { switch: done.as_saved_switch(), ..UpgradeFiles::default() };
+    let view = if side == Source { view().replica(1000) } else { view().primary() };
+    let view = view.leader("a").change(|v| v.server.facts.upgrade_files = Some(files.into()));
+    let view = if is_standby_cluster { with_section(view, json!({"host": "far"})) } else { view };
+    view.cluster_with(|cluster| {
+        cluster.status.optime = Some(Lsn(1000));
+        cluster.operation = has_record.then(|| done.into());
+    })
+}
+
+/// Whether the last of these cycles of one agent writes the saved record back.
+fn restores_record(views: Vec<View>) -> bool {
+    let (mut memory, mut writes) = (false, false);
+    for view in views {
+        let trace = run(&view.change(|v| v.memory.saw_switched_role = memory), &world());
+        memory = trace.finish.memory.saw_switched_role;
+        writes = trace.all().any(|command| matches!(command, Command::WriteOperation(_)));
+    }
+    writes
+}
+
+#[test]
+fn a_position_that_was_published_into_a_restored_dcs_does_not_undo_the_switch() {
+    for (side, is_standby) in [(Source, true), (Target, false)] {
+        let (switched, restored) = (|| after_switch(side, is_standby, true), || after_switch(side, !is_standby, false));
+        assert!(restores_record(vec![switched(), restored()]), "{side:?}");
+        assert!(restores_record(vec![switched(), restored(), restored()]), "{side:?}: the first write was lost");
+    }
+}
+
+#[test]
+fn a_clone_and_a_role_change_by_the_operator_are_no_restored_dcs() {
+    for (side, is_standby) in [(Source, true), (Target, false)] {
+        let switched = |has_record| after_switch(side, is_standby, has_record);
+        let changed = |has_record| after_switch(side, !is_standby, has_record);
+        for (case, views) in [
+            ("a clone", vec![changed(false), changed(false)]),
+            ("a role change", vec![switched(true), changed(true)]),
+            ("a role change, then the key is lost", vec![switched(true), changed(true), changed(false)]),
+            ("the key is lost", vec![switched(true), switched(false)]),
+            ("the key is lost, then a role change", vec![switched(true), switched(false), changed(false)]),
+            ("a member has missed both", vec![switched(true), changed(false).member("b", 1000).leader("b")]),
+        ] {
+            assert!(!restores_record(views), "{side:?}: {case}");
+        }
+    }
 }

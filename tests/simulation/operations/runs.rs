@@ -33,6 +33,14 @@ fn clusters_survive_restores() {
     assert!(survive(30, restoring).promotions > 0, "hardly anything happened");
 }
 
+/// In this seed, a cycle of the source's standby leader spans a restore of its DCS.
+#[test]
+fn a_dcs_that_is_restored_within_a_cycle_does_not_promote_the_source_of_a_switch() {
+    let seed = 1_799_059_361;
+    let outcome = simulate(operating(seed, RUN_LENGTH));
+    assert!(outcome.violations.is_empty(), "{}", crate::report(seed, &outcome));
+}
+
 #[test]
 fn a_seed_with_operations_is_reproducible() {
     let run = || simulate(operating(0, RUN_LENGTH / 8));

@@ -14,6 +14,7 @@ pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Stage
     // A base backup or pg_rewind also copies the file of the other cluster.
     let saved = saved.filter(|saved| saved.switch.other.servers.iter().all(|it| it.api_url != cycle.view.me.api_url));
     let Some(saved) = saved.filter(|saved| is_ahead_of_dcs(cycle, saved)) else {
+        cycle.memory.saw_switched_role = saved.is_some_and(|saved| has_switched_role(cycle, saved));
         return save(cycle, saved).map(|()| None);
     };
     let stored = cycle.cluster.operation.as_deref();
@@ -34,6 +35,14 @@ pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Stage
     hold(cycle, "restoring the record of a switch").map(Some)
 }
 
+fn is_known_to_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
+    cycle.cluster.operation.as_ref().is_some_and(|stored| stored.started_at >= saved.started_at)
+}
+
+fn has_switched_role(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
+    is_known_to_dcs(cycle, saved) && cycle.in_standby_cluster() == (saved.switch.side == Side::Source)
+}
+
 fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
     let stored = cycle.cluster.operation.as_deref();
     let own = &saved.switch;
@@ -45,12 +54,15 @@ fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
         let is_behind = if own.step == SwitchStep::Stopped { same.stop.is_none() } else { same.step != own.step };
         return same.side == own.side && is_behind;
     }
-    if stored.is_some_and(|stored| stored.started_at >= saved.started_at) {
+    if is_known_to_dcs(cycle, saved) {
         return false;
     }
     // A clone of this cluster has the file too, but none of its leaders has published so early a position.
     let predates_stop = cycle.cluster.status.optime.is_some_and(|optime| optime.0 > 0 && optime <= stop.checkpoint);
-    if !predates_stop || cycle.cluster.system_id() != Some(stop.system_id) {
+    // The leader publishes a current position if its cycle spans the restore, so it also relies on its memory. Another
+    // member's memory can be outdated: it may have missed the loss of the record, and then a change of the role.
+    let is_restored = predates_stop || cycle.facts.has_lock && cycle.memory.saw_switched_role;
+    if !is_restored || cycle.cluster.system_id() != Some(stop.system_id) {
         return false;
     }
     match own.side {
