@@ -234,6 +234,22 @@ fn a_restarted_primary_keeps_its_sync_standby_beside_a_foreign_one() {
 }
 
 #[test]
+#[ignore = "known failure: the former primary has diverged from that timeline, and gives no vote"]
+fn a_standby_on_an_unpublished_timeline_leads_beside_a_returning_primary() {
+    let seed = 1_799_059_354;
+    let outcome = simulate(initialized(seed, RUN_LENGTH));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
+#[test]
+#[ignore = "known failure: the other standby takes the lock, cannot catch up, and releases it"]
+fn a_standby_leads_while_the_one_with_more_wal_has_no_dcs() {
+    let seed = 1_799_059_383;
+    let outcome = simulate(drawn(seed, RUN_LENGTH));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
+#[test]
 fn the_checker_sees_a_primary_without_an_agent_beside_another_one() {
     let with = |guard| move |seed| Options { guard, ..in_story(Story::IsolatedWithoutAgent, seed) };
     caught("two servers accept writes", with(GuardSetup::Asleep));

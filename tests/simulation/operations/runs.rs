@@ -27,10 +27,21 @@ fn clusters_survive_operations() {
     assert!(survive(8, operating).promotions > 0, "hardly anything happened");
 }
 
+fn restoring(seed: u64, length: Duration) -> Options {
+    Options { operations: Some(Layout::Backups), ..operating(seed, length) }
+}
+
 #[test]
 fn clusters_survive_restores() {
-    let restoring = |seed, length| Options { operations: Some(Layout::Backups), ..operating(seed, length) };
     assert!(survive(30, restoring).promotions > 0, "hardly anything happened");
+}
+
+#[test]
+#[ignore = "known failure: the copy of its member removes the prepared data"]
+fn a_rollback_right_after_a_restore_ends_with_a_primary() {
+    let seed = 1_799_059_358;
+    let outcome = simulate(restoring(seed, RUN_LENGTH));
+    assert!(outcome.violations.is_empty(), "{}", crate::report(seed, &outcome));
 }
 
 /// In this seed, a cycle of the source's standby leader spans a restore of its DCS.
