@@ -7,7 +7,7 @@ mod rows;
 mod trial;
 
 use crate::common::{installed, process, scratch};
-use outcome::{Harm, MAX_EXTRA_DOWNTIME, Outcome};
+use outcome::{DOWNTIME_NOISE, Harm, MAX_EXTRA_DOWNTIME, Outcome};
 use rows::Row;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -112,11 +112,48 @@ fn run_all(rows: &[Row], agents: &[Agent]) {
     });
 }
 
-/// The Markdown table, and the rows that fail.
-fn judge(rows: &[Row], agents: &[Agent]) -> (String, Vec<String>) {
+/// The results in Markdown.
+struct Tables {
+    full: String,
+    /// Has only the rows in which the agents differ.
+    short: String,
+    /// The rows that `short` omits, and those of them with a harm.
+    alike: usize,
+    alike_with_harm: usize,
+}
+
+impl Tables {
+    fn new(versions: &[&str]) -> Self {
+        let rule = "---|".repeat(versions.len() + 4);
+        let head = format!("| action | condition | members | {} | remark |\n|{rule}\n", versions.join(" | "));
+        Self { full: head.clone(), short: head, alike: 0, alike_with_harm: 0 }
+    }
+
+    fn add(&mut self, line: &str, outcomes: &[Option<Outcome>]) {
+        self.full += line;
+        let known: Vec<&Outcome> = outcomes.iter().flatten().collect();
+        if known.len() == outcomes.len() && known.iter().all(|one| known.iter().all(|other| one.is_like(other))) {
+            self.alike += 1;
+            self.alike_with_harm += usize::from(known.iter().any(|outcome| !outcome.harms.is_empty()));
+        } else {
+            self.short += line;
+        }
+    }
+
+    /// The form for docs/reference/comparison.md.
+    fn published(&self) -> String {
+        format!(
+            "{}\nOmitted cases, in which all agents have the same kinds of harm, the same number of moves, \
+             and downtimes within {DOWNTIME_NOISE} s of each other: {}, of which {} with harm.\n",
+            self.short, self.alike, self.alike_with_harm
+        )
+    }
+}
+
+/// The tables, and the rows that fail.
+fn judge(rows: &[Row], agents: &[Agent]) -> (Tables, Vec<String>) {
     let versions: Vec<&str> = agents.iter().map(|agent| agent.version.as_str()).collect();
-    let mut table = format!("| action | condition | members | {} | remark |\n", versions.join(" | "));
-    table += &format!("|{}\n", "---|".repeat(agents.len() + 4));
+    let mut tables = Tables::new(&versions);
     let mut failures = Vec::new();
     for row in rows {
         let outcomes: Vec<_> = agents.iter().map(|agent| agent.outcome(row)).collect();
@@ -148,9 +185,9 @@ fn judge(rows: &[Row], agents: &[Agent]) -> (String, Vec<String>) {
         }
         let members = format!("{}, {:?}", row.members, row.mode).to_lowercase().replace("hronous", "");
         let (cells, remarks) = (cells.join(" | "), remarks.join("; "));
-        table += &format!("| {} | {} | {members} | {cells} | {remarks} |\n", row.action, row.condition);
+        tables.add(&format!("| {} | {} | {members} | {cells} | {remarks} |\n", row.action, row.condition), &outcomes);
     }
-    (table, failures)
+    (tables, failures)
 }
 
 /// Whether no outcome of a reference can fail the row.
@@ -184,11 +221,27 @@ fn all_rows() {
         println!("{} of {all} rows pass without the references", all - rows.len());
     }
     run_all(&rows, &agents[..if option("QUICK").is_some() { 2 } else { agents.len() }]);
-    let (table, failures) = judge(&rows, &agents);
-    let file = results().join("table.md");
-    fs::write(&file, &table).unwrap();
-    println!("\n{table}\nThis table is in {}.", file.display());
+    let (tables, failures) = judge(&rows, &agents);
+    let (full, short) = (results().join("full-table.md"), results().join("table.md"));
+    fs::write(&full, &tables.full).unwrap();
+    fs::write(&short, tables.published()).unwrap();
+    println!("\n{}\nThis table is in {}.", tables.full, full.display());
+    println!("The rows in which the agents differ are in {}.", short.display());
     assert!(failures.is_empty(), "these rows fail:\n{}", failures.join("\n"));
+}
+
+#[apply(system_test)]
+fn the_published_table_counts_the_rows_in_which_the_agents_are_alike() {
+    let down = |downtime| Some(Outcome { downtime, ..Outcome::default() });
+    let lossy = || Some(Outcome { harms: [(Harm::LostRows, 1)].into(), ..Outcome::default() });
+    let mut tables = Tables::new(&["a", "b", "c"]);
+    tables.add("| alike |\n", &[down(1.0), down(2.0), down(3.0)]);
+    tables.add("| lossy |\n", &[lossy(), lossy(), lossy()]);
+    tables.add("| spread |\n", &[down(20.0), down(12.0), down(28.0)]);
+    tables.add("| missing |\n", &[down(1.0), down(1.0), None]);
+    assert!(tables.full.ends_with("---|\n| alike |\n| lossy |\n| spread |\n| missing |\n"));
+    assert!(tables.published().contains("---|\n| spread |\n| missing |\n\nOmitted"));
+    assert!(tables.published().ends_with("within 10 s of each other: 2, of which 1 with harm.\n"));
 }
 
 /// For rows in which Python Patroni does no harm.

@@ -6,6 +6,8 @@ use std::fmt;
 
 /// Seconds by which the downtime may exceed that of Python Patroni.
 pub const MAX_EXTRA_DOWNTIME: f64 = 15.0;
+/// Seconds by which two downtimes can differ by chance.
+pub const DOWNTIME_NOISE: f64 = 10.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -61,6 +63,13 @@ impl Outcome {
     pub fn is_much_slower_than(&self, python: &Self) -> bool {
         python.harms.is_empty() && self.downtime > python.downtime + MAX_EXTRA_DOWNTIME
     }
+
+    /// The amount of a harm depends on the moment of the fault, so only its kind counts.
+    pub fn is_like(&self, other: &Self) -> bool {
+        self.harms.keys().eq(other.harms.keys())
+            && self.moves == other.moves
+            && (self.downtime.ceil() - other.downtime.ceil()).abs() <= DOWNTIME_NOISE
+    }
 }
 
 /// A cell of the table.
@@ -95,4 +104,16 @@ fn downtime_fails_a_row_if_python_is_much_faster_without_harm() {
     assert!(down(46.0).is_much_slower_than(&down(30.0)));
     assert!(!down(45.0).is_much_slower_than(&down(30.0)));
     assert!(!down(100.0).is_much_slower_than(&Outcome { harms: [(Harm::LostRows, 1)].into(), ..down(30.0) }));
+}
+
+#[apply(system_test)]
+fn outcomes_differ_by_a_kind_of_harm_a_move_or_much_downtime() {
+    let down = |downtime| Outcome { downtime, ..Outcome::default() };
+    let lost = |rows| Outcome { harms: [(Harm::LostRows, rows)].into(), ..down(30.0) };
+    assert!(down(30.0).is_like(&down(40.0)));
+    assert!(!down(30.0).is_like(&down(41.0)));
+    assert!(!down(41.0).is_like(&down(30.0)));
+    assert!(!down(30.0).is_like(&Outcome { moves: 1, ..down(30.0) }));
+    assert!(!down(30.0).is_like(&lost(50)));
+    assert!(lost(50).is_like(&lost(53)));
 }

@@ -17,7 +17,7 @@ rows:
       - run: reached 0 $(<segment); sleep 320; release 0 $(<segment); sleep 20; expect_data_kept
   - name: rejoin-fetch-dead
     action: rejoin
-    condition: the same, but one call never returns
+    condition: one call of `restore_command` hangs in a rewind, with `remove_data_directory_on_rewind_failure`
     members: 2
     settings: *removes
     only_staged_commits: true
@@ -236,7 +236,7 @@ rows:
       - run: freeze_disk 0; within 10 waits_for_wal; commit 0 off; sleep 45; thaw_disk 0
   - name: disk-stalls-within-timeout
     action: none
-    condition: the same, with `primary_stall_timeout` 120
+    condition: the primary's disk stalls for 45 s, with `synchronous_commit` off and `primary_stall_timeout` 120
     members: 2
     settings: {primary_stall_timeout: 120}
     prepare: use_ext4 0
