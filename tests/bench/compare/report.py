@@ -30,7 +30,7 @@ def is_bad(record: Record) -> bool:
 def brief(record: Record) -> str:
     if 'error' in record:
         return f'failed: {record["error"]}'
-    units = {'seconds': 's', 'tps': 'tps', 'cpu': 'ms of CPU per minute', 'memory': 'MiB'}
+    units = {'seconds': 's', 'cpu': 'ms of CPU per minute', 'memory': 'MiB'}
     text = ', '.join(f'{number(record[key])} {unit}' for key, unit in units.items() if key in record)
     return text + (f', {record["lost"]} commits lost' if 'lost' in record else '')
 
@@ -81,6 +81,11 @@ def is_large(results: Record) -> bool:
     return bool(results['options'].get('profile') == 'large')
 
 
+def load_of(options: Record) -> str:
+    rate = f'up to {options["rate"]} transactions per second' if options['rate'] else 'full speed'
+    return f'{options["clients"]} clients at {rate}'
+
+
 def conditions(results: Record) -> Iterator[str]:
     others = (f'`{version}`' for version in results['versions'])
     clusters = 'on one cluster per contender, of' if is_large(results) else 'in turns, each on a new cluster of'
@@ -105,7 +110,6 @@ def downtime(results: Record) -> Iterator[str]:
     if not (rows := figures(results, wanted)):
         return
     options, records = results['options'], columns(results)
-    rate = f'{options["rate"]} transactions per second' if options['rate'] else 'full speed'
     yield '## Write downtime'
     yield table('seconds', results['contenders'], rows)
     if own := [it for it in results['records'] if it['contender'] == 'rust']:
@@ -117,14 +121,14 @@ def downtime(results: Record) -> Iterator[str]:
     rows = [
         ['acknowledged commits of the probe that were lost', *lost],
         ['killed postmasters that led to a failover', *[share(sum(moved), len(moved)) for moved in moves]],
-        ['transactions per second of pgbench', *[spread(values(column, 'tps')) for column in records]],
     ]
     yield table('in all events', results['contenders'], rows)
     yield (
         'The downtime is the longest time between two commits of a probe. It connects directly to every member, '
         f'pauses {PROBE_INTERVAL * 1000:.0f} ms between inserts, and reconnects after '
-        f'{RECONNECT_INTERVAL * 1000:.0f} ms. The application does the same with the printed strings.\n'
-        f'pgbench runs its default script at scale {options["scale"]} with {options["clients"]} clients at {rate}. '
+        f'{RECONNECT_INTERVAL * 1000:.0f} ms. The application does the same with the printed strings, '
+        "and adds to the load of this agent's cluster only.\n"
+        f'pgbench runs its default script at scale {options["scale"]} with {load_of(options)}. '
         f'It starts after a checkpoint, {options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. '
         'Crash recovery takes longer if the last checkpoint is older.\n'
         'A stopped service gets the signal of its systemd unit. '
@@ -145,14 +149,11 @@ def large(results: Record) -> Iterator[str]:
         rows.append([*row, share(sum(values(found, 'lost')), sum(values(found, 'commits')))])
     yield f'## Write downtime at scale {options["scale"]}'
     yield table('seconds', [*results['contenders'], 'whole command', 'acknowledged commits lost'], rows)
-    rate = f'{options["rate"]} transactions per second' if options['rate'] else 'full speed'
-    reached = zip(results['contenders'], [spread(values(it, 'tps')) for it in columns(results)], strict=True)
     moved = values([it for it in results['records'] if it['step'].startswith('crash')], 'moved')
     yield (
         'The downtime is the longest time between two commits of a probe. The data is read into the page cache first. '
-        f'pgbench runs with {options["clients"]} clients at {rate}, and starts after a checkpoint, '
-        f'{options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. It reached: '
-        f'{", ".join(f"{CONTENDERS[name]} {tps}" for name, tps in reached)}.\n'
+        f'pgbench runs with {load_of(options)}, and starts after a checkpoint, '
+        f'{options["warm_up"]} to {options["warm_up"] + JITTER} s before the event.\n'
         f'Killed postmasters that led to a failover: {share(sum(moved), len(moved))}.\n'
         f'The restore and the upgrade from PostgreSQL {plan.OLD_MAJOR} to {plan.NEW_MAJOR} run once, and only they '
         'have a WAL archive, in a directory on the same disk. '

@@ -100,18 +100,15 @@ class Trial:
             backlog = "SELECT 1 FROM pg_ls_archive_statusdir() WHERE name ~ 'ready$'"
             wait_for('the archiver', lambda: not execute(self.primary, backlog), 0.5)
 
-    def warm_up(self, clients: Clients) -> float:
-        """Starts pgbench, and returns its transactions per second."""
+    def warm_up(self, clients: Clients) -> None:
         execute(self.primary, 'TRUNCATE pgbench_history')
         clients.start_load(self.job['clients'], self.job['rate'])
-
-        def count() -> int:
-            return int(execute(self.primary, 'SELECT count(*) FROM pgbench_history')[0][0])
-
         # pgbench opens all of its connections first.
-        before, began = wait_for('a commit of pgbench', count, 0.3), time.monotonic()
+        wait_for('a commit of pgbench', lambda: execute(self.primary, 'SELECT 1 FROM pgbench_history LIMIT 1'), 0.3)
         time.sleep(self.job['warm_up'])
-        return (count() - before) / (time.monotonic() - began)
+
+    def uris(self) -> dict[str, str]:
+        return self.cluster.uris()
 
     def cause(self, event: str) -> None:
         old = self.primary
@@ -128,16 +125,17 @@ class Trial:
             self.lost_host = old
 
     def event(self, event: str, load: str) -> Record:
-        old, clients = self.primary, Clients(self.cluster.members, self.cluster.uris())
+        old, clients = self.primary, Clients(self.cluster.members, self.uris())
         wait_for('the first commit', lambda: clients.have_committed_since(0))
-        result: Record = {'tps': self.warm_up(clients)} if load == 'pgbench' else {}
+        if load == 'pgbench':
+            self.warm_up(clients)
         time.sleep(random.uniform(0, JITTER))
         first, began = len(clients.commits) - 1, time.monotonic()
         if clients.commits[first].host is not old:
             raise RuntimeError('the primary changed before the event')
         note(f'{event} begins on {old.name}')
         self.cause(event)
-        result['command'] = time.monotonic() - began
+        result: Record = {'command': time.monotonic() - began}
 
         def resumed() -> Commit | None:
             # Backends outlive a killed postmaster for a moment, so their commits do not count.
@@ -207,6 +205,10 @@ class LargeTrial(Trial):
 
     def create_tables(self) -> None:
         """The dataset has them."""
+
+    def uris(self) -> dict[str, str]:
+        """The report has no application, so all contenders get the same load."""
+        return {}
 
     def control(self, *arguments: str) -> None:
         assert isinstance(self.cluster, Rust)
