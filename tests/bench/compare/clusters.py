@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from hosts import DEADLINE, SUBNET, Host, wait_for
+from hosts import DEADLINE, SUBNET, Host, run, wait_for
 from repository import BUCKET, PATH, Repository
 
 PASSWORD = 'bench'
@@ -31,6 +31,17 @@ def host_options(host: Host) -> list[str]:
 def create_certificate(host: Host) -> None:
     request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt'
     host.run('openssl', *request.split(), '-subj', f'/CN={host.name}')
+
+
+def start_haproxy(configuration: str) -> str:
+    """Runs it in the clients' network namespace until the trial ends. Returns the application's string."""
+    Path('haproxy.cfg').write_text(configuration)
+    run('haproxy', '-c', '-f', 'haproxy.cfg')
+    with open('haproxy.log', 'ab') as log:
+        subprocess.Popen(['haproxy', '-db', '-f', 'haproxy.cfg'], stdout=log, stderr=log)
+    if not (found := re.search(r'^# Connection string: (\S+)$', configuration, re.MULTILINE)):
+        raise RuntimeError('patronictl dsn --haproxy has printed no connection string')
+    return found[1]
 
 
 class Cluster(ABC):
@@ -174,6 +185,10 @@ class Patroni(Cluster):
 class Rust(Patroni):
     STOP_SIGNAL = signal.SIGINT
 
+    def __init__(self, agent: Path, venv: Path) -> None:
+        super().__init__(agent, venv)
+        self.haproxy_uri = ''
+
     def program(self) -> Path:
         return self.agent
 
@@ -194,11 +209,14 @@ class Rust(Patroni):
 
     def uris(self) -> dict[str, str]:
         host = self.members[0]
-        login = f'&user=bench&password={PASSWORD}&sslrootcert={host.home}/state/ca.crt'
-        command: list[str | Path] = [self.agent.with_name('patronictl'), '-c', host.config, 'dsn', '--uri']
-        # Version 0.2.0 prints no direct string.
-        printed = {'direct': host.ask(*command, '--direct'), 'proxy': host.run(*command).strip()}
-        return {path: uri + login for path, uri in printed.items() if uri}
+        login, authority = f'&user=bench&password={PASSWORD}', host.home / 'state/ca.crt'
+        dsn: list[str | Path] = [self.agent.with_name('patronictl'), '-c', host.config, 'dsn']
+        # Version 0.2.0 prints no direct string, and versions before 0.6.0 no configuration for HAProxy.
+        printed = {'direct': host.ask(*dsn, '--uri', '--direct'), 'proxy': host.run(*dsn, '--uri').strip()}
+        uris = {path: f'{uri}{login}&sslrootcert={authority}' for path, uri in printed.items() if uri}
+        if not self.haproxy_uri and '--haproxy' in host.run(*dsn, '--help'):
+            self.haproxy_uri = start_haproxy(host.run(*dsn, '--haproxy', f'--ca-file={authority}')) + login
+        return {**uris, 'haproxy': self.haproxy_uri} if self.haproxy_uri else uris
 
     def enrol(self, host: Host, *arguments: str) -> str:
         """Runs `init` or `join`, and starts the agent in place of systemd."""

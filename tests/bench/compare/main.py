@@ -193,6 +193,9 @@ def describe(args: argparse.Namespace, base: Path) -> Record:
     programs += ['minio'] if args.profile == 'production' else []
     if args.profile == 'large' and needs_backups(args):
         programs += [base / plan.NEW_MAJOR / 'postgres', 'pgbackrest']
+    versions = [run(program, '--version').splitlines()[0] for program in programs]
+    if 'rust' in contenders and args.profile != 'large':
+        versions.append(' '.join(run('haproxy', '-v').split()[:3]))
     models = re.findall(r'model name\s*: (.*)', Path('/proc/cpuinfo').read_text())
     return {
         'processor': models[0] if models else platform.machine(),
@@ -202,7 +205,7 @@ def describe(args: argparse.Namespace, base: Path) -> Record:
         'file_system': file_system(args.dir),
         'load': os.getloadavg()[0],
         'agent': run(args.agent, '--build-version').strip(),
-        'versions': [run(program, '--version').splitlines()[0] for program in programs],
+        'versions': versions,
         'is_release': args.agent.parent.name == 'release',
         'options': {'profile': args.profile, **{name: getattr(args, name) for name, _, _ in NUMBERS}},
         'contenders': contenders,

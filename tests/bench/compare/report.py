@@ -132,7 +132,8 @@ def downtime(results: Record) -> Iterator[str]:
         f'It starts after a checkpoint, {options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. '
         'Crash recovery takes longer if the last checkpoint is older.\n'
         'A stopped service gets the signal of its systemd unit. '
-        'A lost host is cut off from the network, and then all its processes are killed.'
+        'A lost host is cut off from the network, and then all its processes are killed. '
+        "It is the first host of the application's strings."
     )
 
 

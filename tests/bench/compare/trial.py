@@ -94,11 +94,21 @@ class Trial:
             self.lost_host = None
         execute(self.primary, 'CHECKPOINT')
         self.cluster.wait_healthy(self.primary)
+        if event == 'host' and isinstance(self.cluster, Rust):
+            self.move_to_first_host()
         for host in self.cluster.members:
             execute(host, 'CHECKPOINT')
         if self.job['profile'] == 'production':
             backlog = "SELECT 1 FROM pg_ls_archive_statusdir() WHERE name ~ 'ready$'"
             wait_for('the archiver', lambda: not execute(self.primary, backlog), 0.5)
+
+    def move_to_first_host(self) -> None:
+        """Its loss costs the application most, because the strings name it first."""
+        members = self.cluster.members
+        while self.primary is not members[0]:
+            self.cluster.switch_over(self.primary)
+            self.primary = members[members.index(self.primary) - 1]
+            self.cluster.wait_healthy(self.primary)
 
     def warm_up(self, clients: Clients) -> None:
         execute(self.primary, 'TRUNCATE pgbench_history')
