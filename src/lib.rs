@@ -36,6 +36,9 @@ mod floors;
 #[path = "../tests/system/common/markdown.rs"]
 mod markdown;
 #[cfg(test)]
+#[path = "../tests/system/common/memory_dcs/mod.rs"]
+mod memory_dcs;
+#[cfg(test)]
 #[path = "../tests/system/common/settings.rs"]
 mod test_settings;
 

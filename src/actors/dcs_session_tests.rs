@@ -4,7 +4,7 @@ use super::*;
 use crate::actors::messages::Ticket;
 use crate::clock::Clock;
 use crate::cluster::Keys;
-use crate::dcs::memory::MemoryStore;
+use crate::memory_dcs::MemoryStore;
 use crate::types::Wall;
 use tokio::sync::mpsc;
 

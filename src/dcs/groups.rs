@@ -14,7 +14,7 @@ pub struct AllGroups {
 }
 
 impl AllGroups {
-    pub(super) fn new(store: Box<dyn KeyValueStore>, keys: Keys) -> Self {
+    pub fn new(store: Box<dyn KeyValueStore>, keys: Keys) -> Self {
         Self { store, keys }
     }
 

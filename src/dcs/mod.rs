@@ -8,10 +8,11 @@ mod etcd2;
 pub mod etcd3;
 pub mod failover;
 mod groups;
-mod key_value;
+pub mod key_value;
 pub mod kubernetes;
 pub mod measured;
-pub mod memory;
+#[cfg(test)]
+mod memory_tests;
 pub mod raft;
 mod split;
 mod wake;
@@ -19,6 +20,7 @@ pub mod zookeeper;
 
 pub use groups::AllGroups;
 pub use split::{ServerCluster, ServerClusters};
+pub use wake::Change;
 pub(crate) use wake::should_wake;
 
 use crate::clock::Clock;

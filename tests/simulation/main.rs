@@ -17,6 +17,8 @@ mod faults;
 mod faulty_dcs;
 mod incidents;
 mod kinds;
+#[path = "../system/common/memory_dcs/mod.rs"]
+mod memory_dcs;
 mod mishaps;
 mod model_config;
 mod model_data;
@@ -65,11 +67,11 @@ use broken_rules::{
 };
 use checked_rules::{check, checked, record_decisions};
 use kinds::{dense_after_init, drawn, initialized, turning};
+use memory_dcs::MemoryStore;
 use model_config::Preset;
 use patroni::cluster::Keys;
 use patroni::config::settings::SynchronousMode;
 use patroni::dcs::Dcs;
-use patroni::dcs::memory::MemoryStore;
 use patroni::ha::{Round, View, decide};
 use planned::{Action, Defect, Delay};
 use requests::Lost;

@@ -5,7 +5,7 @@ use crate::actors::peers::PeerResponse;
 use crate::actors::testing::scripted_nodes::ScriptedCitus;
 use crate::api::fixture;
 use crate::cluster::{Keys, NodeRow};
-use crate::dcs::memory::MemoryStore;
+use crate::memory_dcs::MemoryStore;
 use crate::types::Wall;
 use async_trait::async_trait;
 use serde_json::{Value, json};

@@ -169,7 +169,7 @@ pub trait KeyValueStore: Send + Sync {
 }
 
 /// The error of a failed compare-and-swap.
-pub(super) fn changed_by_other(name: &str) -> DcsError {
+pub fn changed_by_other(name: &str) -> DcsError {
     DcsError::Conflict(format!("{name} was changed by another client"))
 }
 
@@ -192,12 +192,12 @@ pub(super) fn refused_write(
     }
 }
 
-pub(super) fn held_by(other: &str) -> DcsError {
+pub fn held_by(other: &str) -> DcsError {
     DcsError::Conflict(format!("the leader lock is held by {other}"))
 }
 
 /// Logs that another member won the race, and returns the error.
-pub(super) fn not_acquired() -> DcsError {
+pub fn not_acquired() -> DcsError {
     tracing::info!("Could not take out TTL lock");
     DcsError::Conflict("Could not take out TTL lock".to_owned())
 }

@@ -4,6 +4,7 @@ pub mod etcd;
 pub mod installed;
 pub mod kube_api;
 pub mod markdown;
+pub mod memory_dcs;
 pub mod network;
 pub mod ports;
 pub mod process;

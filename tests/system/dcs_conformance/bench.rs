@@ -1,12 +1,12 @@
 //! The interface between the cases and each DCS.
 
+use crate::common::memory_dcs::MemoryStore;
 use crate::dcs_conformance::{cases, etcd, group_cases, watch_cases};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use patroni::clock::Clock;
 use patroni::cluster::{Cluster, Keys, MemberData};
 use patroni::config::{Citus, Settings};
-use patroni::dcs::memory::MemoryStore;
 use patroni::dcs::{AllGroups, Dcs, DcsError};
 use patroni::types::Wall;
 use std::future::Future;

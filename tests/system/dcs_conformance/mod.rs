@@ -23,11 +23,11 @@ mod watch_cases;
 mod zookeeper;
 mod zookeeper_access;
 
+use crate::common::memory_dcs::MemoryStore;
 use bench::{EtcdBench, MemoryBench, TIME_LIMIT};
 use patroni::clock::Clock;
 use patroni::cluster::Keys;
 use patroni::dcs::Dcs;
-use patroni::dcs::memory::MemoryStore;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 

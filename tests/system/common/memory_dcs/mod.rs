@@ -1,6 +1,8 @@
-//! An in-memory DCS with fault injection, for simulation and tests.
+//! An in-memory DCS with fault injection, for the unit tests, the simulation and the system tests.
 //!
 //! It uses only the [`Clock`] and tokio's timers, so on a paused runtime it runs in virtual time.
+
+#![allow(dead_code, reason = "each of the three test programs uses a part")]
 
 mod faults;
 mod session;
@@ -8,17 +10,17 @@ mod state;
 
 pub use faults::{Fate, Faults, Loss};
 
-use super::failover::Effect;
-use super::key_value::KeyValueDcs;
-use super::{AllGroups, locked};
-use crate::clock::Clock;
-use crate::cluster::Keys;
-use crate::types::Mono;
+use patroni::clock::Clock;
+use patroni::cluster::Keys;
+use patroni::dcs::AllGroups;
+use patroni::dcs::failover::Effect;
+use patroni::dcs::key_value::KeyValueDcs;
+use patroni::types::Mono;
 use session::MemorySession;
 use state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -148,5 +150,6 @@ impl Shared {
     }
 }
 
-#[cfg(test)]
-mod tests;
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

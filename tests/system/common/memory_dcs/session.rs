@@ -1,16 +1,16 @@
 //! A client of the in-memory DCS.
 
 use super::state::{Logged, State};
-use super::{Effect, Fate, Loss, Shared};
-use crate::cluster::{Keys, Revision};
-use crate::config::Store;
-use crate::dcs::failover::Retries;
-use crate::dcs::key_value::{
+use super::{Effect, Fate, Loss, Shared, locked};
+use async_trait::async_trait;
+use patroni::cluster::{Keys, Revision};
+use patroni::config::Store;
+use patroni::dcs::failover::Retries;
+use patroni::dcs::key_value::{
     Entry, Expect, KeyValueStore, Release, ShouldWake, changed_by_other, held_by, not_acquired,
 };
-use crate::dcs::{DcsError, Lease, locked};
-use crate::types::Mono;
-use async_trait::async_trait;
+use patroni::dcs::{DcsError, Lease};
+use patroni::types::Mono;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

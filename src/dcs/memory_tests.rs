@@ -1,9 +1,12 @@
-//! Tests of virtual time and fault injection. The DCS contract is tested in `tests/system/dcs_conformance/mod.rs`.
+//! Virtual time and fault injection in the in-memory DCS. The DCS contract is tested in `tests/system/dcs_conformance/mod.rs`.
 
-use super::*;
-use crate::cluster::MemberData;
+use crate::clock::Clock;
+use crate::cluster::{Keys, MemberData};
 use crate::dcs::{Dcs, DcsError};
+use crate::memory_dcs::{Fate, Faults, Loss, MemoryStore};
 use crate::types::Wall;
+use std::sync::Arc;
+use std::time::Duration;
 
 const TTL: Duration = Duration::from_secs(30);
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -44,9 +47,9 @@ async fn a_late_request_is_applied_after_the_client_timed_out() {
 
 #[tokio::test(start_paused = true)]
 async fn the_lease_counts_from_before_the_request() {
-    let (store, keys) = store();
-    let a = store.session(&keys, "a", TTL);
-    let clock = store.shared.clock.clone();
+    let clock = Clock::tokio(Wall::UNIX_EPOCH);
+    let store = MemoryStore::new(clock.clone());
+    let a = store.session(&Keys::new("service", "demo"), "a", TTL);
     let before = clock.mono();
     store.set_faults(always(Fate { request: Duration::from_secs(2), reply: Duration::from_secs(3), loss: Loss::None }));
     assert_eq!(a.acquire_leader(TIME_LIMIT).await.unwrap().until, before + TTL);

@@ -1,9 +1,9 @@
 //! Keys, versions, leases and the log of changes.
 
-use crate::cluster::Revision;
-use crate::dcs::key_value::Entry;
-use crate::dcs::wake::Change;
-use crate::types::Mono;
+use patroni::cluster::Revision;
+use patroni::dcs::Change;
+use patroni::dcs::key_value::Entry;
+use patroni::types::Mono;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
