@@ -84,28 +84,20 @@ pub trait Gateway: Send + Sync {
 
     /// Handles a primary change announced by the leader of a Citus worker group. Before a demotion, returns only when
     /// the coordinator's clients are blocked.
-    async fn hear_worker(&self, _event: WorkerEvent) {}
+    async fn hear_worker(&self, event: WorkerEvent);
 
     /// The named leader is about to stop. Returns when this member's pools are paused and idle, or the reason why they
     /// are not.
-    async fn pause_pools(&self, _leader: String) -> Result<(), String> {
-        Ok(())
-    }
+    async fn pause_pools(&self, leader: String) -> Result<(), String>;
 
     /// The pg_hba rules that the server may have loaded. `None` if the agent does not respond.
-    async fn loaded_rules(&self) -> Option<LoadedRules> {
-        None
-    }
+    async fn loaded_rules(&self) -> Option<LoadedRules>;
 
     /// The sessions of the session port. `None` if the proxy does not respond.
-    async fn sessions(&self, _listing: Listing) -> Option<Vec<SessionInfo>> {
-        Some(Vec::new())
-    }
+    async fn sessions(&self, listing: Listing) -> Option<Vec<SessionInfo>>;
 
     /// Logs in to servers of another cluster, by host and port. `None` if the agent does not respond.
-    async fn probe_servers(&self, _servers: Vec<(String, u16)>) -> Option<Vec<ServerProbe>> {
-        Some(Vec::new())
-    }
+    async fn probe_servers(&self, servers: Vec<(String, u16)>) -> Option<Vec<ServerProbe>>;
 
     /// Writes the `failover` key.
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError>;
@@ -117,68 +109,46 @@ pub trait Gateway: Send + Sync {
     async fn write_operation(&self, operation: Operation) -> Result<(), DcsError>;
 
     /// Writes the `membership` key by compare-and-swap.
-    async fn write_membership(&self, _membership: Membership) -> Result<(), DcsError> {
-        Err(DcsError::Refused("this gateway has no DCS".to_owned()))
-    }
+    async fn write_membership(&self, membership: Membership) -> Result<(), DcsError>;
 
     /// Writes the `backup` key by compare-and-swap.
-    async fn write_backup(&self, _backup: BackupState) -> Result<(), DcsError> {
-        Err(DcsError::Refused("this gateway has no DCS".to_owned()))
-    }
+    async fn write_backup(&self, backup: BackupState) -> Result<(), DcsError>;
 
     /// Lists what the backup repository can restore on the cluster's history.
-    async fn read_catalog(&self, _cluster: Arc<Cluster>) -> Result<Catalog, String> {
-        Err("this member has no backup repository".to_owned())
-    }
+    async fn read_catalog(&self, cluster: Arc<Cluster>) -> Result<Catalog, String>;
 
     /// Commits a marker on this primary, and waits until it is archived.
-    async fn mark_archive(&self) -> Result<ArchiveMark, String> {
-        Err("this member has no server".to_owned())
-    }
+    async fn mark_archive(&self) -> Result<ArchiveMark, String>;
 
     /// The piece of an upgrade's catalog archive that starts at `offset`.
-    async fn read_catalog_archive(&self, _offset: u64) -> Result<Vec<u8>, String> {
-        Err("this member has no parcel".to_owned())
-    }
+    async fn read_catalog_archive(&self, offset: u64) -> Result<Vec<u8>, String>;
 
     /// Schedules a reload of the local configuration (POST /reload, SIGHUP).
     fn reload(&self);
 
     /// This member's events and samples of the last day. Never blocks.
-    fn history(&self) -> History {
-        History::default()
-    }
+    fn history(&self) -> History;
 
     /// The findings of the last cycle. Never blocks.
-    fn latest(&self) -> Latest {
-        Latest::default()
-    }
+    fn latest(&self) -> Latest;
 
     /// Adds an event to the history.
-    fn record(&self, _event: Event) {}
+    fn record(&self, event: Event);
 
     /// The notes from which incidents are put together. Never blocks.
-    fn notes(&self) -> Vec<Note> {
-        Vec::new()
-    }
+    fn notes(&self) -> Vec<Note>;
 
     /// Adds notes. This member's own are passed on to the others.
-    fn add_notes(&self, _notes: Vec<Note>, _are_own: bool) {}
+    fn add_notes(&self, notes: Vec<Note>, are_own: bool);
 
     /// Reads all groups of a Citus cluster. `None` without Citus or if the DCS does not respond.
-    async fn load_groups(&self) -> Option<Groups> {
-        None
-    }
+    async fn load_groups(&self) -> Option<Groups>;
 
     /// Checks the DCS as `patronictl doctor` does. `None` if it was not checked.
-    async fn check_dcs(&self) -> Option<DcsReport> {
-        None
-    }
+    async fn check_dcs(&self) -> Option<DcsReport>;
 
     /// Sends a request to another member.
-    async fn ask_member(&self, request: MemberRequest) -> Result<HttpResponse, String> {
-        Err(format!("no client for {}", request.url))
-    }
+    async fn ask_member(&self, request: MemberRequest) -> Result<HttpResponse, String>;
 }
 
 /// A request to another member's REST API.

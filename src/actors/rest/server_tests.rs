@@ -2,12 +2,22 @@
 
 use super::*;
 use crate::actors::testing::testbed::{SECOND, paused};
-use crate::api::{Freshness, Snapshot, Verdict};
+use crate::api::ui::history::{Event, History, Latest};
+use crate::api::{Freshness, MemberRequest, Snapshot, Verdict};
 use crate::clock::Clock;
-use crate::cluster::{Checkup, Cluster, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision};
+use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
+use crate::cluster::membership::Membership;
+use crate::cluster::sessions::{Listing, SessionInfo};
+use crate::cluster::{
+    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, ServerProbe, WorkerEvent,
+};
+use crate::config::hba::LoadedRules;
 use crate::dcs::{DcsError, FailoverRequest};
+use crate::diagnosis::doctor::DcsReport;
+use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Request, Response};
+use crate::net::HttpResponse;
 use crate::test_settings::settings;
 use crate::types::Wall;
 use actix::Addr;
@@ -81,6 +91,54 @@ impl Gateway for Nobody {
     }
     fn progress(&self) -> Option<Progress> {
         None
+    }
+    async fn hear_worker(&self, _: WorkerEvent) {}
+    async fn pause_pools(&self, _: String) -> Result<(), String> {
+        unreachable!()
+    }
+    async fn loaded_rules(&self) -> Option<LoadedRules> {
+        unreachable!()
+    }
+    async fn sessions(&self, _: Listing) -> Option<Vec<SessionInfo>> {
+        unreachable!()
+    }
+    async fn probe_servers(&self, _: Vec<(String, u16)>) -> Option<Vec<ServerProbe>> {
+        unreachable!()
+    }
+    async fn write_membership(&self, _: Membership) -> Result<(), DcsError> {
+        unreachable!()
+    }
+    async fn write_backup(&self, _: BackupState) -> Result<(), DcsError> {
+        unreachable!()
+    }
+    async fn read_catalog(&self, _: Arc<Cluster>) -> Result<Catalog, String> {
+        unreachable!()
+    }
+    async fn mark_archive(&self) -> Result<ArchiveMark, String> {
+        unreachable!()
+    }
+    async fn read_catalog_archive(&self, _: u64) -> Result<Vec<u8>, String> {
+        unreachable!()
+    }
+    fn history(&self) -> History {
+        unreachable!()
+    }
+    fn latest(&self) -> Latest {
+        unreachable!()
+    }
+    fn record(&self, _: Event) {}
+    fn notes(&self) -> Vec<Note> {
+        unreachable!()
+    }
+    fn add_notes(&self, _: Vec<Note>, _: bool) {}
+    async fn load_groups(&self) -> Option<Groups> {
+        unreachable!()
+    }
+    async fn check_dcs(&self) -> Option<DcsReport> {
+        unreachable!()
+    }
+    async fn ask_member(&self, _: MemberRequest) -> Result<HttpResponse, String> {
+        unreachable!()
     }
 }
 

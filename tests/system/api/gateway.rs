@@ -2,16 +2,19 @@
 
 use super::fixture::{NOW, cluster, primary_status, standby_status};
 use async_trait::async_trait;
-use patroni::api::ui::history::{Event, Latest};
+use patroni::api::ui::history::{Event, History, Latest};
 use patroni::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
-use patroni::cluster::backup::{Backup, Catalog, Window};
+use patroni::cluster::backup::{ArchiveMark, Backup, BackupState, Catalog, Window};
 use patroni::cluster::sessions::{Listing, SessionInfo};
 use patroni::cluster::{
-    Checkup, Cluster, Failover, FailsafeCall, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
+    Checkup, Cluster, Failover, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
+    ServerProbe, WorkerEvent,
 };
 use patroni::config::hba::LoadedRules;
 use patroni::dcs::{DcsError, FailoverRequest};
+use patroni::diagnosis::doctor::DcsReport;
+use patroni::diagnosis::incident::Note;
 use patroni::ha::explanation::Explanation;
 use patroni::ha::{Request, Response, ResponseKind};
 use patroni::net::HttpResponse;
@@ -246,5 +249,37 @@ impl Gateway for Fake {
 
     fn reload(&self) {
         self.with(|s| s.reloads += 1);
+    }
+
+    async fn hear_worker(&self, _: WorkerEvent) {}
+
+    async fn probe_servers(&self, _: Vec<(String, u16)>) -> Option<Vec<ServerProbe>> {
+        Some(Vec::new())
+    }
+
+    async fn write_backup(&self, _: BackupState) -> Result<(), DcsError> {
+        Err(DcsError::Refused("this gateway has no DCS".to_owned()))
+    }
+
+    async fn mark_archive(&self) -> Result<ArchiveMark, String> {
+        Err("this member has no server".to_owned())
+    }
+
+    fn history(&self) -> History {
+        History::default()
+    }
+
+    fn notes(&self) -> Vec<Note> {
+        Vec::new()
+    }
+
+    fn add_notes(&self, _: Vec<Note>, _: bool) {}
+
+    async fn load_groups(&self) -> Option<Groups> {
+        None
+    }
+
+    async fn check_dcs(&self) -> Option<DcsReport> {
+        None
     }
 }
