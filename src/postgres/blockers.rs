@@ -3,7 +3,7 @@
 use super::PgError;
 use super::configuration::restore_gate;
 use super::connection::local::LocalConnection;
-use super::process::activity;
+use super::process::{activity, titles};
 use crate::cluster::{Postmaster, SenderProcess, SenderProgress, WAL_PAGE, WalSender};
 use crate::sys::{self, Process};
 use rustix::process::Signal;
@@ -82,9 +82,8 @@ pub(super) fn end_sender(sender: SenderProcess) -> bool {
 
 /// Omits the senders for which there is no I/O accounting.
 pub(super) fn sender_progress(postmaster: Postmaster) -> Vec<SenderProgress> {
-    let is_sender = |title: String| title.contains(": walsender ") || title.contains(": wal sender process ");
     let mut senders = sys::children_of(postmaster.pid);
-    senders.retain(|child| sys::command_line(child.pid).is_some_and(is_sender));
+    senders.retain(|child| sys::command_line(child.pid).is_some_and(|title| titles::is_sender(&title)));
     let progress = |sender: &sys::ProcessStat| {
         let process = SenderProcess { pid: sender.pid, start_ticks: sender.start_ticks };
         // Each wakeup reads a few bytes too.
@@ -95,10 +94,7 @@ pub(super) fn sender_progress(postmaster: Postmaster) -> Vec<SenderProgress> {
 }
 
 pub(super) fn checkpointer(postmaster: Postmaster) -> Option<sys::ProcessStat> {
-    child(postmaster, |title| {
-        title.trim_end().trim_end_matches(" process").ends_with(": checkpointer")
-            || title.contains(": checkpointer performing")
-    })
+    child(postmaster, titles::is_checkpointer)
 }
 
 /// The bytes that the checkpointer has written. `None` if there is no checkpointer or no I/O accounting.
@@ -124,27 +120,29 @@ pub(super) fn is_archiving(postmaster: Postmaster) -> bool {
 }
 
 fn archiver(postmaster: Postmaster) -> Option<sys::ProcessStat> {
-    child(postmaster, |title| title.contains(": archiver ") || title.ends_with(": archiver"))
+    child(postmaster, titles::is_archiver)
 }
 
 /// The I/O of the startup process and its children. `None` if there is no startup process or no I/O accounting.
 pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
-    activity::io_of_tree(child(postmaster, is_startup)?.pid)
+    activity::io_of_tree(child(postmaster, titles::is_startup)?.pid)
 }
 
 /// The running `restore_command`. The startup process also runs `recovery_end_command`, and `exec` replaces the wrapper.
 pub(super) fn fetch_pid(postmaster: Postmaster) -> Option<i32> {
-    let startup = child(postmaster, is_startup)?;
+    let startup = child(postmaster, titles::is_startup)?;
     let command = sys::children_of(startup.pid).into_iter().next()?;
-    let is_fetch = restore_gate::is_wrapper(&command) || sys::command_line(startup.pid)?.contains("waiting for ");
+    let is_fetch =
+        restore_gate::is_wrapper(&command) || titles::awaited_segment(&sys::command_line(startup.pid)?).is_some();
     is_fetch.then_some(command.pid)
 }
 
 /// The segment that the startup process has failed to find. `None` while it replays WAL or runs `restore_command`.
 pub(super) async fn awaited_segment(postmaster: Postmaster) -> Option<String> {
     let look = || {
-        let startup = child(postmaster, is_startup).filter(|startup| sys::children_of(startup.pid).is_empty())?;
-        Some(sys::command_line(startup.pid)?.split_once("waiting for ")?.1.trim().to_owned())
+        let startup =
+            child(postmaster, titles::is_startup).filter(|startup| sys::children_of(startup.pid).is_empty())?;
+        titles::awaited_segment(&sys::command_line(startup.pid)?).map(str::to_owned)
     };
     // The title is the same just before and after a `restore_command` that succeeds.
     let first = look()?;
@@ -154,8 +152,7 @@ pub(super) async fn awaited_segment(postmaster: Postmaster) -> Option<String> {
 
 /// Waits until the WAL receiver has exited. Returns `false` at once if there is none.
 pub(super) async fn receiver_exited(postmaster: Postmaster) -> bool {
-    let is_receiver = |title: &str| title.contains(": walreceiver") || title.contains(": wal receiver process");
-    let Some(receiver) = child(postmaster, is_receiver) else { return false };
+    let Some(receiver) = child(postmaster, titles::is_receiver) else { return false };
     if let Ok(Some(process)) = Process::open(receiver.pid, receiver.start_ticks) {
         process.exited().await;
     }
@@ -164,7 +161,7 @@ pub(super) async fn receiver_exited(postmaster: Postmaster) -> bool {
 
 /// SIGHUP ends the sleep of the startup process. Unlike a reload, this concerns no other process.
 pub(super) fn wake_recovery(postmaster: Postmaster) {
-    let Some(startup) = child(postmaster, is_startup) else { return };
+    let Some(startup) = child(postmaster, titles::is_startup) else { return };
     let Ok(Some(process)) = Process::open(startup.pid, startup.start_ticks) else { return };
     if let Err(error) = process.signal(Signal::HUP) {
         warn!("Could not signal the startup process: {error}");
@@ -174,10 +171,4 @@ pub(super) fn wake_recovery(postmaster: Postmaster) {
 fn child(postmaster: Postmaster, has_title: fn(&str) -> bool) -> Option<sys::ProcessStat> {
     let children = sys::children_of(postmaster.pid);
     children.into_iter().find(|child| sys::command_line(child.pid).is_some_and(|title| has_title(&title)))
-}
-
-/// The session of a user named `startup` has a similar title.
-fn is_startup(title: &str) -> bool {
-    let mut words = title.rsplit(": ").next().unwrap_or_default().split_whitespace();
-    words.next() == Some("startup") && matches!(words.next(), None | Some("process" | "recovering" | "waiting"))
 }

@@ -3,6 +3,7 @@
 
 use crate::api::Snapshot;
 use crate::cluster::{ControlData, PgState, Progress, Work};
+use crate::postgres::process::titles::replayed_segment;
 use crate::sys;
 use crate::types::Lsn;
 
@@ -26,7 +27,7 @@ pub fn look(snapshot: &Snapshot) -> Option<Progress> {
 /// Progress from the redo location to the known end: that of the backup or the last run, or the position published by
 /// the leader.
 fn progress(mut titles: impl Iterator<Item = String>, control: &ControlData, published: Lsn) -> Option<Progress> {
-    let segment = titles.find_map(|title| Some(title.split_once("recovering ")?.1.trim().to_owned()))?;
+    let segment = titles.find_map(|title| replayed_segment(&title).map(str::to_owned))?;
     let size = control.segment_size();
     let place = start_of(&segment, size.unwrap_or(DEFAULT_SEGMENT))?;
     let begin = control.redo_lsn;

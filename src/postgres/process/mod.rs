@@ -11,4 +11,4 @@ pub(super) mod process_tree;
 pub mod program;
 pub(super) mod progress;
 pub(super) mod start_log;
-mod titles;
+pub mod titles;

@@ -1,5 +1,6 @@
 //! Finds, watches, signals and kills the postmaster process.
 
+use super::titles;
 use crate::cluster::{Postmaster, StopMode};
 use crate::postgres::PgError;
 use crate::postgres::instance::Instance;
@@ -243,7 +244,7 @@ pub async fn end_orphans(instance: &Instance) -> Result<(), PgError> {
     let left = || -> Vec<ProcessStat> {
         let mut left = sys::server_processes(&data_dir, name, None);
         // Only a child of a postmaster has such a title.
-        left.retain(|p| sys::command_line(p.pid).is_some_and(|title| title.starts_with("postgres: ")));
+        left.retain(|p| sys::command_line(p.pid).is_some_and(|title| titles::is_server_process(&title)));
         left
     };
     let ending = async {
@@ -299,7 +300,7 @@ pub async fn no_clients(instance: &Instance, postmaster: Postmaster) -> bool {
         true => sys::children_of(postmaster.pid),
         false => sys::server_processes(&data_dir, &executable, None),
     };
-    let serves = |process: &ProcessStat| sys::command_line(process.pid).is_some_and(|it| super::titles::is_client(&it));
+    let serves = |process: &ProcessStat| sys::command_line(process.pid).is_some_and(|it| titles::is_client(&it));
     super::activity::scan(move || complete(|| processes().iter().any(serves)) == Some(false)).await
 }
 

@@ -1,4 +1,4 @@
-//! Tells client sessions from other server processes by their titles.
+//! Recognizes the server's processes by their titles.
 
 use regex_lite::Regex;
 use std::sync::LazyLock;
@@ -21,6 +21,45 @@ pub(super) fn is_client(title: &str) -> bool {
     let [is_background, is_sender, has_address] =
         PATTERNS.each_ref().map(|pattern| pattern.as_ref().is_some_and(|it| it.is_match(title)));
     !title.is_empty() && !is_sender && (has_address || !is_background)
+}
+
+/// Any child of a postmaster.
+pub(super) fn is_server_process(title: &str) -> bool {
+    title.starts_with("postgres: ")
+}
+
+pub(in crate::postgres) fn is_sender(title: &str) -> bool {
+    title.contains(": walsender ") || title.contains(": wal sender process ")
+}
+
+pub(in crate::postgres) fn is_receiver(title: &str) -> bool {
+    title.contains(": walreceiver") || title.contains(": wal receiver process")
+}
+
+pub(in crate::postgres) fn is_checkpointer(title: &str) -> bool {
+    title.trim_end().trim_end_matches(" process").ends_with(": checkpointer")
+        || title.contains(": checkpointer performing")
+}
+
+pub(in crate::postgres) fn is_archiver(title: &str) -> bool {
+    title.contains(": archiver ") || title.ends_with(": archiver")
+}
+
+/// The session of a user named `startup` has a similar title.
+pub(in crate::postgres) fn is_startup(title: &str) -> bool {
+    let mut words = title.rsplit(": ").next().unwrap_or_default().split_whitespace();
+    words.next() == Some("startup") && matches!(words.next(), None | Some("process" | "recovering" | "waiting"))
+}
+
+/// The segment that the startup process is looking for.
+pub(in crate::postgres) fn awaited_segment(title: &str) -> Option<&str> {
+    Some(title.split_once("waiting for ")?.1.trim())
+}
+
+/// The segment that the startup process is replaying.
+#[must_use]
+pub fn replayed_segment(title: &str) -> Option<&str> {
+    Some(title.split_once("recovering ")?.1.trim())
 }
 
 #[cfg(test)]
