@@ -387,6 +387,7 @@ paths:
                     properties:
                       config_error: {type: string, nullable: true, description: Where the configuration files have an error}
                       missing_programs: {type: array, items: {type: string}}
+                      missing_methods: {type: array, items: {type: array, items: {type: string}}, description: 'Each replica creation method whose program does not exist, and that program'}
                       disabled_unit: {type: string, nullable: true, description: The systemd unit that is not started at boot}
                       removable_package: {type: string, nullable: true, description: The package that apt autoremove may delete}
                       unawaited_mounts: {type: array, nullable: true, items: {type: string}, description: 'The systemd unit, and the line that it lacks to wait for the file systems of the data'}

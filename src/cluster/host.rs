@@ -72,6 +72,8 @@ pub struct StartupCheckup {
     /// Where the configuration files, as they are now, have an error.
     pub config_error: Option<String>,
     pub missing_programs: Vec<String>,
+    /// Each replica creation method whose program does not exist, and that program without its arguments.
+    pub missing_methods: Vec<(String, String)>,
     /// The agent's systemd unit, if it is not started at boot.
     pub disabled_unit: Option<String>,
     /// The server's package, if `apt autoremove` may delete it.

@@ -28,6 +28,12 @@ fn startup(name: Option<&str>, found: &StartupCheckup, out: &mut Findings) {
         let advice = "Install the server's package again, or correct postgresql.bin_dir.";
         out.critical(Check::Packages, name, text, advice);
     }
+    for (method, program) in &found.missing_methods {
+        let text = format!("the replica creation method {method} cannot copy this member: {program} does not exist");
+        let advice = "Install the program, or replace the method with basebackup in create_replica_methods. \
+            `patronictl reinit` deletes the data even if no method works.";
+        out.warning(Check::Configuration, name, text, advice);
+    }
     if let Some(package) = &found.removable_package {
         let text = format!("apt autoremove will delete {package} as soon as no other package depends on it");
         out.warning(Check::Packages, name, text, &format!("Run `sudo apt-mark manual {package}` there."));
@@ -65,6 +71,13 @@ mod tests {
             heads,
             ["CRITICAL packages", "WARNING configuration", "WARNING packages", "WARNING unit", "WARNING unit"]
         );
+    }
+
+    #[test]
+    fn a_method_without_its_program_is_a_warning() {
+        let found = sick(|report| server(report, 1).startup.missing_methods = vec![("own".into(), "/own".into())]);
+        let text = "the replica creation method own cannot copy this member: /own does not exist";
+        assert_eq!(found, [format!("WARNING configuration b: {text}")]);
     }
 
     #[test]

@@ -172,7 +172,10 @@ async fn read_files(instance: &Instance, control: &ControlFile, memory: &Memory,
     let places = Places::of(instance, &found.settings);
     let (config, settings) = (memory.config.clone(), instance.settings());
     let programs = startup::PROGRAMS.map(|program| instance.bin(program));
-    let look = move || (look_at(&places), startup::look(config.as_deref(), &programs), primary_only_rule(&settings));
+    let look = move || {
+        let startup = startup::look(config.as_deref(), &programs, &settings.postgresql.create_replica_methods);
+        (look_at(&places), startup, primary_only_rule(&settings))
+    };
     match files(look, Arc::clone(&memory.reading_files)).await {
         Ok(((disks, certificates, missing), startup, rule)) => {
             (found.startup, found.service.primary_only_rule) = (startup, rule);

@@ -2,8 +2,10 @@
 
 use crate::cluster::host::StartupCheckup;
 use crate::config::membership::CONFIG_FILE;
+use crate::config::settings::CustomMethod;
 use crate::config::{Config, ConfigError};
 use crate::postgres::data_dir::volumes;
+use crate::postgres::process::program;
 use crate::sys::unit;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,7 @@ use std::path::{Path, PathBuf};
 pub(super) const PROGRAMS: [&str; 2] = ["postgres", "pg_controldata"];
 
 /// `programs` are the paths or bare names of [`PROGRAMS`].
-pub(super) fn look(config: Option<&Config>, programs: &[PathBuf]) -> StartupCheckup {
+pub(super) fn look(config: Option<&Config>, programs: &[PathBuf], methods: &[CustomMethod]) -> StartupCheckup {
     let (root, path) = (Path::new("/"), config.and_then(Config::path));
     let is_from_init = config.is_some_and(|config| config.settings().membership.dir.is_some())
         && path.and_then(|path| path.canonicalize().ok()).is_some_and(|path| path == Path::new(CONFIG_FILE));
@@ -29,9 +31,21 @@ pub(super) fn look(config: Option<&Config>, programs: &[PathBuf]) -> StartupChec
         adoption: config.map(|config| super::adoption::look(&config.settings())).unwrap_or_default(),
         config_error: config.and_then(config_error),
         missing_programs: missing.map(|program| program.display().to_string()).collect(),
+        missing_methods: missing_methods(methods),
         disabled_unit: disabled_unit(root, is_from_init),
         removable_package: server.and_then(|server| removable_package(root, &server)),
     }
+}
+
+/// Only absolute paths are judged. A path that cannot be examined may exist.
+fn missing_methods(methods: &[CustomMethod]) -> Vec<(String, String)> {
+    let missing = |method: &CustomMethod| {
+        let program = program::split(method.options.get("command")?.as_str()?).ok()?.into_iter().next()?;
+        let is_missing = program.starts_with('/') && Path::new(&program).try_exists().is_ok_and(|exists| !exists);
+        is_missing.then(|| (method.name.clone(), program))
+    };
+    // The built-in method ignores a command.
+    methods.iter().filter(|method| method.name != "basebackup").filter_map(missing).collect()
 }
 
 fn locate(program: &Path) -> Option<PathBuf> {
@@ -119,6 +133,26 @@ mod tests {
     #[test]
     fn programs_are_found_by_path_or_name() {
         let programs = ["sh", "/bin/sh", "/nonexistent/postgres"].map(PathBuf::from);
-        assert_eq!(look(None, &programs).missing_programs, ["/nonexistent/postgres"]);
+        assert_eq!(look(None, &programs, &[]).missing_programs, ["/nonexistent/postgres"]);
+    }
+
+    #[test]
+    fn only_the_missing_program_of_a_listed_method_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), "my script", "");
+        let file = serde_json::json!({"scope": "s", "name": "a", "etcd3": {"host": "h"}, "restapi": {"listen": "h:1"},
+            "postgresql": {
+            "listen": "h:2", "data_dir": "/nonexistent/data", "authentication": {"replication": {"username": "r"}},
+            "create_replica_methods": ["quoted", "arguments", "by_name", "no_section", "gone", "basebackup"],
+            "quoted": {"command": format!("'{}/my script' --delta", dir.path().display())},
+            "arguments": {"command": "/bin/sh /nonexistent/argument"},
+            "by_name": {"command": "sh -c true"},
+            "gone": {"command": "\"/nonexistent/clone\" --password=secret"},
+            "unlisted": {"command": "/nonexistent/unlisted"},
+        }});
+        let variables = [("PATRONI_CONFIGURATION".to_owned(), file.to_string())];
+        let (config, _) = Config::load(None, variables, patroni::dcs::STORES).unwrap();
+        let found = look(None, &[], &config.settings().postgresql.create_replica_methods).missing_methods;
+        assert_eq!(found, [("gone".to_owned(), "/nonexistent/clone".to_owned())]);
     }
 }
