@@ -164,7 +164,7 @@ impl Application<'_> {
         }
     }
 
-    fn render(self, hosts: &[(String, u16)], mut parameters: Vec<String>) -> String {
+    pub(super) fn render(self, hosts: &[(String, u16)], mut parameters: Vec<String>) -> String {
         let list = |item: fn(&(String, u16)) -> String| hosts.iter().map(item).collect::<Vec<_>>().join(",");
         let (names, ports) = (list(|(host, _)| host.clone()), list(|(_, port)| port.to_string()));
         let addresses = list(|(host, port)| join(host, *port));

@@ -60,6 +60,21 @@ pub struct Dsn {
     /// Like --uri, but give up a lost host after this time instead of 12 s. A COPY that stalls for as long fails too
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(2..=3600))]
     pub timeout: Option<u32>,
+    /// Print a configuration for HAProxy on the application's host, and on standard error the string for it
+    #[arg(long, conflicts_with_all = ["member", "sessions", "direct", "timeout"])]
+    pub haproxy: bool,
+    /// HAProxy's port for the primary. The next one is for the standbys. Default: 5000
+    #[arg(long, value_name = "PORT", requires = "haproxy")]
+    pub listen_port: Option<u16>,
+    /// The CA certificate on the application's host. Default: /etc/haproxy/patroni-ca.crt
+    #[arg(long, value_name = "FILE", requires = "haproxy")]
+    pub ca_file: Option<String>,
+    /// The client certificate and key for HAProxy's checks, if the REST API requires one
+    #[arg(long, value_name = "FILE", requires = "haproxy")]
+    pub cert_file: Option<String>,
+    /// A name in the certificates of all PostgreSQL servers, which the string for HAProxy then verifies
+    #[arg(long, value_name = "NAME", requires = "haproxy")]
+    pub server_name: Option<String>,
     /// The database in the string. Default in a URI: postgres
     #[arg(short, long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub dbname: Option<String>,

@@ -1,6 +1,6 @@
 //! `patronictl dsn`.
 
-use crate::cluster::{Application, Driver, Target, Via, host_and_port};
+use crate::cluster::{Application, Driver, Haproxy, Target, Via, host_and_port};
 use crate::ctl::CtlError;
 use crate::ctl::context::Context;
 use crate::ctl::report_args::Dsn;
@@ -14,6 +14,9 @@ const UNKNOWN_PROXY: &str = "WARNING: this string bypasses the configured proxy,
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
+    if args.haproxy {
+        return haproxy(context, args, &name).await;
+    }
     if args.uri || args.direct || args.sessions || args.driver.is_some() || args.timeout.is_some() {
         return uri(context, args, &name).await;
     }
@@ -30,6 +33,31 @@ pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> 
         }
     }
     context.console.line(&line);
+    Ok(())
+}
+
+async fn haproxy(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), CtlError> {
+    let target = match args.role {
+        None | Some(RoleChoice::Leader | RoleChoice::Primary) => Target::Primary,
+        Some(RoleChoice::Replica | RoleChoice::Standby) => Target::Standby,
+        Some(RoleChoice::StandbyLeader | RoleChoice::Any) => {
+            return Err(CtlError::Usage("--haproxy has ports only for the roles primary and replica".to_owned()));
+        }
+    };
+    let (database, user) = (args.dbname.as_deref(), args.username.as_deref());
+    let driver = args.driver.unwrap_or(Driver::Libpq);
+    let haproxy = Haproxy {
+        application: Application { target, driver, via: Via::Direct, database, user },
+        port: args.listen_port.unwrap_or(5000),
+        ca_file: args.ca_file.as_deref().unwrap_or("/etc/haproxy/patroni-ca.crt"),
+        cert_file: args.cert_file.as_deref(),
+        server_name: args.server_name.as_deref(),
+    };
+    let config = haproxy.config(&context.load(name).await?).map_err(CtlError::message)?;
+    context.console.write(&config.file);
+    for line in config.notes.iter().chain([&config.connection_string]) {
+        context.console.complain(line);
+    }
     Ok(())
 }
 

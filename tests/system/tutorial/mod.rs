@@ -10,6 +10,7 @@ mod backups;
 mod defaults;
 mod drivers;
 mod first_week;
+mod haproxy;
 mod lease;
 mod membership;
 mod page;
