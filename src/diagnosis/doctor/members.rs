@@ -1,7 +1,7 @@
 //! Checks the leader, the members, replication, failover readiness and versions.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
-use crate::cluster::{HistoryLine, ReplicationFault};
+use crate::cluster::{HistoryLine, MemberStatus, ReplicationFault};
 use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::bytes;
 use crate::ha::forecast::Standstill;
@@ -102,7 +102,18 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
     if member_report.state() != Some("running") {
         return;
     }
-    let state = status.replication_state.as_deref();
+    let is_old_agent = predates_replication_state(status);
+    if is_old_agent && report.cluster.leader_name() == Some(&member_report.member.name) {
+        // The server that feeds a standby leader is not examined.
+        return;
+    }
+    let is_fed = || is_streamed_to(report, member_report.name());
+    let state = status.replication_state.as_deref().or_else(|| (is_old_agent && is_fed()).then_some("streaming"));
+    if state.is_none() && is_old_agent {
+        let text = "no member reports streaming to it, and its Patroni does not say whether it reads the archive";
+        let advice = "Check its PostgreSQL log. Its slot may be missing, or it may have diverged.";
+        return out.warning(Check::Replication, name, text, advice);
+    }
     // Servers before 9.6 do not report it.
     let reports_state = status.server_version.flatten().is_none_or(|version| version.at_least(90_600));
     if state.is_none() && reports_state {
@@ -125,6 +136,20 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         return out.warning(Check::Replication, name, "WAL replay is paused", advice);
     }
     out.ok(Check::Replication, name, format!("{}, no significant lag", state.unwrap_or_default()));
+}
+
+fn predates_replication_state(status: &MemberStatus) -> bool {
+    let numbers = || -> Option<Vec<u32>> {
+        status.patroni.as_ref()?.version.as_ref()?.split('.').map(|part| part.parse().ok()).collect()
+    };
+    numbers().is_some_and(|version| version < vec![3, 0, 4])
+}
+
+/// Whether any member has a streaming WAL sender for this one.
+fn is_streamed_to(report: &ClusterReport<'_>, name: &str) -> bool {
+    let statuses = report.members.iter().flat_map(|member| &member.status);
+    let mut senders = statuses.flat_map(|status| status.replication.iter().flatten());
+    senders.any(|row| row.application_name.as_deref() == Some(name) && row.state.as_deref() == Some("streaming"))
 }
 
 /// The finding and its advice, from the member's status or else from its key.
@@ -293,6 +318,33 @@ fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
                 let text = format!("{what} versions differ: {}", lists.collect::<Vec<_>>().join("; "));
                 out.warning(check, None, text, "Finish the upgrade on all members.");
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{set_status, sick};
+    use serde_json::json;
+
+    #[test]
+    fn a_standby_of_patroni_3_0_2_is_judged_by_its_sender() {
+        let found = |version: &str, sender: &str, state: &str| {
+            sick(|report| {
+                let fields = json!({"patroni": {"version": version}, "replication_state": null});
+                set_status(report, 0, fields.clone());
+                set_status(report, 1, fields);
+                set_status(report, 0, json!({"replication": [{"application_name": sender, "state": state}]}));
+            })
+        };
+        assert_eq!(found("3.0.2", "b", "streaming"), [""; 0]);
+        for (version, sender, state, start) in [
+            ("3.0.2", "c", "streaming", "WARNING replication b: no member reports streaming"),
+            ("3.0.2", "b", "backup", "WARNING replication b: no member reports streaming"),
+            ("3.0.4", "b", "streaming", "CRITICAL replication b"),
+        ] {
+            let found = found(version, sender, state);
+            assert!(found.len() == 1 && found[0].starts_with(start), "{found:?}");
         }
     }
 }

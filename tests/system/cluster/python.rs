@@ -1,7 +1,7 @@
 //! Mixed clusters with Python Patroni's members and tools.
 
 use super::harness::{Cluster, NodeOptions, shell};
-use crate::common::installed::python_bin;
+use crate::common::installed::{old_python_agent, python_bin};
 use serde_json::json;
 
 #[apply(system_test)]
@@ -31,6 +31,49 @@ fn a_python_member_follows_leads_and_gives_back() {
     let changes = incidents["incidents"].as_array().unwrap().iter().map(|it| json!([it["cause"], it["new_leader"]]));
     let expected = ["postgres-1", "postgres-0"].map(|name| json!(["switchover", name]));
     assert_eq!(changes.collect::<Vec<_>>(), expected, "{incidents}");
+}
+
+/// Follows migrate.md, with a standby first and the leader last.
+#[apply(system_test)]
+#[needs(Full, OldPython, Etcd3)]
+fn a_cluster_of_patroni_3_0_2_is_migrated() {
+    let mut cluster = Cluster::new("from302");
+    for number in 0..3 {
+        let options = NodeOptions::new(number).with(json!({"bootstrap": {"dcs": {"synchronous_mode": true}},
+            "postgresql": {"parameters": {"fsync": "on"}}}));
+        cluster.add(NodeOptions { program: Some(old_python_agent().expect("Patroni 3.0.2")), ..options });
+        cluster.wait_leader(60);
+    }
+    let is_healthy = |cluster: &Cluster| {
+        cluster.wait_streaming(2, 90);
+        cluster.wait("a report without a critical finding", 60, || {
+            let (_, report) = cluster.ctl(&["doctor"]);
+            eprintln!("{report}");
+            report.contains(" 0 critical") && report.matches("streaming, no significant lag").count() == 2
+        });
+    };
+    is_healthy(&cluster);
+    cluster.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
+    let postmasters = |cluster: &Cluster| Vec::from_iter(cluster.nodes.iter().map(|node| node.postmaster().unwrap()));
+    let before = postmasters(&cluster);
+    cluster.pause();
+    for number in [2, 1, 0] {
+        let node = &mut cluster.nodes[number];
+        node.stop();
+        node.program = cluster.dir.join("bin/patroni");
+        node.start();
+        let key = format!("members/{}", node.name);
+        cluster.wait("the new agent", 30, || cluster.key(&key).is_some_and(|it| it.contains(patroni::PATRONI_VERSION)));
+        is_healthy(&cluster);
+    }
+    assert_eq!(cluster.ctl(&["resume", &cluster.scope, "--wait"]).0, 0);
+    assert_eq!((postmasters(&cluster), cluster.writable()), (before, vec![0]));
+    let is_synchronous = |number: &usize| cluster.nodes[*number].get("/synchronous").code == 200;
+    cluster.wait("a synchronous standby", 30, || (1..3).any(|number| is_synchronous(&number)));
+    let candidate = (1..3).find(is_synchronous).unwrap();
+    cluster.switch_over(0, candidate);
+    is_healthy(&cluster);
+    assert_eq!(cluster.nodes[candidate].sql("SELECT x FROM t"), Ok("1".to_owned()));
 }
 
 /// The first member is the leader. `python` is the index of the Python member.

@@ -80,6 +80,11 @@ pub fn python() -> Option<PathBuf> {
     bin.join("patronictl").exists().then_some(bin)
 }
 
+/// The agent of Debian 12, Patroni 3.0.2, which `make test-full` installs.
+pub fn old_python_agent() -> Option<PathBuf> {
+    Some(std::env::temp_dir().join("patroni-python-3.0.2-venv/bin/patroni")).filter(|agent| agent.exists())
+}
+
 /// Like [`python`], for a test that declares the need.
 pub fn python_bin() -> PathBuf {
     python().expect("this test lacks #[needs(Python)]")

@@ -31,6 +31,7 @@ pub enum Need {
     Citus,
     Consul,
     Python,
+    OldPython,
 
     Root,
     Containers,
@@ -80,6 +81,7 @@ impl Need {
             Self::Citus => "Citus, or a relocatable build of PostgreSQL such as Debian's",
             Self::Consul => "consul in PATH",
             Self::Python => "Python Patroni (scripts/python-patroni)",
+            Self::OldPython => "Python Patroni 3.0.2 (scripts/test-full installs it)",
             Self::Root => "root",
             Self::Containers => "root and PID namespaces",
             Self::Mounts => "root and permission to mount",
@@ -138,6 +140,7 @@ impl Need {
             Self::Citus => crate::cluster::citus::is_available(&installed::default_postgres()),
             Self::Consul => succeeds(&["sh", "-c", "command -v consul"]),
             Self::Python => installed::python().is_some(),
+            Self::OldPython => !is_full() || installed::old_python_agent().is_some(),
             Self::Root => rustix::process::geteuid().is_root(),
             Self::Containers => works_in_namespaces("true"),
             Self::Mounts => works_in_namespaces(MOUNT),
