@@ -210,8 +210,9 @@ impl Server {
         drop(acknowledged.await);
     }
 
+    /// Before the first inspection, a report would say that no server runs, and the new guard would replace the armed one.
     fn moved(&self) {
-        if let Some(watcher) = &*self.watcher.borrow() {
+        if let Some(watcher) = self.watcher.borrow().as_ref().filter(|_| self.was_looked_at()) {
             let report = ServerReport { ended: Vec::new(), ..self.inner().report.clone() };
             watcher.do_send(ServerMoved(Box::new(report)));
         }
