@@ -1,7 +1,7 @@
 //! A data directory can have been restored to an older state while its server was down.
 
 use super::{poll, sync};
-use crate::cluster::PeerStatus;
+use crate::cluster::{ControlState, PeerStatus, Role};
 use crate::ha::Decision;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
@@ -70,7 +70,7 @@ fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<
 /// the primary and so decides the cluster's history.
 pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(target) = cycle.view.server.facts.recovery_target.clone() else { return Ok(None) };
-    if cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery) {
+    if may_accept_writes(cycle) {
         return Ok(None);
     }
     if !cycle.facts.has_lock
@@ -90,4 +90,12 @@ pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> StageResult {
         cycle.release(None)?;
     }
     Ok(Some(Decision::RecoveryTargetPending(target)))
+}
+
+/// Such a server needs its lock, whatever files have been put into its data directory. A primary can miss a status query.
+fn may_accept_writes(cycle: &Cycle<'_>) -> bool {
+    let state = cycle.view.server.facts.control.as_ref().map(|control| control.state);
+    let ran_as_primary = matches!(state, Some(ControlState::InProduction | ControlState::ShuttingDown));
+    let is_primary = cycle.view.status.as_ref().map_or(ran_as_primary, |status| !status.in_recovery);
+    cycle.facts.running && (is_primary || cycle.role == Role::Promoted)
 }
