@@ -70,7 +70,8 @@ fn add_members(node: Node<'_>, wanted: &mut Wanted) {
         }
         let active = expected_active(node, member);
         let mine = member.data.tags.replicatefrom() == Some(node.name);
-        if !(if retention { !nofailover || mine } else { active }) {
+        // A leader can have `nofailover` too, and its standbys need their slots to connect.
+        if !(active || retention && (!nofailover || mine)) {
             continue;
         }
         let name = slot_name(member.name.as_str());

@@ -76,6 +76,7 @@ fn permanent_physical_slots() {
     assert_eq!(names(&leader.clone().change(old)), ["b", "p", "q"]);
     assert!(names(&standby.clone().change(old)).is_empty());
     assert!(names(&standby.clone().tagged(json!({"nofailover": true}))).is_empty());
+    assert_eq!(names(&leader.clone().tagged(json!({"nofailover": true}))), ["b"], "its standby needs its slot");
     assert!(names(&leader.clone().change(|v| v.global.use_slots = false)).is_empty());
     // a standby that does not stream keeps physical ones
     assert_eq!(names(&standby.tagged(json!({"nostream": true}))), ["b", "p", "q"]);
