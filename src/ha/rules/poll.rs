@@ -14,11 +14,12 @@ pub(super) fn remember_expired(cycle: &mut Cycle<'_>, cluster: &Cluster) {
     let view = cycle.view;
     let memory = &mut cycle.memory;
     let map = cluster.failsafe.as_ref().filter(|_| view.global.failsafe_mode);
-    let is_asked = |name: &str| view.global.has_short_lease() || map.is_some_and(|map| map.contains_key(name));
-    let is_gone = |member: &Member| is_asked(member.name.as_str()) && cluster.member(member.name.as_str()).is_none();
+    let is_in_map = |member: &Member| map.is_some_and(|map| map.contains_key(member.name.as_str()));
+    let is_asked = |member: &Member| view.global.has_short_lease() || is_in_map(member);
+    let is_gone = |member: &Member| is_asked(member) && cluster.member(member.name.as_str()).is_none();
     let has_primary = cluster.leader_member().is_some_and(Member::is_primary);
     let is_over = |since| has_primary && view.now.since(since) >= view.global.regular_ttl();
-    memory.expired_members.retain(|(member, since)| is_gone(member) && !is_over(*since));
+    memory.expired_members.retain(|(member, since)| is_gone(member) && (is_in_map(member) || !is_over(*since)));
     let gone = memory.last_led.iter().flat_map(|led| &led.members).filter(|member| is_gone(member));
     memory.expired_members.extend(gone.map(|member| (member.clone(), view.now)));
 }
