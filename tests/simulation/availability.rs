@@ -62,6 +62,8 @@ impl Inner {
             let it = &mut self.nodes[node];
             let (server, last) = (&it.server, &mut it.availability);
             let replayed = server.process.as_ref().is_some_and(|p| now >= p.replayed_at);
+            // Its agent waits for the operator, and does not point it at a new primary.
+            let has_target = server.is_broken(Part::Target);
             let conditions = [
                 (&mut last.impaired, !operational),
                 (&mut last.without_dcs, it.store != StoreFault::default() || !reaches_store),
@@ -70,7 +72,7 @@ impl Inner {
                 (&mut last.stalled, it.stalled),
                 (&mut last.running, server.process.is_some()),
                 (&mut last.no_standby, !server.is_standby(now) || !replayed),
-                (&mut last.not_receiving, server.cannot_connect() || server.receives_nothing()),
+                (&mut last.not_receiving, server.cannot_connect() || server.receives_nothing() || has_target),
                 (&mut last.name_in_use, name_in_use),
             ];
             let links = last.unlinked.iter_mut().zip(self.cut[node].iter().map(|cut| *cut || self.slow_peers));

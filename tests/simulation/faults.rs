@@ -7,6 +7,9 @@ use patroni::ha::Request;
 use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
+/// The most WAL since a snapshot. The model's links need a minute for this, and more would only test their speed.
+const SNAPSHOT_AGE: u64 = 16 << 20;
+
 /// A fault and the nodes that it affects.
 #[derive(Clone, Debug)]
 pub enum Fault {
@@ -236,10 +239,14 @@ impl Fault {
 }
 
 impl Inner {
-    /// Takes a snapshot of each standby's data directory.
+    /// Takes a snapshot of each standby's data directory. The primary keeps its earlier one while that is recent.
     pub fn take_images(&mut self, now: Mono) {
-        for node in self.nodes.iter_mut().filter(|node| node.server.is_standby(now)) {
-            node.image.clone_from(&node.server.data);
+        for node in &mut self.nodes {
+            if node.server.is_standby(now) {
+                node.image.clone_from(&node.server.data);
+            }
+            let end = node.server.end().map(|end| end.lsn).unwrap_or_default();
+            node.image.take_if(|image| end.ahead_of(image.end.lsn) > SNAPSHOT_AGE);
         }
     }
 

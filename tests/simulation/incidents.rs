@@ -45,6 +45,8 @@ struct Holder {
     since: Wall,
     /// The cycles in which it has led a standby cluster.
     standby_cycles: u32,
+    /// The time of the second of them.
+    established: Wall,
 }
 
 /// The time in which one postmaster accepted writes.
@@ -145,8 +147,9 @@ pub fn check_records(world: &World) {
         // One that is lost before its notes are saved can leave no trace.
         let have_led = |holders: &&[Holder]| holders[..2].iter().all(|it| it.standby_cycles > 2);
         for holders in state.holders.windows(3).filter(have_led).filter(|it| period.contains(&it[0].since)) {
-            let is_in_time =
-                |it: &&Incident| it.ended_at.is_some_and(|at| (holders[0].since..holders[2].since).contains(&at));
+            // The end of an earlier incident can be known only from the start of the next leader.
+            let period = holders[0].established..holders[2].since;
+            let is_in_time = |it: &&Incident| it.ended_at.is_some_and(|at| period.contains(&at));
             let is_change =
                 |it: &&Incident| it.new_leader != it.old_leader && it.new_leader.as_ref() == Some(&holders[1].name);
             let count = standby.iter().chain(&all).filter(is_in_time).filter(is_change).count();
@@ -164,9 +167,16 @@ pub fn check_records(world: &World) {
 impl State {
     fn extend_holder(&mut self, view: &View, finish: &CycleResult) {
         if self.holders.last().is_none_or(|last| last.name != view.me.name) {
-            self.holders.push(Holder { name: view.me.name.clone(), since: view.wall, standby_cycles: 0 });
+            let (name, since) = (view.me.name.clone(), view.wall);
+            self.holders.push(Holder { name, since, standby_cycles: 0, established: since });
         }
-        self.holders.last_mut().unwrap().standby_cycles += u32::from(finish.rule == Decision::StandbyLeader);
+        let holder = self.holders.last_mut().unwrap();
+        if finish.rule == Decision::StandbyLeader {
+            holder.standby_cycles += 1;
+            if holder.standby_cycles == 2 {
+                holder.established = view.wall;
+            }
+        }
     }
 
     fn extend_run(&mut self, inner: &Inner, node: usize, began: Wall) {
@@ -208,6 +218,10 @@ impl State {
             runs.iter().rposition(|run| Some(&run.leader) == leader.as_ref() && run.began <= at + SLACK)
         };
         let new = last(&self.runs, &incident.new_leader, incident.writes_resumed_at?)?;
+        if incident.old_leader == incident.new_leader && self.runs[new].began <= incident.began_at {
+            // The same server has accepted writes before and after.
+            return None;
+        }
         let old = last(&self.runs[..new], &incident.old_leader, incident.began_at)?;
         self.runs[old..new].iter().find(|run| run.has_commits && !inner.wal.contains(self.runs[new].end, run.end))
     }

@@ -375,7 +375,19 @@ fn story_a_member_that_is_restarted_during_its_promotion_is_promoted_again() {
 
 #[test]
 fn story_the_winner_catches_up_from_a_standby_whose_key_has_expired() {
-    run_story_with(|seed| Options { failsafe: true, ..in_story(Story::StandbyAheadWithoutDcs, seed) });
+    for seconds in [18, 45] {
+        run_story_with(|seed| Options { failsafe: true, ..in_story(Story::StandbyAheadWithoutDcs(seconds), seed) });
+    }
+}
+
+#[test]
+fn story_a_recovery_target_does_not_cost_a_running_primary_its_lock() {
+    run_story(Story::TargetOnSilentPrimary);
+}
+
+#[test]
+fn story_a_new_agent_that_cannot_inspect_its_primary_leaves_the_earlier_guard_armed() {
+    run_story_after_init(Story::AgentRestartOnDeadDisk);
 }
 
 #[test]

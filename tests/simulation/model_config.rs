@@ -182,6 +182,12 @@ pub fn settings(world: &Inner, node: usize, dynamic: Map<String, Value>) -> Arc<
         } else if let Some(priorities) = world.tuning.priorities {
             s.tags.insert("failover_priority".to_owned(), priorities[node].into());
         }
+        let favourites = world.tuning.favourites.into_iter().flatten();
+        for (_, (tag, value)) in
+            favourites.zip([("clonefrom", json!(true)), ("sync_priority", json!(2))]).filter(|it| it.0 == node)
+        {
+            s.tags.insert(tag.to_owned(), value);
+        }
         s.scope = "sim".to_owned();
         s.site = world.sites.get(node).copied().flatten().map(str::to_owned);
         s.global = global(&dynamic);

@@ -35,6 +35,22 @@ impl Inner {
         !self.voters.is_used || self.voters.leader.is_some_and(|leader| self.has_majority(leader) && forwards(leader))
     }
 
+    /// The embedded store refuses any other removal of a voter.
+    pub fn keeps_majority_without(&self, node: usize) -> bool {
+        let rest = || (0..self.members()).filter(|it| *it != node && self.is_voter(*it));
+        !self.voters.is_used || rest().filter(|it| self.nodes[*it].agent).count() * 2 > rest().count()
+    }
+
+    /// `patroni recover` on a survivor, if the lost hosts were needed for a majority. They join again when they return.
+    pub fn recover_store(&mut self, now: Mono) -> bool {
+        let is_needed = self.voters.is_used && !(0..self.members()).any(|node| self.has_majority(node));
+        if is_needed {
+            self.log(now, "operator recovers the store".to_owned());
+            (0..self.members()).for_each(|node| self.voters.joined[node] &= !self.nodes[node].off);
+        }
+        is_needed
+    }
+
     /// Returns whether an election has ended.
     pub(super) fn move_voters(&mut self, now: Mono) -> bool {
         if !self.voters.is_used {

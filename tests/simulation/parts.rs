@@ -74,6 +74,10 @@ impl Part {
         ]
     };
 
+    pub fn prevents_start(self) -> bool {
+        matches!(self, Self::WalDisk | Self::Mount | Self::Start | Self::Recovery)
+    }
+
     /// Whether the member can win an election and then fail to become the primary. The others cannot know that.
     pub fn spoils_promotion(self) -> bool {
         use Part::*;
@@ -103,6 +107,8 @@ pub struct Tuning {
     pub has_backups: bool,
     /// `failover_priority` of each member.
     pub priorities: Option<[u32; 3]>,
+    /// The member with `clonefrom`, and the one with a higher `sync_priority`.
+    pub favourites: Option<[usize; 2]>,
 }
 
 impl Tuning {
@@ -116,6 +122,7 @@ impl Tuning {
             has_pre_promote: rng.bool(),
             has_backups: false,
             priorities: (rng.u32(0..3) == 0).then(|| std::array::from_fn(|_| rng.u32(1..=3))),
+            favourites: rng.bool().then(|| [rng.usize(0..3), rng.usize(0..3)]),
         }
     }
 

@@ -2,6 +2,7 @@
 //! member that is promoted later must have all of them.
 
 use super::model_config::{MAXIMUM_LAG, SyncSettings};
+use super::received::ChosenFailover;
 use super::replication::Connection;
 use super::wal::{BranchId, Position};
 use super::world::Inner;
@@ -47,8 +48,7 @@ pub struct Promise {
     pub forced: Option<usize>,
     /// A standby was restored from a snapshot after `last` was acknowledged.
     pub restored: bool,
-    /// The primary that its agent has given up while it ran, and when.
-    pub chosen_failover: Option<(usize, Mono)>,
+    pub chosen_failover: Option<ChosenFailover>,
     /// How often a client was told that its commits are safe.
     pub given: u64,
     /// The newest commit that a client was told to be safe.
@@ -232,6 +232,10 @@ impl Inner {
             self.judge_chosen_failover(node, at, now);
         }
         self.promise.chosen_failover = None;
+        // A leader that was lost between two sync standbys is promoted again with an empty key, like any other member.
+        for standby in (0..self.members()).filter(|it| !self.published.sync_standbys.contains(it)) {
+            self.promise.protects[standby] = None;
+        }
         self.judge_takeover(node, at, branch, "is promoted", now);
     }
 

@@ -8,7 +8,7 @@ use super::incidents;
 use super::model_config::{NO_SYNC, Preset, SyncSettings};
 use super::node::{Agent, Build};
 use super::operator::CATCH_UP;
-use super::parts::{FaultKinds, Tuning};
+use super::parts::{FaultKinds, Repair, Tuning};
 use super::standby::REMOTE;
 use super::stories::Story;
 use super::world::World;
@@ -177,6 +177,10 @@ impl Cluster {
                 world.tuning = Tuning { has_watchdog: true, has_pre_promote: true, ..Tuning::default() };
             } else if options.dense && options.preset == Preset::Patroni {
                 world.tuning = Tuning::draw(&mut world.rng);
+                // As in Patroni, only pg_rewind repairs a member of a standby cluster.
+                if options.standby != StandbySetup::Never && world.tuning.repair == Repair::Remove {
+                    world.tuning.repair = Repair::Rewind;
+                }
             }
             world.bootstrap_fails = options.dense && (options.story.is_some() || world.rng.bool());
             options.dense.then(|| FaultKinds::draw(&mut world.rng))

@@ -91,17 +91,27 @@ impl Inner {
     /// Whether the member could be promoted without breaking a promise, and could know that.
     pub(super) fn is_fit(&self, node: usize, now: Mono) -> bool {
         let Some(end) = self.standby_end(node, now).filter(|_| self.could_receive(node, now)) else { return false };
-        // A reachable member on a later timeline has precedence.
+        // A reachable member on a later timeline has precedence. If it cannot start, it gets `primary_start_timeout`.
         let supersedes = |other: usize| {
-            let later =
-                |at: Position| at.branch.0 > end.branch.0 && !self.wal.contains(at, end) && self.is_on_history(at);
-            self.nodes[other].agent && self.linked(node, other) && self.nodes[other].server.end().is_some_and(later)
+            let it = &self.nodes[other];
+            let is_stuck = !it.server.ready(now) && it.server.broken.iter().any(|part| part.prevents_start());
+            let later = |at: Position| {
+                at.branch.0 > end.branch.0 && (is_stuck || !self.wal.contains(at, end)) && self.is_on_history(at)
+            };
+            it.agent && self.linked(node, other) && it.server.end().is_some_and(later)
         };
         let outside_map = self.failsafe.on && !self.failsafe.map.contains(&node);
         if self.slow_peers || outside_map || (0..self.members()).any(supersedes) {
             return false;
         }
-        let is_spoiled = |other: usize| self.nodes[other].server.broken.iter().any(|part| part.spoils_promotion());
+        // The timeouts of a winner that fails in its promotion come first. A standby with a recovery target counts as a
+        // candidate, but its agent waits for the operator.
+        let is_spoiled = |other: usize| {
+            let spoils = |part: &Part| {
+                *part == Part::Target || part.spoils_promotion() && (other == node || self.has_lease(other, now))
+            };
+            self.nodes[other].server.broken.iter().any(spoils)
+        };
         let is_excluded = [Part::Space, Part::Mount, Part::Tag].iter().any(|it| self.nodes[node].server.is_broken(*it));
         if is_excluded || (0..self.members()).any(is_spoiled) {
             return false;
@@ -124,7 +134,8 @@ impl Inner {
         // voter has WAL beyond the start of that timeline.
         let is_left_behind = |at: Position| self.wal.has_diverged(at, end.branch);
         let is_usable = |n: usize| self.standby_end(n, now).is_some_and(|at| !is_left_behind(at));
-        let votes = |n: &&usize| **n != node && self.was_linked(node, **n, now) && is_usable(**n);
+        let responds = |n: usize| self.was_linked(node, n, now) && !self.nodes[n].server.status_hangs();
+        let votes = |n: &&usize| **n != node && responds(**n) && is_usable(**n);
         let elected = key.sync_standbys.contains(&node) && key.sync_standbys.iter().filter(votes).count() >= key.quorum;
         complete && (elected || key.sync_leader == Some(node))
     }

@@ -66,8 +66,13 @@ pub enum Story {
     RestartInOutage,
     /// The successor of a lost primary is restarted while its promotion waits for replay.
     RestartInPromotion,
-    /// The standby with the most WAL loses the DCS, so that its key expires before the lock of the lost primary.
-    StandbyAheadWithoutDcs,
+    /// The standby with the most WAL loses the DCS this many seconds before the primary is lost, so that its key expires
+    /// before the lock.
+    StandbyAheadWithoutDcs(u64),
+    /// A restore is prepared in the data directory of the running primary, which then misses some status queries.
+    TargetOnSilentPrimary,
+    /// The agent of the primary is restarted while file operations hang.
+    AgentRestartOnDeadDisk,
     /// In quorum mode, the successor is lost before it has dropped the former primary from the `sync` key. That one
     /// returns with WAL that nobody has received.
     SuccessorLostEarly,
@@ -118,7 +123,9 @@ impl Cluster {
             Story::LongRecovery => self.crash_after_bulk_load().await,
             Story::RestartInOutage => self.restart_in_outage().await,
             Story::RestartInPromotion => self.restart_in_promotion().await,
-            Story::StandbyAheadWithoutDcs => self.standby_ahead_without_dcs().await,
+            Story::StandbyAheadWithoutDcs(seconds) => self.standby_ahead_without_dcs(seconds).await,
+            Story::TargetOnSilentPrimary => self.target_on_silent_primary().await,
+            Story::AgentRestartOnDeadDisk => self.restart_agent_on_dead_disk().await,
             Story::SuccessorLostEarly => self.successor_lost_early().await,
             Story::PreparedDataLost => unreachable!("it needs a run of operations"),
             Story::StandbyCluster => self.standby_cluster().await,
@@ -172,11 +179,29 @@ impl Cluster {
         self.world.lock().wal.contains(end, acknowledged).then_some(())
     }
 
-    async fn standby_ahead_without_dcs(&self) -> Option<()> {
+    async fn target_on_silent_primary(&self) -> Option<()> {
+        let primary = self.primary()?;
+        let faults = [Fault::Broken(primary, Part::Target), Fault::PostgresFrozen(primary)];
+        faults.iter().for_each(|fault| fault.begin(self));
+        sleep(Duration::from_secs(15)).await;
+        faults.iter().for_each(|fault| fault.end(self));
+        (self.primary() == Some(primary)).then_some(())
+    }
+
+    async fn restart_agent_on_dead_disk(&self) -> Option<()> {
+        let primary = self.primary()?;
+        Fault::DiskDead(primary).begin(self);
+        self.restart_agent(primary);
+        let next = self.wait_for(FAILOVER, || self.primary().filter(|next| *next != primary)).await;
+        Fault::DiskDead(primary).end(self);
+        next.map(drop)
+    }
+
+    async fn standby_ahead_without_dcs(&self, seconds: u64) -> Option<()> {
         self.enter_quorum_mode().await;
         let [primary, ahead, third] = self.roles().await?;
         Fault::StoreCut(ahead).begin(self);
-        sleep(Duration::from_secs(16)).await;
+        sleep(Duration::from_secs(seconds - 2)).await;
         Fault::StreamStalled(third).begin(self);
         sleep(Duration::from_secs(2)).await;
         Fault::NodeLost(primary).begin(self);

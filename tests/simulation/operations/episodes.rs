@@ -16,7 +16,7 @@ const WITHOUT_PRIMARY: Duration = Duration::from_mins(7);
 const PLANNED_DOWNTIME: Duration = Duration::from_mins(3);
 const BACKLOG: Duration = Duration::from_mins(5);
 const END_BOUND: Duration = Duration::from_mins(20);
-/// After this time, the operator copies a member that a reset of the DCS has left behind.
+/// After this time, the operator copies a member that was left behind.
 const LEFT_BEHIND: Duration = Duration::from_mins(7);
 const LOOK: Duration = Duration::from_secs(2);
 
@@ -125,7 +125,9 @@ impl Run {
             (Layout::Pair, _) => return self.begin_switch(cluster).await,
             (Layout::Backups, 2..) => return self.restore().await,
             (Layout::Enrolled, 1 | 2) => {
-                OperationRequest::Remove { member: super::NAMES[self.draw_below(3)].to_owned() }
+                let node = self.draw_below(3);
+                self.world.lock().keeps_majority_without(node).then_some(())?;
+                OperationRequest::Remove { member: super::NAMES[node].to_owned() }
             }
             (Layout::Enrolled, 3..=6) => OperationRequest::Rotate(
                 [Rotated::Passwords, Rotated::Certificates, Rotated::Authority][self.draw_below(3)],
@@ -224,9 +226,7 @@ impl Run {
                     self.world.lock().operations.archive_backlog = Duration::ZERO;
                     calm_looks = if self.bring_hosts_back().await { 0 } else { calm_looks + 1 };
                 }
-                Err((Some(node), _))
-                    if matches!(trouble, Trouble::Restored | Trouble::Wiped) && now.since(since) > LEFT_BEHIND =>
-                {
+                Err((Some(node), _)) if self.needs_copy(node, trouble) && now.since(since) > LEFT_BEHIND => {
                     self.reinitialize(node);
                     sleep(Duration::from_secs(60)).await;
                 }
@@ -236,6 +236,19 @@ impl Run {
                 return self.violate(format!("not healed after {trouble:?}: {health:?}, has ended: {has_ended}"));
             }
         }
+    }
+
+    /// A reset of the DCS can leave a member behind. So can a known limit: after the operator has promoted the other
+    /// cluster, a returning primary can be on a twin timeline, which a standby cluster does not detect.
+    fn needs_copy(&self, node: usize, trouble: Trouble) -> bool {
+        let (primary, world) = (self.primary(), self.world.lock());
+        let is_twin = |primary: usize| {
+            let ends = world.nodes[node].server.end().zip(world.nodes[primary].server.end());
+            let is_elsewhere =
+                world.operations.accepted.other_cluster && world.cluster_of(node) != world.cluster_of(primary);
+            is_elsewhere && ends.is_some_and(|(mine, theirs)| world.wal.are_twins(mine.branch, theirs.branch))
+        };
+        matches!(trouble, Trouble::Restored | Trouble::Wiped) || primary.is_some_and(is_twin)
     }
 
     fn is_removed(&self, node: usize) -> bool {

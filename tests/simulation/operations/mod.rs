@@ -16,6 +16,7 @@ use super::stories::Story;
 use super::wal::Position;
 use super::world::{Inner, World};
 use crate::memory_dcs::MemoryStore;
+use patroni::cluster::operation::RestoreStep;
 use patroni::cluster::{Keys, Operation};
 use patroni::dcs::Dcs;
 use patroni::membership::State;
@@ -77,6 +78,9 @@ impl Inner {
 
     pub fn note_operation(&mut self, node: usize, operation: &Operation, now: Mono) {
         self.operations.writes += 1;
+        let is_irreversible =
+            operation.is_running() && operation.restore().is_some_and(|it| it.step >= RestoreStep::Install);
+        self.operations.accepted.is_irreversible |= is_irreversible;
         let members = operation.upgrade().map(|it| it.members.values().map(|it| it.progress).collect::<Vec<_>>());
         let (name, error) = (self.name(node), operation.error.as_deref().unwrap_or_default());
         self.log(now, format!("{name} records {} {:?} {error}", operation.summary(), members.unwrap_or_default()));

@@ -123,7 +123,7 @@ impl Run {
         }
         if let Some(restore) = next.restore() {
             let is_withdrawn = action != Action::Finish && !next.is_running();
-            accepted.restore = restore.is_confirmed && !is_withdrawn;
+            accepted.restore = restore.is_confirmed && !is_withdrawn || accepted.restore && accepted.is_irreversible;
             accepted.rollback |= restore.is_rollback;
         }
         accepted.other_cluster |= next.switch().is_some_and(|switch| switch.step == SwitchStep::Promote);
@@ -146,6 +146,10 @@ impl Run {
     /// Tries the documented commands for a cluster without a primary, the least harmful first.
     pub(super) async fn rescue(&self) {
         let has_helped = async || self.wait_for(Duration::from_secs(150), || self.primary()).await.is_some();
+        let has_recovered = self.world.lock().recover_store(self.world.now());
+        if has_recovered && has_helped().await {
+            return;
+        }
         for action in [Action::Abort, Action::Rollback] {
             for cluster in (0..self.clients.len()).rev() {
                 if self.act(cluster, action).await.is_some() && has_helped().await {
