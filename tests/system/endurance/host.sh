@@ -173,6 +173,9 @@ upgrade_agent() {
     install_release current
     # A witness has no PostgreSQL to keep running.
     if [ ! -e $DISK/prod ]; then systemctl restart patroni && return; fi
+    # What doctor advises for a unit of version 0.5.0.
+    mkdir -p /etc/systemd/system/patroni.service.d
+    printf '[Unit]\nRequiresMountsFor=%s\n' $DISK/prod/data >/etc/systemd/system/patroni.service.d/override.conf
     ctl pause --wait
     systemctl restart patroni
     within 30 patroni health /etc/patroni/patroni.yml
