@@ -1,6 +1,7 @@
 //! When each part of a member was last unavailable. The conditions of the promises are stated in these terms.
 
 use super::parts::Part;
+use super::run::STEP;
 use super::world::{Inner, StoreFault};
 use patroni::types::Mono;
 use std::time::Duration;
@@ -61,7 +62,8 @@ impl Inner {
             let (is_barred, reaches_store) = (self.is_barred(node), self.reaches_store(node));
             let it = &mut self.nodes[node];
             let (server, last) = (&it.server, &mut it.availability);
-            let replayed = server.process.as_ref().is_some_and(|p| now >= p.replayed_at);
+            // A restart can take less than one step.
+            let replayed = server.process.as_ref().is_some_and(|p| now >= p.replayed_at && now.since(p.started) > STEP);
             // Its agent waits for the operator, and does not point it at a new primary.
             let has_target = server.is_broken(Part::Target);
             let conditions = [

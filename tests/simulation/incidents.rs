@@ -166,6 +166,14 @@ pub fn check_records(world: &World) {
 
 impl State {
     fn extend_holder(&mut self, view: &View, finish: &CycleResult) {
+        // A stalled agent finishes its old cycle when it resumes.
+        if self
+            .holders
+            .last()
+            .is_some_and(|last| view.wall < last.since && last.name != view.me.name && last.standby_cycles > 0)
+        {
+            return;
+        }
         if self.holders.last().is_none_or(|last| last.name != view.me.name) {
             let (name, since) = (view.me.name.clone(), view.wall);
             self.holders.push(Holder { name, since, standby_cycles: 0, established: since });

@@ -91,10 +91,11 @@ impl Inner {
     /// Whether the member could be promoted without breaking a promise, and could know that.
     pub(super) fn is_fit(&self, node: usize, now: Mono) -> bool {
         let Some(end) = self.standby_end(node, now).filter(|_| self.could_receive(node, now)) else { return false };
-        // A reachable member on a later timeline has precedence. If it cannot start, it gets `primary_start_timeout`.
+        // A reachable member on a later timeline has precedence. If it hangs or cannot start, it gets `primary_start_timeout`.
         let supersedes = |other: usize| {
             let it = &self.nodes[other];
-            let is_stuck = !it.server.ready(now) && it.server.broken.iter().any(|part| part.prevents_start());
+            let cannot_start = it.server.dead_disk || it.server.broken.iter().any(|part| part.prevents_start());
+            let is_stuck = it.server.frozen || it.server.status_hangs() || cannot_start && !it.server.ready(now);
             let later = |at: Position| {
                 at.branch.0 > end.branch.0 && (is_stuck || !self.wal.contains(at, end)) && self.is_on_history(at)
             };
