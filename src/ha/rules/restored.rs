@@ -1,7 +1,7 @@
 //! A data directory can have been restored to an older state while its server was down.
 
 use super::{poll, sync};
-use crate::cluster::{ControlState, PeerStatus, Role};
+use crate::cluster::{ControlState, PeerStatus, Readiness, Role};
 use crate::ha::Decision;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
@@ -95,7 +95,9 @@ pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> StageResult {
 /// Such a server needs its lock, whatever files have been put into its data directory. A primary can miss a status query.
 fn may_accept_writes(cycle: &Cycle<'_>) -> bool {
     let state = cycle.view.server.facts.control.as_ref().map(|control| control.state);
-    let ran_as_primary = matches!(state, Some(ControlState::InProduction | ControlState::ShuttingDown));
+    // The control file of a base backup says "in production" until its recovery has begun.
+    let is_starting = cycle.facts.starting && cycle.view.server.readiness == Readiness::Rejecting;
+    let ran_as_primary = !is_starting && matches!(state, Some(ControlState::InProduction | ControlState::ShuttingDown));
     let is_primary = cycle.view.status.as_ref().map_or(ran_as_primary, |status| !status.in_recovery);
     cycle.facts.running && (is_primary || cycle.role == Role::Promoted)
 }

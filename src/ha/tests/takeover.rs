@@ -181,6 +181,21 @@ fn a_pending_recovery_target_keeps_the_server_stopped_until_there_is_a_primary()
 }
 
 #[test]
+fn a_recovery_target_applies_to_a_starting_backup_but_not_to_a_silent_primary() {
+    for (state, readiness, is_pending) in
+        [(PgState::Starting, Readiness::Rejecting, true), (PgState::Running, Readiness::NoResponse, false)]
+    {
+        let running = cluster().server.facts.postmaster;
+        let view = cluster().leader("a").down(ControlState::InProduction).change(|v| {
+            (v.server.state, v.server.readiness, v.server.facts.postmaster) = (state, readiness, running);
+            v.server.facts.recovery_target = Some("recovery_target_name = 'good'".to_owned());
+        });
+        let trace = run(&view, &world());
+        assert_eq!(matches!(trace.finish.rule, Decision::RecoveryTargetPending(_)), is_pending, "{trace:?}");
+    }
+}
+
+#[test]
 fn a_manual_failover_to_another_member_gives_no_right() {
     let view = synchronous(Quorum, 1000, 1000).failover(None, Some("b"));
     assert_eq!(run(&view, &voter(Some(0), 1000)).finish.rule, Decision::AwaitingVotes);
