@@ -221,9 +221,12 @@ listen replicas
 /// Includes the members that are down.
 fn enrolled(membership: &Membership) -> Vec<Server> {
     let servers = membership.servers().filter_map(|(name, member)| {
-        // HAProxy compares host names and the common name. Only the latter is the member's alone in our certificates.
-        let address = membership.authority.is_none().then_some(&member.address);
-        let certified_name = address.into_iter().chain([&member.certificate.subject]).find(|it| is_host_name(it));
+        // HAProxy compares only names. Our certificates also have an IPv4 address as a name. Their subject would not do,
+        // because a rotation changes it.
+        let certified_name = match membership.authority {
+            Some(_) => Some(&member.address).filter(|address| !address.contains(':')),
+            None => [&member.address, &member.certificate.subject].into_iter().find(|it| is_host_name(it)),
+        };
         Some(Server {
             name: name.clone(),
             postgres: (member.address.clone(), member.ports.postgres?),

@@ -64,8 +64,8 @@ fn the_checks_of_a_cluster_from_init_verify_each_server() {
     assert_eq!(
         servers(&config),
         [
-            "a 10.0.0.1:5432 port 8009 check-ssl verify required ca-file /ca.crt verifyhost a",
-            "b b.example:5433 port 8009 check-ssl verify required ca-file /ca.crt verifyhost b"
+            "a 10.0.0.1:5432 port 8009 check-ssl verify required ca-file /ca.crt verifyhost 10.0.0.1",
+            "b b.example:5433 port 8009 check-ssl verify required ca-file /ca.crt verifyhost b.example"
         ]
     );
     let string = "postgresql://127.0.0.1:5000/postgres?target_session_attrs=read-write&connect_timeout=10\

@@ -61,6 +61,13 @@ fn haproxy_follows_the_primary_and_verifies_the_servers() {
 
     other_certificates_are_rejected(&mut testbed, &primary);
 
+    // A HAProxy that starts with the same file accepts the new certificates.
+    testbed.ok("db5", "cp second.cfg /mnt/haproxy.cfg; kill $(cat second.pid)");
+    testbed.leader("db2", "", 2);
+    testbed.ok("db2", "patronictl rotate certificates --force");
+    start(&mut testbed, "third");
+    testbed.until("db5", "test $(grep -c 'is DOWN.*code: 503' third.log) = 3");
+
     // Only HAProxy can end this session, because a lost host sends nothing.
     testbed.leader("db2", "", 2);
     let session = format!("psql '{primary}' -Xc 'INSERT INTO t VALUES (8)' -c 'SELECT pg_sleep(900)'; echo ENDED");
@@ -79,7 +86,7 @@ fn other_certificates_are_rejected(testbed: &mut Testbed, primary: &str) {
     testbed.refused("db5", &format!("psql '{distrustful}' {ADDRESS}"), "certificate verify failed");
 
     let trustful = string(testbed, "--listen-port 6000");
-    testbed.ok("db5", "sed -i 's/verifyhost db./verifyhost other/' /mnt/haproxy.cfg");
+    testbed.ok("db5", "sed -i 's/verifyhost 10.0.0./verifyhost other/' /mnt/haproxy.cfg");
     start(testbed, "name");
     string(testbed, "--listen-port 7000 --ca-file /mnt/other.crt");
     start(testbed, "authority");
