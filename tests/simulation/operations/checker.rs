@@ -13,8 +13,10 @@ pub struct Accepted {
     pub failover: bool,
     /// All commits after the target of a restore.
     pub restore: bool,
-    /// A member has passed the point of no return of that restore. A restored DCS can still accept an abort.
+    /// A member has passed the point of no return of that restore.
     pub is_irreversible: bool,
+    /// The DCS was restored after that, so it can still accept an abort.
+    pub is_record_stale: bool,
     /// All commits of the new version, or since a restore.
     pub rollback: bool,
     /// All commits since a rollback.

@@ -86,6 +86,10 @@ impl Run {
         };
         let given = if let OperationRequest::Switch(requested) = requested { requested.id.clone() } else { None };
         let record = operation::begin(&situation, requested, given.unwrap_or(now.to_string()), "operator".to_owned());
+        if record.is_ok() {
+            let accepted = &mut self.world.lock().operations.accepted;
+            (accepted.is_irreversible, accepted.is_record_stale) = (false, false);
+        }
         self.world.log(format!("operator begins {:?}", record.as_ref().map(Operation::summary)));
         self.clients[cluster].write_operation(&record.ok()?, TIME_LIMIT).await.ok().map(drop)
     }
@@ -123,7 +127,7 @@ impl Run {
         }
         if let Some(restore) = next.restore() {
             let is_withdrawn = action != Action::Finish && !next.is_running();
-            accepted.restore = restore.is_confirmed && !is_withdrawn || accepted.restore && accepted.is_irreversible;
+            accepted.restore = restore.is_confirmed && !is_withdrawn || accepted.restore && accepted.is_record_stale;
             accepted.rollback |= restore.is_rollback;
         }
         accepted.other_cluster |= next.switch().is_some_and(|switch| switch.step == SwitchStep::Promote);
@@ -184,7 +188,10 @@ impl Run {
             format!("restored to {:?}", record.map(|record| (record.summary(), record.id)))
         });
         self.world.log(format!("the DCS of {} is {how}", SCOPES[cluster]));
-        self.world.lock().operations.accepted.failover = true;
+        {
+            let accepted = &mut self.world.lock().operations.accepted;
+            (accepted.failover, accepted.is_record_stale) = (true, accepted.is_irreversible && snapshot.is_some());
+        }
         self.nodes_of(cluster).into_iter().for_each(|node| self.world.lock().forfeit_lease(node));
         now.keys().filter(is_own).filter(|key| **key != keys.key("config")).for_each(|key| self.store.delete(key));
         let Some(snapshot) = snapshot else { return };
