@@ -182,11 +182,11 @@ fn a_pending_recovery_target_keeps_the_server_stopped_until_there_is_a_primary()
 
 #[test]
 fn a_recovery_target_applies_to_a_starting_backup_but_not_to_a_silent_primary() {
-    for (state, readiness, is_pending) in
-        [(PgState::Starting, Readiness::Rejecting, true), (PgState::Running, Readiness::NoResponse, false)]
+    for (leader, state, readiness, is_pending) in
+        [("b", PgState::Starting, Readiness::Rejecting, true), ("a", PgState::Running, Readiness::NoResponse, false)]
     {
         let running = cluster().server.facts.postmaster;
-        let view = cluster().leader("a").down(ControlState::InProduction).change(|v| {
+        let view = cluster().leader(leader).down(ControlState::InProduction).change(|v| {
             (v.server.state, v.server.readiness, v.server.facts.postmaster) = (state, readiness, running);
             v.server.facts.recovery_target = Some("recovery_target_name = 'good'".to_owned());
         });
