@@ -7,7 +7,7 @@ use patroni::diagnosis::incident::{Fact, Incident, Note, Observer, incidents, me
 use patroni::ha::{CycleResult, Decision, Outcome, View};
 use patroni::types::{Timeline, Wall};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// An agent that is killed loses the notes of this time. It is longer than the real delay, to make that frequent.
@@ -140,7 +140,10 @@ pub fn check_records(world: &World) {
         for runs in state.runs.windows(3).filter(|runs| period.contains(&runs[0].began)) {
             let count = all.iter().filter(|it| it.changes_leader() && describes(it, &runs[1])).count();
             let is_missing = count == 0 && runs[..2].iter().all(is_noted);
-            if runs[0].leader != runs[1].leader && (count > 1 || is_missing) {
+            // After a wiped DCS, a member that was restored from a snapshot can take the same number again.
+            let is_twin = |run: &&Run| (&run.leader, run.timeline) == (&runs[1].leader, runs[1].timeline);
+            let twins = BTreeSet::from_iter(state.runs.iter().filter(is_twin).map(|run| run.end.branch.0));
+            if runs[0].leader != runs[1].leader && (count > twins.len() || is_missing) {
                 faults.push(format!("{count} records for the change from {:?} to {:?}", runs[0], runs[1]));
             }
         }
