@@ -41,7 +41,7 @@ pub struct Availability {
     unlinked: [Mono; 4],
     /// It did not hold the leader key, served clients, or had an excuse.
     pub lock_justified: Mono,
-    /// Its server had a process.
+    /// Its server had a process, or a crash recovery in single-user mode could not end.
     pub running: Mono,
     /// Since when it has answered 200 on /replica with diverged data.
     pub serves_diverged: Option<Mono>,
@@ -72,7 +72,7 @@ impl Inner {
                 (&mut last.full, server.is_broken(Part::Space)),
                 (&mut last.barred, is_barred),
                 (&mut last.stalled, it.stalled),
-                (&mut last.running, server.process.is_some()),
+                (&mut last.running, server.process.is_some() || server.is_broken(Part::Recovery)),
                 (&mut last.no_standby, !server.is_standby(now) || !replayed),
                 (&mut last.not_receiving, server.cannot_connect() || server.receives_nothing() || has_target),
                 (&mut last.name_in_use, name_in_use),
