@@ -88,6 +88,11 @@ impl Inner {
         }
     }
 
+    /// A standby that is to restart asks the primary to stop waiting for it, before its server stops.
+    pub fn note_restart_request(&mut self, node: usize, now: Mono) {
+        self.nodes[node].availability.no_standby = now;
+    }
+
     /// Whether the member has been an operational standby without interruption from `since` on.
     pub fn was_standby(&self, node: usize, since: Mono) -> bool {
         let last = &self.nodes[node].availability;

@@ -404,6 +404,7 @@ impl Cluster {
 
     /// POST /restart.
     pub fn restart_server(&self, node: usize) {
+        self.world.lock().note_restart_request(node, self.world.now());
         let (filter, body) = (RestartFilter::default(), serde_json::Map::new());
         self.ask(node, Request::Restart { schedule: None, schedule_text: None, filter, timeout: None, body });
     }
