@@ -96,7 +96,11 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.promotion.pre_promote_failed = false;
             cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
-            cycle.release(None)?;
+            if may_be_in_promotion(cycle) {
+                demote::begin(cycle, DemoteMode::Immediate, Cause::LockLost)?;
+            } else {
+                cycle.release(None)?;
+            }
             return Ok(Decision::PromotionCancelled);
         }
         if !cycle.activate_watchdog()? {
@@ -138,9 +142,14 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
     promotion::next_step(cycle)
 }
 
+/// An earlier agent can have begun a promotion, which only a stop prevents from completing.
+fn may_be_in_promotion(cycle: &Cycle<'_>) -> bool {
+    cycle.memory.promotion.was_down
+}
+
 /// A required watchdog could not be activated, so this member must not be or become a primary.
 fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
-    if cycle.facts.is_primary || cycle.role == Role::Promoted {
+    if cycle.facts.is_primary || cycle.role == Role::Promoted || may_be_in_promotion(cycle) {
         demote::begin(cycle, DemoteMode::Immediate, Cause::Watchdog)?;
         return Ok(Decision::DemotedWithoutWatchdog);
     }
