@@ -230,14 +230,18 @@ impl PostgresControl for ModelPostgres {
         let control = server.data.as_ref().filter(|d| d.control != ControlState::Unrecognized).map(|d| {
             let recovering = matches!(d.control, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
             let timeline = inner.wal.timeline(d.end.branch);
+            // A promotion sets the minimum recovery point, and the next checkpoint clears it.
+            let is_promoted = d.control == ControlState::InProduction && d.checkpoint_timeline < timeline;
+            let switch_point = is_promoted.then(|| inner.wal.history(d.end.branch).pop()).flatten();
+            let min_recovery = if recovering { Some(d.end.lsn) } else { switch_point.map(|(_, lsn)| lsn) };
             ControlData {
                 system_id: Some(d.system_id),
                 state: d.control,
                 checkpoint_lsn: d.checkpoint,
                 redo_lsn: d.checkpoint,
                 timeline: d.checkpoint_timeline,
-                min_recovery_lsn: if recovering { d.end.lsn } else { Lsn(0) },
-                min_recovery_timeline: if recovering { timeline } else { Timeline(0) },
+                min_recovery_lsn: min_recovery.unwrap_or_default(),
+                min_recovery_timeline: min_recovery.map_or(Timeline(0), |_| timeline),
                 checksums: true,
                 wal_log_hints: true,
                 lines: Arc::default(),
