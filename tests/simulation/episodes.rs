@@ -136,8 +136,13 @@ impl Cluster {
         };
         let Some(leader) = self.ask_for_switchover(delay).await else { return };
         if let Some(delay) = delay {
+            // The leader may not have renewed its lease since the last fault.
+            let may_expire = {
+                let world = self.world.lock();
+                self.world.now().since(world.nodes[leader].availability.without_dcs) < world.ttl
+            };
             sleep(delay - STEP).await;
-            if self.leader() != Some(leader) {
+            if self.leader() != Some(leader) && !may_expire {
                 self.violate("a scheduled switchover began before it was due".to_owned());
             }
         }
