@@ -3,6 +3,7 @@
 use super::parts::Part;
 use super::run::STEP;
 use super::world::{Inner, StoreFault};
+use patroni::ha::JobKind;
 use patroni::types::Mono;
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub struct Availability {
     unlinked: [Mono; 4],
     /// It did not hold the leader key, served clients, or had an excuse.
     pub lock_justified: Mono,
-    /// Its server had a process, or a crash recovery in single-user mode could not end.
+    /// Its server had a process, or its crash recovery or restart could not end.
     pub running: Mono,
     /// Since when it has answered 200 on /replica with diverged data.
     pub serves_diverged: Option<Mono>,
@@ -55,11 +56,20 @@ impl Inner {
         local && it.store == StoreFault::default() && self.reaches_store(node)
     }
 
+    /// A known limit: a crash recovery or a restart that hangs keeps the lock until its own timeout.
+    fn has_hung_start(&self, node: usize) -> bool {
+        let it = &self.nodes[node];
+        let job = || Some(it.snapshot.as_ref()?.borrow().server.job.as_ref()?.job.kind());
+        it.server.is_broken(Part::Recovery)
+            || it.server.dead_disk && matches!(job(), Some(JobKind::CrashRecovery | JobKind::Restart))
+    }
+
     pub(super) fn note_availability(&mut self, now: Mono) {
         for node in 0..self.members() {
             let operational = self.is_operational(node);
             let name_in_use = self.foreign.is_some_and(|foreign| foreign.has_name_of(node));
             let (is_barred, reaches_store) = (self.is_barred(node), self.reaches_store(node));
+            let has_process = self.nodes[node].server.process.is_some() || self.has_hung_start(node);
             let it = &mut self.nodes[node];
             let (server, last) = (&it.server, &mut it.availability);
             // A restart can take less than one step.
@@ -72,7 +82,7 @@ impl Inner {
                 (&mut last.full, server.is_broken(Part::Space)),
                 (&mut last.barred, is_barred),
                 (&mut last.stalled, it.stalled),
-                (&mut last.running, server.process.is_some() || server.is_broken(Part::Recovery)),
+                (&mut last.running, has_process),
                 (&mut last.no_standby, !server.is_standby(now) || !replayed),
                 (&mut last.not_receiving, server.cannot_connect() || server.receives_nothing() || has_target),
                 (&mut last.name_in_use, name_in_use),

@@ -95,7 +95,10 @@ impl Inner {
         let supersedes = |other: usize| {
             let it = &self.nodes[other];
             let cannot_start = it.server.dead_disk || it.server.broken.iter().any(|part| part.prevents_start());
-            let is_stuck = it.server.frozen || it.server.status_hangs() || cannot_start && !it.server.ready(now);
+            // A known limit: no member catches up along a timeline that a wiped DCS does not know.
+            let is_unproven = self.published.branch.is_none() && it.availability.without_dcs == now;
+            let hangs = it.server.frozen || it.server.status_hangs();
+            let is_stuck = hangs || is_unproven || cannot_start && !it.server.ready(now);
             let later = |at: Position| {
                 at.branch.0 > end.branch.0 && (is_stuck || !self.wal.contains(at, end)) && self.is_on_history(at)
             };

@@ -17,6 +17,10 @@ pub struct Accepted {
     pub is_irreversible: bool,
     /// The DCS was restored after that, so it can still accept an abort.
     pub is_record_stale: bool,
+    /// A rollback was requested before the restored data was in place.
+    pub interrupts_install: bool,
+    /// That rollback was aborted, which leaves no primary until it is requested again.
+    pub has_no_data: bool,
     /// All commits of the new version, or since a restore.
     pub rollback: bool,
     /// All commits since a rollback.

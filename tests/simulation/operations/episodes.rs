@@ -66,7 +66,8 @@ impl Run {
         let (begun, (), ()) = tokio::join!(biased; self.operate(cluster, trouble), self.cause(trouble, standby), abort);
         // A switch that is aborted after the stop leaves two standby clusters.
         let may_need_operator = matches!(trouble, HostLost | Restored | Wiped) || aborts && self.layout == Layout::Pair;
-        self.finish_episode(trouble, may_need_operator).await;
+        let has_no_data = self.world.lock().operations.accepted.has_no_data;
+        self.finish_episode(trouble, may_need_operator || has_no_data).await;
         let last = self.load(cluster).await.operation.clone().filter(|last| last.state != OperationState::Done);
         if let Some(last) = last.filter(|_| begun.is_some() && trouble == Trouble::None && !aborts) {
             self.violate(format!("no fault justifies this: {}", last.summary()));

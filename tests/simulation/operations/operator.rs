@@ -6,7 +6,7 @@ use crate::faulty_dcs::FaultyDcs;
 use crate::model_config::{Preset, REMOVE_DIVERGED};
 use crate::model_peers::api_address;
 use crate::run::TIME_LIMIT;
-use patroni::cluster::operation::{Direction, OtherCluster, RemoteServer, Side, SwitchStep, UpgradeStep};
+use patroni::cluster::operation::{Direction, OtherCluster, RemoteServer, RestoreStep, Side, SwitchStep, UpgradeStep};
 use patroni::cluster::{Cluster, Operation};
 use patroni::config::DynamicConfig;
 use patroni::dcs::{Dcs, FailoverRequest};
@@ -116,7 +116,9 @@ impl Run {
 
     /// `None`: it was refused.
     pub(super) async fn act(&self, cluster: usize, action: Action) -> Option<()> {
-        let next = operation::act(&*self.load(cluster).await, action);
+        let state = self.load(cluster).await;
+        let step = state.running_operation().and_then(Operation::restore).map(|restore| restore.step);
+        let next = operation::act(&state, action);
         self.world.log(format!("operator asks for {action:?}: {:?}", next.as_ref().map(Operation::summary)));
         let next = next.ok()?;
         self.clients[cluster].write_operation(&next, TIME_LIMIT).await.ok()?;
@@ -129,6 +131,8 @@ impl Run {
             let is_withdrawn = action != Action::Finish && !next.is_running();
             accepted.restore = restore.is_confirmed && !is_withdrawn || accepted.restore && accepted.is_record_stale;
             accepted.rollback |= restore.is_rollback;
+            accepted.interrupts_install |= restore.is_rollback && step == Some(RestoreStep::Install);
+            accepted.has_no_data |= accepted.interrupts_install && action == Action::Abort;
         }
         accepted.other_cluster |= next.switch().is_some_and(|switch| switch.step == SwitchStep::Promote);
         Some(())
