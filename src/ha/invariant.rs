@@ -112,10 +112,7 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
         if finish.commands.iter().any(|c| job_of(c).is_some()) {
             broken(Invariant::OneJobPerCycle, "a job is started by a deferred command");
         }
-        let agreed = |(c, o): &(Command, Outcome)| {
-            matches!(c, Command::CallFailsafe { .. }) && o.right_to_lead().is_some_and(|until| until > view.now)
-        };
-        if finish.rule == Decision::FailsafeLeader && !view.done.iter().any(agreed) {
+        if finish.rule == Decision::FailsafeLeader && !has_new_consent(view) {
             broken(Invariant::FailsafeTakesAll, "a primary continues without the DCS and without consent");
         }
         if lock_lost(view) && writes(view) && !view.global.pause && !stops(view) {
@@ -264,9 +261,18 @@ fn lock_lost(view: &View) -> bool {
     match view.done.iter().rfind(words) {
         Some((_, Outcome::Conflict)) => true,
         // The key has expired, and no other member has it.
-        Some((_, Outcome::Cluster(_))) => view.memory.failsafe.until.is_none_or(|until| until <= view.now),
+        Some((_, Outcome::Cluster(_))) => {
+            view.memory.failsafe.until.is_none_or(|until| until <= view.now) && !has_new_consent(view)
+        }
         _ => false,
     }
+}
+
+/// Whether all members have agreed to a failsafe request of this cycle.
+fn has_new_consent(view: &View) -> bool {
+    view.done.iter().any(|(command, outcome)| {
+        matches!(command, Command::CallFailsafe { .. }) && outcome.right_to_lead().is_some_and(|until| until > view.now)
+    })
 }
 
 fn writes(view: &View) -> bool {

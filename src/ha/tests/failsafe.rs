@@ -67,6 +67,15 @@ fn a_refusal_or_another_holder_demotes_whatever_the_other_request_returns() {
 }
 
 #[test]
+fn a_key_that_expires_during_the_first_round_demotes_only_a_primary_without_consent() {
+    let rule = |names| {
+        let view = alone(&["a", "b", "c"]).lease(5).change(|v| v.global.ttl = secs(8));
+        run(&view, &agree(names).change(|w| w.renew = Some(Outcome::Cluster(std::sync::Arc::default())))).finish.rule
+    };
+    assert_eq!([rule(&["b", "c"]), rule(&["b"])], [Decision::FailsafeLeader, Decision::DemotedOffline]);
+}
+
+#[test]
 fn a_key_that_expires_before_the_renewal_demotes_only_a_primary_without_consent() {
     let expired = world().change(|w| w.renew = Some(Outcome::Cluster(std::sync::Arc::default())));
     let rule = |left| {
