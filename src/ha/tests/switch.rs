@@ -301,6 +301,9 @@ fn a_position_that_was_published_into_a_restored_dcs_does_not_undo_the_switch() 
         let (switched, restored) = (|| after_switch(side, is_standby, true), || after_switch(side, !is_standby, false));
         assert!(restores_record(vec![switched(), restored()]), "{side:?}");
         assert!(restores_record(vec![switched(), restored(), restored()]), "{side:?}: the first write was lost");
+        let unlocked = |left| restored().lease(left).cluster_with(|cluster| cluster.leader = None);
+        assert!(restores_record(vec![switched(), unlocked(5)]), "{side:?}: without the leader key");
+        assert!(!restores_record(vec![switched(), unlocked(0)]), "{side:?}: the memory can be outdated");
     }
 }
 

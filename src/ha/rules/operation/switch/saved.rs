@@ -61,7 +61,9 @@ fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
     let predates_stop = cycle.cluster.status.optime.is_some_and(|optime| optime.0 > 0 && optime <= stop.checkpoint);
     // The leader publishes a current position if its cycle spans the restore, so it also relies on its memory. Another
     // member's memory can be outdated: it may have missed the loss of the record, and then a change of the role.
-    let is_restored = predates_stop || cycle.facts.has_lock && cycle.memory.saw_switched_role;
+    let has_lease = cycle.view.memory.lease_until.is_some_and(|until| until > cycle.view.now);
+    let leads = cycle.facts.has_lock || cycle.facts.unlocked && has_lease;
+    let is_restored = predates_stop || leads && cycle.memory.saw_switched_role;
     if !is_restored || cycle.cluster.system_id() != Some(stop.system_id) {
         return false;
     }
