@@ -26,6 +26,8 @@ pub struct Availability {
     pub impaired: Mono,
     /// It had a fault between itself and the DCS.
     pub without_dcs: Mono,
+    /// It had none.
+    pub with_dcs: Mono,
     /// Its agent was stalled.
     pub stalled: Mono,
     /// Its server was not a standby that accepts connections and has replayed its own WAL.
@@ -68,7 +70,8 @@ impl Inner {
         for node in 0..self.members() {
             let operational = self.is_operational(node);
             let name_in_use = self.foreign.is_some_and(|foreign| foreign.has_name_of(node));
-            let (is_barred, reaches_store) = (self.is_barred(node), self.reaches_store(node));
+            let is_barred = self.is_barred(node);
+            let has_dcs = self.nodes[node].store == StoreFault::default() && self.reaches_store(node);
             let has_process = self.nodes[node].server.process.is_some() || self.has_hung_start(node);
             let it = &mut self.nodes[node];
             let (server, last) = (&it.server, &mut it.availability);
@@ -78,7 +81,8 @@ impl Inner {
             let has_target = server.is_broken(Part::Target);
             let conditions = [
                 (&mut last.impaired, !operational),
-                (&mut last.without_dcs, it.store != StoreFault::default() || !reaches_store),
+                (&mut last.without_dcs, !has_dcs),
+                (&mut last.with_dcs, has_dcs),
                 (&mut last.full, server.is_broken(Part::Space)),
                 (&mut last.barred, is_barred),
                 (&mut last.stalled, it.stalled),
@@ -98,8 +102,8 @@ impl Inner {
         }
     }
 
-    /// A standby that is to restart asks the primary to stop waiting for it, before its server stops.
-    pub fn note_restart_request(&mut self, node: usize, now: Mono) {
+    /// A standby that is to restart or stop asks the primary to stop waiting for it, before its server stops.
+    pub fn note_stop_request(&mut self, node: usize, now: Mono) {
         self.nodes[node].availability.no_standby = now;
     }
 

@@ -120,7 +120,10 @@ impl Cluster {
     pub async fn fail_over(&self, candidate: usize) {
         let name = {
             let mut world = self.world.lock();
-            if world.promise.forced.is_some() || world.has_lease(candidate, self.world.now()) {
+            // The manual leaves it to the operator to stop the primary before a failover to a member outside the map.
+            let has_primary = world.nodes.iter().any(|node| node.server.writable(self.world.now()));
+            let is_unsafe = has_primary && world.failsafe.on && !world.failsafe.map.contains(&candidate);
+            if is_unsafe || world.promise.forced.is_some() || world.has_lease(candidate, self.world.now()) {
                 return;
             }
             world.promise.forced = Some(candidate);

@@ -40,6 +40,12 @@ pub struct Word {
 }
 
 impl Inner {
+    /// A known limit: the leader has released the lock, and a member is still bound by its consent from a DCS outage.
+    pub fn consent_delays_switchover(&self, now: Mono) -> bool {
+        let binds = |(to, end): (usize, Mono)| Some(to) == self.switchover_from && now < end;
+        self.holder(now).is_none() && self.nodes.iter().any(|node| node.word.promise.is_some_and(binds))
+    }
+
     /// Whether all other possible leaders consider themselves bound by a promise to this node.
     pub fn is_promised(&self, node: usize, now: Mono) -> bool {
         let word = |n: usize| self.nodes[n].word.promise.is_some_and(|(to, end)| to == node && now < end);

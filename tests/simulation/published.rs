@@ -73,6 +73,17 @@ impl Inner {
         (0..self.nodes.len()).for_each(|node| self.forfeit_lease(node));
     }
 
+    /// A known limit: an agent exits if it finds a running standby and an empty DCS. If all do, the operator stops the
+    /// servers.
+    pub fn stop_abandoned_standbys(&mut self, now: Mono) {
+        let is_abandoned = |node: usize| !self.nodes[node].agent && self.nodes[node].server.is_standby(now);
+        if self.published.branch.is_none() && (0..self.members()).all(is_abandoned) {
+            for node in 0..self.members() {
+                self.end_process(node, now, "stopped by the operator");
+            }
+        }
+    }
+
     /// Whether this position is outside the published history and not on a later timeline.
     pub fn is_diverged(&self, at: Position) -> bool {
         self.published.branch.is_some_and(|(branch, _)| self.wal.has_diverged(at, branch))

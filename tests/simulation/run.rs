@@ -294,8 +294,12 @@ impl Cluster {
     /// Waits until the cluster is healthy, and restarts agents that exit.
     pub(super) async fn heal(&self, what: &str, bound: Duration) {
         let bound = if self.options.synchronous { bound + CATCH_UP } else { bound };
-        let since = self.world.now();
+        let mut since = self.world.now();
         loop {
+            if self.world.lock().consent_delays_switchover(self.world.now()) {
+                since = self.world.now();
+            }
+            self.world.lock().stop_abandoned_standbys(self.world.now());
             self.restart_ended();
             self.discard_kept_data().await;
             let mut state = self.check_health();
@@ -404,7 +408,7 @@ impl Cluster {
 
     /// POST /restart.
     pub fn restart_server(&self, node: usize) {
-        self.world.lock().note_restart_request(node, self.world.now());
+        self.world.lock().note_stop_request(node, self.world.now());
         let (filter, body) = (RestartFilter::default(), serde_json::Map::new());
         self.ask(node, Request::Restart { schedule: None, schedule_text: None, filter, timeout: None, body });
     }
@@ -453,6 +457,7 @@ impl Cluster {
     pub fn stop_agent(&self, node: usize) {
         if let Some(agent) = &self.agents.borrow()[node] {
             self.world.log("SIGTERM".to_owned());
+            self.world.lock().note_stop_request(node, self.world.now());
             agent.stop();
         }
     }

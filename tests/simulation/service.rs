@@ -8,7 +8,7 @@ use super::wal::Position;
 use super::world::Inner;
 use patroni::api::call::Target;
 use patroni::api::health;
-use patroni::types::Mono;
+use patroni::types::{Mono, Timeline};
 use std::time::Duration;
 
 /// From the end of the lease to a writable primary: a `ttl` of waiting for absent members, some cycles, and catching up.
@@ -95,14 +95,12 @@ impl Inner {
         let supersedes = |other: usize| {
             let it = &self.nodes[other];
             let cannot_start = it.server.dead_disk || it.server.broken.iter().any(|part| part.prevents_start());
-            // A known limit: no member catches up along a timeline that a wiped DCS does not know.
-            let is_unproven = self.published.branch.is_none() && it.availability.without_dcs == now;
-            let hangs = it.server.frozen || it.server.status_hangs();
-            let is_stuck = hangs || is_unproven || cannot_start && !it.server.ready(now);
+            let is_stuck = it.server.frozen || it.server.status_hangs() || cannot_start && !it.server.ready(now);
             let later = |at: Position| {
                 at.branch.0 > end.branch.0 && (is_stuck || !self.wal.contains(at, end)) && self.is_on_history(at)
             };
-            it.agent && self.linked(node, other) && it.server.end().is_some_and(later)
+            let precedes = |at: Position| later(at) || self.withholds_wal((other, at), (node, end), now);
+            it.agent && self.linked(node, other) && it.server.end().is_some_and(precedes)
         };
         let outside_map = self.failsafe.on && !self.failsafe.map.contains(&node);
         if self.slow_peers || outside_map || (0..self.members()).any(supersedes) {
@@ -130,6 +128,21 @@ impl Inner {
         }
     }
 
+    /// A known limit: `other` is ahead and cannot reach the DCS, and `node` cannot catch up from it. Either the agent of
+    /// `node` is too young to know its address, or a wiped DCS does not know its timeline.
+    fn withholds_wal(&self, (other, at): (usize, Position), (node, end): (usize, Position), now: Mono) -> bool {
+        let last = &self.nodes[other].availability;
+        let is_unproven = self.published.branch.is_none() && at.branch != end.branch;
+        let is_unknown = is_unproven || self.nodes[node].agent_since > last.with_dcs;
+        last.without_dcs == now && is_unknown && at != end && self.wal.contains(at, end)
+    }
+
+    /// Whether the position is on a timeline whose primary was lost before it had published it.
+    fn is_unpublished(&self, at: Position) -> bool {
+        let published = self.published.branch.map_or(Timeline(1), |(branch, _)| self.wal.timeline(branch));
+        self.wal.timeline(at.branch) > published
+    }
+
     /// The `sync` key names it, it has all acknowledged and confirmed WAL, and it reaches enough voters.
     fn is_synchronous(&self, node: usize, end: Position, now: Mono) -> bool {
         let key = &self.published;
@@ -137,11 +150,20 @@ impl Inner {
         // A known limit: the standby has followed a primary that was lost before it published its timeline, and the
         // voter has WAL beyond the start of that timeline.
         let is_left_behind = |at: Position| self.wal.has_diverged(at, end.branch);
-        let is_usable = |n: usize| self.standby_end(n, now).is_some_and(|at| !is_left_behind(at));
+        // Or the voter cannot change to that timeline, or is on an earlier one that was not published either.
+        let is_elsewhere = |at: Position| at.branch.0 < end.branch.0 && self.is_unpublished(end);
+        let is_stray = |at: Position| is_elsewhere(at) && self.is_unpublished(at);
+        let cannot_follow = |n: usize| !self.could_receive(n, now) || self.nodes[n].server.is_broken(Part::Space);
+        let is_usable = |n: usize| {
+            let is_barred = |at| is_left_behind(at) || is_stray(at) || is_elsewhere(at) && cannot_follow(n);
+            self.standby_end(n, now).is_some_and(|at| !is_barred(at))
+        };
         let responds = |n: usize| self.was_linked(node, n, now) && !self.nodes[n].server.status_hangs();
         let votes = |n: &&usize| **n != node && responds(**n) && is_usable(**n);
         let elected = key.sync_standbys.contains(&node) && key.sync_standbys.iter().filter(votes).count() >= key.quorum;
-        complete && (elected || key.sync_leader == Some(node))
+        let has_stray_voter =
+            key.quorum > 0 && key.sync_standbys.iter().any(|n| self.standby_end(*n, now).is_some_and(is_stray));
+        complete && (elected || key.sync_leader == Some(node) && !has_stray_voter)
     }
 
     /// No member answers 200 on /replica with replayed WAL that is outside the history of the published timeline.
