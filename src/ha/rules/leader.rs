@@ -96,7 +96,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.promotion.pre_promote_failed = false;
             cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
-            if may_be_in_promotion(cycle) {
+            if must_stop_before_release(cycle) {
                 demote::begin(cycle, DemoteMode::Immediate, Cause::LockLost)?;
             } else {
                 cycle.release(None)?;
@@ -142,14 +142,14 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
     promotion::next_step(cycle)
 }
 
-/// An earlier agent can have begun a promotion, which only a stop prevents from completing.
-fn may_be_in_promotion(cycle: &Cycle<'_>) -> bool {
-    cycle.memory.promotion.was_down
+/// An earlier agent can have begun a promotion, which has completed meanwhile or which only a stop prevents.
+fn must_stop_before_release(cycle: &Cycle<'_>) -> bool {
+    cycle.facts.is_primary || cycle.role == Role::Promoted || cycle.memory.promotion.was_down
 }
 
 /// A required watchdog could not be activated, so this member must not be or become a primary.
 fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
-    if cycle.facts.is_primary || cycle.role == Role::Promoted || may_be_in_promotion(cycle) {
+    if must_stop_before_release(cycle) {
         demote::begin(cycle, DemoteMode::Immediate, Cause::Watchdog)?;
         return Ok(Decision::DemotedWithoutWatchdog);
     }

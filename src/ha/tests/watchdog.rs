@@ -72,9 +72,12 @@ fn a_new_agent_stops_a_standby_before_it_releases_a_lock_that_it_has_found() {
     let found = || view().leader("a").change(|v| v.memory.candidacy.members_awaited = None);
     let refused = "Demoting self because watchdog could not be activated";
     assert_eq!(does(with(REQUIRED, found()), refusing(), refused, Some(JobKind::Stop)).release(), None);
-    let trace = run(&found().change(|v| v.memory.promotion.pre_promote_failed = true), &world());
-    assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })), "{trace:?}");
-    assert_eq!(trace.release(), None);
+    // The earlier agent's promotion can also complete while the script runs.
+    for view in [found(), found().primary()] {
+        let trace = run(&view.change(|v| v.memory.promotion.pre_promote_failed = true), &world());
+        assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })), "{trace:?}");
+        assert_eq!(trace.release(), None);
+    }
 }
 
 #[test]
