@@ -71,7 +71,9 @@ impl Election<'_> {
         if peer.tags.nostream() {
             return peer.clone();
         }
-        let Some(source) = source else { return peer.clone() };
+        // Its own WAL may lead past the start of the source's timeline.
+        let may_diverge = |source: &PeerStatus| peer.replays_own_wal && source.timeline != peer.timeline;
+        let Some(source) = source.filter(|source| !may_diverge(source)) else { return peer.clone() };
         PeerStatus {
             position: source.position,
             received: source.received,

@@ -285,6 +285,21 @@ fn a_leader_that_has_lost_its_unpublished_timeline_neither_votes_nor_leads_until
 }
 
 #[test]
+fn a_member_that_replays_its_own_wal_does_not_win_by_catching_up_on_another_timeline() {
+    let mut cluster = cluster(None);
+    let global = DynamicConfig { maximum_lag_on_failover: MAX_LAG, ..DynamicConfig::default() };
+    (cluster.timeline_state.reserved, cluster.timeline_state.reserved_by) = (Timeline(3), Some("b".to_owned()));
+    for (replays_own_wal, winners) in [(false, &["a", "b"][..]), (true, &["b"])] {
+        let former = PeerStatus { replays_own_wal, ..State::At(150).response("a") };
+        let responses = [former, State::Unpublished.response("b")];
+        let occasion = Occasion::Vacancy { former_leader: None, elapsed: global.loop_wait };
+        let result =
+            elect(&Election { cluster: &cluster, global: &global, responses: &responses, request: None, occasion });
+        assert_eq!(result.winners(), winners, "{result:#?}");
+    }
+}
+
+#[test]
 fn the_winner_catches_up_on_an_unpublished_timeline_only_if_the_last_leader_began_it() {
     for mode in [SynchronousMode::On, SynchronousMode::Quorum] {
         for (reserved_by, source) in [("a", Some("c")), ("c", None)] {
