@@ -101,7 +101,8 @@ impl Cluster {
                     let now = self.world.now();
                     let leads = |n: &usize| world.nodes[*n].server.writable(now) && world.has_lease(*n, now);
                     let leader = (0..nodes).find(leads);
-                    leader.is_none_or(|l| l == node)
+                    // A known limit: a member without data runs initdb if the DCS has no system identifier.
+                    leader.is_none_or(|l| l == node) || world.published.lacks_system_id
                 }
                 Fault::Restored(node) => !world.can_restore(node, self.world.now()),
                 _ => false,

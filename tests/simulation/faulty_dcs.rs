@@ -203,7 +203,8 @@ impl Dcs for FaultyDcs {
     }
 
     async fn initialize(&self, id: Option<SystemId>, create_only: bool, time_limit: Duration) -> Result<(), DcsError> {
-        self.send(time_limit, self.inner.initialize(id, create_only, time_limit), nothing).await
+        let written = on_success(|world, _, _| world.published.lacks_system_id = false);
+        self.send(time_limit, self.inner.initialize(id, create_only, time_limit), written).await
     }
 
     async fn cancel_initialize(&self, time_limit: Duration) -> Result<(), DcsError> {

@@ -184,6 +184,7 @@ impl Cluster {
         self.world.lock().note_wipe();
         self.write_config().await;
         self.operator.initialize(backup.system_id(), true, TIME_LIMIT).await.unwrap();
+        self.world.lock().published.lacks_system_id = false;
         self.operator.write_status(&backup.status, TIME_LIMIT).await.unwrap();
         self.operator.write_history(&backup.history.as_deref().cloned().unwrap_or_default(), TIME_LIMIT).await.unwrap();
         let timeline = TimelineState { revision: None, ..backup.timeline_state.clone() };

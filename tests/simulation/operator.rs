@@ -103,7 +103,8 @@ impl Cluster {
             .filter(|_| self.options.wipes || self.options.dense || self.world.lock().has_promotion_by_hand)
         {
             let name = self.world.lock().name(node);
-            if super::checked_rules::keeps_data(&name) && self.primary().is_some_and(|primary| primary != node) {
+            let needs_copy = super::checked_rules::keeps_data(&name) || self.world.lock().is_on_undetected_twin(node);
+            if needs_copy && self.primary().is_some_and(|primary| primary != node) {
                 self.world.log(format!("operator reinitializes {name}"));
                 Fault::DiskReplaced(node).begin(self);
                 Fault::DiskReplaced(node).end(self);

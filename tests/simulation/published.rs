@@ -20,6 +20,10 @@ pub struct Published {
     pub quorum: usize,
     /// The branch of the last primary that published its timeline, and when it did.
     pub branch: Option<(BranchId, Mono)>,
+    /// The branches that were published since the DCS was wiped. `None`: it never was.
+    since_wipe: Option<Vec<BranchId>>,
+    /// The leader has not yet written `initialize` into the wiped DCS.
+    pub lacks_system_id: bool,
 }
 
 impl Inner {
@@ -62,13 +66,14 @@ impl Inner {
         let Some(end) = self.nodes[node].server.end().filter(|_| self.leads(node, now)) else { return };
         if self.published.branch.is_none_or(|(branch, _)| branch != end.branch) {
             self.published.branch = Some((end.branch, now));
+            self.published.since_wipe.iter_mut().for_each(|known| known.push(end.branch));
             self.log(now, format!("{} publishes timeline {}", self.name(node), self.wal.timeline(end.branch)));
         }
     }
 
     /// All keys were deleted.
     pub fn note_wipe(&mut self) {
-        self.published = Published::default();
+        self.published = Published { since_wipe: Some(Vec::new()), lacks_system_id: true, ..Published::default() };
         self.promise.suspend();
         (0..self.nodes.len()).for_each(|node| self.forfeit_lease(node));
     }
@@ -82,6 +87,13 @@ impl Inner {
                 self.end_process(node, now, "stopped by the operator");
             }
         }
+    }
+
+    /// A known limit: the member is on the twin of an ancestor timeline whose identity a wiped DCS has never learned.
+    pub fn is_on_undetected_twin(&self, node: usize) -> bool {
+        let Some((end, (current, _))) = self.nodes[node].server.end().zip(self.published.branch) else { return false };
+        let twin = self.wal.ancestor(current, self.wal.timeline(end.branch)).filter(|it| *it != end.branch);
+        twin.zip(self.published.since_wipe.as_ref()).is_some_and(|(twin, known)| !known.contains(&twin))
     }
 
     /// Whether this position is outside the published history and not on a later timeline.

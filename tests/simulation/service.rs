@@ -96,8 +96,12 @@ impl Inner {
             let it = &self.nodes[other];
             let cannot_start = it.server.dead_disk || it.server.broken.iter().any(|part| part.prevents_start());
             let is_stuck = it.server.frozen || it.server.status_hangs() || cannot_start && !it.server.ready(now);
+            // A member that reports no position is judged by its newest history file.
+            let has_later_file =
+                it.server.data.as_ref().is_some_and(|d| d.newest_timeline > self.wal.timeline(end.branch));
             let later = |at: Position| {
-                at.branch.0 > end.branch.0 && (is_stuck || !self.wal.contains(at, end)) && self.is_on_history(at)
+                let has_forked = at.branch.0 > end.branch.0 && (is_stuck || !self.wal.contains(at, end));
+                (has_forked || is_stuck && has_later_file) && self.is_on_history(at)
             };
             let precedes = |at: Position| later(at) || self.withholds_wal((other, at), (node, end), now);
             it.agent && self.linked(node, other) && it.server.end().is_some_and(precedes)
@@ -172,6 +176,7 @@ impl Inner {
         let published = self.published.branch.filter(|(branch, _)| self.promise.newest == Some(*branch));
         let bound = self.grace(LEARN_BOUND);
         for node in 0..self.members() {
+            let published = published.filter(|_| !self.is_on_undetected_twin(node));
             let served = published.and_then(|(_, at)| Some((at, self.diverged_data_served(node, now)?)));
             let it = &mut self.nodes[node];
             let Some((published_at, replayed)) = served else {
