@@ -90,9 +90,10 @@ fn restart_now(
         cycle.respond(id, ResponseKind::NotDone, text);
         return Ok(None);
     }
-    // Without recovery files it would start as a primary.
+    // Without recovery files it would start as a primary. This cycle can have released the lock.
     let facts = &cycle.facts;
-    if !facts.running && !facts.has_lock && !facts.paused && !cycle.view.server.facts.recovery_files {
+    let leads = facts.has_lock && facts.is_leader;
+    if !facts.running && !leads && !facts.paused && !cycle.view.server.facts.recovery_files {
         cycle.respond(id, ResponseKind::NotDone, "postgres is not running, and waits to follow the leader");
         return Ok(None);
     }

@@ -277,6 +277,17 @@ fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
 }
 
 #[test]
+fn a_restart_is_refused_in_the_cycle_that_releases_the_lock() {
+    let (filter, body) = Default::default();
+    let restart = crate::ha::Request::Restart { schedule: None, schedule_text: None, filter, timeout: None, body };
+    let failed =
+        crashed(S::InProduction).ended(Job::StartPrimary { timeout: secs(300) }, JobResult::Failed("x".into()));
+    let trace = run(&failed.change(|v| v.memory.start.recovering = true).request(restart), &world());
+    assert!(trace.release().is_some() && trace.job().is_none(), "{trace:?}");
+    assert_eq!(trace.response().unwrap().1, "postgres is not running, and waits to follow the leader");
+}
+
+#[test]
 fn a_failed_start_is_detected() {
     let follow = || Job::Follow { upstream: None, role: Role::Replica, timeout: None };
     let failed = || JobResult::Failed("x".to_owned());

@@ -99,7 +99,7 @@ async fn spawn(context: &JobContext, plan: &Launch) -> Result<Postmaster, PgErro
         Some(role) => role,
         None => role_by_files(context).await,
     };
-    if role == Role::Primary {
+    if role == Role::Primary || plan.start == StartAs::Primary {
         server.check_lease()?;
     }
     let postmaster = context.step("start of the postmaster", context.control().launch(&plan.start)).await?;
