@@ -28,6 +28,8 @@ pub struct Availability {
     pub without_dcs: Mono,
     /// It had none.
     pub with_dcs: Mono,
+    /// It was a standby whose WAL had not diverged.
+    pub on_history: Mono,
     /// Its agent was stalled.
     pub stalled: Mono,
     /// Its server was not a standby that accepts connections and has replayed its own WAL.
@@ -70,6 +72,7 @@ impl Inner {
         for node in 0..self.members() {
             let operational = self.is_operational(node);
             let name_in_use = self.foreign.is_some_and(|foreign| foreign.has_name_of(node));
+            let is_on_history = self.nodes[node].server.end().is_some_and(|end| !self.is_diverged(end));
             let is_barred = self.is_barred(node);
             let has_dcs = self.nodes[node].store == StoreFault::default() && self.reaches_store(node);
             let has_process = self.nodes[node].server.process.is_some() || self.has_hung_start(node);
@@ -83,6 +86,7 @@ impl Inner {
                 (&mut last.impaired, !operational),
                 (&mut last.without_dcs, !has_dcs),
                 (&mut last.with_dcs, has_dcs),
+                (&mut last.on_history, is_on_history && server.is_standby(now)),
                 (&mut last.full, server.is_broken(Part::Space)),
                 (&mut last.barred, is_barred),
                 (&mut last.stalled, it.stalled),

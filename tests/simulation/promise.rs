@@ -87,6 +87,13 @@ impl Promise {
         }
     }
 
+    /// After a change to `on`, the leader keeps only the standbys in the key that have just confirmed, as in Patroni.
+    pub fn note_quorum_key_replaced(&mut self) {
+        if self.requested.mode == SynchronousMode::On {
+            self.protects = Default::default();
+        }
+    }
+
     /// The cluster has healed and runs in the configured mode.
     pub fn settle(&mut self) {
         self.chosen_failover = None;
@@ -242,7 +249,9 @@ impl Inner {
     /// A diverged member is not promoted, and asynchronous loss is bounded.
     fn judge_loss(&mut self, node: usize, at: Position, now: Mono) {
         let what = format!("{} is promoted at {}", self.name(node), self.wal.show(at));
-        if self.is_diverged(at) {
+        // A known limit: in asynchronous mode, the winner still streams from its former upstream.
+        let was_on_history = self.nodes[node].availability.on_history >= self.nodes[node].acquired;
+        if self.is_diverged(at) && !(was_on_history && self.promise.level == Level::BoundedLoss) {
             self.violate(now, format!("{what}, which has diverged from the published timeline"));
         }
         let (lag, allowed) = (self.lag(at), self.published.maximum_lag.unwrap_or(MAXIMUM_LAG));

@@ -46,7 +46,9 @@ impl Inner {
         self.log(now, format!("{name} writes sync: leader {leader:?}, standbys {sync_standby:?}, quorum {quorum}"));
         self.published.sync_leader = leader.as_ref().and_then(|name| self.find(name));
         self.published.sync_standbys = sync_standby.iter().filter_map(|name| self.find(name)).collect();
-        self.published.quorum = *quorum as usize;
+        if std::mem::replace(&mut self.published.quorum, *quorum as usize) > 0 {
+            self.promise.note_quorum_key_replaced();
+        }
         if self.leads(node, now) && self.published.sync_leader == Some(node) && !sync_standby.is_empty() {
             self.promise.note_sync_standby();
         }

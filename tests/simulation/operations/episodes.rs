@@ -292,16 +292,21 @@ impl Run {
     /// any of that was left to do.
     async fn bring_hosts_back(&self) -> bool {
         let state = self.load(0).await;
+        let rotation = state.enrolled().and_then(|it| Some(OperationRequest::Rotate(it.rotation.as_ref()?.what)));
         let away = (0..self.nodes()).find(|node| self.world.lock().nodes[*node].off && !self.is_removed(*node));
         if let Some(node) = away {
             Fault::NodeLost(node).end(self);
         } else if let Some(node) = (0..self.nodes()).find(|node| self.is_removed(*node)) {
             let member = self.world.lock().name(node);
-            if self.begin(0, &OperationRequest::Remove { member }).await.is_none() {
-                self.join_host(node).await;
+            // A join is refused while a rotation is unfinished.
+            if self.begin(0, &OperationRequest::Remove { member }).await.is_none()
+                && self.join_host(node).await.is_none()
+                && let Some(rotation) = &rotation
+            {
+                self.begin(0, rotation).await;
             }
-        } else if let Some(rotation) = state.enrolled().and_then(|membership| membership.rotation.as_ref()) {
-            self.begin(0, &OperationRequest::Rotate(rotation.what)).await;
+        } else if let Some(rotation) = &rotation {
+            self.begin(0, rotation).await;
         } else {
             return false;
         }
