@@ -141,6 +141,9 @@ pub trait PostgresControl: ServerAccess + CallbackControl + StopControl + DataCo
     /// Requests promotion. The new timeline gets the number `timeline` or a higher one.
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError>;
 
+    /// Whether an agent has requested the promotion of this postmaster.
+    async fn is_promotion_requested(&self, postmaster: Postmaster) -> bool;
+
     /// Whether [`Self::archive_placeholders`] should run, according to the last status. Does no I/O.
     fn placeholders_due(&self) -> bool;
 

@@ -36,7 +36,11 @@ pub(super) async fn signal(
     let program = Program::of_server(instance, "pg_ctl").args(["promote", "-W", "-D"]).arg(instance.data_dir());
     let program = program.keep_output().within(PROMOTE_TIMEOUT);
     let error = match super::uncancelled(async |cancel| program.run(&cancel).await).await {
-        Ok(finished) if finished.success() => return Ok(()),
+        Ok(finished) if finished.success() => {
+            // Only after the signal: the next agent would wait for a promotion that was recorded but never requested.
+            files.record_promotion().await;
+            return Ok(());
+        }
         Ok(finished) => PgError::Program(format!("pg_ctl promote failed: {}{}", finished.stdout, finished.stderr)),
         // The server may have received the signal, so the placeholders must stay.
         Err(error @ PgError::TimedOut(_)) => return Err(error),

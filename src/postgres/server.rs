@@ -291,6 +291,10 @@ impl PostgresControl for Server {
         promotion::signal(&self.instance, &self.timeline_files, timeline).await
     }
 
+    async fn is_promotion_requested(&self, postmaster: Postmaster) -> bool {
+        self.timeline_files.has_promotion_of(postmaster).await
+    }
+
     fn placeholders_due(&self) -> bool {
         self.placeholder_archiver.is_due(&self.instance)
     }

@@ -347,6 +347,10 @@ impl PostgresControl for ModelPostgres {
         }
     }
 
+    async fn is_promotion_requested(&self, postmaster: Postmaster) -> bool {
+        self.world.lock().process(self.node).is_some_and(|it| it.postmaster == postmaster && it.promote_at.is_some())
+    }
+
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError> {
         if !self.world.lock().tuning.has_pre_promote {
             return Ok(());

@@ -302,18 +302,21 @@ impl PostgresSupervisor {
 async fn adopt(server: &Rc<Server>) {
     let facts = server.look().await;
     let by_files = role_by_files(&facts);
-    let Some(_) = server.postmaster() else {
+    let Some(postmaster) = server.postmaster() else {
         // A stopped primary must check the cluster before it can be a primary again.
         server.set_role(if by_files == Role::Primary { Role::Demoted } else { by_files });
         return;
     };
-    server.set_role(by_files);
+    // The promotion of an earlier agent can complete at any moment, so that server needs a lease and a fence.
+    let in_recovery =
+        if server.control.is_promotion_requested(postmaster).await { Role::Promoted } else { Role::Replica };
+    server.set_role(if by_files == Role::Replica { in_recovery } else { by_files });
     server.probe().await;
     if server.state() != PgState::Running {
         return;
     }
     match bounded(ADOPTION_TIMEOUT, "status query", server.control.status()).await {
-        Ok(status) => server.set_role(if status.in_recovery { Role::Replica } else { Role::Primary }),
+        Ok(status) => server.set_role(if status.in_recovery { in_recovery } else { Role::Primary }),
         Err(error) => warn!("could not query the role of the running server: {error}"),
     }
     // A standby's recovery settings are not known yet. From version 12 they share a file with the other settings, so

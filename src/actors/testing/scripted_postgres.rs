@@ -323,6 +323,10 @@ impl PostgresControl for ScriptedPostgres {
         Ok(())
     }
 
+    async fn is_promotion_requested(&self, _: Postmaster) -> bool {
+        self.was_called("promote")
+    }
+
     async fn pre_promote(&self, mut cancel: Cancel) -> Result<(), PgError> {
         let script = self.pre_promote.borrow().clone();
         let takes = script?;

@@ -1,9 +1,10 @@
-//! The files of a timeline: placeholders, the identity file and WAL. The work runs in order on another thread.
+//! The files of a timeline: placeholders, the record of a promotion, the identity file and WAL.
+//! The work runs in order on another thread.
 
 use super::first_record::Layout;
 use super::identity::{self, Stored};
 use super::{extent, placeholders};
-use crate::cluster::{ControlData, TimelineStart};
+use crate::cluster::{ControlData, Postmaster, TimelineStart};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::history::HistoryFiles;
 use crate::postgres::instance::Instance;
@@ -11,7 +12,9 @@ use crate::postgres::process::postmaster;
 use crate::postgres::{PgError, files};
 use crate::types::{Lsn, Mono, Timeline};
 use std::cell::Cell;
-use std::io;
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,6 +26,9 @@ use tracing::{error, warn};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between attempts to write the identity file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Names the postmaster whose promotion was requested, which PostgreSQL does not show until recovery has ended.
+const PROMOTION_FILE: &str = "patroni.promotion";
 
 /// The timeline files of one data directory.
 pub struct TimelineFiles {
@@ -72,6 +78,33 @@ impl TimelineFiles {
         }
     }
 
+    /// Records for the next agent that the running server was told to promote. The record is not synced, because it does
+    /// not apply to any later postmaster. Failures are logged.
+    pub async fn record_promotion(&self) {
+        let Some(postmaster) = postmaster::find(&self.instance) else { return };
+        let work = move |data_dir: &Path, _: &Path| {
+            let mode = files::data_file_mode(data_dir);
+            let mut file = OpenOptions::new()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(mode)
+                .open(data_dir.join(PROMOTION_FILE))?;
+            file.write_all(promotion_record(postmaster).as_bytes())
+        };
+        if let Err(reason) = self.run(work).await {
+            warn!(
+                "Could not write {PROMOTION_FILE}: {reason}. Do not restart the agent before the promotion has ended"
+            );
+        }
+    }
+
+    /// Whether [`Self::record_promotion`] ran for this postmaster. A copy of the directory can have another one's record.
+    pub async fn has_promotion_of(&self, postmaster: Postmaster) -> bool {
+        let record = self.run(|data_dir, _| std::fs::read_to_string(data_dir.join(PROMOTION_FILE))).await;
+        record.is_ok_and(|record| record == promotion_record(postmaster))
+    }
+
     /// Stores the identity that the running server reported. Returns immediately.
     pub fn store_identity(&self, start: TimelineStart) {
         let Ok(mut written) = Arc::clone(&self.written).try_lock_owned() else { return };
@@ -92,8 +125,8 @@ impl TimelineFiles {
         });
     }
 
-    /// Before the server, single-user mode or pg_rewind is started: removes trailing placeholders and updates the
-    /// identity file. Failures are logged.
+    /// Before the server, single-user mode or pg_rewind is started: removes trailing placeholders and the record of a
+    /// promotion, and updates the identity file. Failures are logged.
     pub async fn before_start(&self) {
         if postmaster::find(&self.instance).is_some() {
             return;
@@ -101,6 +134,7 @@ impl TimelineFiles {
         let control = self.control.read().await;
         let work = move |data_dir: &Path, wal_dir: &Path| {
             placeholders::remove_trailing(wal_dir, |_| true)?;
+            placeholders::remove_if_present(&data_dir.join(PROMOTION_FILE))?;
             control.map_or(Ok(()), |control| update_identity(data_dir, wal_dir, &control))
         };
         if let Err(reason) = self.run(work).await {
@@ -178,6 +212,10 @@ impl TimelineFiles {
         };
         tokio::time::timeout(TIMEOUT, in_order).await.map_err(|_| io::Error::other("the disk does not respond"))?
     }
+}
+
+fn promotion_record(postmaster: Postmaster) -> String {
+    format!("{} {}\n", postmaster.pid, postmaster.start_ticks)
 }
 
 fn update_identity(data_dir: &Path, wal_dir: &Path, control: &ControlData) -> io::Result<()> {

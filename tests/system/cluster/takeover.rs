@@ -2,6 +2,7 @@
 
 use super::harness::{Cluster, NodeOptions, shell};
 use super::votes::quorum_cluster;
+use crate::common::process::kill;
 use serde_json::json;
 
 #[apply(system_test)]
@@ -53,6 +54,47 @@ fn a_failover_neither_follows_a_test_restore_nor_waits_for_a_dead_archive() {
     assert_eq!(cluster.wait_other_leader(1, 60), 0);
     assert_eq!(cluster.nodes[0].sql("SELECT i FROM t").as_deref(), Ok("1"));
     assert!(cluster.nodes[0].log().contains("Ended restore_command"), "{}", cluster.logs());
+}
+
+/// Node 1 holds the lock, and its new agent has found a promotion that waits for the suspended startup process.
+fn restart_agent_in_promotion(test: &str) -> (Cluster, u32) {
+    let mut cluster = Cluster::new(test);
+    // A slow `pre_promote` keeps the new agent from requesting the promotion again.
+    let script = format!("sh -c 'test ! -e {}/slow || sleep 120'", cluster.dir.display());
+    cluster.add(NodeOptions::new(0));
+    cluster.wait_leader(40);
+    cluster.add(NodeOptions::new(1).with(json!({"postgresql": {"pre_promote": script}})));
+    cluster.wait_streaming(1, 60);
+    let startup = cluster.nodes[1].sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'");
+    let startup = startup.unwrap().parse().unwrap();
+    kill("STOP", startup);
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    cluster.wait("the slow promotion", 60, || cluster.nodes[1].log().contains("after the promotion began"));
+    cluster.nodes[1].kill_agent();
+    assert_eq!(shell(&cluster.dir, "touch slow").0, 0);
+    cluster.nodes[1].start();
+    cluster.wait_cycles(1, 2);
+    (cluster, startup)
+}
+
+#[apply(system_test)]
+#[needs(Etcd)]
+fn a_promotion_of_the_previous_agent_is_stopped_before_the_lease_expires() {
+    let (cluster, _) = restart_agent_in_promotion("takeover-adopted");
+    cluster.freeze_store();
+    cluster.wait("the fence", 60, || cluster.nodes[1].log().contains("PostgreSQL was stopped by the fence"));
+    assert!(!cluster.nodes[1].accepts_login(), "{}", cluster.logs());
+    cluster.thaw_store();
+}
+
+#[apply(system_test)]
+fn a_promotion_of_the_previous_agent_completes_under_the_lock() {
+    let (cluster, startup) = restart_agent_in_promotion("takeover-continued");
+    let node = &cluster.nodes[1];
+    let postmaster = node.postmaster();
+    kill("CONT", startup);
+    assert_eq!(cluster.wait_other_leader(0, 60), 1);
+    assert_eq!((node.postmaster(), node.get("/patroni").json()["timeline"].as_u64()), (postmaster, Some(2)));
 }
 
 #[apply(system_test)]
