@@ -320,7 +320,8 @@ impl<'a> Election<'a> {
         let is_synchronous = self.mode() != SynchronousMode::Off;
         match rival.compare(entry)? {
             Ordering::Greater if rival.is_on_reserved_timeline() && !entry.is_on_reserved_timeline() => {
-                let has_time = self.left_of(self.global.primary_start_timeout).is_some();
+                // The rival runs and can take the lock at once, so a low `primary_start_timeout` would only lose commits.
+                let has_time = self.left_of(self.global.primary_start_timeout.max(self.global.regular_ttl())).is_some();
                 let may_have_confirmed = is_synchronous && !is_former;
                 (may_have_confirmed || has_time).then_some(Verdict::OnOlderTimeline { member })
             }

@@ -237,7 +237,11 @@ fn in_the_race_only_the_reserved_timeline_comes_before_a_position() {
         stands_back(waited(cluster(), 299), world().peer(b.clone()).change(mine(1)));
         wins(waited(cluster(), 300), world().peer(b.clone()).change(mine(1)));
         let at_once = cluster().change(|v| v.global.primary_start_timeout = secs(0));
-        wins(at_once, world().peer(b).change(mine(1)));
+        // only a member that is starting is not waited for at all
+        if b.reachable {
+            stands_back(waited(at_once.clone(), 29), world().peer(b.clone()).change(mine(1)));
+        }
+        wins(waited(at_once, if b.reachable { 30 } else { 0 }), world().peer(b).change(mine(1)));
     }
     // a history file alone does not put a member on that timeline
     wins(cluster(), world().peer(reported(1, Some(2), 900)).change(mine(1)));
