@@ -308,6 +308,24 @@ fn a_position_that_was_published_into_a_restored_dcs_does_not_undo_the_switch() 
 }
 
 #[test]
+fn a_dcs_that_is_restored_into_the_previous_switch_does_not_promote_the_source() {
+    let restored = |state| {
+        let earlier = record(Target, Promote);
+        let started_at = earlier.started_at - secs(600);
+        let earlier = Operation { id: "0".to_owned(), started_at, state, ..earlier };
+        after_switch(Source, true, false).cluster_with(|cluster| {
+            (cluster.operation, cluster.status.optime) = (Some(earlier.into()), Some(Lsn(800)));
+        })
+    };
+    let writes_back = |view: View| {
+        let is_saved = |command: &Command| matches!(command, Command::WriteOperation(record) if record.id == "1");
+        run(&view, &world()).all().any(is_saved)
+    };
+    assert!(writes_back(restored(OperationState::Running)));
+    assert!(!writes_back(restored(OperationState::Failed)));
+}
+
+#[test]
 fn a_clone_and_a_role_change_by_the_operator_are_no_restored_dcs() {
     for (side, is_standby) in [(Source, true), (Target, false)] {
         let switched = |has_record| after_switch(side, is_standby, has_record);
