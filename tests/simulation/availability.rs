@@ -4,7 +4,7 @@ use super::parts::Part;
 use super::run::STEP;
 use super::world::{Inner, StoreFault};
 use patroni::ha::JobKind;
-use patroni::types::Mono;
+use patroni::types::{Lsn, Mono};
 use std::time::Duration;
 
 /// A leader can still step down this long after its fault has ended and the cluster was seen to be healthy.
@@ -36,12 +36,18 @@ pub struct Availability {
     no_standby: Mono,
     /// It could not receive WAL.
     not_receiving: Mono,
+    /// Its status query hung, so it reported no position.
+    pub silent: Mono,
     /// Its disk was full.
     pub full: Mono,
     /// Its tags or a broken part kept it from leading.
     pub barred: Mono,
     /// A foreign standby used its name.
     name_in_use: Mono,
+    /// It lacked WAL that it had before it was restored from a snapshot.
+    lacks_former_wal: Mono,
+    /// The end of its WAL before that restore, until it has that much again.
+    pub former_end: Option<Lsn>,
     /// The link to each other node was cut or slow.
     unlinked: [Mono; 4],
     /// It did not hold the leader key, served clients, or had an excuse.
@@ -82,12 +88,15 @@ impl Inner {
             let replayed = server.process.as_ref().is_some_and(|p| now >= p.replayed_at && now.since(p.started) > STEP);
             // Its agent waits for the operator, and does not point it at a new primary.
             let has_target = server.is_broken(Part::Target);
+            last.former_end.take_if(|former| server.end().is_none_or(|end| end.lsn >= *former));
             let conditions = [
+                (&mut last.lacks_former_wal, last.former_end.is_some()),
                 (&mut last.impaired, !operational),
                 (&mut last.without_dcs, !has_dcs),
                 (&mut last.with_dcs, has_dcs),
                 (&mut last.on_history, is_on_history && server.is_standby(now)),
                 (&mut last.full, server.is_broken(Part::Space)),
+                (&mut last.silent, server.status_hangs()),
                 (&mut last.barred, is_barred),
                 (&mut last.stalled, it.stalled),
                 (&mut last.running, has_process),
@@ -120,6 +129,11 @@ impl Inner {
     /// Whether it has been able to receive WAL from `since` on.
     pub fn could_receive(&self, node: usize, since: Mono) -> bool {
         self.nodes[node].availability.not_receiving < since
+    }
+
+    /// Whether it has had as much WAL as before its last restore from `since` on.
+    pub fn had_former_wal(&self, node: usize, since: Mono) -> bool {
+        self.nodes[node].availability.lacks_former_wal < since
     }
 
     /// Whether the link between the two has worked from `since` on.

@@ -259,7 +259,9 @@ impl Inner {
     pub fn restore(&mut self, node: usize, now: Mono) {
         let image = self.nodes[node].image.clone().unwrap();
         self.log(now, format!("{} is restored to {}", self.name(node), self.wal.show(image.end)));
-        self.nodes[node].server.data = Some(image);
+        let it = &mut self.nodes[node];
+        it.availability.former_end = it.availability.former_end.max(it.server.end().map(|end| end.lsn));
+        it.server.data = Some(image);
         self.promise.restored = true;
     }
 

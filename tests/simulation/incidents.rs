@@ -43,7 +43,7 @@ struct Member {
 struct Holder {
     name: String,
     since: Wall,
-    /// The cycles in which it has led a standby cluster.
+    /// The cycles in which it has led a standby cluster with a server that responds.
     standby_cycles: u32,
     /// The time of the second of them.
     established: Wall,
@@ -182,7 +182,8 @@ impl State {
             self.holders.push(Holder { name, since, standby_cycles: 0, established: since });
         }
         let holder = self.holders.last_mut().unwrap();
-        if finish.rule == Decision::StandbyLeader {
+        // The observer takes no note of a leader whose server does not respond.
+        if finish.rule == Decision::StandbyLeader && view.status.is_some() {
             holder.standby_cycles += 1;
             if holder.standby_cycles == 2 {
                 holder.established = view.wall;

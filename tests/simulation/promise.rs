@@ -149,6 +149,7 @@ impl Inner {
         for node in 0..self.members() {
             let healthy = |leader: &usize| {
                 self.could_replicate(node, *leader, now - self.grace(HEALTHY))
+                    && self.had_former_wal(node, now - self.grace(HEALTHY))
                     && self.may_be_synchronous(self.promise.requested.sites, node, *leader)
             };
             let term = leader.filter(healthy).map(|leader| (leader, self.nodes[leader].acquired));
@@ -156,7 +157,11 @@ impl Inner {
             let key = &self.published;
             let binds = key.quorum < key.sync_standbys.len() && leader.is_some_and(|leader| self.leads(leader, now));
             let in_key = binds && key.sync_leader == leader && key.sync_standbys.contains(&node);
-            self.promise.protects[node] = term.filter(|_| in_key || self.promise.protects[node] == term);
+            // A promotion leaves a standby that seemed to be ahead in the key, but not in the list.
+            let list = leader.map(|leader| self.list(leader, now).0);
+            let is_left_out = list.is_some_and(|list| list.num > 0 && !self.is_listed(&list, node));
+            self.promise.protects[node] =
+                term.filter(|_| in_key && !is_left_out || self.promise.protects[node] == term);
         }
     }
 

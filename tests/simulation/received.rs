@@ -16,28 +16,25 @@ const KNOWN: Duration = Duration::from_secs(15);
 pub struct ChosenFailover {
     primary: usize,
     began: Mono,
-    /// The standbys whose status query hung. Like one that cannot be reached, they gave no position.
-    silent: Vec<usize>,
 }
 
 impl Inner {
     pub(super) fn note_chosen_failover(&mut self, now: Mono) {
         if let Some(primary) = super::checked_rules::take_chosen_failover().and_then(|name| self.find(&name)) {
-            let silent = (0..self.members()).filter(|node| self.nodes[*node].server.status_hangs()).collect();
-            self.promise.chosen_failover = Some(ChosenFailover { primary, began: now, silent });
+            self.promise.chosen_failover = Some(ChosenFailover { primary, began: now });
         }
     }
 
     /// `node` is promoted at `at`.
     pub(super) fn judge_chosen_failover(&mut self, node: usize, at: Position, now: Mono) {
-        let Some(ChosenFailover { primary, began, silent }) = self.promise.chosen_failover.clone() else { return };
+        let Some(ChosenFailover { primary, began }) = self.promise.chosen_failover.clone() else { return };
         let since = began - KNOWN;
         let counts = |other: &usize| {
             let last = &self.nodes[*other].availability;
             // A member with a full disk may not lead, but the winner can stream from it.
             let may_lead = last.barred < since && (last.full < since || self.could_receive(node, since));
             let is_reached = [primary, node].into_iter().all(|from| self.was_linked(from, *other, since));
-            *other != node && self.was_standby(*other, since) && may_lead && is_reached && !silent.contains(other)
+            *other != node && self.was_standby(*other, since) && may_lead && is_reached && last.silent < began
         };
         let mut ends = (0..self.members()).filter(counts).filter_map(|it| Some((it, self.nodes[it].server.end()?)));
         let lost = ends.find(|(_, end)| !self.is_diverged(*end) && !self.wal.contains(at, *end));
