@@ -80,12 +80,14 @@ impl Inner {
         (0..self.nodes.len()).for_each(|node| self.forfeit_lease(node));
     }
 
-    /// A known limit: an agent exits if it finds a running standby and an empty DCS. If all do, the operator stops the
-    /// servers.
+    /// A known limit: an agent exits if it finds a running standby and an empty DCS. If all do, or the one that the
+    /// `sync` key names as leader, the operator stops their servers.
     pub fn stop_abandoned_standbys(&mut self, now: Mono) {
-        let is_abandoned = |node: usize| !self.nodes[node].agent && self.nodes[node].server.is_standby(now);
-        if self.published.branch.is_none() && (0..self.members()).all(is_abandoned) {
-            for node in 0..self.members() {
+        let is_abandoned = |node: &usize| !self.nodes[*node].agent && self.nodes[*node].server.is_standby(now);
+        let abandoned: Vec<_> = (0..self.members()).filter(is_abandoned).collect();
+        let has_sync_leader = self.published.sync_leader.is_some_and(|leader| abandoned.contains(&leader));
+        if self.published.branch.is_none() && (abandoned.len() == self.members() || has_sync_leader) {
+            for node in abandoned {
                 self.end_process(node, now, "stopped by the operator");
             }
         }
