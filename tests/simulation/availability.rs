@@ -28,6 +28,8 @@ pub struct Availability {
     pub without_dcs: Mono,
     /// It had none.
     pub with_dcs: Mono,
+    /// It could not reach the DCS or write its configuration.
+    pub cannot_detach: Mono,
     /// It was a standby whose WAL had not diverged.
     pub on_history: Mono,
     /// Its agent was stalled.
@@ -94,6 +96,7 @@ impl Inner {
                 (&mut last.impaired, !operational),
                 (&mut last.without_dcs, !has_dcs),
                 (&mut last.with_dcs, has_dcs),
+                (&mut last.cannot_detach, !has_dcs || server.dead_disk),
                 (&mut last.on_history, is_on_history && server.is_standby(now)),
                 (&mut last.full, server.is_broken(Part::Space)),
                 (&mut last.silent, server.status_hangs()),

@@ -191,10 +191,10 @@ impl Inner {
         self.has_lease(node, now) || watched && !self.has_wiped_lease(node, now)
     }
 
-    /// A voter learns from the DCS that it must detach. Until it can read that again, it votes with its present position.
-    fn has_voter_without_dcs(&self, connections: &[Connection], now: Mono) -> bool {
-        let is_cut_off = |n: usize| now.since(self.nodes[n].availability.without_dcs) < self.grace(DETECTION_TIME);
-        self.promise.quorum && connections.iter().filter_map(|connection| connection.member).any(is_cut_off)
+    /// A voter needs the DCS and its data directory to detach. Without either, it votes with its present position.
+    fn has_attached_voter(&self, connections: &[Connection], now: Mono) -> bool {
+        let stays = |n: usize| now.since(self.nodes[n].availability.cannot_detach) < self.grace(DETECTION_TIME);
+        self.promise.quorum && connections.iter().filter_map(|connection| connection.member).any(stays)
     }
 
     /// Acknowledges the confirmed commits to the clients of this server.
@@ -208,7 +208,7 @@ impl Inner {
         if let Some(process) = self.process(node) {
             process.in_flight = process.in_flight.min(end.lsn.0 - confirmed.0);
         }
-        let needs_fence = self.promise.unsettled || self.has_voter_without_dcs(&connections, now);
+        let needs_fence = self.promise.unsettled || self.has_attached_voter(&connections, now);
         if self.promise.level != Level::NoLoss || needs_fence && !self.is_fenced(node, now) {
             return;
         }
