@@ -33,13 +33,9 @@ impl Cluster {
         // Long enough for the checker to see whether a fit member takes over while the others are away.
         self.wait_for(TAKEOVER_BOUND + Duration::from_secs(40), || self.primary()).await;
         faults.iter().for_each(|fault| fault.end(self));
-        // Only an operator can accept that loss. A known limit: the operator must also repeat a manual failover whose
-        // candidate has written the `sync` key and lost the lock before its promotion.
-        let (forced, sync_leader) = {
-            let world = self.world.lock();
-            (world.promise.forced, world.published.sync_leader)
-        };
-        if let Some(node) = only_copy.or(forced.filter(|_| forced == sync_leader))
+        let candidate = self.world.lock().interrupted_candidate();
+        // Only an operator can accept that loss.
+        if let Some(node) = only_copy.or(candidate)
             && self.wait_for(HEAL_BOUND, || self.primary()).await.is_none()
         {
             if (0..self.nodes()).any(|n| self.world.lock().is_fit(n, self.world.now())) {

@@ -1,5 +1,6 @@
 //! What the members have written to the DCS, as positions in the model's WAL.
 
+use super::model_config::MAXIMUM_LAG;
 use super::wal::{BranchId, Position};
 use super::world::Inner;
 use patroni::cluster::{Status, SyncState, TimelineState};
@@ -91,6 +92,16 @@ impl Inner {
                 self.end_process(node, now, "stopped by the operator");
             }
         }
+    }
+
+    /// A known limit: the operator must repeat a manual failover whose candidate has written the `sync` key and lost the
+    /// lock before its promotion, or while it still lags behind the published position.
+    pub fn interrupted_candidate(&self) -> Option<usize> {
+        let allowed = self.published.maximum_lag.unwrap_or(MAXIMUM_LAG);
+        let lags = |node: usize| self.nodes[node].server.end().is_some_and(|end| self.lag(end) > allowed);
+        let is_interrupted =
+            |node: &usize| self.promise.forced == Some(*node) || self.published.loss_accepted && lags(*node);
+        self.published.sync_leader.filter(is_interrupted)
     }
 
     /// A known limit: the member is on the twin of an ancestor timeline whose identity a wiped DCS has never learned.
