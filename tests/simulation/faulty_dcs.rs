@@ -243,7 +243,8 @@ impl Dcs for FaultyDcs {
     }
 
     async fn write_history(&self, history: &History, time_limit: Duration) -> Result<(), DcsError> {
-        self.send(time_limit, self.inner.write_history(history, time_limit), on_success(Inner::note_timeline)).await
+        let written = on_success(|world, node, now| world.note_history(node, history, now));
+        self.send(time_limit, self.inner.write_history(history, time_limit), written).await
     }
 
     async fn write_sync(&self, state: &SyncState, time_limit: Duration) -> Result<Revision, DcsError> {

@@ -3,7 +3,7 @@
 use super::model_config::MAXIMUM_LAG;
 use super::wal::{BranchId, Position};
 use super::world::Inner;
-use patroni::cluster::{Status, SyncState, TimelineState};
+use patroni::cluster::{History, Status, SyncState, TimelineState};
 use patroni::types::Mono;
 
 /// The keys `status`, `sync`, `history` and `timeline`.
@@ -21,6 +21,8 @@ pub struct Published {
     pub quorum: usize,
     /// The branch of the last primary that published its timeline, and when it did.
     pub branch: Option<(BranchId, Mono)>,
+    /// A known limit: a former leader whose agent was stalled has overwritten `history`, which hides `branch`.
+    pub has_stale_history: bool,
     /// The branches that were published since the DCS was wiped. `None`: it never was.
     since_wipe: Option<Vec<BranchId>>,
     /// The leader has not yet written `initialize` into the wiped DCS.
@@ -64,8 +66,18 @@ impl Inner {
         }
     }
 
+    pub(super) fn note_history(&mut self, node: usize, history: &History, now: Mono) {
+        let timeline = self.published.branch.map(|(branch, _)| self.wal.timeline(branch));
+        let is_older = history.end().is_some() && timeline.is_some_and(|it| history.next_timeline() < it);
+        self.published.has_stale_history = is_older && !self.has_lease(node, now);
+        if self.published.has_stale_history {
+            self.log(now, format!("{} overwrites history after its lease has expired", self.name(node)));
+        }
+        self.note_timeline(node, now);
+    }
+
     /// The member has written `history`, or its own timeline to `timeline`.
-    pub(super) fn note_timeline(&mut self, node: usize, now: Mono) {
+    fn note_timeline(&mut self, node: usize, now: Mono) {
         let Some(end) = self.nodes[node].server.end().filter(|_| self.leads(node, now)) else { return };
         if self.published.branch.is_none_or(|(branch, _)| branch != end.branch) {
             self.published.branch = Some((end.branch, now));

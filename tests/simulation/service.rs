@@ -176,7 +176,8 @@ impl Inner {
         let published = self.published.branch.filter(|(branch, _)| self.promise.newest == Some(*branch));
         let bound = self.grace(LEARN_BOUND);
         for node in 0..self.members() {
-            let published = published.filter(|_| !self.is_on_undetected_twin(node));
+            let published =
+                published.filter(|_| !self.published.has_stale_history && !self.is_on_undetected_twin(node));
             let served = published.and_then(|(_, at)| Some((at, self.diverged_data_served(node, now)?)));
             let it = &mut self.nodes[node];
             let Some((published_at, replayed)) = served else {
