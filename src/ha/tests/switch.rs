@@ -309,8 +309,7 @@ fn a_position_that_was_published_into_a_restored_dcs_does_not_undo_the_switch() 
 
 #[test]
 fn a_dcs_that_is_restored_into_the_previous_switch_does_not_promote_the_source() {
-    let restored = |state| {
-        let earlier = record(Target, Promote);
+    let restored = |earlier: Operation, state| {
         let started_at = earlier.started_at - secs(600);
         let earlier = Operation { id: "0".to_owned(), started_at, state, ..earlier };
         after_switch(Source, true, false).cluster_with(|cluster| {
@@ -321,8 +320,10 @@ fn a_dcs_that_is_restored_into_the_previous_switch_does_not_promote_the_source()
         let is_saved = |command: &Command| matches!(command, Command::WriteOperation(record) if record.id == "1");
         run(&view, &world()).all().any(is_saved)
     };
-    assert!(writes_back(restored(OperationState::Running)));
-    assert!(!writes_back(restored(OperationState::Failed)));
+    for (side, step) in [(Target, Hold), (Target, Promote), (Source, Stopped), (Source, Revert)] {
+        assert!(writes_back(restored(record(side, step), OperationState::Running)), "{side:?} at {step:?}");
+        assert!(!writes_back(restored(record(side, step), OperationState::Failed)), "{side:?} at {step:?}");
+    }
 }
 
 #[test]

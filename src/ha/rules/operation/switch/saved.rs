@@ -3,7 +3,7 @@
 //! Each member saves the record once the primary has stopped, and writes it back if the DCS is older.
 
 use super::super::{hold, write};
-use crate::cluster::operation::{OperationKind, OperationState, Side, Switch, SwitchStep};
+use crate::cluster::operation::{OperationKind, OperationState, Side, SwitchStep};
 use crate::cluster::{DataDir, Operation, SavedSwitch};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
@@ -43,12 +43,6 @@ fn has_switched_role(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
     is_known_to_dcs(cycle, saved) && cycle.in_standby_cluster() == (saved.switch.side == Side::Source)
 }
 
-/// An earlier switch in the other direction, which would promote this cluster again.
-fn promotes(stored: &Operation) -> bool {
-    let is_promotion = |switch: &Switch| switch.side == Side::Target && switch.step == SwitchStep::Promote;
-    stored.is_running() && stored.switch().is_some_and(is_promotion)
-}
-
 fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
     let stored = cycle.cluster.operation.as_deref();
     let own = &saved.switch;
@@ -74,7 +68,10 @@ fn is_ahead_of_dcs(cycle: &Cycle<'_>, saved: &SavedSwitch) -> bool {
         return false;
     }
     match own.side {
-        Side::Source => !cycle.in_standby_cluster() || stored.is_some_and(promotes),
+        // An earlier switch that continues can remove `standby_cluster`, in the step `promote` or `revert`.
+        Side::Source => {
+            !cycle.in_standby_cluster() || stored.is_some_and(|it| it.is_running() && it.switch().is_some())
+        }
         // Only a primary's data proves that the cluster has not been demoted since.
         Side::Target => cycle.in_standby_cluster() && !cycle.view.server.facts.recovery_files,
     }
