@@ -74,7 +74,9 @@ impl Inner {
     /// No server runs as a primary, and the leader key is free or held by a standby that nothing keeps from promoting.
     fn is_leaderless(&self, now: Mono) -> bool {
         let is_primary = |n: usize| self.nodes[n].server.process.as_ref().is_some_and(|p| !p.in_recovery);
-        let can_promote = |n: usize| self.was_standby(n, now) && self.could_receive(n, now);
+        // A known limit: a winner that was restored from a snapshot keeps the lock while it catches up.
+        let catches_up = |n: usize| !self.had_former_wal(n, now) && self.streams_from(n, now).is_some();
+        let can_promote = |n: usize| self.was_standby(n, now) && self.could_receive(n, now) && !catches_up(n);
         let automatic = !self.paused && !self.standby.section;
         automatic && !(0..self.members()).any(is_primary) && self.holder(now).is_none_or(can_promote)
     }
