@@ -102,6 +102,8 @@ fn fetch_timeout(cycle: &Cycle<'_>, closings: u32) -> Duration {
     match cycle.memory.takeover.as_deref() {
         _ if has_primary && closings == 0 && is_awaited(cycle) => RECONNECT_TIMEOUT,
         _ if !cycle.facts.has_lock => TIMEOUT * (1 << closings.min(MAX_DOUBLINGS)),
+        // The previous agent has begun the promotion, so nothing is known about the WAL that the standby lacks.
+        None if cycle.is_promoting() => LONG_TIMEOUT,
         // Another standby has the WAL, and the fetch only delays the connection to it.
         Some(Takeover { stage: Stage::Checking, catch_up: Some(_), .. }) | None => TIMEOUT,
         Some(takeover) => promotion_timeout(cycle, takeover),

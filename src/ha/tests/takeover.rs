@@ -281,6 +281,17 @@ fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
 }
 
 #[test]
+fn the_promotion_of_the_previous_agent_waits_a_minute_for_a_fetch() {
+    let view = cluster().leader("a").change(|v| {
+        (v.server.role, v.me.has_restore_command) = (crate::cluster::Role::Promoted, true);
+        (v.server.facts.fetch_pid, v.status.as_mut().unwrap().receiver) = (Some(7), None);
+    });
+    let first = run(&view, &world());
+    let closes = |seconds| access(&run(&later(view.clone(), &first, seconds), &world())) == Some(ArchiveAccess::Closed);
+    assert_eq!((closes(59), closes(60)), (false, true));
+}
+
+#[test]
 fn a_standby_for_which_commits_wait_skips_an_unreachable_archive_after_a_second() {
     let nosync = synchronous(On, 1000, 1000).tagged(serde_json::json!({"nosync": true}));
     for (view, skips) in [(synchronous(On, 1000, 1000), true), (nosync, false), (cluster(), false)] {
