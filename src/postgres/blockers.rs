@@ -123,14 +123,18 @@ fn archiver(postmaster: Postmaster) -> Option<sys::ProcessStat> {
     child(postmaster, titles::is_archiver)
 }
 
+pub(super) fn startup(postmaster: Postmaster) -> Option<sys::ProcessStat> {
+    child(postmaster, titles::is_startup)
+}
+
 /// The I/O of the startup process and its children. `None` if there is no startup process or no I/O accounting.
 pub(super) fn startup_io(postmaster: Postmaster) -> Option<u64> {
-    activity::io_of_tree(child(postmaster, titles::is_startup)?.pid)
+    activity::io_of_tree(startup(postmaster)?.pid)
 }
 
 /// The running `restore_command`. The startup process also runs `recovery_end_command`, and `exec` replaces the wrapper.
 pub(super) fn fetch_pid(postmaster: Postmaster) -> Option<i32> {
-    let startup = child(postmaster, titles::is_startup)?;
+    let startup = startup(postmaster)?;
     let command = sys::children_of(startup.pid).into_iter().next()?;
     let is_fetch =
         restore_gate::is_wrapper(&command) || titles::awaited_segment(&sys::command_line(startup.pid)?).is_some();
@@ -140,8 +144,7 @@ pub(super) fn fetch_pid(postmaster: Postmaster) -> Option<i32> {
 /// The segment that the startup process has failed to find. `None` while it replays WAL or runs `restore_command`.
 pub(super) async fn awaited_segment(postmaster: Postmaster) -> Option<String> {
     let look = || {
-        let startup =
-            child(postmaster, titles::is_startup).filter(|startup| sys::children_of(startup.pid).is_empty())?;
+        let startup = startup(postmaster).filter(|startup| sys::children_of(startup.pid).is_empty())?;
         titles::awaited_segment(&sys::command_line(startup.pid)?).map(str::to_owned)
     };
     // The title is the same just before and after a `restore_command` that succeeds.
@@ -161,7 +164,7 @@ pub(super) async fn receiver_exited(postmaster: Postmaster) -> bool {
 
 /// SIGHUP ends the sleep of the startup process. Unlike a reload, this concerns no other process.
 pub(super) fn wake_recovery(postmaster: Postmaster) {
-    let Some(startup) = child(postmaster, titles::is_startup) else { return };
+    let Some(startup) = startup(postmaster) else { return };
     let Ok(Some(process)) = Process::open(startup.pid, startup.start_ticks) else { return };
     if let Err(error) = process.signal(Signal::HUP) {
         warn!("Could not signal the startup process: {error}");

@@ -9,7 +9,8 @@ use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::history::HistoryFiles;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
-use crate::postgres::{PgError, files};
+use crate::postgres::{PgError, blockers, files};
+use crate::sys;
 use crate::types::{Lsn, Mono, Timeline};
 use std::cell::Cell;
 use std::fs::OpenOptions;
@@ -27,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between attempts to write the identity file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Names the postmaster whose promotion was requested, which PostgreSQL does not show until recovery has ended.
+/// Names the process that was told to end recovery. PostgreSQL does not show that request.
 const PROMOTION_FILE: &str = "patroni.promotion";
 
 /// The timeline files of one data directory.
@@ -83,6 +84,9 @@ impl TimelineFiles {
     pub async fn record_promotion(&self) {
         let Some(postmaster) = postmaster::find(&self.instance) else { return };
         let work = move |data_dir: &Path, _: &Path| {
+            // After the crash of a backend, the same postmaster starts another startup process, which is not promoted.
+            let startup = blockers::startup(postmaster).map(|it| promotion_record(it.pid, it.start_ticks));
+            let record = startup.unwrap_or_else(|| promotion_record(postmaster.pid, postmaster.start_ticks));
             let mode = files::data_file_mode(data_dir);
             let mut file = OpenOptions::new()
                 .write(true)
@@ -90,7 +94,7 @@ impl TimelineFiles {
                 .truncate(true)
                 .mode(mode)
                 .open(data_dir.join(PROMOTION_FILE))?;
-            file.write_all(promotion_record(postmaster).as_bytes())
+            file.write_all(record.as_bytes())
         };
         if let Err(reason) = self.run(work).await {
             warn!(
@@ -99,10 +103,18 @@ impl TimelineFiles {
         }
     }
 
-    /// Whether [`Self::record_promotion`] ran for this postmaster. A copy of the directory can have another one's record.
+    /// Whether the promotion in [`Self::record_promotion`] can still complete. A copy of the directory can have the record
+    /// of another server.
     pub async fn has_promotion_of(&self, postmaster: Postmaster) -> bool {
-        let record = self.run(|data_dir, _| std::fs::read_to_string(data_dir.join(PROMOTION_FILE))).await;
-        record.is_ok_and(|record| record == promotion_record(postmaster))
+        let work = move |data_dir: &Path, _: &Path| {
+            let record = std::fs::read_to_string(data_dir.join(PROMOTION_FILE))?;
+            // The startup process removes this file of pg_ctl when it reads the request.
+            let is_unread = data_dir.join("promote").exists();
+            let children = sys::children_of(postmaster.pid).into_iter().map(|it| (it.pid, it.start_ticks));
+            let mut processes = children.chain([(postmaster.pid, postmaster.start_ticks)]);
+            Ok(is_unread || processes.any(|(pid, start_ticks)| record == promotion_record(pid, start_ticks)))
+        };
+        self.run(work).await.unwrap_or(false)
     }
 
     /// Stores the identity that the running server reported. Returns immediately.
@@ -214,8 +226,8 @@ impl TimelineFiles {
     }
 }
 
-fn promotion_record(postmaster: Postmaster) -> String {
-    format!("{} {}\n", postmaster.pid, postmaster.start_ticks)
+fn promotion_record(pid: i32, start_ticks: u64) -> String {
+    format!("{pid} {start_ticks}\n")
 }
 
 fn update_identity(data_dir: &Path, wal_dir: &Path, control: &ControlData) -> io::Result<()> {

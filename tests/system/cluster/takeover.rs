@@ -56,8 +56,8 @@ fn a_failover_neither_follows_a_test_restore_nor_waits_for_a_dead_archive() {
     assert!(cluster.nodes[0].log().contains("Ended restore_command"), "{}", cluster.logs());
 }
 
-/// Node 1 holds the lock, and its new agent has found a promotion that waits for the suspended startup process.
-fn restart_agent_in_promotion(test: &str) -> (Cluster, u32) {
+/// Node 1 holds the lock, and its promotion waits for the suspended startup process.
+fn suspend_promotion(test: &str) -> (Cluster, u32) {
     let mut cluster = Cluster::new(test);
     // A slow `pre_promote` keeps the new agent from requesting the promotion again.
     let script = format!("sh -c 'test ! -e {}/slow || sleep 120'", cluster.dir.display());
@@ -70,17 +70,27 @@ fn restart_agent_in_promotion(test: &str) -> (Cluster, u32) {
     kill("STOP", startup);
     assert_eq!(cluster.nodes[0].stop(), 0);
     cluster.wait("the slow promotion", 60, || cluster.nodes[1].log().contains("after the promotion began"));
+    (cluster, startup)
+}
+
+/// Does what the startup process does when it reads the request.
+fn remove_promote_file(cluster: &Cluster) {
+    std::fs::remove_file(cluster.nodes[1].data_dir.join("promote")).unwrap();
+}
+
+fn restart_agent_in_promotion(cluster: &mut Cluster) {
     cluster.nodes[1].kill_agent();
     assert_eq!(shell(&cluster.dir, "touch slow").0, 0);
     cluster.nodes[1].start();
     cluster.wait_cycles(1, 2);
-    (cluster, startup)
 }
 
 #[apply(system_test)]
 #[needs(Etcd)]
 fn a_promotion_of_the_previous_agent_is_stopped_before_the_lease_expires() {
-    let (cluster, _) = restart_agent_in_promotion("takeover-adopted");
+    let (mut cluster, _) = suspend_promotion("takeover-adopted");
+    remove_promote_file(&cluster);
+    restart_agent_in_promotion(&mut cluster);
     cluster.freeze_store();
     cluster.wait("the fence", 60, || cluster.nodes[1].log().contains("PostgreSQL was stopped by the fence"));
     assert!(!cluster.nodes[1].accepts_login(), "{}", cluster.logs());
@@ -89,12 +99,28 @@ fn a_promotion_of_the_previous_agent_is_stopped_before_the_lease_expires() {
 
 #[apply(system_test)]
 fn a_promotion_of_the_previous_agent_completes_under_the_lock() {
-    let (cluster, startup) = restart_agent_in_promotion("takeover-continued");
+    let (mut cluster, startup) = suspend_promotion("takeover-continued");
+    restart_agent_in_promotion(&mut cluster);
     let node = &cluster.nodes[1];
     let postmaster = node.postmaster();
     kill("CONT", startup);
     assert_eq!(cluster.wait_other_leader(0, 60), 1);
     assert_eq!((node.postmaster(), node.get("/patroni").json()["timeline"].as_u64()), (postmaster, Some(2)));
+}
+
+#[apply(system_test)]
+fn a_new_agent_repeats_a_promotion_that_postgres_has_forgotten() {
+    let (mut cluster, startup) = suspend_promotion("takeover-forgotten");
+    remove_promote_file(&cluster);
+    let node = &mut cluster.nodes[1];
+    node.kill_agent();
+    let checkpointer = node.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'");
+    kill("KILL", checkpointer.unwrap().parse().unwrap());
+    kill("CONT", startup);
+    let new_startup = || cluster.nodes[1].sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'");
+    cluster.wait("the restart of recovery", 60, || new_startup().is_ok_and(|pid| pid != startup.to_string()));
+    cluster.nodes[1].start();
+    assert_eq!(cluster.wait_other_leader(0, 60), 1);
 }
 
 #[apply(system_test)]
