@@ -102,7 +102,16 @@ fn was_primary(cycle: &Cycle<'_>) -> bool {
     );
     let crashed = matches!(cycle.view.server.state, PgState::Crashed | PgState::Running);
     let primary = cycle.role == Role::Primary && !facts.recovery_files;
-    starts_by_itself && crashed && primary && !cycle.in_standby_cluster()
+    starts_by_itself && crashed && primary && !cycle.in_standby_cluster() && !has_successor(cycle)
+}
+
+/// Whether the DCS shows a later timeline. The lock alone does not exclude that: a renewal that was delayed beyond the
+/// lease creates the leader key again.
+fn has_successor(cycle: &Cycle<'_>) -> bool {
+    let (facts, lineage) = (&cycle.view.server.facts, cycle.cluster.lineage());
+    // The control file shows a promotion only after the next checkpoint.
+    let own = facts.control.as_ref().map(|control| control.timeline).max(facts.newest_timeline);
+    Some(lineage.timeline()).max(lineage.reservation().map(|(timeline, _)| timeline)) > own
 }
 
 fn start_primary(cycle: &mut Cycle<'_>) -> Step {

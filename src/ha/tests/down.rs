@@ -42,6 +42,17 @@ fn a_crashed_primary_is_started_in_place_under_the_lock() {
 }
 
 #[test]
+fn a_primary_that_holds_the_lock_after_a_successor_is_started_as_a_standby() {
+    use super::histories::{published, reserved};
+    does(published(crashed(S::ShutDown), 900), world(), READ_ONLY, Some(JobKind::Follow));
+    does(reserved(crashed(S::ShutDown), 2, Some("b")), world(), READ_ONLY, Some(JobKind::Follow));
+    // its own promotion, before the first checkpoint
+    let promoted = || crashed(S::InProduction).change(|v| v.server.facts.newest_timeline = Some(Timeline(2)));
+    does(reserved(promoted(), 2, Some("a")), world(), IN_PLACE, Some(JobKind::StartPrimary));
+    does(published(promoted(), 900), world(), IN_PLACE, Some(JobKind::StartPrimary));
+}
+
+#[test]
 fn fail_over_first_on_request() {
     let view = || crashed(S::InProduction).change(|v| v.global.primary_start_timeout = secs(0));
     let fail_over = "stopped PostgreSQL to fail over after a crash";
