@@ -54,7 +54,7 @@ pub struct Availability {
     unlinked: [Mono; 4],
     /// It did not hold the leader key, served clients, or had an excuse.
     pub lock_justified: Mono,
-    /// Its server had a process, or its crash recovery or restart could not end.
+    /// Its server had a process, or its crash recovery or start could not end.
     pub running: Mono,
     /// Since when it has answered 200 on /replica with diverged data.
     pub serves_diverged: Option<Mono>,
@@ -68,12 +68,12 @@ impl Inner {
         local && it.store == StoreFault::default() && self.reaches_store(node)
     }
 
-    /// A known limit: a crash recovery or a restart that hangs keeps the lock until its own timeout.
+    /// A known limit: a crash recovery or a start that hangs keeps the lock until its own timeout.
     fn has_hung_start(&self, node: usize) -> bool {
         let it = &self.nodes[node];
         let job = || Some(it.snapshot.as_ref()?.borrow().server.job.as_ref()?.job.kind());
         it.server.is_broken(Part::Recovery)
-            || it.server.dead_disk && matches!(job(), Some(JobKind::CrashRecovery | JobKind::Restart))
+            || it.server.dead_disk && matches!(job(), Some(JobKind::CrashRecovery | JobKind::Restart | JobKind::Follow))
     }
 
     pub(super) fn note_availability(&mut self, now: Mono) {

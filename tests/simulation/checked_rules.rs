@@ -67,6 +67,11 @@ pub fn decision_changes() -> u64 {
     SEEN.with_borrow(|seen| seen.changes)
 }
 
+/// Whether the last cycle of this member has waited for the keys of the others.
+pub fn awaits_members(name: &str) -> bool {
+    SEEN.with_borrow(|seen| seen.last.get(name) == Some(&discriminant(&Decision::AwaitingMembers)))
+}
+
 pub fn take_chosen_failover() -> Option<String> {
     SEEN.with_borrow_mut(|seen| seen.chosen_failover.take())
 }

@@ -105,7 +105,10 @@ pub fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     let bootstrap = it.server.data.as_ref().is_some_and(|d| inner.wal.timeline(d.end.branch).0 == 1)
         && inner.promotions == 0
         && inner.nodes.iter().all(|n| n.lease.is_none());
-    if !it.server.writable(now) || inner.may_lead(node, now) || inner.is_promised(node, now) || alone || bootstrap {
+    // A server that was promoted by hand has no lease before its first election.
+    let is_by_hand = it.server.end().is_some_and(|end| inner.is_foreign(end));
+    let is_first = bootstrap || is_by_hand && super::checked_rules::awaits_members(&inner.name(node));
+    if !it.server.writable(now) || inner.may_lead(node, now) || inner.is_promised(node, now) || alone || is_first {
         inner.nodes[node].unleased_since = None;
         return;
     }

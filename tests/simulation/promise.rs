@@ -260,7 +260,8 @@ impl Inner {
             self.violate(now, format!("{what}, which has diverged from the published timeline"));
         }
         let (lag, allowed) = (self.lag(at), self.published.maximum_lag.unwrap_or(MAXIMUM_LAG));
-        if self.promise.level == Level::BoundedLoss && lag > allowed && !self.published.loss_accepted {
+        let is_tolerated = self.published.loss_accepted || self.hides_lag(at, allowed);
+        if self.promise.level == Level::BoundedLoss && lag > allowed && !is_tolerated {
             let text =
                 format!("loss exceeds maximum_lag_on_failover: {what}, without {lag} bytes of the published WAL");
             self.violate(now, text);

@@ -4,7 +4,7 @@ use super::model_config::MAXIMUM_LAG;
 use super::wal::{BranchId, Position};
 use super::world::Inner;
 use patroni::cluster::{History, Status, SyncState, TimelineState};
-use patroni::types::Mono;
+use patroni::types::{Mono, Timeline};
 
 /// The keys `status`, `sync`, `history` and `timeline`.
 #[derive(Default)]
@@ -126,6 +126,15 @@ impl Inner {
     /// Whether this position is outside the published history and not on a later timeline.
     pub fn is_diverged(&self, at: Position) -> bool {
         self.published.branch.is_some_and(|(branch, _)| self.wal.has_diverged(at, branch))
+    }
+
+    /// A known limit: the published position is on an unpublished timeline, so a server that has diverged from it is
+    /// compared by its LSN alone.
+    pub fn hides_lag(&self, at: Position, allowed: u64) -> bool {
+        let Some(optime) = self.published.optime else { return false };
+        let known = self.published.branch.map_or(Timeline(1), |(branch, _)| self.wal.timeline(branch));
+        let is_unpublished = self.wal.timeline(optime.branch) > known;
+        is_unpublished && self.wal.has_diverged(at, optime.branch) && optime.lsn.ahead_of(at.lsn) <= allowed
     }
 
     /// How many bytes of the WAL up to the published position a server at `at` lacks.
