@@ -13,11 +13,13 @@ use tracing::error;
 
 /// pg_waldump reads only one or two records.
 const TIMEOUT: Duration = Duration::from_secs(10);
+const PAGE_SIZE: u64 = 8192;
 
 /// A record as pg_waldump prints it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Record {
     manager: String,
+    length: u64,
     lsn: Lsn,
     previous: Lsn,
     description: String,
@@ -25,7 +27,7 @@ struct Record {
 
 static RECORD: LazyLock<Option<Regex>> = LazyLock::new(|| {
     Regex::new(
-        r"^rmgr:\s+(.+?)\s+len \(rec/tot\):\s+\d+/\s+\d+, tx:\s+\d+, lsn: ([0-9A-Fa-f]+/[0-9A-Fa-f]+), prev ([0-9A-Fa-f]+/[0-9A-Fa-f]+), .*?desc: (.+)",
+        r"^rmgr:\s+(.+?)\s+len \(rec/tot\):\s+\d+/\s+(\d+), tx:\s+\d+, lsn: ([0-9A-Fa-f]+/[0-9A-Fa-f]+), prev ([0-9A-Fa-f]+/[0-9A-Fa-f]+), .*?desc: (.+)",
     )
     .ok()
 });
@@ -35,9 +37,10 @@ impl Record {
         let found = RECORD.as_ref()?.captures(line)?;
         Some(Self {
             manager: found.get(1)?.as_str().to_owned(),
-            lsn: found.get(2)?.as_str().parse().ok()?,
-            previous: found.get(3)?.as_str().parse().ok()?,
-            description: found.get(4)?.as_str().trim().to_owned(),
+            length: found.get(2)?.as_str().parse().ok()?,
+            lsn: found.get(3)?.as_str().parse().ok()?,
+            previous: found.get(4)?.as_str().parse().ok()?,
+            description: found.get(5)?.as_str().trim().to_owned(),
         })
     }
 
@@ -91,8 +94,10 @@ pub async fn record_end(instance: &Instance, timeline: Timeline, lsn: Lsn) -> Re
 fn parse_end(lsn: Lsn, out: &str, err: &str) -> Option<Lsn> {
     let (out, err) = (out.trim_end(), err.trim_end());
     let one_line = |text: &str| text.lines().count() == 1;
-    if !one_line(out) || !one_line(err) || Record::parse(out)?.lsn != lsn {
-        return None;
+    let record = Record::parse(out).filter(|record| record.lsn == lsn && one_line(out) && one_line(err))?;
+    // If the record fills its page, the error is about the next page or file, and has no LSN.
+    if (lsn.0 % PAGE_SIZE).checked_add(record.length)?.div_ceil(8) == PAGE_SIZE / 8 {
+        return lsn.0.checked_next_multiple_of(PAGE_SIZE).map(Lsn);
     }
     // "... error in WAL record at 0/182E220: invalid record length at 0/182E298: expected at least 24, got 0" (16 and
     // later), ": wanted 24, got 0" (until 15), nothing more until 9.5. From 19 on positions have leading zeros.
@@ -157,5 +162,14 @@ mod tests {
         assert_eq!(parse_end(lsn, CHECKPOINT, ""), None);
         assert_eq!(parse_end(lsn, SWITCH, "error in WAL record at 0/3000028: invalid record length at 0/1"), None);
         assert_eq!(parse_end(lsn, "", "x"), None);
+    }
+
+    #[test]
+    fn a_last_record_that_fills_its_page_ends_at_the_next_page() {
+        let at = |lsn: &str| CHECKPOINT.replace("lsn: 0/03000028", &format!("lsn: {lsn}"));
+        let err = "pg_waldump: error: error in WAL record at 0/1501F88: invalid magic number 0000 in log segment \
+                   000000010000000000000001, offset 5251072";
+        assert_eq!(parse_end(Lsn(0x150_1F88), &at("0/01501F88"), err), Some(Lsn(0x150_2000)));
+        assert_eq!(parse_end(Lsn(0x150_1F80), &at("0/01501F80"), err), None, "a part of another record follows");
     }
 }
