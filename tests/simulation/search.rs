@@ -147,6 +147,16 @@ fn new_seeds_pass() {
 }
 
 #[test]
+fn a_late_renewal_does_not_restart_a_replaced_primary() {
+    assert_eq!(run_seed("random", 1_799_135_275_958).failure, None);
+}
+
+#[test]
+fn a_dcs_that_is_restored_into_an_aborted_switch_leaves_one_primary() {
+    assert_eq!(run_seed("operations-init", 1_799_135_275_807).failure, None);
+}
+
+#[test]
 fn failures_are_grouped_by_their_message() {
     let group = pattern("no primary for 60 s although a is fit to lead");
     assert_eq!(group, pattern("no primary for 90 s although c is fit to lead"));
