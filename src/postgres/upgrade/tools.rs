@@ -77,7 +77,7 @@ impl<'a> Tools<'a> {
     }
 
     /// The server options for a data directory. The server reads the member's configuration, so that it loads the same
-    /// libraries and records the same limits, but it has no clients and does not touch the archive.
+    /// libraries, but it has no clients and no background workers, and does not touch the archive.
     fn options(&self, data_dir: &Path, purpose: Purpose) -> Result<String, PgError> {
         let (instance, hba) = (self.work.instance, self.work.layout.work().join("hba"));
         let failed =
@@ -98,10 +98,13 @@ impl<'a> Tools<'a> {
         let common = "archive_mode=off wal_keep_size=1000GB max_slot_wal_keep_size=-1 synchronous_standby_names= ssl=off \
             logging_collector=off log_destination=stderr shared_buffers=64MB huge_pages=off statement_timeout=0 \
             lock_timeout=0 default_transaction_read_only=off";
+        // pg_upgrade does not stop the workers of extensions. One that writes on the new server meets rows and
+        // transaction IDs that are only partly transferred, and the standbys never get its changes to either version.
+        let no_workers = "max_worker_processes=0";
         let by_version = if self.major < 15 { "stats_temp_directory=pg_stat_tmp" } else { "" };
-        let by_purpose = if purpose == Purpose::Trial { "max_worker_processes=0 fsync=off autovacuum=off" } else { "" };
+        let by_purpose = if purpose == Purpose::Trial { "fsync=off autovacuum=off" } else { "" };
         options.extend(
-            [common, by_version, by_purpose]
+            [common, no_workers, by_version, by_purpose]
                 .iter()
                 .flat_map(|text| text.split_whitespace())
                 .map(|option| format!("-c {option}")),

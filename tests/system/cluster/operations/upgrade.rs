@@ -24,7 +24,8 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     let (mut cluster, mut versions) = Versions::install("upgrade");
     versions.fill(&mut cluster, 3, |cluster, _| {
         json!({"restapi": {"authentication": {"username": "u", "password": "p"}},
-            "bootstrap": {"dcs": {"synchronous_mode": "quorum", "slots": {"permanent": {"type": "physical"}}}},
+            "bootstrap": {"dcs": {"synchronous_mode": "quorum", "slots": {"permanent": {"type": "physical"}},
+                "postgresql": {"parameters": {"shared_preload_libraries": "pg_prewarm"}}}},
             "postgresql": {"post_upgrade": format!("sh -c 'echo $0 $1 >{}/hook'", cluster.dir.display())}})
     });
     // The old cluster is not on timeline 1.
@@ -46,8 +47,17 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
             && cluster.key("sync").is_some_and(|key| key.contains("postgres-0,postgres-2"))
     });
     let config = cluster.key("config");
+    // The background worker of pg_prewarm writes its file when its server stops.
+    let workers = cluster.dir.join("workers");
+    let script = format!(
+        "case \"$*\" in *--link*) ;; *) exec $real \"$@\" ;; esac\n\
+         find . -name autoprewarm.blocks -delete\n$real \"$@\" || exit\nfind . -name autoprewarm.blocks >{}",
+        workers.display()
+    );
+    versions.wrap(&cluster, "pg_upgrade", &script);
 
     let output = succeeds(&cluster, &["upgrade", "--to", &versions.to, "--keep", "postgres-2", "--force"]);
+    assert_eq!(std::fs::read_to_string(workers).unwrap(), "", "a background worker has run during pg_upgrade");
     assert!(output.contains(&format!("postgres-2 stays stopped on PostgreSQL {}", versions.from)), "{output}");
     cluster.nodes[..2].iter().for_each(|node| versions.check(&cluster, node, &versions.to));
     assert!(cluster.nodes[2].postmaster().is_none() && !cluster.nodes[0].log().contains("reinitialize"));
