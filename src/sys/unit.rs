@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 pub const DIRECTORIES: [&str; 4] =
     ["etc/systemd/system", "usr/lib/systemd/system", "lib/systemd/system", "run/systemd/generator"];
 const MOUNTS: &str = "RequiresMountsFor=";
+const QUOTING: [char; 3] = ['"', '\'', '\\'];
 
 /// The system service that runs a process. `process` is its ID, or `self`.
 #[must_use]
@@ -30,16 +31,30 @@ pub fn drop_ins(root: &Path, unit: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.extension() == Some("conf".as_ref())).collect()
 }
 
-/// The line with which a unit waits for the file systems of these paths.
+/// A path as one word of a setting. Every path in a unit passes through here. `None` if it cannot be written: a control
+/// character can end the line, not all settings have escapes, and systemd rejects a file that is not clean UTF-8.
+fn word(path: &Path) -> Option<String> {
+    let is_noncharacter = |it: char| u32::from(it) & 0xFFFE == 0xFFFE || ('\u{FDD0}'..='\u{FDEF}').contains(&it);
+    let text = path.to_str()?.replace('%', "%%");
+    if text.contains(char::is_control) || text.contains(is_noncharacter) {
+        return None;
+    }
+    let needs_quotes = text.contains(char::is_whitespace) || text.contains(QUOTING);
+    Some(if needs_quotes { format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")) } else { text })
+}
+
+/// The first word of `ExecStart`. `None` if systemd cannot run a program at this path.
+#[must_use]
+pub fn program_word(program: &Path) -> Option<String> {
+    word(program).filter(|_| !program.to_string_lossy().contains(QUOTING))
+}
+
+/// The line with which a unit waits for the file systems of these paths. A path that cannot be written is replaced by
+/// its nearest parent that can.
 #[must_use]
 pub fn mounts_line(paths: &[impl AsRef<Path>]) -> String {
-    let word = |path: &Path| match path.to_string_lossy().replace('%', "%%") {
-        text if text.contains(|it: char| it.is_whitespace() || "\"'\\".contains(it)) => {
-            format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', " "))
-        }
-        text => text,
-    };
-    format!("{MOUNTS}{}", paths.iter().map(|path| word(path.as_ref())).collect::<Vec<_>>().join(" "))
+    let words: Vec<String> = paths.iter().filter_map(|path| path.as_ref().ancestors().find_map(word)).collect();
+    format!("{MOUNTS}{}", words.join(" "))
 }
 
 /// Those of the directories that are on a file system of their own, for which the unit does not wait.
@@ -60,6 +75,18 @@ pub fn unawaited(root: &Path, unit: &str, mut directories: Vec<PathBuf>) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::ffi::OsStrExt;
+
+    #[test]
+    fn a_path_stays_one_word_of_one_line() {
+        for name in [&b"a\rUser=root"[..], b"a\nb", b"a\tb", b"\xff", "\u{FFFF}".as_bytes()] {
+            let path = Path::new("/srv").join(std::ffi::OsStr::from_bytes(name)).join("data");
+            assert_eq!((mounts_line(&[&path]), program_word(&path)), ("RequiresMountsFor=/srv".into(), None));
+        }
+        assert_eq!(mounts_line(&["/5%n", "/back\\", "/é"]), r#"RequiresMountsFor=/5%%n "/back\\" /é"#);
+        assert_eq!(program_word(Path::new("/5% b/patroni")).as_deref(), Some("\"/5%% b/patroni\""));
+        assert_eq!(program_word(Path::new("/it's/patroni")), None);
+    }
 
     #[test]
     fn a_unit_must_name_a_path_on_each_separate_file_system() {

@@ -29,15 +29,18 @@ pub enum Service {
     Installed(PathBuf),
 }
 
+/// For a shell.
 pub fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
     shlex::try_quote(&text).map_or_else(|_| text.to_string(), Into::into)
 }
 
 /// A unit of `deploy/systemd` for this program, without its instructions.
-pub fn unit_text(unit: &str, program: &Path) -> String {
+pub fn unit_text(unit: &str, program: &Path) -> Result<String, String> {
+    let word = sys::unit::program_word(program)
+        .ok_or_else(|| format!("systemd cannot run a program at {}; install it in /usr/local/bin", quoted(program)))?;
     let body = unit.split_once("\n\n").map_or(unit, |(_, body)| body);
-    body.replace(UNIT_PROGRAM, &format!("ExecStart={}", quoted(program)))
+    Ok(body.replace(UNIT_PROGRAM, &format!("ExecStart={word}")))
 }
 
 impl Service {
@@ -53,10 +56,10 @@ impl Service {
         }
         let Some((file, unit)) = UNIT_FILES.iter().find_map(|file| Some((file, std::fs::read_to_string(file).ok()?)))
         else {
-            return Ok(Self::NewUnit(unit_text(UNIT, &program)));
+            return unit_text(UNIT, &program).map(Self::NewUnit);
         };
-        let command =
-            unit.lines().filter_map(|line| line.strip_prefix("ExecStart=")).next_back().and_then(shlex::split);
+        let command = unit.lines().filter_map(|line| line.strip_prefix("ExecStart=")).next_back();
+        let command = command.and_then(|line| shlex::split(&line.replace("%%", "%")));
         let is_same = |one: &str, other: &Path| Path::new(one).canonicalize().is_ok_and(|one| one == other);
         match command.as_deref() {
             Some([runs, config]) if is_same(runs, &program) => {

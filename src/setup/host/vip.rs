@@ -54,7 +54,7 @@ pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<bool, String> {
     }
     let changed = !is_enabled_and_active(NAME);
     if !unit_files().iter().any(|file| file.exists()) {
-        files::create(&unit_files()[0], unit_text(UNIT, &program).as_bytes(), 0o644, None)?;
+        files::create(&unit_files()[0], unit_text(UNIT, &program)?.as_bytes(), 0o644, None)?;
         run("systemctl", &["daemon-reload"])?;
     }
     run("systemctl", &["enable", "--now", NAME])?;
