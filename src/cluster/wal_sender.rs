@@ -9,6 +9,9 @@ pub struct SenderProcess {
     pub start_ticks: u64,
 }
 
+/// The size of a keepalive message, with room for TLS or GSSAPI.
+const KEEPALIVE: u64 = 128;
+
 /// A WAL sender and its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalSender {
@@ -20,6 +23,8 @@ pub struct WalSender {
     pub logical_backlog: Option<u64>,
     /// The bytes of WAL that its slot retains.
     pub retained: u64,
+    /// The server's `wal_sender_timeout`, unless it is 0.
+    pub timeout: Option<std::time::Duration>,
 }
 
 /// What changes while a WAL sender makes progress.
@@ -30,6 +35,8 @@ pub struct SenderProgress {
     pub pages: u64,
     /// The bytes in its TCP socket that the other host has not acknowledged.
     pub unsent: u64,
+    /// It waits for room in its socket.
+    pub is_blocked: bool,
 }
 
 impl SenderProgress {
@@ -41,6 +48,12 @@ impl SenderProgress {
         let needed = retained.saturating_mul(4).saturating_add(64 << 20) / WAL_PAGE;
         Self { pages: self.pages.saturating_sub(first.pages).min(needed), unsent: self.unsent / WAL_PAGE, ..self }
     }
+
+    /// Whether the client's host has received all that the sender has read, apart from a keepalive.
+    #[must_use]
+    pub fn is_drained(self) -> bool {
+        !self.is_blocked && self.unsent <= KEEPALIVE
+    }
 }
 
 #[cfg(test)]
@@ -49,7 +62,8 @@ mod tests {
 
     #[test]
     fn rereading_the_last_page_and_keepalives_are_no_progress() {
-        let at = |pages, unsent| SenderProgress { process: SenderProcess { pid: 1, start_ticks: 0 }, pages, unsent };
+        let process = SenderProcess { pid: 1, start_ticks: 0 };
+        let at = |pages, unsent| SenderProgress { process, pages, unsent, is_blocked: false };
         let progress = |pages, unsent| at(pages, unsent).decoded_since(at(1_000_000, 0), 1 << 30);
         assert_ne!(progress(1_100_000, 0), progress(1_100_001, 0));
         assert_ne!(progress(2_000_000, 90_000), progress(2_000_000, 50_000));

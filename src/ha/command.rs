@@ -157,8 +157,8 @@ pub enum Command {
     /// Terminates the WAL senders of a stopping primary that have made no progress for so long. The keys are the slot
     /// names of members.
     EndStalledSenders(std::collections::BTreeMap<String, Duration>),
-    /// Lets a service stop terminate the WAL senders of the clients that are no members: a successor has all WAL, and the
-    /// shutdown checkpoint has not begun. Holds the slot names of the members.
+    /// Lets a stop terminate the WAL senders of the clients that are no members: the shutdown checkpoint is written, or
+    /// it has not begun in a service stop whose successor has all WAL. Holds the slot names of the members.
     EndOtherSenders(std::collections::BTreeSet<String>),
     /// Run IDENTIFY_SYSTEM on a replication connection to the local server. [`Outcome::Timeline`].
     QueryOwnTimeline,

@@ -31,12 +31,15 @@ pub struct StopFacts {
     /// A primary stops for a switchover, a restart, an operation or the end of its agent.
     pub is_planned: bool,
     pub is_restart: bool,
-    /// Set if the end of the agent has begun the stop: `ttl` - `loop_wait`, after which Patroni's lease can expire.
+    /// `ttl` - `loop_wait`, after which Patroni's lease can expire in a service stop. `None` for an operation, which can
+    /// leave even a permanent slot's WAL behind.
     pub service_timeout: Option<Duration>,
     /// `primary_stop_client_timeout`.
     pub client_timeout: Option<Duration>,
     /// The checkpointer has not been seen to wait for the WAL senders. It may be finishing an earlier checkpoint.
     pub is_checkpointer_busy: bool,
+    /// The shutdown checkpoint is written.
+    pub is_shut_down: bool,
     /// A standby that did not respond before the signal.
     pub is_unready_standby: bool,
     /// A primary is in crash recovery. It will write no shutdown checkpoint.
@@ -74,9 +77,35 @@ pub struct SenderFacts {
     pub stalled: Duration,
     /// Set while the last cycle has found that no commit depends on this member's sender.
     pub spare_timeout: Option<Duration>,
-    /// The last cycle has found that its client is no member, that a successor has all WAL, and that the shutdown
-    /// checkpoint has not begun.
-    pub delays_successor: bool,
+    /// The last cycle has found that its client is no member and, unless the shutdown checkpoint is written, that the
+    /// service is stopping and a successor has all WAL.
+    pub is_dispensable: bool,
+    /// It waits for room in its socket.
+    pub is_blocked: bool,
+    /// For a physical sender after the shutdown checkpoint: how long its client's host has had all WAL.
+    pub unconfirmed: Duration,
+}
+
+impl SenderFacts {
+    /// A sender of which nothing has been observed.
+    #[must_use]
+    pub fn new(sender: WalSender, is_permanent: bool) -> Self {
+        Self {
+            sender,
+            is_permanent,
+            stalled: Duration::ZERO,
+            spare_timeout: None,
+            is_dispensable: false,
+            is_blocked: false,
+            unconfirmed: Duration::ZERO,
+        }
+    }
+
+    /// The shutdown checkpoint waits until a logical sender has exited, which it does once its client has confirmed
+    /// everything. A physical sender only has to empty its buffer.
+    fn delays_checkpoint(&self) -> bool {
+        self.sender.logical_backlog.is_some() || self.is_blocked
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -122,9 +151,18 @@ pub fn next_step(facts: &StopFacts, elapsed: Duration) -> StopStep {
 
 fn may_end(facts: &StopFacts, it: &SenderFacts, elapsed: Duration) -> bool {
     if let Some(default) = facts.service_timeout
-        && it.delays_successor
+        && it.is_dispensable
+        && it.delays_checkpoint()
+        && !facts.is_shut_down
         && !facts.is_checkpointer_busy
         && elapsed >= facts.client_limit(it, default.max(MIN_SERVICE_TIMEOUT))
+    {
+        return true;
+    }
+    // Each reply resets PostgreSQL's own timeout, even if it confirms nothing.
+    if let Some(timeout) = it.sender.timeout
+        && it.is_dispensable
+        && it.unconfirmed >= facts.client_limit(it, timeout).max(timeout)
     {
         return true;
     }
@@ -152,6 +190,7 @@ impl StopFacts {
             service_timeout: None,
             client_timeout: None,
             is_checkpointer_busy: true,
+            is_shut_down: false,
             is_unready_standby: false,
             in_crash_recovery: false,
             stalled: Duration::ZERO,

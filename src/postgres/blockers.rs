@@ -7,6 +7,7 @@ use super::process::{activity, titles};
 use crate::cluster::{Postmaster, SenderProcess, SenderProgress, WAL_PAGE, WalSender};
 use crate::sys::{self, Process};
 use rustix::process::Signal;
+use std::time::Duration;
 use tracing::warn;
 
 /// The blocker can be identified only when the startup process waits for a lock. For snapshots, buffer pins and
@@ -29,7 +30,8 @@ const END_CONFLICTS: &str = "WITH startup AS (SELECT pid, wait_event_type, wait_
 /// A replication connection that has not begun to stream can run SQL, and a fast shutdown ends it.
 const WAL_SENDERS: &str = "SELECT r.pid, r.application_name, s.slot_name, CASE WHEN s.slot_type = 'logical' THEN \
         greatest(pg_catalog.pg_wal_lsn_diff(e.lsn, coalesce(nullif(r.sent_lsn, '0/0'), s.restart_lsn)), 0) END, \
-        greatest(pg_catalog.pg_wal_lsn_diff(e.lsn, s.restart_lsn), 0) \
+        greatest(pg_catalog.pg_wal_lsn_diff(e.lsn, s.restart_lsn), 0), \
+        (SELECT nullif(setting, '0') FROM pg_catalog.pg_settings WHERE name = 'wal_sender_timeout') \
     FROM pg_catalog.pg_stat_replication r LEFT JOIN pg_catalog.pg_replication_slots s ON s.active_pid = r.pid, \
         (SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() \
             ELSE pg_catalog.pg_current_wal_lsn() END AS lsn) e \
@@ -68,6 +70,7 @@ pub(super) async fn wal_senders(connection: &LocalConnection) -> Result<Vec<WalS
             slot,
             logical_backlog: row.parse(3),
             retained: row.parse(4)?,
+            timeout: row.parse(5).map(Duration::from_millis),
         })
     });
     Ok(senders.collect())
@@ -88,7 +91,8 @@ pub(super) fn sender_progress(postmaster: Postmaster) -> Vec<SenderProgress> {
         let process = SenderProcess { pid: sender.pid, start_ticks: sender.start_ticks };
         // Each wakeup reads a few bytes too.
         let pages = activity::io_of(sender.pid)? / WAL_PAGE;
-        Some(SenderProgress { process, pages, unsent: activity::unsent_bytes(sender.pid) })
+        let (unsent, is_blocked) = (activity::unsent_bytes(sender.pid), activity::waits_to_send(sender.pid));
+        Some(SenderProgress { process, pages, unsent, is_blocked })
     };
     senders.iter().filter_map(progress).collect()
 }
@@ -149,7 +153,7 @@ pub(super) async fn awaited_segment(postmaster: Postmaster) -> Option<String> {
     };
     // The title is the same just before and after a `restore_command` that succeeds.
     let first = look()?;
-    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
     look().filter(|second| *second == first)
 }
 

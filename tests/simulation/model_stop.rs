@@ -88,6 +88,7 @@ impl StopControl for ModelPostgres {
             slot: String::new(),
             logical_backlog,
             retained: 0,
+            timeout: Some(SENDER_TIMEOUT),
         };
         let outside = inner.nodes[self.node].server.outside_client();
         let outside = outside.map(|it| sender(OUTSIDE_SENDER, "outside".to_owned(), it.is_logical.then_some(0)));
@@ -112,10 +113,12 @@ impl StopControl for ModelPostgres {
     async fn sender_progress(&self, _: Postmaster) -> Vec<SenderProgress> {
         let mut inner = self.world.lock();
         let outside = inner.nodes[self.node].server.outside_client();
-        let outside = outside.map(|it| SenderProgress { process: OUTSIDE_SENDER, pages: it.pages, unsent: 1 });
-        let unsent = inner.heavy_writes.into();
+        let outside =
+            outside.map(|it| SenderProgress { process: OUTSIDE_SENDER, pages: it.pages, unsent: 1, is_blocked: true });
+        let is_blocked = inner.heavy_writes;
         let members = inner.stalled_senders(self.node, self.world.now()).into_iter();
-        members.map(|node| SenderProgress { process: member_sender(node), pages: 0, unsent }).chain(outside).collect()
+        let progress = |process| SenderProgress { process, pages: 0, unsent: is_blocked.into(), is_blocked };
+        members.map(member_sender).map(progress).chain(outside).collect()
     }
 
     async fn checkpointer_writes(&self, _: Postmaster) -> Option<u64> {

@@ -111,22 +111,11 @@ pub struct ProcessEnd {
     pub escalated: bool,
     /// The leader lock has been released.
     pub released: bool,
-    /// The shutdown has cancelled a restart, and waits for replication clients as that would.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub continues_restart: bool,
 }
 
 impl ProcessEnd {
     #[must_use]
     pub fn new(exit: Exit, now: Mono) -> Self {
-        Self {
-            exit,
-            since: now,
-            stop: None,
-            stopped: None,
-            escalated: false,
-            released: false,
-            continues_restart: false,
-        }
+        Self { exit, since: now, stop: None, stopped: None, escalated: false, released: false }
     }
 }

@@ -2,13 +2,14 @@
 //! such a sender is terminated.
 
 use super::candidates;
-use crate::cluster::{ControlState, PeerStatus, slot_name};
+use crate::cluster::{ControlState, Member, PeerStatus, slot_name};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::election::Obstacle;
 use crate::ha::shutdown::SPARE_TIMEOUT;
 use crate::ha::sync::appearance;
 use crate::ha::{Command, JobKind, JobPhase};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -35,36 +36,34 @@ pub(super) fn end_stalled(cycle: &mut Cycle<'_>, unsent: UnsentWal) -> Result<()
     }
     // The other cases poll the members.
     cycle.wake_within(if unsent == UnsentWal::SentLater { RECHECK / 2 } else { RECHECK });
-    let successor = if unsent == UnsentWal::SentLater { None } else { successor_with_all_wal(cycle)? };
-    let mut timeouts = BTreeMap::new();
-    for slot in slots_of_members(cycle) {
-        // The successor still needs the WAL buffers, which the shutdown checkpoint flushes.
-        let has_other_successor = successor.as_ref().is_some_and(|name| !slots_of(cycle, name).contains(&slot));
-        if unsent == UnsentWal::SentLater || has_other_successor {
-            timeouts.insert(slot, SPARE_TIMEOUT);
+    let suppliers = if unsent == UnsentWal::SentLater { None } else { suppliers_of_successor(cycle)? };
+    // The successor still needs the WAL buffers, which the shutdown checkpoint flushes.
+    let needed: BTreeSet<String> = suppliers.iter().flatten().flat_map(|name| slots_of(cycle, name)).collect();
+    let members = slots_of_members(cycle);
+    if unsent == UnsentWal::SentLater || suppliers.is_some() {
+        let spare: BTreeMap<_, _> = members.difference(&needed).map(|slot| (slot.clone(), SPARE_TIMEOUT)).collect();
+        if !spare.is_empty() {
+            cycle.defer(Command::EndStalledSenders(spare));
         }
-    }
-    if !timeouts.is_empty() {
-        cycle.defer(Command::EndStalledSenders(timeouts));
     }
     // The control file changes when the shutdown checkpoint begins.
     let is_before_checkpoint = server.facts.control.as_ref().is_some_and(|it| it.state == ControlState::InProduction);
-    let is_service_stop = cycle.memory.process_end.as_ref().is_some_and(|end| !end.continues_restart);
+    let successor_waits = cycle.memory.process_end.is_some() && is_before_checkpoint && suppliers.is_some();
     // Without the DCS the members are unknown. A successor from the failsafe map can lack a key too.
     let knows_members = cycle.view.cluster.is_ok();
-    if let Some(successor) = successor.filter(|_| is_service_stop && is_before_checkpoint && knows_members) {
-        let mut members = slots_of_members(cycle);
-        members.extend(slots_of(cycle, &successor));
-        cycle.defer(Command::EndOtherSenders(members));
+    if knows_members && (successor_waits || server.shutdown_checkpoint.is_some()) {
+        cycle.defer(Command::EndOtherSenders(&members | &needed));
     }
     Ok(())
 }
 
+fn known_members<'c>(cycle: &'c Cycle<'_>) -> impl Iterator<Item = &'c Member> {
+    cycle.cluster.members.iter().chain(cycle.memory.expired_members.iter().map(|(member, _)| member))
+}
+
 /// A sender can outlast the key of its member. Other clients, such as pg_receivewal, may get their WAL nowhere else.
 fn slots_of_members(cycle: &Cycle<'_>) -> BTreeSet<String> {
-    let expired = cycle.memory.expired_members.iter().map(|(member, _)| member);
-    let names = cycle.cluster.members.iter().chain(expired).map(|member| member.name.as_str());
-    let members = names.flat_map(|name| slots_of(cycle, name));
+    let members = known_members(cycle).flat_map(|member| slots_of(cycle, member.name.as_str()));
     members.chain(cycle.cluster.status.retain_slots.iter().flatten().cloned()).collect()
 }
 
@@ -73,9 +72,11 @@ fn slots_of(cycle: &Cycle<'_>, member: &str) -> [String; 2] {
     [slot_name(member), slot_name(&appearance::shown(member, cycle.facts.version))]
 }
 
+/// The [`suppliers`] of a successor that has all WAL, if there is one.
+///
 /// A sender with a full socket prevents the shutdown checkpoint, so the end of WAL is read from the disk. After that
 /// checkpoint, such a successor gets the lock instead, except in a restart.
-fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, EarlyExit> {
+fn suppliers_of_successor(cycle: &mut Cycle<'_>) -> Result<Option<BTreeSet<String>>, EarlyExit> {
     let Some(control) = &cycle.view.server.facts.control else { return Ok(None) };
     // Until the first checkpoint after a promotion, the control file names the wrong segments.
     let is_current = control.timeline >= cycle.facts.cluster_timeline;
@@ -91,9 +92,26 @@ fn successor_with_all_wal(cycle: &mut Cycle<'_>) -> Result<Option<String>, Early
     });
     // During a transaction, the WAL ends inside a record.
     let received = |peer: &PeerStatus| peer.received.unwrap_or(peer.position);
-    let Some(successor) = lacks_only_votes.chain(&survey.successors).max_by_key(|peer| received(peer)) else {
+    // Among equals, the one that depends on the fewest members.
+    let rank = |peer: &&PeerStatus| (received(peer), Reverse(suppliers(cycle, peer).len()));
+    let Some(successor) = lacks_only_votes.chain(&survey.successors).max_by_key(rank) else {
         return Ok(None);
     };
     let lacks_commits = cycle.ask(call::may_have_commits_after(control.timeline, received(successor)))?;
-    Ok((lacks_commits == Ok(false)).then(|| successor.name.clone()))
+    Ok((lacks_commits == Ok(false)).then(|| suppliers(cycle, successor)))
+}
+
+/// The standby, and the members through which `replicatefrom` leads its WAL.
+fn suppliers(cycle: &Cycle<'_>, standby: &PeerStatus) -> BTreeSet<String> {
+    let source_of = |name: &str| known_members(cycle).find(|it| it.name == name)?.data.tags.replicatefrom();
+    let mut names = BTreeSet::from([standby.name.clone()]);
+    let mut source = standby.tags.replicatefrom().or_else(|| source_of(&standby.name));
+    // The tags can form a cycle.
+    while let Some(name) = source
+        && name != cycle.me()
+        && names.insert(name.to_owned())
+    {
+        source = source_of(name);
+    }
+    names
 }

@@ -32,8 +32,7 @@ pub(super) fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), EarlyExit> 
     cycle.emit(if leads { Event::Demoting(Cause::Shutdown) } else { Event::Stopping(Cause::Shutdown) });
     let leave = cycle.facts.paused && cycle.view.stopping;
     let exit = Exit { leave_postgres: leave || exit.leave_postgres, ..exit };
-    let continues_restart = cycle.view.server.job.as_ref().is_some_and(|job| job.job.kind() == JobKind::Restart);
-    cycle.memory.process_end = Some(ProcessEnd { continues_restart, ..ProcessEnd::new(exit, cycle.view.now) });
+    cycle.memory.process_end = Some(ProcessEnd::new(exit, cycle.view.now));
     cycle.memory.demotion = None;
     proceed(cycle).map(|_| ())
 }

@@ -222,7 +222,38 @@ fn a_service_stop_keeps_the_lock_until_its_checkpoint_and_may_end_other_clients(
     assert_eq!(members(running(requested(), switchover(), JobPhase::Stopping), 1100), None, "a switchover");
     let cancelled = run(&exits().job(Job::Restart { timeout: None }, JobPhase::Checkpoint), &world());
     let continued = stop().change(|v| v.memory.process_end = cancelled.finish.memory.process_end.clone());
-    assert_eq!(members(continued, 1100), None, "a restart before its signal");
+    assert_eq!(members(continued, 1100), Some(spared.clone()), "the service is stopped during a restart");
+    let restart = || stop().change(|v| (v.stopping, v.memory.process_end) = (false, None));
+    let restart = || restart().job(Job::Restart { timeout: None }, JobPhase::Stopping);
+    assert_eq!(members(restart(), 1100), None, "a restart");
+    let shut_down = restart().change(|v| v.server.shutdown_checkpoint = Some(Lsn(1100)));
+    assert_eq!(members(shut_down, 1099), Some(spared), "after the checkpoint, a client may not confirm");
+}
+
+#[test]
+fn a_stop_spares_the_senders_that_feed_its_successor() {
+    let from = |source: &str| tags(serde_json::json!({"replicatefrom": source}));
+    let spare = |sources: [&str; 4], received: &[(&str, u64)]| {
+        let mut view = leading().job(Job::Restart { timeout: None }, JobPhase::Stopping).change(|v| {
+            v.server.last_stop = Some((v.server.facts.postmaster.unwrap(), v.now - secs(3)));
+            v.server.no_clients = true;
+        });
+        for (name, source) in ["a", "b", "c", "d"].into_iter().zip(sources) {
+            view = view.member_with(name, |member| member.data.tags = from(source));
+        }
+        let world = received.iter().fold(world(), |world, (name, lsn)| world.peer(peer(name, *lsn)));
+        let trace = run(&view, &world.change(|w| w.wal_end = Some(1100)));
+        let spare = trace.all().find_map(|command| match command {
+            Command::EndStalledSenders(timeouts) => Some(timeouts.keys().filter(|it| *it != "a").cloned().collect()),
+            _ => None,
+        });
+        spare.unwrap_or_else(String::new)
+    };
+    assert_eq!(spare(["", "", "b", ""], &[("b", 1050), ("c", 1100)]), "d");
+    assert_eq!(spare(["", "d", "b", ""], &[("c", 1100)]), "", "two steps");
+    assert_eq!(spare(["d", "a", "b", ""], &[("c", 1100)]), "d", "the primary's own tag");
+    assert_eq!(spare(["", "c", "b", ""], &[("c", 1100)]), "d", "a cycle");
+    assert_eq!(spare(["", "", "", "b"], &[("c", 1100), ("d", 1100)]), "bd", "a direct successor is preferred");
 }
 
 #[test]

@@ -25,16 +25,17 @@ fn planned() -> StopFacts {
 
 fn with_sender(logical_backlog: Option<u64>, change: impl FnOnce(&mut SenderFacts)) -> StopFacts {
     let process = SenderProcess { pid: 1, start_ticks: 0 };
-    let sender = WalSender { process, application_name: "b".into(), slot: "b".into(), logical_backlog, retained: 0 };
-    let stalled = Duration::ZERO;
-    let mut sender = SenderFacts { sender, is_permanent: false, stalled, spare_timeout: None, delays_successor: false };
+    let (application_name, slot, timeout) = ("b".into(), "b".into(), Some(Duration::from_secs(55)));
+    let sender = WalSender { process, application_name, slot, logical_backlog, retained: 0, timeout };
+    let mut sender = SenderFacts::new(sender, false);
     change(&mut sender);
     StopFacts { senders: vec![sender], ..planned() }
 }
 
 /// With the settings of `patroni init`.
 fn service_stop(logical_backlog: Option<u64>) -> StopFacts {
-    let facts = with_sender(logical_backlog, |it| it.delays_successor = true);
+    let facts =
+        with_sender(logical_backlog, |it| (it.is_dispensable, it.is_blocked) = (true, logical_backlog.is_none()));
     StopFacts { service_timeout: Some(Duration::from_secs(6)), is_checkpointer_busy: false, ..facts }
 }
 
@@ -79,9 +80,27 @@ const ROWS: &[Row] = &[
         step: EndSender(0),
         facts: |_| service_stop(Some(1 << 30)),
         look_alikes: &[
-            |it| it.senders[0].delays_successor = false,
+            |it| it.senders[0].is_dispensable = false,
+            // A physical client that keeps up.
+            |it| it.senders[0].sender.logical_backlog = None,
+            |it| it.is_shut_down = true,
             |it| it.service_timeout = None,
             |it| it.is_checkpointer_busy = true,
+            |it| it.client_timeout = Some(Duration::ZERO),
+        ],
+    },
+    Row {
+        name: "client that does not confirm",
+        limit: 55,
+        step: EndSender(0),
+        facts: |time| {
+            let facts = with_sender(None, |it| (it.is_dispensable, it.unconfirmed) = (true, time));
+            StopFacts { is_shut_down: true, client_timeout: Some(Duration::from_secs(4)), ..facts }
+        },
+        look_alikes: &[
+            |it| it.senders[0].is_dispensable = false,
+            |it| it.senders[0].unconfirmed = Duration::ZERO,
+            |it| it.senders[0].sender.timeout = None,
             |it| it.client_timeout = Some(Duration::ZERO),
         ],
     },
@@ -169,7 +188,11 @@ fn the_manual_has_the_same_escalations() {
     assert_eq!(table.len(), ROWS.len());
     for (cells, row) in table.iter().zip(ROWS) {
         let facts = (row.facts)(DAY);
-        let limit = if facts.timeout.is_some() { "`primary_stop_timeout`".into() } else { format!("{} s", row.limit) };
+        let limit = match facts.timeout {
+            Some(_) => "`primary_stop_timeout`".into(),
+            None if facts.is_shut_down => "`wal_sender_timeout`".into(),
+            None => format!("{} s", row.limit),
+        };
         let action = match (row.step, facts.mode) {
             (EndSender(_), _) => "the WAL sender is terminated",
             (_, StopMode::Fast) => "immediate stop",

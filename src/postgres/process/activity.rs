@@ -1,6 +1,7 @@
 //! Measures whether processes still do work, for waits whose length cannot be predicted.
 
 use super::process_tree::descendants;
+use rustix::event::epoll::EventFlags;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +51,17 @@ pub fn unsent_bytes(pid: i32) -> u64 {
         table.lines().filter_map(unsent).reduce(u64::saturating_add)
     };
     in_table("tcp").or_else(|| in_table("tcp6")).unwrap_or(0)
+}
+
+/// Whether a process has asked epoll to wake it when a socket has room. A server process does that only after a write
+/// has found the socket full. Unlike [`unsent_bytes`], this covers Unix sockets.
+#[must_use]
+pub fn waits_to_send(pid: i32) -> bool {
+    // An epoll descriptor has a line `tfd: 9 events: 1d data: ...` for each descriptor that it watches.
+    let events = |line: &str| u32::from_str_radix(line.strip_prefix("tfd:")?.split_whitespace().nth(2)?, 16).ok();
+    let files = std::fs::read_dir(format!("/proc/{pid}/fdinfo")).into_iter().flatten().flatten();
+    let mut texts = files.filter_map(|file| std::fs::read_to_string(file.path()).ok());
+    texts.any(|text| text.lines().filter_map(events).any(|events| events & EventFlags::OUT.bits() != 0))
 }
 
 /// The total size of the files below a directory, including linked WAL and tablespace directories.

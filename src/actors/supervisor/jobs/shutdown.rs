@@ -158,19 +158,21 @@ async fn before_stop(context: &JobContext, mode: StopMode) {
 async fn stop(context: &JobContext, postmaster: Postmaster, plan: Shutdown, was_running: bool) -> Result<(), PgError> {
     context.check_cancelled()?;
     let is_clean = plan.mode == StopMode::Fast && was_running;
-    // A switchover, a restart and an operation run a checkpoint first.
-    let is_service_stop = plan.is_planned && !plan.checkpoint;
+    // The service can be stopped at any time, which only the cycle learns.
+    let has_service_timeout = plan.is_planned && !context.needs_archiver;
     let senders = if is_clean { list_senders(context, postmaster).await } else { None };
     let global = &context.server.settings().global;
     let facts = watch::Sender::new(StopFacts {
         is_planned: plan.is_planned,
-        service_timeout: is_service_stop.then(|| global.ttl.saturating_sub(global.loop_wait)),
+        service_timeout: has_service_timeout.then(|| global.ttl.saturating_sub(global.loop_wait)),
         client_timeout: global.primary_stop_client_timeout,
         is_restart: plan.within_restart,
         is_unready_standby: senders.is_none() && context.server.facts().recovery_files,
         senders: senders.iter().flatten().map(|sender| sender_facts(context, sender)).collect(),
         ..StopFacts::new(plan.mode, plan.timeout)
     });
+    // What a cycle has found during an earlier stop no longer holds.
+    context.server.member_slots.take();
     context.phase(JobPhase::Stopping);
     context.server.note_stop(postmaster);
     signal(context, postmaster, plan.mode).await?;
@@ -233,7 +235,12 @@ async fn follow_steps(context: &JobContext, facts: &watch::Sender<StopFacts>) ->
 
 fn log_termination(it: &SenderFacts, elapsed: Duration) {
     let WalSender { process, application_name: name, slot, .. } = &it.sender;
-    if it.sender.logical_backlog.is_some() || it.delays_successor {
+    if it.is_dispensable && !it.unconfirmed.is_zero() {
+        let seconds = it.unconfirmed.as_secs();
+        warn!(
+            "Disconnected replication client {name:?} (slot {slot:?}): it has not confirmed the last WAL for {seconds} s"
+        );
+    } else if it.sender.logical_backlog.is_some() || it.is_dispensable {
         let client = match it.sender.logical_backlog {
             Some(_) => format!("the client of logical slot {slot}"),
             None => format!("replication client {name:?} (slot {slot:?})"),
@@ -283,8 +290,7 @@ fn sender_facts(context: &JobContext, sender: &WalSender) -> SenderFacts {
     let is_configured = global.slots.get(&sender.slot).and_then(permanent_slots::kind).is_some();
     // An upgrade, a restore and a switch between clusters leave the slot's WAL behind.
     let is_permanent = is_copied && is_configured && !context.needs_archiver;
-    let stalled = Duration::ZERO;
-    SenderFacts { sender: sender.clone(), is_permanent, stalled, spare_timeout: None, delays_successor: false }
+    SenderFacts::new(sender.clone(), is_permanent)
 }
 
 /// Ignores the error if the postmaster has just exited.

@@ -123,13 +123,16 @@ impl StopMonitor<'_> {
             let now = server.clock.mono();
             let interval = now.since(std::mem::replace(&mut checked_at, now));
             let is_shut_down = server.has_shutdown_checkpoint();
-            let mut awaited = self.sender_progress().await;
-            awaited.retain(|sender| is_shut_down || sender.unsent > 0);
+            let all = self.sender_progress().await;
             let timeouts = server.sender_timeouts.take();
             self.facts.send_modify(|facts| {
                 for it in facts.senders.iter_mut().filter(|it| it.sender.logical_backlog.is_none()) {
-                    let stall = stalls.entry(it.sender.process.pid).or_insert(Stall::NEW);
-                    it.stalled = stall.note(progress_of(&it.sender, &awaited), interval);
+                    let (stall, drained) = stalls.entry(it.sender.process.pid).or_insert((Stall::NEW, Stall::NEW));
+                    let progress = progress_of(&it.sender, &all);
+                    it.stalled = stall.note(progress.filter(|now| is_shut_down || now.unsent > 0), interval);
+                    let pages = progress.filter(|now| is_shut_down && now.is_drained()).map(|now| now.pages);
+                    it.unconfirmed = drained.note(pages, interval);
+                    it.is_blocked = progress.is_some_and(|now| now.is_blocked);
                     let by_name = timeouts.get(&slot_name(&it.sender.application_name));
                     it.spare_timeout = timeouts.get(&it.sender.slot).or(by_name).copied();
                 }
@@ -137,23 +140,25 @@ impl StopMonitor<'_> {
         }
     }
 
-    /// The clients that are no members, in a service stop.
+    /// The clients that are no members.
     async fn other_clients(&self) {
         let (server, control) = (&self.context.server, self.context.control());
         let mut written = None;
-        while self.facts.borrow().service_timeout.is_some() && !server.has_shutdown_checkpoint() {
+        while self.facts.borrow().service_timeout.is_some() {
             sleep(SLOW_POLL).await;
-            let before = std::mem::replace(&mut written, control.checkpointer_writes(self.postmaster).await);
-            let is_busy = written != before || control.is_checkpointer_blocked(self.postmaster).await;
+            let mut is_busy = false;
+            if !server.has_shutdown_checkpoint() {
+                let before = std::mem::replace(&mut written, control.checkpointer_writes(self.postmaster).await);
+                is_busy = written != before || control.is_checkpointer_blocked(self.postmaster).await;
+            }
             let members = server.member_slots.take();
             self.facts.send_modify(|facts| {
-                facts.is_checkpointer_busy = is_busy;
+                (facts.is_checkpointer_busy, facts.is_shut_down) = (is_busy, server.has_shutdown_checkpoint());
                 for it in &mut facts.senders {
-                    it.delays_successor = members.as_ref().is_some_and(|slots| !is_member(&it.sender, slots));
+                    it.is_dispensable = members.as_ref().is_some_and(|slots| !is_member(&it.sender, slots));
                 }
             });
         }
-        self.facts.send_modify(|facts| facts.senders.iter_mut().for_each(|it| it.delays_successor = false));
     }
 
     async fn progress(&self) {

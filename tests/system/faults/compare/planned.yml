@@ -117,7 +117,6 @@ actions:
 # The keys are regular expressions for the names of rows.
 trades:
   (switchover|stop|switchover-stop|restart-stop|stop-all)-subscriber-stalls: {name: stalled subscriber, accepts: [lost_rows]}
-  stop-subscriber-slow: {name: slow client in a service stop, accepts: [lost_rows]}
+  (stop|switchover-stop)-subscriber-slow: {name: slow client in a service stop, accepts: [lost_rows]}
   stop-receivewal-stalls: {name: slow client in a service stop, accepts: [missing_files]}
-  switchover-stop-(subscriber-slow|receivewal-dead): {name: slow client in a switchover or restart}
   stop-checkpointer-dead: {name: long shutdown checkpoint, accepts: [no_primary]}

@@ -343,7 +343,7 @@ rows:
     settings:
       ignore_slots: [{name: client}]
       postgresql: {parameters: {wal_level: logical}}
-    trade: {name: slow client in a switchover or restart}
+    trade: {name: slow client in a service stop, accepts: [lost_rows]}
     steps:
       - run: subscribe; publish 8000; is_backlog_unsent; restart 0; await_shutdown 0
       - stop: 0
