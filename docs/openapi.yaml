@@ -5,6 +5,7 @@ info:
   description: |
     The API of one agent. Methods other than GET, HEAD and OPTIONS require the password, client certificate and client
     address configured in `restapi`. HTTP/1.1 connections stay open; `Connection: close` and HTTP/1.0 close them.
+    Those methods also accept the headers `X-Patroni-Member` and `X-Patroni-Scope`, and get 421 if one names another member.
   license:
     name: MIT
     url: https://opensource.org/license/mit
@@ -432,6 +433,9 @@ paths:
     post:
       tags: [operations]
       summary: Failsafe call, by which a primary without DCS access asks to remain the leader
+      parameters: &addressee
+        - {$ref: '#/components/parameters/Member'}
+        - {$ref: '#/components/parameters/Scope'}
       requestBody:
         required: true
         content:
@@ -454,12 +458,14 @@ paths:
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
         '200': {description: '`Accepted`; the `lsn` header holds the WAL position of this member'}
+        '421': {$ref: '#/components/responses/OtherMember'}
         '500': {description: 'The call is rejected; the body gives the reason'}
         '502': {description: 'Failsafe mode is off'}
   /restart:
     post:
       tags: [operations]
       summary: Restarts PostgreSQL now or at a scheduled time, if it matches the filters
+      parameters: *addressee
       requestBody:
         required: false
         content:
@@ -483,15 +489,18 @@ paths:
         '200': {description: 'The server was restarted'}
         '202': {description: 'Scheduled'}
         '409': {description: 'Another restart is already scheduled'}
+        '421': {$ref: '#/components/responses/OtherMember'}
         '422': {description: 'The time is invalid or in the past'}
         '500': {description: 'A restart cannot be scheduled in maintenance mode'}
         '503': {description: 'The restart failed, a filter does not match, or another operation is in progress'}
     delete:
       tags: [operations]
       summary: Cancels the scheduled restart
+      parameters: *addressee
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
+        '421': {$ref: '#/components/responses/OtherMember'}
         '200': {description: 'Cancelled'}
         '404': {description: 'Nothing is scheduled'}
         '503': {description: 'The agent did not respond in time'}
@@ -563,6 +572,7 @@ paths:
     post:
       tags: [operations]
       summary: Replaces the data directory of this replica with a new copy
+      parameters: *addressee
       requestBody:
         required: false
         content:
@@ -579,6 +589,7 @@ paths:
         '403': {$ref: '#/components/responses/NotAllowed'}
         '408': {$ref: '#/components/responses/SlowBody'}
         '413': {$ref: '#/components/responses/LargeBody'}
+        '421': {$ref: '#/components/responses/OtherMember'}
         '200': {description: 'Started'}
         '503': {description: 'Not started; the body gives the reason'}
   /reload:
@@ -1036,6 +1047,16 @@ components:
       schema: {type: object, additionalProperties: {type: string}}
       style: form
       explode: true
+    Member:
+      name: X-Patroni-Member
+      in: header
+      description: The name of the member that the request is for, percent-encoded
+      schema: {type: string}
+    Scope:
+      name: X-Patroni-Scope
+      in: header
+      description: The scope of the member that the request is for, percent-encoded
+      schema: {type: string}
   requestBodies:
     Config:
       required: true
@@ -1044,6 +1065,8 @@ components:
           schema: {type: object, minProperties: 1}
           example: {ttl: 40}
   responses:
+    OtherMember:
+      description: The request names another member or scope, and has no effect
     Operation:
       description: The record of the operation
       content:

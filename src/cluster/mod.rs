@@ -25,6 +25,7 @@ mod keys;
 mod lineage;
 mod load;
 mod member;
+mod member_id;
 mod member_json;
 mod member_status;
 pub mod membership;
@@ -71,6 +72,7 @@ pub use member::{
     Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
     ScheduledRestartData,
 };
+pub use member_id::MemberId;
 pub use member_status::{AgentInfo, MemberStatus, PageStatus, ReplicationRow, Xlog};
 pub use name_set::NameSet;
 pub use node::{

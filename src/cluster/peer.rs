@@ -1,6 +1,6 @@
 //! A member's response to a GET on its `api_url`.
 
-use super::{MemberTags, Role, TimelineStart};
+use super::{MemberId, MemberTags, Role, TimelineStart};
 use crate::types::{Lsn, SystemId, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -99,11 +99,24 @@ impl PeerStatus {
         if may_be_inside_record { self.replayed } else { self.position }
     }
 
-    /// Parses the response. If it has no WAL position, the rules treat the member as unreachable. Returns `None` if the
-    /// body is not a JSON object.
+    /// [`Self::parse_in`] for any scope.
     #[must_use]
     pub fn parse(name: &str, body: &[u8], now: Wall) -> Option<Self> {
+        Self::parse_in(None, name, body, now)
+    }
+
+    /// Parses the response. If it has no WAL position, the rules treat the member as unreachable. Returns `None` if the
+    /// body is not a JSON object, or if another member has responded, whose vote and position prove nothing about this
+    /// one. A primary counts under any name: it has no vote, and forbids a promotion.
+    #[must_use]
+    pub fn parse_in(scope: Option<&str>, name: &str, body: &[u8], now: Wall) -> Option<Self> {
         let Value::Object(response) = serde_json::from_slice(body).ok()? else { return None };
+        let is_other_member = MemberId::of_status(&response).contradicts(&MemberId::new(name, scope));
+        let status = Self::read(name, &response, now);
+        (!is_other_member || status.is_primary()).then_some(status)
+    }
+
+    fn read(name: &str, response: &Map<String, Value>, now: Wall) -> Self {
         let filled = |key: &str| response.get(key).and_then(Value::as_object).filter(|o| !o.is_empty());
         let timeline = |key: &str| {
             let number = response.get(key).and_then(Value::as_u64);
@@ -111,11 +124,11 @@ impl PeerStatus {
         };
         let newest_timeline = timeline("newest_timeline");
         let tags = MemberTags(response.get("tags").and_then(Value::as_object).cloned().unwrap_or_default());
-        let role: Option<Role> = typed(&response, "role");
+        let role: Option<Role> = typed(response, "role");
         let system_id = response.get("database_system_identifier").and_then(Value::as_str).and_then(SystemId::parse);
         // Agents before 4.1 call it `xlog`, which may be empty.
         let Some(wal) = filled("wal").or_else(|| response.get("xlog").and_then(Value::as_object)) else {
-            return Some(Self {
+            return Self {
                 answered: true,
                 newest_timeline,
                 role,
@@ -123,15 +136,15 @@ impl PeerStatus {
                 tags,
                 at: Some(now),
                 is_busy: response.get("state").and_then(Value::as_str) == Some("unknown"),
-                shutdown_checkpoint: typed(&response, "shutdown_checkpoint"),
+                shutdown_checkpoint: typed(response, "shutdown_checkpoint"),
                 ..Self::unreachable(name)
-            });
+            };
         };
         let in_recovery = !(position(wal, "location") > Lsn(0) || role == Some(Role::Primary));
         let standby = position(wal, "received_location").max(position(wal, "replayed_location"));
-        let complete: Option<Lsn> = typed(&response, "complete_location");
+        let complete: Option<Lsn> = typed(response, "complete_location");
         let flag = |key: &str| response.get(key).and_then(Value::as_bool).unwrap_or(false);
-        Some(Self {
+        Self {
             name: name.to_owned(),
             reachable: true,
             in_recovery: Some(in_recovery),
@@ -148,16 +161,16 @@ impl PeerStatus {
             at: Some(now),
             answered: true,
             newest_timeline,
-            timeline_start: typed(&response, "timeline_start"),
-            switch_points: typed(&response, "switch_points").unwrap_or_default(),
-            ballot: typed(&response, "ballot"),
+            timeline_start: typed(response, "timeline_start"),
+            switch_points: typed(response, "switch_points").unwrap_or_default(),
+            ballot: typed(response, "ballot"),
             unfenced_primary: response.get("unfenced_primary").and_then(Value::as_str).map(str::to_owned),
             site: response.get("site").and_then(Value::as_str).map(str::to_owned),
             system_id,
             is_busy: false,
             shutdown_checkpoint: None,
             disk_write_age: response.get("disk_write_age").map(|age| seconds(age).unwrap_or(Duration::MAX)),
-        })
+        }
     }
 }
 

@@ -299,8 +299,15 @@ fn a_switchover_falls_back_to_the_store() {
 #[test]
 fn members_are_restarted_reloaded_and_copied() {
     let world = World::new();
+    let respond_as = |name: &str| world.fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).name = name.to_owned());
+    for command in ["restart batman b --force", "reinit batman b --force"] {
+        let line = world.last_line(command, "");
+        assert!(line.ends_with("421, (this request is for b of batman, but its address now belongs to a of batman)"));
+    }
+    respond_as("b");
     assert_eq!(world.last_line("restart batman b --force", ""), "Success: restart on member b");
-    assert!(matches!(world.fake.with(|s| s.requests.pop()), Some(Request::Restart { .. })));
+    assert!(matches!(world.fake.with(|s| s.requests.clone())[..], [Request::Restart { .. }]));
+    respond_as("a");
     assert_eq!(world.last_line("restart batman --pending --force", "").get(..2), Some("+-"), "no restart is pending");
     let (text, error) = world.run("restart batman a", "now\ny\n\n");
     assert_eq!(error, None, "{text}");
@@ -321,6 +328,7 @@ fn members_are_restarted_reloaded_and_copied() {
         world.last_line("restart batman a --force", ""),
         "Failed: restart for member a, status code=503, (restart failed)"
     );
+    respond_as("b");
     world.fake.with(|s| s.response = response(ResponseKind::Done, "reinitialize started"));
     let (text, _) = world.run("reinit batman b --force --from-leader --wait", "");
     assert!(

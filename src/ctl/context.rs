@@ -4,7 +4,7 @@ use super::CtlError;
 use super::console::Console;
 use super::groups::{Clusters, Extent};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, Groups, Member, ScheduleTime};
+use crate::cluster::{Cluster, Groups, Member, MemberId, ScheduleTime};
 use crate::config::settings::Ctl;
 use crate::dcs::raft::Nodes;
 use crate::dcs::{Dcs, DcsError};
@@ -210,6 +210,26 @@ impl<'a> Context<'a> {
         timeout: Duration,
     ) -> Result<HttpResponse, CtlError> {
         let response = self.request(member, method, endpoint, body, timeout).await;
+        response.map_err(|e| CtlError::message(format!("member {}: {e}", member.name)))
+    }
+
+    /// Like [`Context::call`], for a request that another member at the same address must refuse.
+    ///
+    /// # Errors
+    /// The message names the member.
+    pub async fn call_only(
+        &self,
+        cluster: &str,
+        member: &Member,
+        method: Method,
+        endpoint: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+    ) -> Result<HttpResponse, CtlError> {
+        let url = endpoint_url(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
+        tracing::debug!("{method} {url}");
+        let headers = MemberId::new(member.name.as_str(), Some(cluster)).headers();
+        let response = self.http.send_adding(HttpRequest { method, url: &url, body, timeout }, headers).await;
         response.map_err(|e| CtlError::message(format!("member {}: {e}", member.name)))
     }
 

@@ -8,7 +8,9 @@ use crate::clock::Clock;
 use base64::Engine;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
+use hyper::header::{
+    AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT,
+};
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, Uri};
 use openssl::ssl::SslContext;
@@ -210,6 +212,19 @@ impl HttpClient {
         let mut message = self.message(&target, &request)?;
         message.headers_mut().extend(headers);
         self.deliver(target, message, request.timeout).await
+    }
+
+    /// Like [`Self::send`], with further headers. Their names must be in lower case.
+    ///
+    /// # Errors
+    /// See [`HttpError`].
+    pub async fn send_adding(
+        &self,
+        request: HttpRequest<'_>,
+        headers: Vec<(&'static str, String)>,
+    ) -> Result<HttpResponse, HttpError> {
+        let valid = |(name, value): (_, String)| Some((HeaderName::from_static(name), value.try_into().ok()?));
+        self.send_with(request, headers.into_iter().filter_map(valid).collect()).await
     }
 
     /// Like [`Self::send`], with the caller's headers and body. The URI must be absolute.

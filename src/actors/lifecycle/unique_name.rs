@@ -1,9 +1,8 @@
 //! The check at start-up that no other agent runs under this member's name.
 
 use crate::actors::peers::PeerTransport;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, MemberId};
 use crate::config::Settings;
-use serde_json::Value;
 use std::time::Duration;
 
 /// Timeout of each request to the address in the member key.
@@ -38,13 +37,8 @@ async fn ask(transport: &dyn PeerTransport, api_url: &str, scope: &str, name: &s
         return NameUse::Free;
     }
     let Some(body) = get("patroni").await else { return NameUse::Unclear };
-    let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-    // Patroni shows a name or scope that is a number in its YAML file as a JSON number.
-    let is = |field: &str, wanted: &str| {
-        let value = status.get("patroni")?.get(field)?;
-        Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned) == wanted)
-    };
-    match (is("scope", scope), is("name", name)) {
+    let found = MemberId::of_status(&serde_json::from_slice(&body).unwrap_or_default());
+    match (found.scope.map(|it| it == scope), found.name.map(|it| it == name)) {
         (Some(true), Some(true)) => NameUse::Taken,
         (Some(true), None) => NameUse::Unclear,
         _ => NameUse::Free,
@@ -55,6 +49,7 @@ async fn ask(transport: &dyn PeerTransport, api_url: &str, scope: &str, name: &s
 mod tests {
     use super::*;
     use crate::actors::peers::PeerResponse;
+    use serde_json::Value;
 
     /// The bodies of /liveness and /patroni; `None`: no response.
     struct Host(Option<&'static str>, Option<&'static str>);

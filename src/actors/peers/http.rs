@@ -2,6 +2,7 @@
 
 use super::{PeerResponse, PeerTransport};
 use crate::clock::Clock;
+use crate::cluster::MemberId;
 use crate::config::Settings;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, KeyPair, Names, Verify};
 use async_trait::async_trait;
@@ -14,24 +15,41 @@ use std::time::Duration;
 static NAMES: LazyLock<Names> =
     LazyLock::new(|| Names::system(Clock::system()).only_as_fallback(Duration::from_millis(250)));
 
-struct PeerHttp(HttpClient);
+struct PeerHttp {
+    client: HttpClient,
+    scope: String,
+}
+
+impl PeerHttp {
+    async fn post_for(&self, id: &MemberId, url: &str, body: &Value, limit: Duration) -> Result<PeerResponse, String> {
+        let request = HttpRequest { method: Method::POST, url, body: Some(body), timeout: limit };
+        let response = self.client.send_adding(request, id.headers()).await.map_err(|error| error.to_string())?;
+        let lsn = response.header("lsn").map(str::to_owned);
+        Ok(PeerResponse { status: response.status, lsn, body: response.text() })
+    }
+}
 
 #[async_trait]
 impl PeerTransport for PeerHttp {
     async fn get(&self, url: &str, time_limit: Duration) -> Result<Vec<u8>, String> {
         let request = HttpRequest { method: Method::GET, url, body: None, timeout: time_limit };
-        self.0.send(request).await.map(|response| response.body).map_err(|error| error.to_string())
+        self.client.send(request).await.map(|response| response.body).map_err(|error| error.to_string())
     }
 
     async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerResponse, String> {
-        let request = HttpRequest { method: Method::POST, url, body: Some(body), timeout: time_limit };
-        let response = self.0.send(request).await.map_err(|error| error.to_string())?;
-        let lsn = response.headers.iter().find(|(name, _)| name == "lsn").map(|(_, value)| value.clone());
-        Ok(PeerResponse { status: response.status, lsn, body: response.text() })
+        self.post_for(&MemberId::default(), url, body, time_limit).await
+    }
+
+    async fn post_to(&self, name: &str, url: &str, body: &Value, limit: Duration) -> Result<PeerResponse, String> {
+        self.post_for(&MemberId::new(name, self.scope()), url, body, limit).await
+    }
+
+    fn scope(&self) -> Option<&str> {
+        Some(&self.scope)
     }
 
     fn resolve_ahead(&self, url: &str) {
-        self.0.resolve_ahead(url);
+        self.client.resolve_ahead(url);
     }
 }
 
@@ -39,9 +57,8 @@ impl PeerTransport for PeerHttp {
 /// only if it has a client certificate, and never verifies host names.
 #[must_use]
 pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
-    Arc::new(PeerHttp(
-        HttpClient::new(options(settings)).with_names(NAMES.clone()).keeping_connections(Clock::system()),
-    ))
+    let client = HttpClient::new(options(settings)).with_names(NAMES.clone()).keeping_connections(Clock::system());
+    Arc::new(PeerHttp { client, scope: settings.scope.clone() })
 }
 
 /// The certificates and credentials of [`transport`].
@@ -97,6 +114,23 @@ mod tests {
         let way = transport(&settings(change));
         let (seen, response) = tokio::join!(serve, way.get(&url, Duration::from_secs(5)));
         response.map(|_| seen)
+    }
+
+    #[tokio::test]
+    async fn a_failsafe_call_names_the_member() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/patroni", listener.local_addr().unwrap());
+        let serve = async {
+            let (mut stream, mut seen) = (listener.accept().await.unwrap().0, vec![0; 4096]);
+            let length = stream.read(&mut seen).await.unwrap();
+            stream.write_all(b"HTTP/1.1 421 Misdirected Request\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+            String::from_utf8_lossy(&seen[..length]).into_owned()
+        };
+        let way = transport(&settings(|s| s.scope = "demo".to_owned()));
+        let call = super::super::call(way.as_ref(), &Value::Null, "b", &url, Duration::from_secs(10));
+        let (seen, response) = tokio::join!(serve, call);
+        assert!(seen.contains("x-patroni-member: b\r\n") && seen.contains("x-patroni-scope: demo\r\n"), "{seen}");
+        assert!(!response.accepted && !response.refused, "it counts as no response");
     }
 
     #[tokio::test]

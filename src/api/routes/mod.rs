@@ -39,11 +39,11 @@ use super::ui::collect::Collector;
 use super::ui::origin;
 use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, health, lenient, own_metrics, status};
 use crate::cluster::WorkerEvent;
-use crate::cluster::{NodeStatus, PgState, Role};
+use crate::cluster::{MemberId, NodeStatus, PgState, Role};
 use crate::config::settings::RestApi;
 use crate::ha::{Request, Response, ResponseKind};
 use crate::sys::disk_probe::WAL_DISK;
-use actix_web::http::header;
+use actix_web::http::{Method, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -169,6 +169,7 @@ impl Call<'_> {
     }
 
     async fn handle(&self, route: Route, payload: web::Payload) -> Result<Reply, Refusal> {
+        self.check_addressee()?;
         let received_at = self.app.gateway.clock().wall();
         let reply = match route {
             Route::Ui(route) => Ok(Box::pin(ui::handle(self, route, payload)).await),
@@ -310,6 +311,21 @@ impl Call<'_> {
             certificate: self.request.conn_data::<Secured>().is_some_and(|s| s.certificate),
             authorization: authorization.map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()),
         }
+    }
+
+    /// The address of a dead member can have passed to this one. A GET is never refused, because its caller must be able
+    /// to find a primary under any name.
+    fn check_addressee(&self) -> Result<(), Refusal> {
+        if self.request.method() == Method::GET {
+            return Ok(());
+        }
+        let settings = &self.snapshot.settings;
+        let own = MemberId::new(&settings.name, Some(&settings.scope));
+        let meant = MemberId::of_request(|name| self.header(name));
+        if meant.contradicts(&own) {
+            return Err(refusal(421, format!("this request is for {meant}, but its address now belongs to {own}")));
+        }
+        Ok(())
     }
 
     /// A form on any page can make a browser send a POST, with the browser's address, certificate and stored login.

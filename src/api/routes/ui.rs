@@ -8,6 +8,7 @@ use crate::api::ui::collect::{Destination, own_status};
 use crate::api::ui::history::{Event, Kind};
 use crate::api::ui::{origin, page};
 use crate::api::{MemberRequest, Reply};
+use crate::cluster::MemberId;
 use actix_web::web::Payload;
 use serde_json::Value;
 use std::time::Duration;
@@ -99,8 +100,11 @@ async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
 async fn destination(call: &Call<'_>) -> Result<Destination, Refusal> {
     let unknown = || refuse(404, "no such member: check the parameters member and group");
     let group = call.target.parameter("group").map(str::parse).transpose().map_err(|_| unknown())?;
-    let name = call.target.parameter("member").unwrap_or(&call.snapshot.settings.name);
-    call.app.ui.find(group, name).await.ok_or_else(unknown)
+    call.app.ui.find(group, member_name(call)).await.ok_or_else(unknown)
+}
+
+fn member_name<'c>(call: &'c Call<'_>) -> &'c str {
+    call.target.parameter("member").unwrap_or(&call.snapshot.settings.name)
 }
 
 async fn authorize(call: &Call<'_>) -> Result<(), Refusal> {
@@ -127,12 +131,13 @@ async fn action(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     let body = Value::Object(call.json(payload, Body::Optional).await?).to_string();
     // The other member checks the viewer's password, address and certificate against its own settings.
     let client = call.client();
-    let headers = vec![
+    let mut headers = vec![
         ("Authorization", client.authorization.unwrap_or_default()),
         ("Content-Type", "application/json".to_owned()),
         (CLIENT_ADDRESS, call.address_text()),
         (CLIENT_CERTIFICATE, client.certificate.to_string()),
     ];
+    headers.extend(MemberId::new(member_name(call), Some(&call.snapshot.settings.scope)).headers());
     let url = format!("{origin}/{endpoint}");
     tracing::info!("forwarding {method} {url} for {}", call.address_text());
     match call.app.gateway.ask_member(MemberRequest { method, url, headers, body, timeout: ACTION_TIMEOUT }).await {

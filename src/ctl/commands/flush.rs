@@ -39,7 +39,7 @@ async fn restarts(
     select::confirm(context.console, &members, force, "flush")?;
     for member in members {
         if member.data.scheduled_restart.is_some() {
-            let response = context.call(member, Method::DELETE, "restart", None, QUICK).await?;
+            let response = context.call_only(cluster_name, member, Method::DELETE, "restart", None, QUICK).await?;
             if !report(context, &response, member.name.as_str(), "flush scheduled restart", false) {
                 context.console.fail();
             }

@@ -42,7 +42,8 @@ async fn start(context: &mut Context<'_>, args: &Reinit, member: &Member) -> Res
     let mut force = args.force;
     loop {
         let body = json!({"force": force, "from_leader": args.from_leader});
-        let response = context.call(member, Method::POST, "reinitialize", Some(&body), QUICK).await?;
+        let response =
+            context.call_only(&args.cluster_name, member, Method::POST, "reinitialize", Some(&body), QUICK).await?;
         if report(context, &response, member.name.as_str(), "reinitialize", false) {
             return Ok(true);
         }

@@ -121,10 +121,10 @@ fn body(context: &mut Context<'_>, args: &Restart, scheduled: Option<ScheduleTim
 async fn one(context: &mut Context<'_>, args: &Restart, member: &Member, body: &Value) -> Result<(), CtlError> {
     let name = &member.name;
     if body.get("schedule").is_some() && args.force && member.data.scheduled_restart.is_some() {
-        let response = context.call(member, Method::DELETE, "restart", None, QUICK).await?;
+        let response = context.call_only(&args.cluster_name, member, Method::DELETE, "restart", None, QUICK).await?;
         report(context, &response, name.as_str(), "flush scheduled restart", true);
     }
-    let response = context.call(member, Method::POST, "restart", Some(body), LONG).await?;
+    let response = context.call_only(&args.cluster_name, member, Method::POST, "restart", Some(body), LONG).await?;
     let line = match response.status {
         200 => format!("Success: restart on member {name}"),
         202 => format!("Success: restart scheduled on member {name}"),

@@ -291,6 +291,10 @@ fn every_response_is_described_and_every_description_is_true() {
                     400 if operation.path == "/sessions" => {
                         assert_eq!(send(server.addresses()[0], "GET", "/sessions?check=x", None, &[]).code, 400);
                     }
+                    421 => {
+                        let (method, path) = (&operation.method, &operation.path);
+                        assert_eq!(send(server.addresses()[0], method, path, None, &["X-Patroni-Member: x"]).code, 421);
+                    }
                     413 => {
                         let head = format!("{} HTTP/1.1\r\nHost: x\r\nContent-Length: 5000000\r\n\r\n", name);
                         let reply = Reply::parse(&raw(server.addresses()[0], &head));

@@ -258,3 +258,24 @@ fn the_configuration_is_read_from_the_store_while_it_responds() {
     fake.with(|s| s.cluster = Err(patroni::dcs::DcsError::Unreachable("away".into())));
     assert_eq!(ask(&server, "GET", "/config", None).json()["ttl"], 30);
 }
+
+#[apply(system_test)]
+fn a_request_for_another_member_is_refused() {
+    let fake = Fake::new(snapshot());
+    let server = start(&fake);
+    for (headers, code) in [
+        (&[][..], 200),
+        (&["X-Patroni-Member: a"], 200),
+        (&["X-Patroni-Member: %61", "X-Patroni-Scope: batman"], 200),
+        (&["X-Patroni-Member: b", "X-Patroni-Scope: batman"], 421),
+        (&["X-Patroni-Member: a", "X-Patroni-Scope: robin"], 421),
+    ] {
+        for (method, path) in [("POST", "/restart"), ("DELETE", "/restart"), ("POST", "/reinitialize")] {
+            assert_eq!(send(server.addresses()[0], method, path, None, headers).code, code, "{path} {headers:?}");
+            assert_eq!(fake.with(|s| std::mem::take(&mut s.requests).len()), usize::from(code == 200));
+        }
+        for path in ["/patroni", "/primary"] {
+            assert_eq!(send(server.addresses()[0], "GET", path, None, headers).code, 200, "{path} {headers:?}");
+        }
+    }
+}

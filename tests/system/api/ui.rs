@@ -85,7 +85,8 @@ fn actions_are_forwarded_to_members_only_and_name_the_viewer() {
     }
     let sent = fake.with(|s| s.member_requests.clone());
     assert_eq!((sent.len(), sent[0].url.as_str()), (1, "http://127.0.0.1:6433/restart"));
-    for (name, value) in [("x-patroni-client-address", "127.0.0.1"), ("x-patroni-client-certificate", "false")] {
+    let viewer = [("x-patroni-client-address", "127.0.0.1"), ("x-patroni-client-certificate", "false")];
+    for (name, value) in viewer.into_iter().chain([("x-patroni-member", "b"), ("x-patroni-scope", "batman")]) {
         assert!(sent[0].headers.contains(&(name, value.to_owned())));
     }
 }

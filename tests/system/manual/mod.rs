@@ -161,6 +161,7 @@ fn rest_parameters() {
         .as_object()
         .unwrap()
         .values()
+        .filter(|parameter| parameter["in"] == "query")
         .map(|parameter| parameter["name"].as_str().unwrap().to_owned())
         .collect();
     // The OpenAPI file has no fixed name for tags, and defines `mode` on a single path.
