@@ -8,6 +8,7 @@ use super::parameters;
 use crate::cluster::ArchiveAccess;
 use crate::config::Settings;
 use crate::postgres::PgError;
+use crate::postgres::data_dir::waldump;
 use crate::postgres::files::{self, Step};
 use crate::postgres::instance::Instance;
 use crate::postgres::process::{postmaster, process_tree};
@@ -15,7 +16,7 @@ use crate::sys::{self, Process, ProcessStat};
 use crate::types::PgVersion;
 use rustix::process::Signal;
 use std::cell::Cell;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
 use tracing::warn;
 
@@ -81,7 +82,7 @@ fn require_program(settings: &Settings) -> String {
     format!("test -x \"$(command -v {})\" || exit 1\n", shlex::try_quote(&program).unwrap_or_default())
 }
 
-fn script(access: ArchiveAccess, host: &[u8], data_dir: &Path) -> Vec<u8> {
+fn script(access: ArchiveAccess, host: &[u8], data_dir: &Path, waldump: &Path) -> Vec<u8> {
     let quoted = |text: &[u8]| {
         [b"'", &text.split(|byte| *byte == b'\'').collect::<Vec<_>>().join(&b"'\\''"[..])[..], b"'"].concat()
     };
@@ -91,8 +92,15 @@ fn script(access: ArchiveAccess, host: &[u8], data_dir: &Path) -> Vec<u8> {
         ArchiveAccess::UpTo(timeline) => timeline.to_string(),
     };
     let head = format!("# Written by Patroni: the files that restore_command may fetch.\nlimit={limit} host=");
-    let directory = quoted(data_dir.as_os_str().as_encoded_bytes());
-    [head.as_bytes(), &quoted(host), b" data_dir=", &directory, b"\n", include_bytes!("restore_gate.sh")].concat()
+    let [directory, program] = [data_dir, waldump].map(|path| quoted(path.as_os_str().as_encoded_bytes()));
+    let body = include_bytes!("restore_gate.sh");
+    [head.as_bytes(), &quoted(host), b" data_dir=", &directory, b" waldump=", &program, b"\n", body].concat()
+}
+
+/// The script runs in the data directory, where a relative `bin_dir` has another meaning.
+fn waldump_path(instance: &Instance) -> PathBuf {
+    let program = instance.bin(waldump::name(instance));
+    if program.components().count() > 1 { std::path::absolute(&program).unwrap_or(program) } else { program }
 }
 
 /// The limit in force.
@@ -123,7 +131,8 @@ impl RestoreGate {
         let step = if configured(&instance.settings()).is_some() {
             let data_dir = std::path::absolute(instance.data_dir()).unwrap_or_else(|_| instance.data_dir());
             let mut content = require_program(&instance.settings()).into_bytes();
-            content.extend(script(self.access.get(), rustix::system::uname().nodename().to_bytes(), &data_dir));
+            let system = rustix::system::uname();
+            content.extend(script(self.access.get(), system.nodename().to_bytes(), &data_dir, &waldump_path(instance)));
             Step::Write { path, content, mode: files::data_file_mode(&data_dir) }
         } else {
             Step::Remove(path)
@@ -167,7 +176,7 @@ mod tests {
         let dir = tempfile::Builder::new().prefix("it's $a ").tempdir().unwrap();
         std::fs::create_dir(dir.path().join("pg_wal")).unwrap();
         std::fs::write(dir.path().join("standby.signal"), "").unwrap();
-        let text = script(access, rustix::system::uname().nodename().to_bytes(), dir.path());
+        let text = script(access, rustix::system::uname().nodename().to_bytes(), dir.path(), &dir.path().join("dump"));
         std::fs::write(dir.path().join("pg_wal").join(SCRIPT), text).unwrap();
         dir
     }
@@ -209,7 +218,8 @@ mod tests {
         assert!(!fetches(dir.path()));
         std::fs::copy(script_in(dir.path()), script_in(other.path())).unwrap();
         assert!(fetches(other.path()), "another path");
-        std::fs::write(script_in(other.path()), script(ArchiveAccess::Closed, b"other host", other.path())).unwrap();
+        let of_other_host = script(ArchiveAccess::Closed, b"other host", other.path(), Path::new("dump"));
+        std::fs::write(script_in(other.path()), of_other_host).unwrap();
         assert!(fetches(other.path()), "another host");
         std::fs::rename(dir.path().join("standby.signal"), dir.path().join("recovery.signal")).unwrap();
         assert!(fetches(dir.path()), "no standby");
@@ -241,6 +251,30 @@ mod tests {
                 shell(dir.path(), "cp archived pg_wal/RECOVERYXLOG; cd /; exit # done", NAME).output().unwrap();
             let warns = String::from_utf8_lossy(&output.stderr).contains(NAME);
             assert_eq!((output.status.code(), warns), (Some(i32::from(!is_used)), !is_used), "{case}: {output:?}");
+        }
+    }
+
+    #[test]
+    fn valid_local_records_are_not_replaced() {
+        const NAME: &str = "000000010000000000000003";
+        let record = "rmgr: Heap        len (rec/tot):     54/   150, tx:        735, lsn: 0/03001000, prev 0/03000FC8, \
+                      desc: INSERT off 1 flags 0x00, blkref #0: rel 1663/5/16384 blk 0 FPW";
+        let end = 0x1000 + 150;
+        for (dump, difference, is_used) in
+            [(record, 0, false), (record, end - 1, false), (record, end, true), ("", 0, true)]
+        {
+            let (dir, mut segment) = (standby(ArchiveAccess::Open), vec![1; 64 * 1024]);
+            std::fs::write(dir.path().join("pg_wal").join(NAME), &segment).unwrap();
+            segment[difference] = 2;
+            std::fs::write(dir.path().join("archived"), segment).unwrap();
+            // A child writes the program: a file that this process has open for writing cannot be run.
+            let fetch = format!("echo \"echo '{dump}'\" >dump; chmod +x dump; cp archived pg_wal/RECOVERYXLOG");
+            let output = shell(dir.path(), &fetch, NAME).output().unwrap();
+            assert_eq!(
+                (output.status.success(), output.stderr.is_empty()),
+                (is_used, is_used),
+                "{difference}: {output:?}"
+            );
         }
     }
 

@@ -49,3 +49,10 @@ test "$(wc -c <"$fetched")" -ge "$(wc -c <"$wal/$name")" || reject "has the wron
 first=$(LC_ALL=C cmp "$fetched" "$wal/$name" 2>/dev/null | { IFS=' ,' read -r _ _ _ _ offset _ && echo "$offset"; })
 test -n "$first" || exit 0
 test "$(tail -c "+$first" "$fetched" 2>/dev/null | head -c 8192 | tr -d '\000' | wc -c)" -gt 0 || reject "has no more WAL than the local segment"
+
+# Valid local records are never replaced by other bytes. If pg_waldump finds none, as in a recycled or an encrypted
+# segment, the fetched one is used. It prints "rmgr: NAME len (rec/tot): N/ LENGTH, tx: N, lsn: HIGH/LOW, prev ...".
+last=$(LC_ALL=C "${waldump:?}" "$wal/$name" 2>/dev/null | tail -n 1)
+case $last in rmgr:*'(rec/tot):'*', lsn: '*) ;; *) exit 0 ;; esac
+length=${last#*tot):*/} start=${last#*, lsn: */}
+test "$((0x${start%%,*} % $(wc -c <"$wal/$name") + ${length%%,*}))" -lt "$first" || reject "differs from valid WAL in the local segment"

@@ -105,7 +105,8 @@ fn parse_end(lsn: Lsn, out: &str, err: &str) -> Option<Lsn> {
     tail.split(':').next()?.parse().ok().filter(|_| record.parse().ok() == Some(lsn))
 }
 
-fn name(instance: &Instance) -> &'static str {
+#[must_use]
+pub fn name(instance: &Instance) -> &'static str {
     if instance.major_version().is_some_and(|v| !v.at_least(100_000)) { "pg_xlogdump" } else { "pg_waldump" }
 }
 

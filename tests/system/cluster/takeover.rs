@@ -142,7 +142,7 @@ fn a_recovery_target_in_a_restored_data_directory_is_not_dropped() {
 }
 
 #[apply(system_test)]
-fn a_truncated_segment_in_the_archive_does_not_stop_a_promotion() {
+fn a_damaged_segment_in_the_archive_does_not_stop_a_promotion() {
     let mut cluster = Cluster::new("takeover-truncated");
     let dir = cluster.dir.clone();
     let config =
@@ -159,14 +159,18 @@ fn a_truncated_segment_in_the_archive_does_not_stop_a_promotion() {
     let source = cluster.nodes[0].data_dir.join("pg_wal").join(&segment);
     assert_eq!(shell(&dir, &format!("head -c 16384 {} > archive/{segment}", source.display())).0, 0);
 
+    let receiver = cluster.nodes[1].sql("SELECT pid FROM pg_stat_wal_receiver").unwrap();
+    super::harness::kill("TERM", receiver.parse().unwrap());
+    cluster
+        .wait("the fetch", 30, || cluster.nodes[1].log().contains("has the wrong size, so it is treated as missing"));
+    cluster.wait_streaming(1, 60);
+    assert_eq!(shell(&dir, &format!("head -c 16M /dev/urandom > new && mv new archive/{segment}")).0, 0);
+
     assert_eq!(cluster.nodes[0].stop(), 0);
     assert_eq!(cluster.wait_other_leader(0, 60), 1);
     assert_eq!(cluster.nodes[1].sql("TABLE t").as_deref(), Ok("1"));
     let log = cluster.nodes[1].log();
-    assert!(
-        log.contains("has the wrong size, so it is treated as missing") && !log.contains("FATAL:  archive file"),
-        "{log}"
-    );
+    assert!(log.contains("differs from valid WAL") && !log.contains("restored log file"), "{log}");
 }
 
 #[apply(system_test)]
