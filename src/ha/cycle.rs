@@ -9,11 +9,11 @@ use super::failsafe::with_caller;
 use super::invariant::{self, Violation};
 use super::memory::StopEvent;
 use super::{
-    Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, JobPhase, Level, LogLine, MAX_ROUNDS, Memory,
-    Outcome, RequestId, Response, ResponseKind, Round, View, sentence::sentence,
+    Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, Level, LogLine, MAX_ROUNDS, Memory, Outcome,
+    RequestId, Response, ResponseKind, Round, View, Why, Writes, sentence::sentence,
 };
 use crate::cluster::{CallbackEvent, Cluster, NodeStatus, PeerStatus, Role, WantedSlot};
-use crate::types::{Lsn, Mono};
+use crate::types::Mono;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -127,10 +127,9 @@ impl<'a> Cycle<'a> {
         self.view.global.standby_cluster.is_some()
     }
 
-    /// Whether the server has been signalled to end recovery.
+    /// Whether the server may have been told to end recovery, and was not yet seen as a primary.
     pub fn is_promoting(&self) -> bool {
-        let is_signalled = self.view.server.job.as_ref().is_some_and(|job| job.phase == JobPhase::Promoting);
-        is_signalled || self.role == Role::Promoted
+        self.view.writes() == Writes::Possible(Why::Signalled)
     }
 
     // --- events and log ---
@@ -256,18 +255,6 @@ impl<'a> Cycle<'a> {
         self.lease = None;
     }
 
-    /// Releases the leader lock. If the DCS does not confirm that, the lock is no longer renewed and expires.
-    pub fn release(&mut self, optime: Option<Lsn>) -> Result<(), EarlyExit> {
-        let outcome = self.ask(call::release_leader(optime))?;
-        self.is_lock_attended = true;
-        self.forget_lease();
-        match outcome {
-            Ok(()) | Err(Failure::Conflict) => self.info("Leader key released"),
-            Err(failure) => self.log(Level::Error, format!("failed to release the leader key: {failure}")),
-        }
-        Ok(())
-    }
-
     /// Reads the DCS again. On failure the previous state is kept.
     pub fn reload(&mut self) -> Result<(), EarlyExit> {
         if let Ok(cluster) = self.ask(call::reload_cluster())? {
@@ -282,9 +269,8 @@ impl<'a> Cycle<'a> {
     /// Starts a job that the log calls `action`. The inner `Err` means that it could not be started.
     pub fn start(&mut self, action: &str, job: Job) -> Result<Result<JobId, Decision>, EarlyExit> {
         // A later pass only repeats the path to a job that has been started.
-        if self.asked == self.view.done.len()
-            && let Some(violation) = invariant::forbids(self.view, &job)
-        {
+        let has_outcome = matches!(self.view.done.get(self.asked), Some((Command::StartJob(done), _)) if *done == job);
+        if !has_outcome && let Some(violation) = invariant::forbids(self.view, &job) {
             return Err(EarlyExit::Refused(violation));
         }
         let stops = job.kind().stops_on_its_way();
@@ -371,9 +357,10 @@ impl<'a> Cycle<'a> {
         Ok(activated || !watchdog.required)
     }
 
-    /// Disables an active watchdog. Call this only when no primary is left to fence.
+    /// Disables an active watchdog, unless it may still have to fence the server.
     pub fn disable_watchdog(&mut self) {
-        if self.view.watchdog.active && !self.will(|command| *command == Command::WatchdogDisable) {
+        let is_needed = invariant::needs_watchdog(self.view);
+        if self.view.watchdog.active && !is_needed && !self.will(|command| *command == Command::WatchdogDisable) {
             self.defer(Command::WatchdogDisable);
         }
     }

@@ -76,7 +76,7 @@ impl Event {
             D::Cloning(_) | D::CloningWithoutLeader | D::WaitingForLeader | D::WaitingForStandbyLeader => None,
             D::WaitingForEndOfRecovery | D::PostBootstrap | D::PausedWithoutData | D::PausedNotRunning => None,
             D::RewindPending(_) | D::CheckingPgRewind | D::RemovingData | D::RaceBackoff(_) => None,
-            D::LostRaceFollowing | D::Leader | D::StandbyLeader | D::WaitingForPromotion => None,
+            D::LostRaceFollowing | D::Leader | D::StandbyLeader | D::WaitingForPromotion | D::LockKept => None,
             D::PromotionPostponed | D::AwaitingVotes | D::CatchingUp(_) | D::Replica(_) => None,
             D::StandbyReplica(_) | D::KeepsOldStandbyLeader | D::PausedPrimaryWithoutLock => None,
             D::PausedNoUpstream | D::CopyingSlots(_) | D::Operation(_) => None,

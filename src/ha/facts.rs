@@ -12,7 +12,8 @@ pub struct Facts {
     pub running: bool,
     /// The server does not accept connections yet.
     pub starting: bool,
-    /// From the status query or, if that failed, from the last known role.
+    /// The server's role, from the status query or, if that failed, as last published. `false` does not prove that it
+    /// cannot write: see [`View::writes`].
     pub is_primary: bool,
     /// The leader key names this member.
     pub has_lock: bool,

@@ -1,8 +1,8 @@
 //! Safety invariants. They are checked in tests, in the simulation and at run time. A promotion, rewind or deletion
 //! that violates one is refused. Any other violation is only logged, so that no stop is ever prevented.
 
-use super::{Command, Decision, Job, Outcome, Round, View, failsafe};
-use crate::cluster::{DataDir, Role, Unfinished};
+use super::{Command, Decision, Job, Outcome, Round, View, Why, Writes, failsafe};
+use crate::cluster::{DataDir, Unfinished};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub enum Invariant {
     PromotesOnlyWithLease,
     /// INV-3: a primary that learns that it has lost the lock stops in the same cycle, except in maintenance mode.
     StopsWithoutLock,
-    /// INV-4: in maintenance mode the server is started or stopped only on request.
+    /// INV-4: in maintenance mode the server is started or stopped only on request, or to end a pending promotion.
     PausedLeavesServer,
     /// INV-5: the data directory is removed or overwritten only if it is empty, if its creation was interrupted, or if
     /// a request, a setting or an operation asks for it.
@@ -36,6 +36,8 @@ pub enum Invariant {
     PromotesOnlyWatched,
     /// INV-14: no job creates a primary in a standby cluster.
     StandbyClusterHasNoPrimary,
+    /// INV-15: the leader lock is released, and the watchdog disabled, only if the server cannot accept writes.
+    ReleasesOnlyWithProof,
 }
 
 impl Invariant {
@@ -62,6 +64,7 @@ impl Invariant {
             Self::KeepsPromise => "INV-12",
             Self::PromotesOnlyWatched => "INV-13",
             Self::StandbyClusterHasNoPrimary => "INV-14",
+            Self::ReleasesOnlyWithProof => "INV-15",
         }
     }
 }
@@ -96,6 +99,13 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
     if failsafe::caller(view).is_some() && asked.contains(&Command::AcquireLeader) {
         broken(Invariant::KeepsPromise, "tries to acquire the lock despite a failsafe consent");
     }
+    let issued = || asked.iter().chain(finish.iter().flat_map(|finish| &finish.commands));
+    if issued().any(|c| matches!(c, Command::ReleaseLeader { .. })) && !may_release(view) {
+        broken(Invariant::ReleasesOnlyWithProof, &format!("released the lock with {:?}", view.writes()));
+    }
+    if issued().any(|c| *c == Command::WatchdogDisable) && needs_watchdog(view) {
+        broken(Invariant::ReleasesOnlyWithProof, &format!("disabled the watchdog with {:?}", view.writes()));
+    }
     let released = view.done.iter().any(|(c, _)| matches!(c, Command::ReleaseLeader { .. }));
     if released && asked.iter().any(|c| matches!(c, Command::RenewLeader | Command::AcquireLeader)) {
         broken(Invariant::ReleasedStaysReleased, "renewed after a release");
@@ -115,7 +125,7 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
         if finish.rule == Decision::FailsafeLeader && !has_new_consent(view) {
             broken(Invariant::FailsafeTakesAll, "a primary continues without the DCS and without consent");
         }
-        if lock_lost(view) && writes(view) && !view.global.pause && !stops(view) {
+        if lock_lost(view) && view.writes().need_lock() && !view.global.pause && !stops(view) {
             broken(Invariant::StopsWithoutLock, "a primary continues without the lock");
         }
     }
@@ -146,6 +156,22 @@ pub fn forbids(view: &View, job: &Job) -> Option<Violation> {
     Some(Violation { invariant, detail })
 }
 
+fn may_release(view: &View) -> bool {
+    !view.writes().are_possible() || is_paused_with_other_cluster(view)
+}
+
+/// Whether the operator has put the data of another cluster in place, as in a manual pg_upgrade.
+pub(super) fn is_paused_with_other_cluster(view: &View) -> bool {
+    let ours = view.cluster.as_ref().ok().and_then(|cluster| cluster.system_id());
+    let local = view.server.facts.control.as_ref().and_then(|control| control.system_id);
+    view.global.pause && ours.zip(local).is_some_and(|(ours, local)| ours != local)
+}
+
+/// As in Patroni, the watchdog is off in maintenance mode, and once all sessions of a stopping server have ended.
+pub(super) fn needs_watchdog(view: &View) -> bool {
+    view.writes().are_possible() && !view.global.pause && !view.server.no_clients
+}
+
 fn job_of(command: &Command) -> Option<&Job> {
     match command {
         Command::StartJob(job) => Some(job),
@@ -172,6 +198,7 @@ fn was_asked_for(view: &View) -> bool {
     let key = view.cluster.as_ref().ok().and_then(|c| c.failover.as_ref()).is_some_and(|f| !f.is_empty());
     let memory = &view.memory;
     key || !view.requests.is_empty()
+        || view.writes() == Writes::Possible(Why::Signalled)
         || view.stopping
         // The `failover` key is cleared when the candidate takes the lock.
         || memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some())
@@ -273,12 +300,6 @@ fn has_new_consent(view: &View) -> bool {
     view.done.iter().any(|(command, outcome)| {
         matches!(command, Command::CallFailsafe { .. }) && outcome.right_to_lead().is_some_and(|until| until > view.now)
     })
-}
-
-fn writes(view: &View) -> bool {
-    let standby = view.server.job.as_ref().is_some_and(|j| j.job.kind().makes_no_primary());
-    let primary = matches!(view.server.role, Role::Primary | Role::Promoted) && !standby;
-    view.server.facts.postmaster.is_some() && view.status.as_ref().map_or(primary, |s| !s.in_recovery)
 }
 
 /// Whether a stop was requested, is running, or is pending.

@@ -38,6 +38,7 @@ pub mod takeover;
 pub mod upstream;
 pub mod view;
 pub mod vip;
+mod writes;
 
 #[cfg(test)]
 pub(crate) mod testing;
@@ -51,6 +52,7 @@ pub use memory::Memory;
 pub use request::{PendingRequest, Request, RequestId, Response, ResponseKind};
 pub use rule::Decision;
 pub use view::{FlushState, Me, ServerReport, StatusError, StoreFailure, View, WatchdogReport};
+pub use writes::{Proof, Why, Writes};
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

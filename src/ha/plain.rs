@@ -77,6 +77,7 @@ fn doing(rule: &Decision) -> &'static str {
         D::ReleasedWithoutData(_) | D::ReleasedSystemIdMismatch => "has released the leader lock",
         D::ReleasedAfterFailedStart | D::ReleasedNotPrimary => "has released the leader lock",
         D::PausedReleasedNotRunning | D::PromotionCancelled => "has released the leader lock",
+        D::LockKept => "keeps the leader lock",
         D::NotPromotedAfterFailures => "has released the leader lock",
         D::NotPromotedWithoutWatchdog | D::NotPromotedDiskFull => "has released the leader lock",
         D::DataDirInaccessible(_) | D::InvalidSystemId => "cannot join the cluster",
@@ -169,6 +170,7 @@ fn why(rule: &Decision) -> &'static str {
         D::StandbyLeader | D::BecameStandbyLeader => "it holds the leader lock of this standby cluster",
         D::DemotingCluster | D::DemotedInStandbyCluster => "the cluster is a standby cluster",
         D::WaitingForPromotion => "it holds the leader lock, and the cluster is paused",
+        D::LockKept => "PostgreSQL may accept writes; stop it to release the lock",
         D::ReleasedNotPrimary => "the cluster is paused, and PostgreSQL is not a primary",
         D::LostLockDemoted | D::LostLockPaused => {
             "the leader lock could not be renewed, because it expired or another member holds it"

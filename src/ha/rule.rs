@@ -170,6 +170,8 @@ pub enum Decision {
     DemotingCluster,
     /// Paused: the promotion of a manual failover continues.
     WaitingForPromotion,
+    /// The lock would be released, but the server may accept writes and must not be stopped.
+    LockKept,
     /// Paused and not a primary: lock released.
     ReleasedNotPrimary,
     /// The lock is lost: demotion.

@@ -58,7 +58,7 @@ fn text(rule: &Decision, me: &str) -> String {
     }
 }
 
-/// The texts of a leader whose server cannot commit.
+/// The texts of a leader whose server is not fit to lead.
 fn of_unfit_primary(rule: &Decision) -> Option<&'static str> {
     Some(match rule {
         Decision::WalStalled => "keeping the leader lock although PostgreSQL flushes no WAL",
@@ -66,6 +66,7 @@ fn of_unfit_primary(rule: &Decision) -> Option<&'static str> {
         Decision::PromotionTimedOut => "demoting self because WAL replay has stalled during the promotion",
         Decision::DemotedMute => "demoting self because PostgreSQL has not answered for longer than ttl",
         Decision::ResignedWithoutProgress => "giving up the leader lock because PostgreSQL cannot run as the leader",
+        Decision::LockKept => "keeping the leader lock because PostgreSQL may accept writes",
         Decision::DemotedDiskFull => "demoting self because the disk is full",
         _ => return None,
     })

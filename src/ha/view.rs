@@ -5,7 +5,7 @@ use super::{Command, JobEnd, JobReport, Memory, Outcome, PendingRequest};
 use crate::cluster::host::HostReport;
 use crate::cluster::operation::Restored;
 use crate::cluster::{
-    Cluster, GuardState, MemberTags, NodeStatus, PendingRestart, PgState, Readiness, Role, ServerFacts,
+    Cluster, GuardState, MemberTags, NodeStatus, PendingRestart, PgState, PromoteSignal, Readiness, Role, ServerFacts,
 };
 use crate::config::DynamicConfig;
 use crate::types::{Mono, PgVersion, Wall};
@@ -132,6 +132,9 @@ pub struct ServerReport {
     pub job: Option<JobReport>,
     /// Jobs that ended since the previous cycle (oldest first).
     pub ended: Vec<JobEnd>,
+    /// The running standby may have been told to end recovery. No command sets or clears this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promote_signal: Option<PromoteSignal>,
     /// Whether pg_rewind can be executed, once that is known.
     pub pg_rewind_works: Option<bool>,
     /// Only the agent is still connected. This is the safe point of a shutdown, and is meaningful only while stopping.

@@ -141,8 +141,8 @@ pub trait PostgresControl: ServerAccess + CallbackControl + StopControl + DataCo
     /// Requests promotion. The new timeline gets the number `timeline` or a higher one.
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError>;
 
-    /// Whether an agent has requested the promotion of this postmaster.
-    async fn is_promotion_requested(&self, postmaster: Postmaster) -> bool;
+    /// Whether the promotion of this postmaster has been requested, by this agent or an earlier one.
+    async fn promote_signal(&self, postmaster: Postmaster) -> Option<crate::cluster::PromoteSignal>;
 
     /// Whether [`Self::archive_placeholders`] should run, according to the last status. Does no I/O.
     fn placeholders_due(&self) -> bool;

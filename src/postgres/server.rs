@@ -55,6 +55,7 @@ pub struct Server {
     start_log: StartLog,
     inspector: Inspector,
     pub(super) timeline_files: TimelineFiles,
+    promotion: promotion::Promotion,
     placeholder_archiver: PlaceholderArchiver,
     pub(super) archive_keeper: Rc<ArchiveKeeper>,
     restore_gate: RestoreGate,
@@ -73,6 +74,7 @@ impl Server {
             configuration: Configuration::new(Rc::clone(&connection), Rc::clone(&control)),
             slots: Slots::new(Rc::clone(&connection), Rc::clone(&recent_slots)),
             status: StatusQuery::new(Rc::clone(&connection), recent_slots),
+            promotion: promotion::Promotion::default(),
             timeline_files: TimelineFiles::new(Rc::clone(&instance), Rc::clone(&control)),
             placeholder_archiver: PlaceholderArchiver::default(),
             archive_keeper: Rc::new(ArchiveKeeper::new(Rc::clone(&connection))),
@@ -288,11 +290,11 @@ impl PostgresControl for Server {
     }
 
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
-        promotion::signal(&self.instance, &self.timeline_files, timeline).await
+        self.promotion.send(&self.instance, &self.timeline_files, timeline).await
     }
 
-    async fn is_promotion_requested(&self, postmaster: Postmaster) -> bool {
-        self.timeline_files.has_promotion_of(postmaster).await
+    async fn promote_signal(&self, postmaster: Postmaster) -> Option<crate::cluster::PromoteSignal> {
+        self.promotion.signal_of(&self.instance, postmaster).await
     }
 
     fn placeholders_due(&self) -> bool {

@@ -40,6 +40,23 @@ pub fn check_leases(inner: &mut Inner, now: Mono) {
     }
 }
 
+/// The leader key is released, and the fence disarmed, only for a server that cannot write and has no promotion pending.
+/// `step` names which of the two has happened.
+pub fn check_cannot_write(inner: &mut Inner, node: usize, now: Mono, step: &str) {
+    let server = &inner.nodes[node].server;
+    let Some(process) = &server.process else { return };
+    let is_shut_down = process.stopping.is_some_and(|stop| stop.shut);
+    // No agent can know of a promotion by hand before its next cycle.
+    let is_by_hand = server.end().is_some_and(|end| inner.is_foreign(end));
+    let state = match process.promote_at {
+        _ if is_shut_down || is_by_hand => return,
+        Some(_) => "is being promoted",
+        None if !process.in_recovery => "is a primary",
+        None => return,
+    };
+    inner.violate_once(now, format!("{} {step} while its server {state}", inner.name(node)));
+}
+
 /// No member acquires the key while a writable primary has the failsafe promise of all others.
 pub fn check_promises(inner: &mut Inner, now: Mono) {
     let promised = |n: &usize| inner.nodes[*n].server.writable(now) && inner.is_promised(*n, now);
@@ -77,12 +94,16 @@ fn check_primaries(inner: &mut Inner, now: Mono) {
     }
 }
 
-/// With guards, two servers never accept writes at once, whatever happens to their agents. The exceptions are manual
-/// changes in maintenance mode, and the remaining time of a lease that was wiped with the DCS.
+/// Whether an agent may still act as in maintenance mode.
+pub fn may_be_paused(inner: &Inner, now: Mono) -> bool {
+    inner.paused_since.is_some() || inner.resumed_at.is_some_and(|at| now.since(at) < inner.grace(AFTER_PAUSE))
+}
+
+/// With guards, two servers never accept writes at once, whatever happens to their agents. The exceptions are a primary
+/// that maintenance mode has left running, and the remaining time of a lease that was wiped with the DCS.
 fn check_split(inner: &mut Inner, now: Mono) {
-    let was_paused = inner.resumed_at.is_some_and(|at| now.since(at) < inner.grace(AFTER_PAUSE));
     let wiped = (0..inner.members()).any(|n| inner.has_wiped_lease(n, now));
-    if !inner.guards || inner.paused_since.is_some() || was_paused || wiped {
+    if !inner.guards || may_be_paused(inner, now) || wiped {
         return;
     }
     let writable: Vec<String> =

@@ -47,6 +47,7 @@ fn runs() -> Vec<Options> {
         after_init(Story::Sequence(Sequence::DcsOutage)),
         plain(Story::Planned(Action::SwitchoverAndStop, Delay::SlowBuiltInArchiver)),
         plain(Story::DefectOfPrimary(Defect::LockedCatalog)),
+        plain(Story::Sequence(Sequence::PausedWithoutMount)),
         after_init(Story::FailoverToCutOffMember),
         after_init(Story::DefectOfPrimary(Defect::HungPostmaster)),
     ];

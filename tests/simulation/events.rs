@@ -4,6 +4,7 @@ use super::checked_rules::decision_changes;
 use super::faults::Fault;
 use super::run::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::service::TAKEOVER_BOUND;
+use super::world::Node;
 use patroni::dcs::FailoverRequest;
 use std::time::Duration;
 
@@ -76,6 +77,7 @@ impl Cluster {
                 self.set_sync(requested).await;
             }
             (5 | 6, _) if self.options.wipes => self.wipe().await,
+            (7, _) if self.options.dense && !self.world.lock().standby.section => self.pause_briefly(node).await,
             (8.., _) if self.options.dense => return Some(self.draw()),
             (7..=10, Some(leader)) => return Some(Fault::NodeLost(leader)),
             (11, Some(leader)) => return Some(Fault::Restarted(leader)),
@@ -83,6 +85,24 @@ impl Cluster {
             _ => return Some(self.draw()),
         }
         None
+    }
+
+    /// Maintenance mode in the midst of other events. It fences no primary, so the operator fails over only if none runs.
+    async fn pause_briefly(&self, candidate: usize) {
+        self.set_pause(true).await;
+        self.wait(0, 15_000).await;
+        let is_due = {
+            let mut world = self.world.lock();
+            let is_primary = |node: &Node| node.server.process.as_ref().is_some_and(|it| !it.in_recovery);
+            // An agent that does not run cannot stop the promotion that it has begun.
+            let is_unattended = |node: &Node| !node.off && (!node.agent || node.stalled);
+            !world.nodes.iter().any(|node| is_primary(node) || is_unattended(node)) && world.rng.bool()
+        };
+        if is_due {
+            self.fail_over(candidate).await;
+        }
+        self.wait(0, 20_000).await;
+        self.set_pause(false).await;
     }
 
     /// Waits for a random time, or until shortly after a member has decided something new or taken the leader key.

@@ -1,5 +1,6 @@
 //! The DCS as one node sees it: unreachable, slow, or losing responses after the request was applied.
 
+use super::checker::{check_cannot_write, check_leases};
 use super::parts::Part;
 use super::world::{Inner, World};
 use async_trait::async_trait;
@@ -125,7 +126,7 @@ impl FaultyDcs {
                     world.nodes[self.node].acquired = now;
                 }
                 world.nodes[self.node].lease = Some(lease.until);
-                super::checker::check_leases(&mut world, now);
+                check_leases(&mut world, now);
             }
             Err(DcsError::Conflict(_)) => world.nodes[self.node].lease = None,
             Err(_) => {}
@@ -187,6 +188,10 @@ impl Dcs for FaultyDcs {
                 if world.nodes[me.node].lease.take().is_some_and(|until| now < until) {
                     let name = world.name(me.node);
                     world.log(now, format!("{name} released the leader key"));
+                    // As in Patroni, a member with the data of another cluster gives way in maintenance mode.
+                    if !world.has_other_system_id {
+                        check_cannot_write(&mut world, me.node, now, "released the leader key");
+                    }
                 }
             }
         };
@@ -196,7 +201,10 @@ impl Dcs for FaultyDcs {
     async fn release_leader_at(&self, version: Revision, time_limit: Duration) -> Result<(), DcsError> {
         let released = |me: &Self, result: &Result<(), DcsError>| {
             if result.is_ok() {
-                me.world.lock().nodes[me.node].lease = None;
+                let (now, mut world) = (me.world.now(), me.world.lock());
+                if world.nodes[me.node].lease.take().is_some_and(|until| now < until) {
+                    check_cannot_write(&mut world, me.node, now, "had its leader key released by the guard");
+                }
             }
         };
         self.send(time_limit, self.inner.release_leader_at(version, time_limit), released).await

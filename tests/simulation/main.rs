@@ -76,6 +76,7 @@ use patroni::ha::{Round, View, decide};
 use planned::{Action, Defect, Delay};
 use requests::Lost;
 use run::{GuardSetup, Options, Outcome, StandbySetup, StoreClients, StoreSetup, run};
+use sequences::Sequence;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -256,6 +257,24 @@ fn run_story_with(options: impl Fn(u64) -> Options) {
 }
 
 #[test]
+fn story_a_promotion_keeps_the_lock_when_pg_ctl_times_out() {
+    run_story_after_init(Story::Sequence(Sequence::PromotionTimesOut));
+}
+
+#[test]
+fn story_a_promotion_is_repeated_after_the_crash_of_a_backend() {
+    run_story_after_init(Story::Sequence(Sequence::CrashInPromotion));
+}
+
+#[test]
+fn story_a_pause_in_a_promotion_leaves_one_primary() {
+    let paused = |has_failover| Sequence::PauseInPromotion { has_failover };
+    for sequence in [paused(false), paused(true), Sequence::PausedPromotionLosesLock] {
+        run_story_after_init(Story::Sequence(sequence));
+    }
+}
+
+#[test]
 fn story_an_unpublished_promotion_leaves_no_twin_that_confirms_commits() {
     run_story(Story::UnpublishedPromotion);
 }
@@ -392,7 +411,7 @@ fn story_a_new_agent_that_cannot_inspect_its_primary_leaves_the_earlier_guard_ar
 
 #[test]
 fn story_a_primary_keeps_its_stalled_disk_if_only_a_lagging_standby_could_take_over() {
-    let story = Story::Sequence(sequences::Sequence::Shared(parts::Part::WalDisk));
+    let story = Story::Sequence(Sequence::Shared(parts::Part::WalDisk));
     run_story_with(|seed| Options { synchronous: false, ..in_story(story, seed) });
 }
 

@@ -1,5 +1,6 @@
 //! A model of the fence thread in `patroni::fencing` and of its connection to the guard, in simulated time.
 
+use super::checker::{check_cannot_write, may_be_paused};
 use super::world::World;
 use patroni::cluster::{Postmaster, Revision};
 use patroni::fencing::{Fencing, margin};
@@ -42,7 +43,11 @@ impl Fencing for ModelFence {
 
     fn server(&self, may_write: bool, postmaster: Option<Postmaster>) {
         let now = self.world.now();
-        let node = &mut self.world.lock().nodes[self.node];
+        let mut world = self.world.lock();
+        if !may_write && world.nodes[self.node].fence.armed && !may_be_paused(&world, now) {
+            check_cannot_write(&mut world, self.node, now, "disarmed its fence");
+        }
+        let node = &mut world.nodes[self.node];
         let fence = &mut node.fence;
         if may_write && !fence.armed && fence.deadline.is_some_and(|at| at <= now) {
             fence.deadline = None;

@@ -8,7 +8,8 @@ use super::world::{Inner, World};
 use async_trait::async_trait;
 use patroni::cluster::{
     ArchiveAccess, CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster,
-    Readiness, Role, SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream, WalFlush,
+    PromoteSignal, Readiness, Role, SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream,
+    WalFlush,
 };
 use patroni::config::Settings;
 use patroni::postgres::{
@@ -328,27 +329,14 @@ impl PostgresControl for ModelPostgres {
     }
 
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
-        self.connect().await?;
-        let now = self.world.now();
-        let mut inner = self.world.lock();
-        let name = inner.name(self.node);
-        let takes = inner.span(100, 1500);
-        if !inner.may_lead(self.node, now) {
-            inner.violate(now, format!("{name} promotes without the leader key"));
-        }
-        inner.log(now, format!("{name} promotes"));
-        match inner.process(self.node).filter(|p| p.in_recovery) {
-            Some(process) => {
-                process.promote_at = Some(process.replayed_at.max(now) + takes);
-                process.promote_to = timeline;
-                Ok(())
-            }
-            None => Err(PgError::Program("server is not in standby mode".to_owned())),
-        }
+        self.signal_promotion(timeline).await
     }
 
-    async fn is_promotion_requested(&self, postmaster: Postmaster) -> bool {
-        self.world.lock().process(self.node).is_some_and(|it| it.postmaster == postmaster && it.promote_at.is_some())
+    async fn promote_signal(&self, postmaster: Postmaster) -> Option<PromoteSignal> {
+        self.server(|s| {
+            let process = s.process.as_ref().filter(|it| it.postmaster == postmaster && it.has_promotion_record)?;
+            Some(if process.promote_at.is_some() { PromoteSignal::Pending } else { PromoteSignal::Unconfirmed })
+        })
     }
 
     async fn pre_promote(&self, cancel: Cancel) -> Result<(), PgError> {

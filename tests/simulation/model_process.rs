@@ -1,11 +1,11 @@
-//! The start of a model server.
+//! The start and the promotion of a model server.
 
 use super::model_postgres::{FIRST_LSN, ModelPostgres};
 use super::parts::Part;
 use super::server::Process;
 use patroni::cluster::{ControlState, Postmaster};
 use patroni::postgres::PgError;
-use patroni::types::Lsn;
+use patroni::types::{Lsn, Timeline};
 use std::time::Duration;
 
 impl ModelPostgres {
@@ -58,6 +58,7 @@ impl ModelPostgres {
             connect_at: now,
             unusable: None,
             promote_at: None,
+            has_promotion_record: false,
             promoted: None,
             promote_to: None,
             stopping: None,
@@ -87,5 +88,30 @@ impl ModelPostgres {
         drop(inner);
         self.world.changed.notify_waiters();
         Ok(postmaster)
+    }
+
+    pub(super) async fn signal_promotion(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
+        self.server(|s| s.process.iter_mut().for_each(|process| process.has_promotion_record = true));
+        self.connect().await?;
+        {
+            let now = self.world.now();
+            let mut inner = self.world.lock();
+            let name = inner.name(self.node);
+            let takes = inner.span(100, 1500);
+            if !inner.may_lead(self.node, now) {
+                inner.violate(now, format!("{name} promotes without the leader key"));
+            }
+            inner.log(now, format!("{name} promotes"));
+            let Some(process) = inner.process(self.node).filter(|p| p.in_recovery) else {
+                return Err(PgError::Program("server is not in standby mode".to_owned()));
+            };
+            process.promote_at = Some(process.replayed_at.max(now) + takes);
+            process.promote_to = timeline;
+        }
+        if self.is_broken(Part::PgCtl) {
+            self.take(1_000, 10_000).await;
+            return Err(PgError::TimedOut("pg_ctl did not exit".to_owned()));
+        }
+        Ok(())
     }
 }

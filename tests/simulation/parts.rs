@@ -28,6 +28,10 @@ pub enum Part {
     Replay,
     /// The server crashes in its promotion.
     Promotion,
+    /// A backend crashes in the promotion. The postmaster restarts recovery, and forgets the request.
+    Backend,
+    /// `pg_ctl promote` signals the server, and then times out.
+    PgCtl,
     /// `synchronous_standby_names` cannot be written.
     Configuration,
     /// The DCS refuses its writes of the `sync` key.
@@ -51,7 +55,7 @@ pub enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 17] = {
+    const ALL: [Self; 19] = {
         use Part::*;
         [
             Space,
@@ -71,6 +75,8 @@ impl Part {
             RetainedWal,
             Target,
             Tag,
+            Backend,
+            PgCtl,
         ]
     };
 
@@ -81,7 +87,8 @@ impl Part {
     /// Whether the member can win an election and then fail to become the primary. The others cannot know that.
     pub fn spoils_promotion(self) -> bool {
         use Part::*;
-        matches!(self, WalDisk | Replay | Promotion | Configuration | SyncKey | Script | ScriptEnd | Watchdog | Target)
+        matches!(self, WalDisk | Replay | Promotion | Backend | Configuration | SyncKey | Watchdog | Target)
+            || matches!(self, Script | ScriptEnd)
     }
 }
 
@@ -215,8 +222,8 @@ impl Inner {
             server.probe.written_at = server.probe.pending_since.take().or(server.probe.written_at);
         }
         let is_stalled = server.is_broken(Part::WalDisk);
-        let [recovers, replays, crashes] =
-            [Part::Recovery, Part::Replay, Part::Promotion].map(|it| server.is_broken(it));
+        let [recovers, replays, crashes, backend_crashes] =
+            [Part::Recovery, Part::Replay, Part::Promotion, Part::Backend].map(|it| server.is_broken(it));
         let Some(process) = &mut server.process else { return false };
         let later = now + super::run::STEP * 2;
         if (recovers || is_stalled) && now < process.ready_at {
@@ -224,6 +231,11 @@ impl Inner {
         }
         if replays || is_stalled {
             process.promote_at = process.promote_at.map(|at| at.max(later));
+        }
+        if backend_crashes && process.stopping.is_none() && process.promote_at.take().is_some() {
+            (process.ready_at, process.streaming, process.sessions) = (later, false, Default::default());
+            self.log(now, format!("a backend of {} crashes in the promotion", self.name(node)));
+            return true;
         }
         crashes && process.promote_at.is_some() && self.end_process(node, now, "crash in the promotion")
     }

@@ -57,10 +57,22 @@ pub enum Sequence {
     PausedWithOtherId,
     PausedWithStandbyAsHolder,
     PausedFailover,
+    /// The data directory of the running primary cannot be read in maintenance mode.
+    PausedWithoutMount,
+    /// The promotion is slow, and `pg_ctl promote` times out after it has signalled the server.
+    PromotionTimesOut,
+    /// One backend crashes in the promotion.
+    CrashInPromotion,
+    /// The cluster is paused during a slow promotion. The operator may then fail over to the third member.
+    PauseInPromotion {
+        has_failover: bool,
+    },
+    /// The lock is revoked during that pause.
+    PausedPromotionLosesLock,
 }
 
 impl Sequence {
-    pub const ALL: [Self; 43] = {
+    pub const ALL: [Self; 49] = {
         use Part::*;
         use Sequence::*;
         [
@@ -107,6 +119,12 @@ impl Sequence {
             PausedWithStandbyAsHolder,
             PausedFailover,
             OfSuccessor(SyncKey),
+            OfSuccessor(Backend),
+            PromotionTimesOut,
+            CrashInPromotion,
+            PauseInPromotion { has_failover: false },
+            PauseInPromotion { has_failover: true },
+            PausedPromotionLosesLock,
         ]
     };
 }
@@ -232,7 +250,53 @@ impl Episode<'_> {
                 }
                 self.cause([LockRevoked(primary)], 20).await;
             }
+            Sequence::PromotionTimesOut
+            | Sequence::CrashInPromotion
+            | Sequence::PauseInPromotion { .. }
+            | Sequence::PausedPromotionLosesLock => return self.harm_promotion(sequence).await,
             other => return self.harm_lock(other).await,
+        }
+        Some(())
+    }
+
+    /// Each of these must end with one primary, which is the winner unless it has lost the lock.
+    async fn harm_promotion(&self, sequence: Sequence) -> Option<()> {
+        let Self { cluster, standby, third, .. } = *self;
+        if sequence == Sequence::PromotionTimesOut {
+            self.cause([BothBroken(standby, third, Part::PgCtl)], 0).await;
+        }
+        let winner = self.successor_with(Part::Replay).await?;
+        let other = standby + third - winner;
+        let is_signalled = || cluster.world.lock().process(winner)?.promote_at;
+        cluster.wait_for(HEAL_BOUND, is_signalled).await?;
+        cluster.wait(0, 15_000).await;
+        let mut expected = winner;
+        match sequence {
+            Sequence::PromotionTimesOut => self.cause([], 45).await,
+            Sequence::CrashInPromotion => {
+                self.cause([Broken(winner, Part::Backend)], 1).await;
+                Broken(winner, Part::Backend).end(cluster);
+            }
+            _ => {
+                cluster.set_pause(true).await;
+                self.cause([], 11).await;
+                if sequence == Sequence::PausedPromotionLosesLock {
+                    self.cause([LockRevoked(winner)], 11).await;
+                }
+                if sequence != (Sequence::PauseInPromotion { has_failover: false }) {
+                    cluster.fail_over(other).await;
+                    expected = other;
+                    self.cause([], 15).await;
+                }
+            }
+        }
+        Broken(winner, Part::Replay).end(cluster);
+        self.cause([], 25).await;
+        let is_writable = |node: &usize| cluster.world.lock().nodes[*node].server.writable(cluster.world.now());
+        let primaries = Vec::from_iter([winner, other].into_iter().filter(is_writable));
+        // In a dense run, the drawn settings can leave the candidate without a chance, or the winner without a vote.
+        if primaries.len() > 1 || primaries != [expected] && cluster.options.story.is_some() {
+            cluster.violate(format!("the primaries after {sequence:?} are {primaries:?} instead of {expected}"));
         }
         Some(())
     }
@@ -324,10 +388,12 @@ impl Episode<'_> {
             Sequence::PausedWithOtherId => {
                 let id = cluster.operator.load(TIME_LIMIT).await.ok()?.system_id()?;
                 cluster.excuse_failover();
+                cluster.world.lock().has_other_system_id = true;
                 for id in [SystemId(id.0 + 1), id] {
                     cluster.operator.initialize(Some(id), false, TIME_LIMIT).await.unwrap();
                     self.cause([], 22).await;
                 }
+                cluster.world.lock().has_other_system_id = false;
             }
             Sequence::PausedWithStandbyAsHolder => {
                 self.cause([AgentStalled(primary)], 0).await;
@@ -336,6 +402,7 @@ impl Episode<'_> {
                 FaultyDcs { inner, world, node: standby, grants_twice: false }.acquire_leader(TIME_LIMIT).await.ok();
                 self.blip(AgentStalled(primary), 22).await;
             }
+            Sequence::PausedWithoutMount => self.cause([Broken(primary, Part::Mount)], 25).await,
             Sequence::PausedFailover => {
                 self.cause([PostgresKilled(primary), Broken(standby, Part::Replay)], 3).await;
                 cluster.fail_over(standby).await;

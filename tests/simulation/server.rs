@@ -93,6 +93,8 @@ pub struct Process {
     /// The end of WAL that was received from a twin timeline. It is confirmed but cannot be replayed.
     pub unusable: Option<Lsn>,
     pub promote_at: Option<Mono>,
+    /// `patroni.promotion` names this postmaster.
+    pub has_promotion_record: bool,
     /// When its promotion ended.
     pub promoted: Option<Mono>,
     /// The lowest number that the promotion may give its timeline.

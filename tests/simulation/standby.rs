@@ -84,6 +84,7 @@ impl Inner {
             connect_at: now,
             unusable: None,
             promote_at: None,
+            has_promotion_record: false,
             promoted: None,
             promote_to: None,
             stopping: None,

@@ -92,6 +92,8 @@ pub struct Inner {
     pub heavy_writes: bool,
     pub stops: StopRecord,
     pub has_promotion_by_hand: bool,
+    /// The operator has written another system identifier to the DCS.
+    pub has_other_system_id: bool,
     pub wal: WalTree,
     /// The branches that no holder of the leader key began.
     pub foreign_branches: Vec<BranchId>,
@@ -187,6 +189,7 @@ impl World {
             heavy_writes: false,
             stops: StopRecord::default(),
             has_promotion_by_hand: false,
+            has_other_system_id: false,
             wal: WalTree::default(),
             foreign_branches: Vec::new(),
             archive: Archive::default(),

@@ -29,6 +29,7 @@ impl Fixture {
 
     fn server(&mut self, role: Role, standby: bool) {
         self.report.role = role;
+        self.report.promote_signal = (role == Role::Promoted).then_some(crate::cluster::PromoteSignal::Pending);
         self.report.facts.postmaster = Some(Postmaster { pid: 100, start_ticks: 1 });
         self.report.facts.recovery_files = standby;
     }

@@ -7,7 +7,6 @@ mod failsafe;
 mod handlers;
 mod lead;
 mod lease_timeout;
-mod may_write;
 pub mod me;
 mod requests;
 mod routing;

@@ -2,7 +2,6 @@
 //! next cycle.
 
 use super::cycle::{Asked, Gather, OpenCycle, Phase, Progress, complete_round};
-use super::may_write::{makes_writable, may_write};
 use super::routing::{FAILSAFE_TIMEOUT, Route, route, time_limit, timeout_outcome};
 use super::{AgentDone, CheckActors, Coordinator, cycle_log, lease_timeout};
 use crate::actors::config_store::DataDirExists;
@@ -12,7 +11,7 @@ use crate::actors::messages::{Execute, Executed, LoadCluster, Observe, QueryStat
 use crate::api::own_metrics;
 use crate::cluster::Role;
 use crate::config::settings::SynchronousMode;
-use crate::ha::{Command, CycleResult, MAX_ROUNDS, Me, Outcome, Round, ServerReport, StoreFailure, View};
+use crate::ha::{Command, CycleResult, Job, MAX_ROUNDS, Me, Outcome, Round, ServerReport, StoreFailure, View};
 use crate::types::Mono;
 use crate::types::lease::scaled;
 use actix::{AsyncContext, Context};
@@ -240,8 +239,7 @@ impl Coordinator {
         self.publisher.server(ServerReport { ended: Vec::new(), ..report.clone() });
         self.publisher.publish();
         self.server.postmaster = report.facts.postmaster;
-        let may_write = may_write(report, self.server.in_recovery);
-        self.guard(may_write);
+        self.guard(report.writes(self.server.in_recovery).are_possible());
         let fired = self.fence.fired();
         if fired != self.fenced {
             self.fenced = fired;
@@ -293,7 +291,7 @@ impl Coordinator {
     }
 
     fn send(&mut self, ticket: Ticket, command: Command, ctx: &mut Ctx) {
-        let makes_primary = matches!(&command, Command::StartJob(job) if makes_writable(job));
+        let makes_primary = matches!(&command, Command::StartJob(Job::Promote { .. } | Job::StartPrimary { .. }));
         let refused = makes_primary && self.right_has_ended();
         if makes_primary && !refused {
             self.guard(true);

@@ -160,6 +160,7 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
         pending_restart: indexmap::IndexMap::new(),
         job: None,
         ended: Vec::new(),
+        promote_signal: None,
         pg_rewind_works: None,
         no_clients: false,
         last_stop: None,

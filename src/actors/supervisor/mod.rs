@@ -308,8 +308,11 @@ async fn adopt(server: &Rc<Server>) {
         return;
     };
     // The promotion of an earlier agent can complete at any moment, so that server needs a lease and a fence.
-    let in_recovery =
-        if server.control.is_promotion_requested(postmaster).await { Role::Promoted } else { Role::Replica };
+    let signal = if by_files == Role::Replica { server.control.promote_signal(postmaster).await } else { None };
+    if let Some(signal) = signal {
+        server.note_promote_signal(postmaster, signal);
+    }
+    let in_recovery = if signal.is_some() { Role::Promoted } else { Role::Replica };
     server.set_role(if by_files == Role::Replica { in_recovery } else { by_files });
     server.probe().await;
     if server.state() != PgState::Running {

@@ -323,8 +323,8 @@ impl PostgresControl for ScriptedPostgres {
         Ok(())
     }
 
-    async fn is_promotion_requested(&self, _: Postmaster) -> bool {
-        self.was_called("promote")
+    async fn promote_signal(&self, _: Postmaster) -> Option<crate::cluster::PromoteSignal> {
+        self.was_called("promote").then_some(crate::cluster::PromoteSignal::Pending)
     }
 
     async fn pre_promote(&self, mut cancel: Cancel) -> Result<(), PgError> {

@@ -1,6 +1,6 @@
 //! Checks that the data directory exists and belongs to this cluster.
 
-use super::{bootstrap, recover, requests, stop};
+use super::{bootstrap, recover, release, requests, stop};
 use crate::cluster::{DataDir, History, Role, StopMode, Unfinished};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
@@ -72,7 +72,7 @@ fn without_data(cycle: &mut Cycle<'_>, error: Option<String>) -> Step {
     }
     cycle.disable_watchdog();
     if cycle.facts.has_lock {
-        cycle.release(None)?;
+        release::now(cycle, None)?;
         return Ok(Decision::ReleasedWithoutData(error.is_none()));
     }
     match error {
@@ -126,7 +126,7 @@ fn foreign(cycle: &mut Cycle<'_>, theirs: SystemId, mine: SystemId) -> StageResu
              {theirs} != {mine}"
         ));
         if cycle.facts.has_lock {
-            cycle.release(None)?;
+            release::now(cycle, None)?;
             return Ok(Some(Decision::ReleasedSystemIdMismatch));
         }
         return Ok(None);

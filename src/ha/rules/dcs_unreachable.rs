@@ -1,9 +1,9 @@
 //! The cycle while the DCS is unreachable and the current leader is unknown.
 
-use super::{cut_off, demote, failsafe, slots};
+use super::{cut_off, demote, failsafe, pause, slots};
 use crate::ha::cycle::{Cycle, StageResult, Step};
 use crate::ha::memory::DemoteMode;
-use crate::ha::{Cause, Command, Decision, JobKind, JobPhase, Level};
+use crate::ha::{Cause, Command, Decision, JobPhase, Level};
 use crate::types::lease;
 use std::time::Duration;
 
@@ -61,11 +61,8 @@ pub(super) fn step_down(cycle: &mut Cycle<'_>) -> Step {
         // The lock could expire before the promotion is signalled.
         cycle.defer(Command::CancelJob);
     }
-    let starts_primary = job.is_some_and(|j| {
-        matches!(j.job.kind(), JobKind::StartPrimary | JobKind::Restart | JobKind::Promote) && demote::may_write(cycle)
-    });
-    let primary = cycle.facts.is_primary || starts_primary;
-    if cycle.facts.paused || cycle.memory.bootstrap.is_running {
+    let primary = cycle.facts.is_primary || cycle.view.writes().need_lock();
+    if pause::leaves_server_alone(cycle) || cycle.memory.bootstrap.is_running {
         return Ok(Decision::StoreSilent);
     }
     if !primary {

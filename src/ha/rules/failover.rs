@@ -1,7 +1,7 @@
 //! Manual failover and switchover.
 
 use super::link_check::{self, Links};
-use super::{candidates, demote, election_log, poll, restart};
+use super::{candidates, demote, election_log, pause, poll, restart};
 use crate::cluster::{Failover, MemberData, PeerStatus, SwitchoverState};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
@@ -32,7 +32,7 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     };
     cycle.memory.link_check.take_if(|check| check.request.is_some_and(|revision| revision != key.revision));
-    if cycle.facts.paused && !cycle.facts.is_primary {
+    if pause::leaves_server_alone(cycle) && !cycle.facts.is_primary {
         return Ok(None);
     }
     let action = Request::of(&key).action();
@@ -56,7 +56,9 @@ pub(super) fn from_leader(cycle: &mut Cycle<'_>) -> StageResult {
         Verdict::StepDown => {
             let cause = if key.leader.is_some() { Cause::Switchover } else { Cause::ManualFailover };
             cycle.memory.link_check = None;
-            demote::begin(cycle, DemoteMode::Graceful, cause)?;
+            // A clean stop would wait for the replay that holds up the promotion.
+            let ends_promotion = cause == Cause::ManualFailover && cycle.is_promoting();
+            demote::begin(cycle, if ends_promotion { DemoteMode::Immediate } else { DemoteMode::Graceful }, cause)?;
             (Some(Decision::DemotingFor(action.to_owned())), key.candidate.clone())
         }
         Verdict::Wait => (None, key.candidate.clone()),

@@ -63,7 +63,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
 /// the others, and clients take a change as a sign of a running primary.
 fn needs_entry(cycle: &Cycle<'_>) -> bool {
     let job = cycle.view.server.job.as_ref().map(|running| running.job.kind());
-    let promotes = job == Some(JobKind::Promote) || cycle.role == Role::Promoted;
+    let promotes = job == Some(JobKind::Promote) || cycle.is_promoting();
     promotes && cycle.cluster.failsafe.as_ref().is_none_or(|map| !map.contains_key(cycle.me()))
 }
 

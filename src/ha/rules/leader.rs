@@ -1,14 +1,15 @@
 //! The cycle of the member that holds the leader lock.
 
+use super::demote::{self, Resigned};
 use super::{
-    candidates, demote, failover, failsafe, full_disk, history, promotion, replica, retention, sync_primary,
+    candidates, failover, failsafe, full_disk, history, pause, promotion, release, replica, retention, sync_primary,
     unresponsive, wal_stall,
 };
-use crate::cluster::{Member, PgState, Role};
+use crate::cluster::{Member, PgState, PromoteSignal, Role};
 use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
-use crate::ha::{Cause, Command, Decision, JobKind, JobResult, Level};
+use crate::ha::{Cause, Command, Decision, Level, Why, Writes};
 use std::time::Duration;
 
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
@@ -18,17 +19,17 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     cycle.info(format!("Lock owner: {0}; I am {0}", cycle.me()));
     let chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
     let chosen = chosen || cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some());
-    let waiting = cycle.facts.paused && !cycle.facts.is_primary;
     let standby_cluster = cycle.in_standby_cluster();
-    if waiting && !chosen && !standby_cluster {
-        cycle.release(None)?;
+    let waiting = pause::leaves_server_alone(cycle) && !cycle.facts.is_primary && !standby_cluster;
+    if waiting && !chosen {
+        release::now(cycle, None)?;
         return Ok(Some(Decision::ReleasedNotPrimary));
     }
     let Some(lease) = cycle.renew()? else { return lost(cycle).map(Some) };
     upkeep(cycle);
     retention::write_status_later(cycle);
-    let may_be_promoted = cycle.view.status.is_none() || matches!(cycle.role, Role::Primary | Role::Promoted);
-    if waiting && !standby_cluster && may_be_promoted {
+    let is_ready_standby = cycle.view.status.is_some() && !cycle.view.writes().are_possible();
+    if waiting && !is_ready_standby {
         return Ok(Some(Decision::WaitingForPromotion));
     }
     if let Some(rule) = failover::from_leader(cycle)? {
@@ -64,10 +65,10 @@ fn lead_standby_cluster(cycle: &mut Cycle<'_>) -> Step {
 
 fn lost(cycle: &mut Cycle<'_>) -> Step {
     cycle.log(Level::Error, "failed to update leader lock");
-    if !cycle.facts.is_primary {
+    if !cycle.facts.is_primary && !cycle.view.writes().need_lock() {
         return Ok(Decision::LostLockNotPromoting);
     }
-    if cycle.facts.paused {
+    if pause::leaves_server_alone(cycle) {
         return Ok(Decision::LostLockPaused);
     }
     demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
@@ -96,11 +97,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
             cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
             cycle.memory.promotion.pre_promote_failed = false;
             cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
-            if must_stop_before_release(cycle) {
-                demote::begin(cycle, DemoteMode::Immediate, Cause::LockLost)?;
-            } else {
-                cycle.release(None)?;
-            }
+            demote::resign(cycle, None, Cause::LockLost)?;
             return Ok(Decision::PromotionCancelled);
         }
         if !cycle.activate_watchdog()? {
@@ -131,29 +128,25 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
         help_starting_members(cycle);
         return Ok(message);
     }
-    if cycle.role == Role::Promoted {
-        return Ok(promotion::supervise(cycle)?.unwrap_or(Decision::PromotionUnfinished));
-    }
     // The status was queried before the promotion ended. A second promotion would reserve another timeline.
-    if cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::Promote && end.result == JobResult::Done) {
+    if cycle.view.writes() == Writes::Possible(Why::Primary) {
         cycle.wake_within(Duration::ZERO);
         return Ok(Decision::PromotionUnfinished);
     }
-    promotion::next_step(cycle)
-}
-
-/// An earlier agent can have begun a promotion, which has completed meanwhile or which only a stop prevents.
-fn must_stop_before_release(cycle: &Cycle<'_>) -> bool {
-    cycle.facts.is_primary || cycle.role == Role::Promoted || cycle.memory.promotion.was_down
+    if let Some(rule) = promotion::supervise(cycle)? {
+        return Ok(rule);
+    }
+    match cycle.view.server.promote_signal {
+        Some(PromoteSignal::Pending) => Ok(Decision::PromotionUnfinished),
+        Some(PromoteSignal::Unconfirmed) | None => promotion::next_step(cycle),
+    }
 }
 
 /// A required watchdog could not be activated, so this member must not be or become a primary.
 fn without_watchdog(cycle: &mut Cycle<'_>) -> Step {
-    if must_stop_before_release(cycle) {
-        demote::begin(cycle, DemoteMode::Immediate, Cause::Watchdog)?;
+    if demote::resign(cycle, None, Cause::Watchdog)? == Resigned::AfterStop {
         return Ok(Decision::DemotedWithoutWatchdog);
     }
-    cycle.release(None)?;
     // An activation that timed out may still have armed it.
     cycle.defer(Command::WatchdogDisable);
     Ok(Decision::NotPromotedWithoutWatchdog)

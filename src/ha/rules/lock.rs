@@ -4,7 +4,7 @@
 //! So [`record`] judges every cycle, whichever rule has ended it, and [`enforce`] runs before any rule that can keep the
 //! lock.
 
-use super::{archive, candidates, demote, promotion, recover};
+use super::{archive, candidates, demote, promotion, recover, release};
 use crate::cluster::Readiness;
 use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::{DemoteMode, LockMemory};
@@ -122,7 +122,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.facts.running {
         cycle.disable_watchdog();
         recover::announce_demotion(cycle);
-        cycle.release(None)?;
+        release::now(cycle, None)?;
         return Ok(Some(Decision::ResignedWithoutProgress));
     }
     if cycle.renew()?.is_none() {

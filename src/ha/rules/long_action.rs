@@ -1,7 +1,7 @@
 //! The cycle while a job is running. It never waits for the job.
 
 use super::senders::{self, UnsentWal};
-use super::{candidates, demote, diverged, leader, postmaster, promotion};
+use super::{candidates, demote, diverged, leader, pause, postmaster, promotion};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::{Cause, Command, Decision, Job, JobKind, JobPhase, JobReport};
@@ -16,18 +16,14 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         leader::upkeep(cycle);
         return beside(cycle, &job, action).map(Some);
     }
-    if !cycle.memory.bootstrap.is_running && !cycle.facts.paused {
-        let promotion = job.job.kind().is_part_of_promotion();
-        // The server may have been promoted manually meanwhile.
-        if promotion && job.phase != JobPhase::Promoting && !demote::may_write(cycle) {
-            cycle.defer(Command::CancelJob);
-            return Ok(Some(Decision::LostLeaderBeforePromote));
-        }
-        if demote::may_write(cycle) {
-            cycle.info(format!("Demoting primary during {action}"));
-            demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
-            return Ok(Some(Decision::LostLeaderDuringJob(action)));
-        }
+    if !cycle.memory.bootstrap.is_running && !pause::leaves_server_alone(cycle) && cycle.view.writes().need_lock() {
+        cycle.info(format!("Demoting primary during {action}"));
+        demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
+        return Ok(Some(Decision::LostLeaderDuringJob(action)));
+    }
+    if job.job.kind().is_part_of_promotion() && !cycle.facts.paused {
+        cycle.defer(Command::CancelJob);
+        return Ok(Some(Decision::LostLeaderBeforePromote));
     }
     if cycle.facts.unlocked {
         cycle.info("not healthy enough for leader race");

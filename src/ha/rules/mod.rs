@@ -34,6 +34,7 @@ mod postmaster;
 mod promotion;
 mod race;
 mod recover;
+mod release;
 mod replica;
 mod requests;
 mod restart;
@@ -55,7 +56,7 @@ mod wal_stall;
 
 use super::cycle::{Cycle, EarlyExit, StageResult, Step};
 use super::invariant::Violation;
-use super::{Command, Decision, Level, Round, View};
+use super::{Cause, Decision, Level, Round, View};
 
 /// A stage of the cycle. The first stage that returns a rule ends the cycle.
 struct Stage {
@@ -148,6 +149,7 @@ pub(super) fn walk(view: &View) -> Round {
     jobs::forget_standby_timeline(&mut cycle);
     let step = match stages(&mut cycle) {
         Err(EarlyExit::DcsUnreachable) => dcs_unreachable::step_down(&mut cycle),
+        Err(EarlyExit::Refused(violation)) => refuse(&mut cycle, violation),
         other => other,
     };
     let rule = match step {
@@ -160,7 +162,10 @@ pub(super) fn walk(view: &View) -> Round {
             cycle.log(Level::Error, text);
             Decision::Bug
         }
-        Err(EarlyExit::Refused(violation)) => refuse(&mut cycle, violation),
+        Err(EarlyExit::Refused(violation)) => {
+            cycle.refused = Some(violation);
+            Decision::Bug
+        }
     };
     lock::record(&mut cycle, &rule);
     requests::refuse_rest(&mut cycle);
@@ -170,18 +175,17 @@ pub(super) fn walk(view: &View) -> Round {
     cycle.into_finish(rule, member_key)
 }
 
-/// Ends a cycle whose job was refused. A member that must not be promoted leaves the lock to the others, unless its
-/// server may already accept writes.
-fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Decision {
-    if violation.invariant.forbids_promotion() && !demote::may_write(cycle) {
-        cycle.defer(Command::ReleaseLeader { optime: None });
-        cycle.forget_lease();
-        cycle.disable_watchdog();
+/// Ends a cycle whose job was refused. A standby that must not be promoted leaves the lock to the others.
+fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Step {
+    let must_resign = violation.invariant.forbids_promotion() && !cycle.view.writes().are_possible();
+    cycle.refused = Some(violation);
+    if must_resign {
         cycle.memory.takeover = None;
         cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
+        demote::resign(cycle, None, Cause::LockLost)?;
+        cycle.disable_watchdog();
     }
-    cycle.refused = Some(violation);
-    Decision::Bug
+    Ok(Decision::Bug)
 }
 
 pub(super) fn walk_as_witness(view: &View) -> Round {

@@ -1,5 +1,6 @@
 //! Maintenance mode.
 
+use super::release;
 use crate::ha::Decision;
 use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::rewind::RewindState;
@@ -18,13 +19,18 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
     Ok(None)
 }
 
+/// Maintenance mode cannot suspend a promotion that has begun. It ends under the lock, or the server is stopped.
+pub(super) fn leaves_server_alone(cycle: &Cycle<'_>) -> bool {
+    cycle.facts.paused && !cycle.is_promoting()
+}
+
 /// A stopped server in pause is left alone, unless it was stopped for a switchover and has to be rewound.
 pub(super) fn stopped(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.facts.running || !cycle.facts.paused {
         return Ok(None);
     }
     if cycle.facts.has_lock {
-        cycle.release(None)?;
+        release::now(cycle, None)?;
         return Ok(Some(Decision::PausedReleasedNotRunning));
     }
     if !cycle.memory.pause.has_switched_over {

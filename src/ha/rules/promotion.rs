@@ -6,7 +6,7 @@ use crate::ha::cycle::{Cycle, StageResult, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
 use crate::ha::takeover::{Origin, Stage};
-use crate::ha::{Cause, Command, Decision, Job};
+use crate::ha::{Cause, Command, Decision, Job, Why, Writes};
 use crate::types::{Timeline, UnchangedLsn};
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// After so many failed promotions, another member gets the lock.
 const MAX_ATTEMPTS: u32 = 2;
 
-/// Checks the right to promote, runs `pre_promote`, reserves a timeline, writes the `sync` key, and promotes.
+/// Checks the right to promote, runs `pre_promote`, reserves a timeline, writes the `sync` key, and promotes. A signal
+/// that PostgreSQL may lack is repeated the same way, so that no step is skipped if the lock was lost in between.
 pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
     // The election compares with the last primary's position, so a holder that may still release the lock keeps that.
     let publishes_status = std::mem::take(&mut cycle.publish_status);
@@ -27,7 +28,7 @@ pub(super) fn next_step(cycle: &mut Cycle<'_>) -> Step {
         _ => return unresponsive::rule(cycle),
     };
     if full_disk::gives_way(cycle)? {
-        cycle.release(None)?;
+        demote::resign(cycle, None, Cause::DiskFull)?;
         return Ok(Decision::NotPromotedDiskFull);
     }
     if let Some(rule) = give_up(cycle)? {
@@ -82,11 +83,14 @@ fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> St
     if let Err(refused) = cycle.start("promote", job)? {
         return Ok(Some(refused));
     }
+    if cycle.is_promoting() {
+        cycle.warn("Repeating the promotion: PostgreSQL has not received the request, or has lost it in a crash");
+    }
     slots::warn_of_unproven(cycle);
     timelines::warn_of_gap(cycle, status, timeline);
     let memory = &mut cycle.memory;
     if let Some(takeover) = &mut memory.takeover {
-        // The server may get the signal even if the job fails, so no later election may release the lock.
+        // The server may get the signal even if the job fails, so the election is not repeated.
         (takeover.stage, takeover.ballot, takeover.prepared) = (Stage::Final, None, None);
     }
     memory.promotion.attempts = memory.promotion.attempts.saturating_add(1);
@@ -100,7 +104,7 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     if !cycle.is_promoting() {
         cycle.memory.promotion.replay = None;
     }
-    if cycle.facts.is_primary || !cycle.facts.has_lock {
+    if cycle.view.writes() == Writes::Possible(Why::Primary) || !cycle.facts.has_lock {
         cycle.memory.promotion.attempts = 0;
     }
 }
@@ -112,7 +116,7 @@ fn give_up(cycle: &mut Cycle<'_>) -> StageResult {
     }
     cycle.memory.promotion.attempts = 0;
     cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
-    cycle.release(None)?;
+    demote::resign(cycle, None, Cause::Crash)?;
     Ok(Some(Decision::NotPromotedAfterFailures))
 }
 

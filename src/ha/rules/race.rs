@@ -1,5 +1,6 @@
 //! The leader race: this member runs the election and acts on its result. docs/internals/rules.md gives the reasons.
 
+use super::demote::{self, Resigned};
 use super::{candidates, election_log, failsafe, leader, poll, replica, takeover};
 use crate::cluster::{Branch, Member, NodeStatus, PeerStatus};
 use crate::config::settings::SynchronousMode;
@@ -46,6 +47,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         cycle.reload()?;
         return replica::follow(cycle, Decision::LostRaceDemoted, Decision::LostRaceFollowing).map(Some);
     };
+    // No earlier agent has begun a promotion under this lock.
+    cycle.memory.promotion.was_down = false;
     // Another member can have led while a slow DCS was granting the lock.
     let max_age = scaled(RESPONSES_HOLD, cycle.view.global.ttl);
     if lease.took > max_age && !cycle.facts.is_primary {
@@ -55,8 +58,10 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     }
     let Action::TakeLock(victory) = action else {
         cycle.warn("The DCS was slow, and I am not the healthiest node any more: releasing the leader key");
-        cycle.release(None)?;
-        return stand_back(cycle).map(Some);
+        return match demote::resign(cycle, None, Cause::LockLost)? {
+            Resigned::Now => stand_back(cycle).map(Some),
+            Resigned::AfterStop => Ok(Some(Decision::NotHealthiestDemoted)),
+        };
     };
     if let Some(victory) = victory {
         cycle.emit(Event::Elected(victory));
@@ -234,7 +239,6 @@ fn stand_back(cycle: &mut Cycle<'_>) -> Step {
 }
 
 fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
-    cycle.memory.promotion.was_down = false;
     failsafe::end(cycle);
     settle_request(cycle);
     if cycle.in_standby_cluster() {

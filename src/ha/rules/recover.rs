@@ -1,6 +1,6 @@
 //! Starts a server that is down.
 
-use super::{attachment, candidates, demote, diverged, long_recovery, restored};
+use super::{attachment, candidates, demote, diverged, long_recovery, release, restored};
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
 use crate::ha::memory::{DemoteMode, StartEvent};
@@ -27,7 +27,7 @@ pub(super) fn look_back(cycle: &mut Cycle<'_>) -> StageResult {
             return Ok(Some(Decision::FailedStart));
         }
         announce_demotion(cycle);
-        cycle.release(None)?;
+        release::now(cycle, None)?;
         return Ok(Some(Decision::ReleasedAfterFailedStart));
     }
     cycle.memory.start.crash_recovery = None;

@@ -4,16 +4,14 @@ use super::refuse;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::invariant::check_round;
 use crate::ha::testing::{secs, view};
-use crate::ha::{Command, Job, Round, View};
+use crate::ha::{Command, Decision, Job, View};
 
 /// The invariants that are logged, and whether the lock is released. `None`: the job is started.
 fn attempt(view: &View, job: Job) -> Option<(Vec<&'static str>, bool)> {
     let mut cycle = Cycle::new(view);
     let Err(EarlyExit::Refused(violation)) = cycle.start("test", job) else { return None };
-    let rule = refuse(&mut cycle, violation);
-    let round = cycle.into_finish(rule, None);
-    let Round::Done(finish) = &round else { unreachable!() };
-    let releases = finish.commands.contains(&Command::ReleaseLeader { optime: None });
+    let releases = refuse(&mut cycle, violation) == Err(EarlyExit::Need(vec![Command::ReleaseLeader { optime: None }]));
+    let round = cycle.into_finish(Decision::Bug, None);
     Some((check_round(view, &round).iter().map(|it| it.invariant.id()).collect(), releases))
 }
 

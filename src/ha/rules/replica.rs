@@ -1,6 +1,6 @@
 //! Makes a standby follow its upstream.
 
-use super::{abandoned, attachment, cut_off, demote, diverged, slots, sync_quorum, timelines};
+use super::{abandoned, attachment, cut_off, demote, diverged, pause, slots, sync_quorum, timelines};
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
@@ -21,13 +21,12 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 /// Points the server at its upstream. A running primary is demoted (rule `demoted`), except in maintenance mode.
 pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Decision, followed: Decision) -> Step {
     let whom = upstream::to_follow(cycle.view, &cycle.cluster);
-    // The promotion has been signalled, so the server is about to become a primary.
-    let soon_primary = cycle.role == Role::Promoted && cycle.facts.running && !cycle.facts.paused;
-    if cycle.facts.is_primary || soon_primary {
-        if cycle.facts.paused {
+    if pause::leaves_server_alone(cycle) {
+        if cycle.facts.is_primary {
             cycle.set_role(Role::Primary);
             return Ok(Decision::PausedPrimaryWithoutLock);
         }
+    } else if cycle.facts.is_primary || cycle.view.writes().need_lock() {
         match cycle.in_standby_cluster() {
             true => demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?,
             false => demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?,

@@ -1,7 +1,7 @@
 //! A data directory can have been restored to an older state while its server was down.
 
-use super::{poll, sync};
-use crate::cluster::{ControlState, PeerStatus, Readiness, Role};
+use super::{poll, release, sync};
+use crate::cluster::{PeerStatus, Role};
 use crate::ha::Decision;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
@@ -70,7 +70,10 @@ fn replicated_until(cycle: &mut Cycle<'_>, timeline: Timeline) -> Result<Option<
 /// the primary and so decides the cluster's history.
 pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(target) = cycle.view.server.facts.recovery_target.clone() else { return Ok(None) };
-    if may_accept_writes(cycle) {
+    // A primary needs its lock, whatever files have been put into its data directory, and can miss a status query.
+    let writes = cycle.view.writes();
+    let may_be_leader = writes.are_possible() && (cycle.facts.has_lock || cycle.role == Role::Primary);
+    if writes.need_lock() || may_be_leader {
         return Ok(None);
     }
     if !cycle.facts.has_lock
@@ -87,17 +90,7 @@ pub(super) fn pending_target(cycle: &mut Cycle<'_>) -> StageResult {
     ));
     cycle.disable_watchdog();
     if cycle.facts.has_lock {
-        cycle.release(None)?;
+        release::now(cycle, None)?;
     }
     Ok(Some(Decision::RecoveryTargetPending(target)))
-}
-
-/// Such a server needs its lock, whatever files have been put into its data directory. A primary can miss a status query.
-fn may_accept_writes(cycle: &Cycle<'_>) -> bool {
-    let state = cycle.view.server.facts.control.as_ref().map(|control| control.state);
-    // The control file of a base backup says "in production" until its recovery has begun.
-    let is_starting = cycle.facts.starting && cycle.view.server.readiness == Readiness::Rejecting;
-    let ran_as_primary = !is_starting && matches!(state, Some(ControlState::InProduction | ControlState::ShuttingDown));
-    let is_primary = cycle.view.status.as_ref().map_or(ran_as_primary, |status| !status.in_recovery);
-    cycle.facts.running && (is_primary || cycle.role == Role::Promoted)
 }

@@ -1,7 +1,7 @@
 //! Shutdown of the agent.
 
 use super::senders::{self, UnsentWal};
-use super::{bootstrap, candidates, demote, postmaster, sync};
+use super::{bootstrap, candidates, demote, postmaster, release, sync};
 use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::ProcessEnd;
@@ -72,7 +72,7 @@ fn proceed(cycle: &mut Cycle<'_>) -> Step {
             _ => {}
         }
         let led = cycle.facts.has_lock;
-        if led && !keep_lock(cycle, &end)? && demote::may_write(cycle) {
+        if led && !keep_lock(cycle, &end)? && cycle.view.writes().need_lock() {
             stop_at_once(cycle)?;
         } else if !job.cancelled {
             cycle.warn(format!("Cancelling long running task {}", cycle.action()));
@@ -113,7 +113,7 @@ fn stop_server(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     if end.stop.is_none() && sync::must_wait_for_release(cycle) {
         return Ok(Decision::Stopping);
     }
-    if !keep_lock(cycle, end)? && leads && cycle.facts.is_primary {
+    if !keep_lock(cycle, end)? && leads && cycle.view.writes().need_lock() {
         stop_at_once(cycle)?;
     } else {
         let timeout = demote::stop_timeout(cycle);
@@ -164,15 +164,14 @@ fn beside_stop(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     if !held {
         let fast = |job: &Job| matches!(job, Job::Stop { mode: StopMode::Fast, .. });
         let still_fast = cycle.view.server.job.as_ref().is_some_and(|j| fast(&j.job));
-        let writable = demote::shut_down_point(cycle).is_none() && cycle.facts.is_primary;
-        if !lost_before && still_fast && writable {
+        if !lost_before && still_fast && cycle.view.writes().need_lock() {
             stop_at_once(cycle)?;
         }
         return Ok(Decision::Stopping);
     }
     let Some((checkpoint, release)) = demote::shut_down_point(cycle) else { return Ok(Decision::Stopping) };
     if candidates::exists(cycle, Some(checkpoint))? {
-        cycle.release(Some(release))?;
+        release::now(cycle, Some(release))?;
         if let Some(end) = cycle.memory.process_end.as_mut() {
             end.released = true;
         }
@@ -241,7 +240,7 @@ fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
             Some(JobResult::Stopped { release, .. }) => Some(*release),
             _ => None,
         };
-        cycle.release(optime)?;
+        release::now(cycle, optime)?;
     }
     if matches!(end.stopped, Some(JobResult::Stopped { .. } | JobResult::Done)) {
         cycle.callback(CallbackEvent::OnStop, cycle.role);

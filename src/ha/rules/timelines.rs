@@ -108,7 +108,7 @@ pub(super) fn warn_of_gap(cycle: &mut Cycle<'_>, status: &NodeStatus, number: Ti
 pub(super) fn cancel_reservation(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let state = stored(cycle);
     let is_unused = cycle.view.server.facts.newest_timeline.is_some_and(|newest| newest < state.reserved);
-    if state.reserved_by.as_deref() == Some(cycle.me()) && is_unused {
+    if state.reserved_by.as_deref() == Some(cycle.me()) && is_unused && !cycle.is_promoting() {
         let reserved = Timeline(state.reserved.0.saturating_sub(1));
         let state = TimelineState { reserved, reserved_by: None, reserved_at: None, ..state };
         // After a failure the number is skipped.

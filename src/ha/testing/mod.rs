@@ -122,6 +122,7 @@ fn server() -> ServerReport {
         pending_restart: PendingRestart::default(),
         job: None,
         ended: Vec::new(),
+        promote_signal: None,
         pg_rewind_works: Some(true),
         no_clients: false,
         last_stop: None,
@@ -234,6 +235,13 @@ impl View {
         self
     }
 
+    /// The standby has been told to end recovery.
+    pub(in crate::ha) fn signalled(mut self) -> Self {
+        self.server.role = Role::Promoted;
+        self.server.promote_signal = Some(PromoteSignal::Pending);
+        self
+    }
+
     /// No postmaster, and this state in the control file.
     pub(in crate::ha) fn down(mut self, state: ControlState) -> Self {
         self.server.facts.postmaster = None;
@@ -320,6 +328,9 @@ impl View {
 
     pub(in crate::ha) fn job(mut self, job: Job, phase: JobPhase) -> Self {
         let since = self.now - secs(5);
+        if phase == JobPhase::Promoting {
+            self.server.promote_signal = Some(PromoteSignal::Pending);
+        }
         self.server.job = Some(JobReport { id: JobId(40), job, phase, since, cancelled: false });
         self
     }

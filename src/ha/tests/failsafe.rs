@@ -223,7 +223,7 @@ fn the_leader_publishes_the_failsafe_map() {
     assert_eq!(written(&run(&standby, &world())), None);
     // during a promotion, only to add the leader itself
     for (names, writes) in [(["a"], false), (["b"], true)] {
-        let promoted = on(view().member("b", 900).leader("a"), &names).change(|v| v.server.role = Role::Promoted);
+        let promoted = on(view().member("b", 900).leader("a"), &names).signalled();
         assert_eq!(written(&run(&promoted, &world())).is_some(), writes);
     }
 }

@@ -40,6 +40,7 @@ fn the_lock_is_renewed_beside_any_job() {
             world(),
             match action {
                 "promote" => "lost leader before promote".to_owned(),
+                "starting primary after failure" => format!("lost leader lock during {action}"),
                 other => format!("{other} in progress"),
             }
             .as_str(),

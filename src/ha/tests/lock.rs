@@ -75,7 +75,7 @@ fn every_wait_under_the_lock_has_a_deadline() {
 
 #[test]
 fn replay_extends_the_deadline_and_repeated_jobs_do_not() {
-    let promoted = holder().change(|v| v.server.role = Role::Promoted);
+    let promoted = holder().signalled();
     let replay = |view: &mut View, second| view.status.as_mut().unwrap().replay_lsn = Some(Lsn(second));
     assert!(gives_up(promoted, &successor(), replay).is_none());
 

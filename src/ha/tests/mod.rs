@@ -18,6 +18,7 @@ mod missing_wal;
 mod properties;
 mod publish;
 mod race;
+mod release;
 mod requests;
 mod restored;
 mod returning;

@@ -60,6 +60,7 @@ fn topics() -> Vec<Vec<Change>> {
     fn c(f: impl Fn(View) -> View + Send + Sync + 'static) -> Change {
         std::sync::Arc::new(f)
     }
+    use crate::cluster::PromoteSignal::Unconfirmed;
     let same = || c(|v| v);
     let states = [
         ControlState::ShutDown,
@@ -125,6 +126,7 @@ fn topics() -> Vec<Vec<Change>> {
         vec![same(), c(|v| v.leader("a")), c(|v| v.leader("b")), c(View::without_dcs)],
         [same(), c(|v| v.starting(400)), c(View::empty)].into_iter().chain(down).collect(),
         vec![same(), same(), c(View::paused)],
+        vec![same(), same(), c(View::signalled), c(|v| v.change(|v| v.server.promote_signal = Some(Unconfirmed)))],
         vec![same(), same(), c(|v| v.standby_cluster())],
         std::iter::once(same()).chain(roles.map(|role| c(move |v| v.change(|v| v.server.role = role)))).collect(),
         std::iter::once(same()).chain(rewinds.map(|r| c(move |v| v.change(|v| v.memory.rewind = r)))).collect(),

@@ -5,7 +5,7 @@ use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{On, Quorum};
 use crate::ha::memory::WalStall;
 use crate::ha::testing::*;
-use crate::ha::{Command, Decision, FlushState, Job, JobKind, JobPhase, JobResult, StatusError, View};
+use crate::ha::{Command, Decision, FlushState, Job, JobKind, JobPhase, StatusError, View};
 use crate::types::{Lsn, UnchangedLsn};
 
 fn successor() -> World {
@@ -154,8 +154,7 @@ fn a_flush_is_forced_once_and_never_on_an_idle_primary() {
 #[test]
 fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last() {
     let promoting = |lsn, seconds| {
-        view().member("b", 1000).leader("a").change(|v| {
-            v.server.role = Role::Promoted;
+        view().member("b", 1000).leader("a").signalled().change(|v| {
             v.memory.promotion.replay = Some(UnchangedLsn { lsn: Lsn(lsn), since: v.now - secs(seconds) });
         })
     };
@@ -183,9 +182,9 @@ fn a_promotion_whose_replay_stands_still_ends_conflicts_and_is_given_up_at_last(
 
 #[test]
 fn a_status_from_before_the_end_of_a_promotion_starts_no_second_one() {
-    let standby = || view().member("b", 1000).leader("a").change(|v| v.server.role = Role::Primary);
-    assert!(matches!(run(&standby(), &world()).job(), Some(Job::Promote { .. })));
-    let trace = run(&standby().ended(Job::Promote { wait: secs(10), timeline: None }, JobResult::Done), &world());
+    let holder = || view().member("b", 1000).leader("a");
+    assert!(matches!(run(&holder(), &world()).job(), Some(Job::Promote { .. })));
+    let trace = run(&holder().primary().replica(1000), &world());
     assert!(trace.job().is_none() && trace.finish.wake_in == Some(secs(0)));
 }
 

@@ -166,7 +166,7 @@ fn what_would_become_a_primary_is_ended() {
     // The promotion was signalled: the server is demoted once it is a primary.
     let trace = run(&standby().job(promote, JobPhase::Promoting), &archiving());
     assert!(!trace.all().any(|c| *c == Command::CancelJob));
-    demotes(leading().change(|v| v.server.role = Role::Promoted));
+    demotes(leading().signalled());
     let unreachable = run(&leading().without_dcs(), &world());
     assert_eq!(unreachable.finish.memory.demotion.map(|d| d.mode), Some(DemoteMode::Offline));
     let lost = world().change(|w| w.renew = Some(Outcome::Conflict));

@@ -149,7 +149,7 @@ fn a_primary_without_the_lock_is_demoted() {
     // known by its role alone
     does(view().primary().leader("b").change(|v| v.status = None), world(), demoted, Some(JobKind::Stop));
     // a promotion that was signalled
-    does(view().leader("b").change(|v| v.server.role = Role::Promoted), world(), demoted, Some(JobKind::Stop));
+    does(view().leader("b").signalled(), world(), demoted, Some(JobKind::Stop));
     logs(view().primary().leader("b").paused(), world(), "PAUSE: continue to run as primary without lock");
 }
 
@@ -161,7 +161,7 @@ fn a_standby_with_the_lock_is_promoted() {
     assert_eq!(trace.finish.memory.rewind, RewindState::Initial);
     // the promotion was already signalled
     let unfinished = "waiting to become primary after promote...";
-    logs(view().leader("a").change(|v| v.server.role = Role::Promoted), world(), unfinished);
+    logs(view().leader("a").signalled(), world(), unfinished);
     // another job is running
     let world = world().change(|w| w.job = Some(Outcome::Conflict));
     let trace = run(&view().leader("a"), &world);

@@ -282,8 +282,8 @@ fn what_a_standby_has_decides_how_long_its_promotion_waits_for_a_fetch() {
 
 #[test]
 fn the_promotion_of_the_previous_agent_waits_a_minute_for_a_fetch() {
-    let view = cluster().leader("a").change(|v| {
-        (v.server.role, v.me.has_restore_command) = (crate::cluster::Role::Promoted, true);
+    let view = cluster().leader("a").signalled().change(|v| {
+        v.me.has_restore_command = true;
         (v.server.facts.fetch_pid, v.status.as_mut().unwrap().receiver) = (Some(7), None);
     });
     let first = run(&view, &world());

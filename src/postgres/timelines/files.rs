@@ -4,13 +4,12 @@
 use super::first_record::Layout;
 use super::identity::{self, Stored};
 use super::{extent, placeholders};
-use crate::cluster::{ControlData, Postmaster, TimelineStart};
+use crate::cluster::{ControlData, TimelineStart};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::history::HistoryFiles;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
-use crate::postgres::{PgError, blockers, files};
-use crate::sys;
+use crate::postgres::{PgError, files};
 use crate::types::{Lsn, Mono, Timeline};
 use std::cell::Cell;
 use std::fs::OpenOptions;
@@ -28,8 +27,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between attempts to write the identity file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Names the process that was told to end recovery. PostgreSQL does not show that request.
-const PROMOTION_FILE: &str = "patroni.promotion";
+/// Names the processes that were told to end recovery. PostgreSQL does not show that request.
+pub const PROMOTION_FILE: &str = "patroni.promotion";
 
 /// The timeline files of one data directory.
 pub struct TimelineFiles {
@@ -55,66 +54,32 @@ impl TimelineFiles {
         Self { instance, control, written: Arc::default(), attempted: Cell::default() }
     }
 
-    /// Makes the next promotion choose `wanted` or a higher number. Returns the new placeholders. Failures are logged.
-    pub async fn skip_to(&self, wanted: Timeline) -> Vec<Timeline> {
+    /// Makes the next promotion choose `wanted` or a higher number. Failures are logged.
+    pub async fn skip_to(&self, wanted: Timeline) {
         let current = self.control.read().await.as_ref().map(timeline_in);
         let work = move |data_dir: &Path, wal_dir: &Path| {
             let current = current.map_or_else(|| HistoryFiles::list(wal_dir).map(|files| files.newest()), Ok)?;
             Ok(placeholders::create(wal_dir, current, wanted, files::data_file_mode(data_dir)))
         };
-        self.run(work).await.unwrap_or_else(|reason| {
-            error!("Could not skip to timeline {wanted}: {reason}. The promotion may reuse a timeline number");
-            Vec::new()
-        })
-    }
-
-    /// Removes the placeholders of a promotion that failed.
-    pub async fn undo_skip(&self, created: Vec<Timeline>) {
-        if created.is_empty() {
-            return;
-        }
-        let work = move |_: &Path, wal_dir: &Path| placeholders::remove_trailing(wal_dir, |t| created.contains(&t));
         if let Err(reason) = self.run(work).await {
-            error!("Could not remove the placeholder history files of the failed promotion: {reason}");
+            error!("Could not skip to timeline {wanted}: {reason}. The promotion may reuse a timeline number");
         }
     }
 
-    /// Records for the next agent that the running server was told to promote. The record is not synced, because it does
+    /// Records for the next agent how far the request for a promotion has come. The record is not synced, because it does
     /// not apply to any later postmaster. Failures are logged.
-    pub async fn record_promotion(&self) {
-        let Some(postmaster) = postmaster::find(&self.instance) else { return };
+    pub async fn append_promotion(&self, line: String) {
         let work = move |data_dir: &Path, _: &Path| {
-            // After the crash of a backend, the same postmaster starts another startup process, which is not promoted.
-            let startup = blockers::startup(postmaster).map(|it| promotion_record(it.pid, it.start_ticks));
-            let record = startup.unwrap_or_else(|| promotion_record(postmaster.pid, postmaster.start_ticks));
             let mode = files::data_file_mode(data_dir);
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(mode)
-                .open(data_dir.join(PROMOTION_FILE))?;
-            file.write_all(record.as_bytes())
+            let mut file =
+                OpenOptions::new().append(true).create(true).mode(mode).open(data_dir.join(PROMOTION_FILE))?;
+            file.write_all(line.as_bytes())
         };
         if let Err(reason) = self.run(work).await {
             warn!(
                 "Could not write {PROMOTION_FILE}: {reason}. Do not restart the agent before the promotion has ended"
             );
         }
-    }
-
-    /// Whether the promotion in [`Self::record_promotion`] can still complete. A copy of the directory can have the record
-    /// of another server.
-    pub async fn has_promotion_of(&self, postmaster: Postmaster) -> bool {
-        let work = move |data_dir: &Path, _: &Path| {
-            let record = std::fs::read_to_string(data_dir.join(PROMOTION_FILE))?;
-            // The startup process removes this file of pg_ctl when it reads the request.
-            let is_unread = data_dir.join("promote").exists();
-            let children = sys::children_of(postmaster.pid).into_iter().map(|it| (it.pid, it.start_ticks));
-            let mut processes = children.chain([(postmaster.pid, postmaster.start_ticks)]);
-            Ok(is_unread || processes.any(|(pid, start_ticks)| record == promotion_record(pid, start_ticks)))
-        };
-        self.run(work).await.unwrap_or(false)
     }
 
     /// Stores the identity that the running server reported. Returns immediately.
@@ -145,7 +110,7 @@ impl TimelineFiles {
         }
         let control = self.control.read().await;
         let work = move |data_dir: &Path, wal_dir: &Path| {
-            placeholders::remove_trailing(wal_dir, |_| true)?;
+            placeholders::remove_trailing(wal_dir)?;
             placeholders::remove_if_present(&data_dir.join(PROMOTION_FILE))?;
             control.map_or(Ok(()), |control| update_identity(data_dir, wal_dir, &control))
         };
@@ -224,10 +189,6 @@ impl TimelineFiles {
         };
         tokio::time::timeout(TIMEOUT, in_order).await.map_err(|_| io::Error::other("the disk does not respond"))?
     }
-}
-
-fn promotion_record(pid: i32, start_ticks: u64) -> String {
-    format!("{pid} {start_ticks}\n")
 }
 
 fn update_identity(data_dir: &Path, wal_dir: &Path, control: &ControlData) -> io::Result<()> {

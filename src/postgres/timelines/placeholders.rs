@@ -60,10 +60,10 @@ fn write(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Removes the `selected` placeholders that have no real history file above them.
-pub fn remove_trailing(wal_dir: &Path, selected: impl Fn(Timeline) -> bool) -> io::Result<()> {
+/// Removes the placeholders that have no real history file above them.
+pub fn remove_trailing(wal_dir: &Path) -> io::Result<()> {
     let files = HistoryFiles::list(wal_dir)?;
-    let trailing: Vec<_> = files.placeholders.iter().filter(|t| **t > files.newest() && selected(**t)).collect();
+    let trailing: Vec<_> = files.placeholders.iter().filter(|t| **t > files.newest()).collect();
     for &&timeline in &trailing {
         let path = wal_dir.join(file_name(timeline));
         info!("Removing the unused placeholder history file {}", path.display());
@@ -118,9 +118,8 @@ mod tests {
         create(dir.path(), Timeline(1), Timeline(6), 0o600);
         let done = marker(dir.path(), Timeline(4), "done");
         fs::write(&done, "").unwrap();
-        remove_trailing(dir.path(), |timeline| timeline.0 != 4).unwrap();
-        assert_eq!(left(), [2, 4]);
-        remove_trailing(dir.path(), |_| true).unwrap();
+        assert_eq!(left(), [2, 4, 5]);
+        remove_trailing(dir.path()).unwrap();
         assert_eq!(left(), [2]);
         assert!(!done.exists());
     }

@@ -184,6 +184,17 @@ fn rules_are_pure() {
     }
 }
 
+#[test]
+fn one_function_releases_the_leader_lock() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/ha/rules");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    files.retain(is_no_test);
+    let count = |text: String| text.matches("release_leader(").count() + text.matches("ReleaseLeader").count();
+    let places = files.iter().flat_map(|file| vec![file; count(std::fs::read_to_string(file).unwrap())]);
+    assert_eq!(Vec::from_iter(places), [&root.join("release.rs")]);
+}
+
 /// The directories of `src/postgres`. Each may use those before it.
 const POSTGRES: [&str; 12] = [
     "process",

@@ -83,6 +83,7 @@ pub fn snapshot() -> Snapshot {
             pending_restart: Default::default(),
             job: None,
             ended: Vec::new(),
+            promote_signal: None,
             pg_rewind_works: Some(true),
             no_clients: false,
             last_stop: None,

@@ -1,7 +1,7 @@
 //! Promotion of a standby.
 
 use super::JobContext;
-use crate::cluster::{ControlState, Postmaster, Role, WorkerChange};
+use crate::cluster::{ControlState, Postmaster, PromoteSignal, Role, WorkerChange};
 use crate::ha::{JobPhase, JobResult};
 use crate::postgres::PgError;
 use crate::types::Timeline;
@@ -72,9 +72,12 @@ pub(super) async fn run(
     server.check_lease()?;
     // The promotion cannot be cancelled from here on.
     context.phase(JobPhase::Promoting);
-    super::bounded(super::STEP_TIMEOUT, "promote", context.control().promote(timeline)).await?;
+    server.note_promote_signal(postmaster, PromoteSignal::Pending);
+    let sent = super::bounded(super::STEP_TIMEOUT, "promote", context.control().promote(timeline)).await;
+    // A failure does not prove that the signal had no effect.
     server.set_role(Role::Promoted);
     server.set_started_as(None);
+    sent?;
     tokio::select! {
         biased;
         () = context.control().exited(postmaster) => {

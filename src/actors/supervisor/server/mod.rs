@@ -120,6 +120,7 @@ impl Server {
             pending_restart: PendingRestart::new(),
             job: None,
             ended: Vec::new(),
+            promote_signal: None,
             pg_rewind_works: None,
             no_clients: false,
             last_stop: None,

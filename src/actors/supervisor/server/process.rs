@@ -2,7 +2,7 @@
 
 use super::{JOB_LOOK_TIMEOUT, LOOK_TIMEOUT, PROBE_TIMEOUT, Server, bounded};
 use crate::actors::messages::Wake;
-use crate::cluster::{DataDir, PgState, Postmaster, Readiness, ServerFacts, StopMode};
+use crate::cluster::{ControlState, DataDir, PgState, Postmaster, PromoteSignal, Readiness, ServerFacts, StopMode};
 use crate::ha::JobKind;
 use crate::postgres::process::activity::unchanged_for;
 use std::rc::Rc;
@@ -27,6 +27,7 @@ impl Server {
             inner.left = None;
             inner.report.facts.postmaster = Some(postmaster);
             inner.report.shutdown_checkpoint = None;
+            inner.report.promote_signal = None;
             inner.changes += 1;
             inner.answered = false;
         }
@@ -57,6 +58,28 @@ impl Server {
         self.inner().report.shutdown_checkpoint.is_some()
     }
 
+    /// Records that this postmaster may have been told to end recovery.
+    pub fn note_promote_signal(&self, postmaster: Postmaster, signal: PromoteSignal) {
+        if self.postmaster() == Some(postmaster) {
+            self.inner_mut().report.promote_signal = Some(signal);
+            self.moved();
+        }
+    }
+
+    /// Inspects the server, and whether it still has the signal that it was sent.
+    async fn look_with_signal(self: &Rc<Self>) {
+        let is_signalled = self.inner().report.promote_signal.is_some() && self.job().is_none();
+        let Some(postmaster) = self.postmaster().filter(|_| is_signalled) else { return self.look_on().await };
+        let jobs = self.inner().next_job;
+        // The startup process also exits when it has completed the promotion, which the inspection then shows.
+        let found = self.control.promote_signal(postmaster).await;
+        self.look_on().await;
+        let mut inner = self.inner_mut();
+        if inner.next_job == jobs && inner.report.promote_signal.is_some() {
+            inner.report.promote_signal = found.or(Some(PromoteSignal::Unconfirmed));
+        }
+    }
+
     pub fn note_recovered(&self, until: Option<crate::types::Lsn>) {
         self.inner_mut().report.recovered_until = until;
     }
@@ -71,6 +94,7 @@ impl Server {
             }
             inner.known = None;
             inner.report.status_error = None;
+            inner.report.promote_signal = None;
             inner.changes += 1;
             inner.answered = false;
             inner.report.facts.postmaster = None;
@@ -127,6 +151,10 @@ impl Server {
             {
                 inner.report.version = Some(version);
             }
+            let state = facts.control.as_ref().map(|control| control.state);
+            if state == Some(ControlState::InProduction) && !facts.recovery_files {
+                inner.report.promote_signal = None;
+            }
             inner.report.facts = facts;
             inner.looked_at = true;
         }
@@ -148,7 +176,7 @@ impl Server {
         if !self.looking.replace(true) {
             let server = Rc::clone(self);
             actix::spawn(async move {
-                server.look_on().await;
+                server.look_with_signal().await;
                 server.probe_if_in_doubt().await;
                 server.looking.set(false);
                 server.looked.notify_waiters();

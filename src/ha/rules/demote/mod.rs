@@ -9,7 +9,7 @@ mod cluster;
 pub(super) mod switchover;
 
 use super::senders::{self, UnsentWal};
-use super::{candidates, diverged, postmaster, sync};
+use super::{candidates, diverged, pause, postmaster, release, sync};
 use crate::cluster::{CallbackEvent, Readiness, Role, StopMode};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
@@ -58,6 +58,21 @@ pub(super) fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Re
     if cycle.facts.running || cycle.job.is_some() { stop_server(cycle) } else { after_stop(cycle).map(|_| ()) }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resigned {
+    Now,
+    /// A demotion has begun, which releases the lock when the server is down.
+    AfterStop,
+}
+
+/// Gives up the lock. A server that may accept writes is stopped first, unless maintenance mode forbids that.
+pub(super) fn resign(cycle: &mut Cycle<'_>, optime: Option<Lsn>, cause: Cause) -> Result<Resigned, EarlyExit> {
+    if release::is_allowed(cycle) || pause::leaves_server_alone(cycle) {
+        return release::now(cycle, optime).map(|()| Resigned::Now);
+    }
+    begin(cycle, DemoteMode::Immediate, cause).map(|()| Resigned::AfterStop)
+}
+
 /// Continues a demotion in progress.
 pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.demotion.is_none() {
@@ -65,16 +80,6 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     }
     keep_lock(cycle)?;
     proceed(cycle).map(Some)
-}
-
-/// Whether the server accepts writes, or the current job may have made it a primary.
-pub(super) fn may_write(cycle: &Cycle<'_>) -> bool {
-    let writes = cycle.view.status.as_ref().is_some_and(|status| !status.in_recovery);
-    let job = cycle.view.server.job.as_ref();
-    let promoting = job.is_some_and(|j| j.phase == JobPhase::Promoting);
-    let standby = job.is_some_and(|j| j.job.kind().makes_no_primary());
-    let keeps_primary_role = !standby && matches!(cycle.role, Role::Primary | Role::Promoted);
-    writes || promoting || keeps_primary_role
 }
 
 /// Renews the lease until this demotion releases the lock. Losing the lock escalates to an immediate stop.
@@ -257,7 +262,7 @@ pub(super) fn shut_down_point(cycle: &Cycle<'_>) -> Option<(Lsn, Lsn)> {
 }
 
 fn give_up_key(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), EarlyExit> {
-    cycle.release(optime)?;
+    release::now(cycle, optime)?;
     if let Some(demotion) = cycle.memory.demotion.as_mut() {
         demotion.released = true;
     }
@@ -311,7 +316,7 @@ fn wait_or_follow(cycle: &mut Cycle<'_>) -> Step {
     let before = cycle.view.memory.demotion.as_ref();
     if cycle.facts.has_lock && before.is_some_and(|d| d.released && d.wait_until.is_some()) {
         // The release failed or was not confirmed.
-        cycle.release(None)?;
+        release::now(cycle, None)?;
     }
     let led = cycle.view.cluster.is_ok() && !cycle.facts.unlocked && !cycle.facts.has_lock;
     if !led && cycle.view.now < until {

@@ -9,6 +9,7 @@ use crate::cluster::{DataDir, Operation, SavedUpgrade, StopMode};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::rules::diverged;
+use crate::ha::rules::release;
 use crate::ha::{Cause, Decision, Job, JobKind};
 
 /// `Some`: nothing else may be done in this cycle.
@@ -166,7 +167,7 @@ fn set_aside(cycle: &mut Cycle<'_>) -> Step {
         cycle.stop_for(Cause::Operation, "stop", job)?.ok();
     } else if cycle.facts.has_lock {
         cycle.disable_watchdog();
-        cycle.release(None)?;
+        release::now(cycle, None)?;
     } else if has_source && !has_tried && diverged::too_early(cycle).is_none() {
         cycle.start(ACTION, Job::MoveDataAside)?.ok();
     }

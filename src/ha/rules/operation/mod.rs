@@ -143,7 +143,8 @@ fn keep_lock(cycle: &mut Cycle<'_>) -> StageResult {
 }
 
 fn demote_primary(cycle: &mut Cycle<'_>) -> StageResult {
-    if !cycle.facts.is_primary || cycle.facts.paused {
+    let must_stop = cycle.facts.is_primary || cycle.view.writes().need_lock();
+    if !must_stop || super::pause::leaves_server_alone(cycle) {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;

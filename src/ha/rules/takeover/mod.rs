@@ -7,11 +7,11 @@
 mod catch_up;
 mod found_lock;
 
-use super::{archive, demote, election_log, poll, replica, timelines};
+use super::demote::{Resigned, resign};
+use super::{archive, election_log, poll, replica, timelines};
 use crate::cluster::{Failover, Member, NodeStatus, PeerStatus, Role, Upstream};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::election::{Candidate, Election, ElectionResult, Occasion, Request, elect};
-use crate::ha::memory::DemoteMode;
 use crate::ha::takeover::{Origin, Stage, Takeover};
 use crate::ha::{Cause, Decision};
 use catch_up::Progress;
@@ -197,11 +197,8 @@ fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
         cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
         timelines::cancel_reservation(cycle)?;
     }
-    if cycle.memory.promotion.was_down {
-        // An earlier agent can have begun a promotion, which only a stop prevents from completing.
-        demote::begin(cycle, DemoteMode::Immediate, Cause::LockLost)?;
-        return Ok(Decision::NotHealthiestDemoted);
-    }
-    cycle.release(None)?;
-    Ok(Decision::NotHealthiestFollowing)
+    Ok(match resign(cycle, None, Cause::LockLost)? {
+        Resigned::Now => Decision::NotHealthiestFollowing,
+        Resigned::AfterStop => Decision::NotHealthiestDemoted,
+    })
 }

@@ -3,10 +3,10 @@
 use super::{Record, generation, held, highest_timeline, stop_server};
 use crate::cluster::operation::{Restore, RestoreStep, RestoreWork};
 use crate::cluster::{Operation, StopMode};
-use crate::ha::Job;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::rules::operation::{keep_lock, replacement, shutdown_checkpoint, write};
-use crate::ha::rules::recover;
+use crate::ha::rules::{demote, recover};
+use crate::ha::{Cause, Job};
 use std::time::Duration;
 
 /// Includes the checkpoint before the stop.
@@ -70,8 +70,7 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 
 /// No election is held. The member with the recovered data commits the cluster to it while it holds the lock.
 pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
-    let becomes_primary = cycle.is_promoting() && cycle.facts.running;
-    if cycle.facts.is_primary || becomes_primary {
+    if cycle.facts.is_primary || cycle.view.writes().need_lock() {
         // It was elected just before this step began, or the DCS was restored.
         record.cancel(cycle, format!("{} has become the primary meanwhile; try again", cycle.me()))?;
         return record.hold(cycle);
@@ -81,7 +80,7 @@ pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResul
             cycle.disable_watchdog();
             recover::announce_demotion(cycle);
             // If the restore fails now, the election must know how much WAL this member has.
-            cycle.release(shutdown_checkpoint(cycle))?;
+            demote::resign(cycle, shutdown_checkpoint(cycle), Cause::Operation)?;
         }
         return held(cycle, record.operation.summary());
     }

@@ -10,7 +10,7 @@ use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rules::operation::{hold, replacement};
-use crate::ha::rules::{demote, diverged, recover};
+use crate::ha::rules::{demote, diverged, recover, release};
 use crate::ha::{Cause, Decision, Job, upstream};
 use std::time::Duration;
 
@@ -141,7 +141,7 @@ fn replace(cycle: &mut Cycle<'_>, restored: &Restored) -> StageResult {
     let rule = held(cycle, ACTION.to_owned());
     if cycle.facts.has_lock {
         recover::announce_demotion(cycle);
-        cycle.release(None)?;
+        release::now(cycle, None)?;
     } else if diverged::too_early(cycle).is_none() && !recovers(cycle) {
         copy(cycle, restored)?;
     }

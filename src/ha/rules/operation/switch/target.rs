@@ -2,9 +2,10 @@
 
 use super::{LONG_TIMEOUT, Other, POLL, QUICK_POLL, Record, result_timeout, set_slot, write_config};
 use crate::cluster::operation::{StopPoint, SwitchStep};
-use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::permanent_slots::fits_cluster;
+use crate::ha::rules::demote;
+use crate::ha::{Cause, call};
 use crate::types::Lsn;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -156,7 +157,7 @@ fn promote(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     }
     if replayed(cycle) <= checkpoint {
         if has_lock {
-            cycle.release(None)?;
+            demote::resign(cycle, None, Cause::Operation)?;
         }
         return Ok(Some(record.held(cycle)));
     }

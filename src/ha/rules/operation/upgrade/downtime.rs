@@ -5,8 +5,9 @@ use super::{Record, held, hold, is_synchronous, note, start_primary, stop_server
 use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
 use crate::cluster::{PgState, Status, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
+use crate::ha::rules::demote::{self, Resigned};
 use crate::ha::rules::operation::{RETRY, shutdown_checkpoint};
-use crate::ha::{Command, Job};
+use crate::ha::{Cause, Command, Job};
 use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;
 
@@ -139,7 +140,9 @@ fn has_lock(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, EarlyExit
     if cycle.facts.has_lock && current.is_some_and(|current| current.step == record.upgrade.step) {
         return Ok(true);
     }
-    cycle.release(None)?;
+    if demote::resign(cycle, None, Cause::Operation)? == Resigned::AfterStop {
+        return Err(EarlyExit::End(Box::new(held(cycle, record))));
+    }
     cycle.facts.has_lock = false;
     Ok(false)
 }

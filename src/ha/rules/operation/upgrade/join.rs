@@ -8,7 +8,7 @@ use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, replacement};
-use crate::ha::rules::{diverged, slots};
+use crate::ha::rules::{diverged, release, slots};
 use crate::ha::{Job, upstream};
 use crate::types::SystemId;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let upgrade = record.upgrade;
     if record.is_kept(cycle.me()) && upgrade.direction == Direction::Forward && upgrade.step != UpgradeStep::Finish {
         // A rollback that has failed may have left this member with the lock, and with its files in place.
-        if cycle.facts.has_lock {
-            cycle.release(None)?;
+        if cycle.facts.has_lock && !cycle.facts.running {
+            release::now(cycle, None)?;
             return Ok(Some(held(cycle, record)));
         }
         if cycle.facts.running {
@@ -170,7 +170,7 @@ fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     }
     cycle.disable_watchdog();
     if cycle.facts.has_lock {
-        cycle.release(None)?;
+        release::now(cycle, None)?;
         return Ok(Some(held(cycle, record)));
     }
     cycle.wake_within(RETRY);

@@ -8,6 +8,7 @@ use crate::ha::Job;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::operation::{POLL, RETRY, replacement};
+use crate::ha::rules::release;
 use std::time::Duration;
 
 /// Includes the shutdown of the primary, or the expiry of its lease.
@@ -72,7 +73,7 @@ pub(super) fn rollback(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult
     } else if cycle.facts.has_lock && record.upgrade.progress_of(kept) == Some(MemberProgress::Restored) {
         if !cycle.facts.running {
             cycle.disable_watchdog();
-            cycle.release(None)?;
+            release::now(cycle, None)?;
             return Ok(Some(held(cycle, record)));
         }
         if cycle.renew()?.is_some() {
