@@ -557,6 +557,7 @@ paths:
               properties:
                 candidate: {type: string}
                 leader: {type: string, description: 'Turns the request into a switchover'}
+                primary_is_off: {type: boolean, description: 'States that the former primary cannot accept writes; adds the candidate to the failsafe key'}
             example: {candidate: postgresql1}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}

@@ -54,6 +54,7 @@ pub enum StoreWrite {
     Failover(FailoverRequest, Option<Revision>),
     /// The `config` key; compare-and-swap if a revision is given.
     Config(Map<String, Value>, Option<Revision>),
+    Failsafe(Map<String, Value>),
     /// The `operation` key, by compare-and-swap.
     Operation(Box<Operation>),
     /// The `membership` key, by compare-and-swap.
@@ -69,6 +70,7 @@ impl StoreWrite {
                 within(time_limit, dcs.write_failover(request, *expect, time_limit)).await
             }
             Self::Config(data, expect) => within(time_limit, dcs.write_config(data, *expect, time_limit)).await,
+            Self::Failsafe(members) => within(time_limit, dcs.write_failsafe(members, time_limit)).await,
             Self::Operation(operation) => {
                 within(time_limit, dcs.write_operation(operation, time_limit)).await.map(drop)
             }

@@ -102,6 +102,9 @@ pub trait Gateway: Send + Sync {
     /// Writes the `failover` key.
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError>;
 
+    /// Writes the `failsafe` key.
+    async fn write_failsafe(&self, members: indexmap::IndexMap<String, String>) -> Result<(), DcsError>;
+
     /// Writes the `config` key.
     async fn write_config(&self, data: Map<String, Value>, expect: Option<Revision>) -> Result<(), DcsError>;
 

@@ -239,6 +239,10 @@ pub struct Failover {
     /// Only show who would take over and what would be lost; exits with 1 if no member would
     #[arg(long)]
     pub dry_run: bool,
+    /// State that the former primary's host is off, or that its PostgreSQL is stopped. A cluster from `patroni init` needs
+    /// this for a candidate that is not in the failsafe key
+    #[arg(long, conflicts_with = "dry_run")]
+    pub primary_is_off: bool,
     /// Skip all prompts; requires --candidate
     #[arg(long)]
     pub force: bool,

@@ -2,7 +2,7 @@
 
 use super::View;
 use super::memory::{FailsafeCaller, FailsafeMemory};
-use crate::cluster::{Cluster, Leader, Member, MemberData, PgState, Revision, Role};
+use crate::cluster::{Cluster, Leader, Member, MemberData, PeerStatus, PgState, Revision, Role};
 use std::sync::Arc;
 
 /// The primary whose failsafe request this member has accepted, until that consent expires. It stays valid even if
@@ -35,6 +35,39 @@ pub fn without_store(view: &View, failsafe: &FailsafeMemory, last: &Cluster) -> 
         }
     }
     cluster
+}
+
+/// A member whose key shows a standby or a stopped server cannot have become a primary since, as that needs the lock.
+#[must_use]
+pub fn may_be_primary(cluster: &Cluster, name: &str) -> bool {
+    cluster.member(name).is_none_or(|m| {
+        let stopped = m.data.state == Some(PgState::Stopped);
+        let standby = matches!(m.data.role, Some(Role::Replica | Role::StandbyLeader | Role::Demoted));
+        !stopped && !standby
+    })
+}
+
+/// A primary renews its lease with the consent of the members in the `failsafe` key, and never learns of a promotion of
+/// any other. Returns a member that may be such a primary, if that forbids the promotion of `candidate`. Patroni leaves
+/// this to the operator, so it applies only to a cluster from `patroni init`.
+#[must_use]
+pub fn unaware_primary<'c>(cluster: &'c Cluster, candidate: &str, responses: &[PeerStatus]) -> Option<&'c str> {
+    let map = cluster.failsafe.as_ref()?;
+    if cluster.enrolled().is_none() || map.contains_key(candidate) {
+        return None;
+    }
+    let is_no_primary = |peer: &PeerStatus| peer.answered && !matches!(peer.role, Some(Role::Primary | Role::Promoted));
+    let has_denied = |name: &str| responses.iter().any(|peer| peer.name == name && is_no_primary(peer));
+    map.keys().map(String::as_str).find(|name| may_be_primary(cluster, name) && !has_denied(name))
+}
+
+/// The reason and the remedy for [`unaware_primary`].
+#[must_use]
+pub fn unaware_primary_advice(primary: &str, candidate: &str) -> String {
+    format!(
+        "{primary} may still run as a primary in failsafe mode, which needs no consent from {candidate}. Power off that \
+         host or stop its PostgreSQL, then run `patronictl failover --candidate {candidate} --primary-is-off`"
+    )
 }
 
 fn led_by(caller: &FailsafeCaller, cluster: &Cluster) -> Cluster {

@@ -13,7 +13,7 @@ pub mod election;
 mod event;
 pub mod explanation;
 pub mod facts;
-mod failsafe;
+pub mod failsafe;
 pub mod forecast;
 pub mod invariant;
 mod job;

@@ -1,6 +1,7 @@
 //! Chooses the server to stream from and the server to clone.
 
 use super::View;
+use crate::cluster::membership::Enrolled;
 use crate::cluster::{Cluster, Member, PgState, Role, Upstream, conn_kwargs, slot_name};
 use indexmap::IndexMap;
 
@@ -17,6 +18,14 @@ pub fn to_member(member: &Member, view: &View) -> Option<Upstream> {
         recovery: IndexMap::new(),
         is_member: true,
     })
+}
+
+/// The server of a host that has joined, for a login. It needs no member key.
+#[must_use]
+pub fn to_enrolled(name: &str, host: &Enrolled) -> Option<Upstream> {
+    let conn = [("host", host.address.clone()), ("port", host.ports.postgres?.to_string())];
+    let conn = conn.into_iter().map(|(keyword, value)| (keyword.to_owned(), value)).collect();
+    Some(Upstream { name: name.to_owned(), conn, slot: None, recovery: IndexMap::new(), is_member: true })
 }
 
 /// The server that a standby cluster follows; `None` if this is not a standby cluster. Without host and port there is

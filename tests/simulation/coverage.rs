@@ -38,7 +38,9 @@ fn runs() -> Vec<Options> {
         | Sequence::SuccessorLosesLock(Part::ScriptEnd)
         | Sequence::DiskFillsInPromotion
         | Sequence::WatchdogOfNewAgent => Options { dense: true, ..plain(Story::Sequence(sequence)) },
-        Sequence::OfSuccessor(Part::SyncKey) => in_story(Story::StrictSequence(sequence), 0),
+        Sequence::OfSuccessor(Part::SyncKey) | Sequence::SuccessorLosesLock(Part::SyncKey) => {
+            in_story(Story::StrictSequence(sequence), 0)
+        }
         _ => plain(Story::Sequence(sequence)),
     };
     let others = [
@@ -47,7 +49,6 @@ fn runs() -> Vec<Options> {
         after_init(Story::Sequence(Sequence::DcsOutage)),
         plain(Story::Planned(Action::SwitchoverAndStop, Delay::SlowBuiltInArchiver)),
         plain(Story::DefectOfPrimary(Defect::LockedCatalog)),
-        plain(Story::Sequence(Sequence::PausedWithoutMount)),
         after_init(Story::FailoverToCutOffMember),
         after_init(Story::DefectOfPrimary(Defect::HungPostmaster)),
     ];

@@ -40,6 +40,8 @@ pub enum Sequence {
     PrimaryReturns {
         has_tag: bool,
     },
+    /// The same, but the successor still leads when the agent returns.
+    PrimaryFindsSuccessor,
     LeaseRevoked,
     /// A member is restored from a backup while there is no leader.
     BackupWithoutLeader,
@@ -72,7 +74,7 @@ pub enum Sequence {
 }
 
 impl Sequence {
-    pub const ALL: [Self; 49] = {
+    pub const ALL: [Self; 52] = {
         use Part::*;
         use Sequence::*;
         [
@@ -125,6 +127,9 @@ impl Sequence {
             PauseInPromotion { has_failover: false },
             PauseInPromotion { has_failover: true },
             PausedPromotionLosesLock,
+            PausedWithoutMount,
+            PrimaryFindsSuccessor,
+            SuccessorLosesLock(SyncKey),
         ]
     };
 }
@@ -274,7 +279,8 @@ impl Episode<'_> {
         match sequence {
             Sequence::PromotionTimesOut => self.cause([], 45).await,
             Sequence::CrashInPromotion => {
-                self.cause([Broken(winner, Part::Backend)], 1).await;
+                self.cause([Broken(winner, Part::Backend)], 0).await;
+                cluster.wait_for(HEAL_BOUND, || is_signalled().is_none().then_some(())).await?;
                 Broken(winner, Part::Backend).end(cluster);
             }
             _ => {
@@ -321,6 +327,10 @@ impl Episode<'_> {
                 }
                 self.cause([AgentKilled(primary)], 45).await;
                 self.cause([NodeLost(standby), NodeLost(third)], 35).await;
+                self.blip(AgentKilled(primary), 15).await;
+            }
+            Sequence::PrimaryFindsSuccessor => {
+                self.cause([AgentKilled(primary)], 45).await;
                 self.blip(AgentKilled(primary), 15).await;
             }
             Sequence::NoStartTimeout => {

@@ -373,6 +373,10 @@ impl Gateway for RestGateway {
         self.write(StoreWrite::Failover(request, expect)).await
     }
 
+    async fn write_failsafe(&self, members: indexmap::IndexMap<String, String>) -> Result<(), DcsError> {
+        self.write(StoreWrite::Failsafe(members.into_iter().map(|(name, url)| (name, url.into())).collect())).await
+    }
+
     async fn write_config(&self, data: Map<String, Value>, expect: Option<Revision>) -> Result<(), DcsError> {
         self.write(StoreWrite::Config(data, expect)).await
     }

@@ -79,6 +79,10 @@ impl Gateway for Nobody {
         Ok(())
     }
 
+    async fn write_failsafe(&self, _: indexmap::IndexMap<String, String>) -> Result<(), DcsError> {
+        Ok(())
+    }
+
     async fn write_config(&self, _: Map<String, Value>, _: Option<Revision>) -> Result<(), DcsError> {
         Ok(())
     }

@@ -13,6 +13,7 @@ use crate::ha::election::Request;
 use crate::types::{Mono, Wall};
 use actix_web::web::Payload;
 use serde_json::{Map, Value};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Polling interval for the snapshot during a switchover.
@@ -59,6 +60,8 @@ pub struct SwitchoverRequest {
     candidate: Option<String>,
     site: Option<String>,
     scheduled_at: Option<Value>,
+    /// The operator states that the former primary cannot accept writes.
+    is_primary_off: bool,
 }
 
 impl SwitchoverRequest {
@@ -72,6 +75,7 @@ impl SwitchoverRequest {
             site: text("site").filter(|_| candidate.is_none()),
             candidate,
             scheduled_at: body.get("scheduled_at").filter(|v| truth(v)).cloned(),
+            is_primary_off: body.get("primary_is_off") == Some(&Value::Bool(true)),
         }
     }
 
@@ -110,7 +114,7 @@ impl SwitchoverRequest {
 pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let requested = SwitchoverRequest::read(&call.json(payload, Body::Required).await?);
-    let cluster = info::load(call).await?;
+    let mut cluster = info::load(call).await?;
     tracing::info!(
         "received {} request with leader={} candidate={} scheduled_at={}",
         action.name(),
@@ -135,6 +139,13 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
     if let Err(text) = handover::check_site(&cluster, request) {
         return Ok(Reply::text(412, text));
     }
+    let failsafe_key = match candidate {
+        Some(candidate) if requested.is_primary_off => handover::failsafe_key_with(&cluster, candidate),
+        _ => None,
+    };
+    if failsafe_key.is_some() {
+        Arc::make_mut(&mut cluster).failsafe.clone_from(&failsafe_key);
+    }
     if scheduled_at.is_none() {
         let responses = match handover::members_to_ask(&cluster, request) {
             Ok(members) => gateway.poll_peers(members).await,
@@ -142,6 +153,15 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
         };
         if let Err(text) = handover::successors(&cluster, &responses, request) {
             return Ok(Reply::text(412, text));
+        }
+    }
+    if let Some(map) = failsafe_key {
+        tracing::warn!(
+            "The operator states that the former primary is off: adding {} to the failsafe key",
+            shown(candidate)
+        );
+        if let Err(error) = gateway.write_failsafe(map).await {
+            return Ok(Reply::text(503, format!("failed to write failsafe key into DCS: {error}")));
         }
     }
     let scheduled = scheduled_at.is_some();

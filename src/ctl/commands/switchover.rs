@@ -21,6 +21,7 @@ struct SwitchoverRequest<'a> {
     candidate: Option<&'a str>,
     site: Option<&'a str>,
     scheduled: Option<&'a str>,
+    is_primary_off: bool,
     dry_run: bool,
     force: bool,
 }
@@ -36,8 +37,21 @@ pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<
     let (leader, candidate) = (args.leader.as_deref(), args.candidate.as_deref());
     let (site, scheduled) = (args.site.as_deref(), args.scheduled.as_deref());
     let (dry_run, force) = (args.dry_run, args.force || args.dry_run);
-    run(context, &SwitchoverRequest { cluster, switchover: true, leader, candidate, site, scheduled, dry_run, force })
-        .await
+    run(
+        context,
+        &SwitchoverRequest {
+            cluster,
+            switchover: true,
+            leader,
+            candidate,
+            site,
+            scheduled,
+            is_primary_off: false,
+            dry_run,
+            force,
+        },
+    )
+    .await
 }
 
 pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), CtlError> {
@@ -51,6 +65,7 @@ pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), 
         candidate,
         site,
         scheduled: None,
+        is_primary_off: args.primary_is_off,
         dry_run,
         force,
     };
@@ -270,6 +285,9 @@ async fn send(
         if let Some(value) = value {
             body.insert(key.to_owned(), json!(value));
         }
+    }
+    if requested.is_primary_off {
+        body.insert("primary_is_off".to_owned(), true.into());
     }
     let body = Value::Object(body);
     let shown = |e: HttpError| e.to_string();

@@ -2,9 +2,10 @@
 //! Members that have consented do not join the leader race.
 
 use super::{demote, retention, slots};
-use crate::cluster::{Cluster, FailsafeCall, PeerStatus, PgState, Role, host_and_port};
+use crate::cluster::{FailsafeCall, PeerStatus, host_and_port};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, StageResult};
+use crate::ha::failsafe::{may_be_primary, unaware_primary, unaware_primary_advice};
 use crate::ha::memory::DemoteMode;
 use crate::ha::sync::appearance::Changed;
 use crate::ha::{Cause, Command, Decision, JobKind, Level, Outcome};
@@ -176,11 +177,15 @@ fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>
     }
 }
 
-/// Whether this standby may take the lock, because no primary can be relying on consent from an earlier agent process
-/// of this member.
+/// Whether this standby may take the lock, because no primary can be running without this member's consent, or on
+/// that of an earlier agent process.
 pub(super) fn may_race(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> bool {
     if !cycle.view.global.failsafe_mode {
         return true;
+    }
+    if let Some(primary) = unaware_primary(&cycle.cluster, cycle.me(), responses) {
+        cycle.warn(unaware_primary_advice(primary, cycle.me()));
+        return false;
     }
     let Some(map) = cycle.cluster.failsafe.as_ref() else { return true };
     let Some(until) = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now) else { return true };
@@ -192,13 +197,4 @@ pub(super) fn may_race(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> bool 
     ));
     cycle.wake_at(until);
     false
-}
-
-/// A member whose key shows a standby or a stopped server cannot have become a primary since, as that needs the lock.
-fn may_be_primary(cluster: &Cluster, name: &str) -> bool {
-    cluster.member(name).is_none_or(|m| {
-        let stopped = m.data.state == Some(PgState::Stopped);
-        let standby = matches!(m.data.role, Some(Role::Replica | Role::StandbyLeader | Role::Demoted));
-        !stopped && !standby
-    })
 }

@@ -137,6 +137,7 @@ pub(super) fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -
         return Ok(rule);
     }
     match cycle.view.server.promote_signal {
+        Some(PromoteSignal::Pending) if cycle.facts.paused => Ok(Decision::WaitingForPromotion),
         Some(PromoteSignal::Pending) => Ok(Decision::PromotionUnfinished),
         Some(PromoteSignal::Unconfirmed) | None => promotion::next_step(cycle),
     }

@@ -2,7 +2,8 @@
 
 use super::demote::{self, Resigned};
 use super::{candidates, election_log, failsafe, leader, poll, replica, takeover};
-use crate::cluster::{Branch, Member, NodeStatus, PeerStatus};
+use crate::cluster::membership::Membership;
+use crate::cluster::{Branch, NodeStatus, PeerStatus, Upstream};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, Lease, StageResult, Step};
@@ -183,27 +184,39 @@ fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory
     }
 }
 
-/// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too. So its server is
-/// probed.
+/// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too or the cluster was
+/// paused. So its server is probed.
 fn finds_unfenced_primary(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> Result<bool, EarlyExit> {
-    let is_unreachable =
-        |former: &&Member| responses.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
-    let former = poll::former_leader(cycle).filter(|former| former.data.guard.is_some()).filter(is_unreachable);
-    let was_paused = former.is_some_and(|former| former.data.pause == Some(true));
-    let Some(server) = former.and_then(|former| upstream::to_member(former, cycle.view)) else { return Ok(false) };
-    if cycle.has_probe_timed_out {
+    let servers = servers_without_agent(cycle, responses);
+    if servers.is_empty() || cycle.has_probe_timed_out {
         return Ok(false);
     }
-    let name = server.name.clone();
-    let outcome = cycle.ask(call::is_writable(server))?;
-    cycle.has_probe_timed_out = matches!(outcome, Err(Failure::Unknown(_)));
-    if outcome != Ok(true) {
+    let outcomes = cycle.ask(Vec::from_iter(servers.iter().cloned().map(call::is_writable)))?;
+    cycle.has_probe_timed_out = outcomes.iter().any(|outcome| matches!(outcome, Err(Failure::Unknown(_))));
+    let Some((primary, _)) = servers.into_iter().zip(outcomes).find(|(_, outcome)| *outcome == Ok(true)) else {
+        return Ok(false);
+    };
+    election_log::unfenced(cycle, &primary.name);
+    // Patroni leaves a primary whose agent has stopped in maintenance mode to the operator, and its users rely on that.
+    let was_paused = poll::former_leader(cycle).is_some_and(|former| former.data.pause == Some(true));
+    if was_paused && cycle.cluster.enrolled().is_none() {
         return Ok(false);
     }
-    election_log::unfenced(cycle, &name);
-    // In maintenance mode no guard is armed and the operator is responsible for the server, as in Patroni.
-    cycle.memory.candidacy.unfenced_primary = (!was_paused).then_some(name);
-    Ok(!was_paused)
+    cycle.memory.candidacy.unfenced_primary = Some(primary.name);
+    Ok(true)
+}
+
+/// The server of the former leader, if its agent does not respond. An agent that has started since does not know that
+/// leader, but a cluster from `patroni init` lists its servers.
+fn servers_without_agent(cycle: &Cycle<'_>, responses: &[PeerStatus]) -> Vec<Upstream> {
+    if let Some(former) = poll::former_leader(cycle) {
+        let is_unreachable = responses.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
+        let is_suspect = former.data.guard.is_some() && is_unreachable;
+        return if is_suspect { Vec::from_iter(upstream::to_member(former, cycle.view)) } else { Vec::new() };
+    }
+    let servers = cycle.cluster.enrolled().into_iter().flat_map(Membership::servers);
+    let is_silent = |name: &str| !responses.iter().any(|peer| peer.name == name && peer.answered);
+    servers.filter(|(name, _)| is_silent(name)).filter_map(|(name, host)| upstream::to_enrolled(name, host)).collect()
 }
 
 /// How much longer a standby delays the leader race, because only the primary's agent may be hung. It waits while WAL

@@ -284,6 +284,17 @@ impl View {
         self.change(|v| v.memory.takeover = Some(Box::new(takeover)))
     }
 
+    /// The cluster is from `patroni init`, with the servers `a`, `b` and `c`.
+    pub(in crate::ha) fn enrolled(self) -> Self {
+        use membership::{Enrolled, Membership, Ports};
+        let ports = Ports { postgres: Some(5432), ..Ports::default() };
+        let host = |name: &str| (name.to_owned(), Enrolled { address: name.to_owned(), ports, ..Enrolled::default() });
+        let members = ["a", "b", "c"].map(host).into();
+        self.cluster_with(|c| {
+            c.membership = Some(Arc::new(Membership { id: "x".into(), members, ..Membership::default() }))
+        })
+    }
+
     pub(in crate::ha) fn without_dcs(mut self) -> Self {
         self.cluster = Err(StoreFailure { reason: "no answer".to_owned(), is_revoked: false });
         self

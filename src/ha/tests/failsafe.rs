@@ -402,3 +402,15 @@ fn a_consent_also_binds_a_member_that_has_just_bootstrapped() {
     assert_eq!((trace.finish.wake_in, trace.finish.memory.bootstrap.post_bootstrap_done), (Some(secs(20)), true));
     logs(called(made(), "b", 0), world(), "initialized a new cluster");
 }
+
+#[test]
+fn a_cluster_from_init_fails_over_to_a_member_outside_the_map_only_if_no_primary_can_renew_by_consent() {
+    let asked =
+        |names| on(view().failover(None, Some("a")), names).change(|v| v.memory.failsafe.promised_until = Some(v.now));
+    let is_promoted = |view: View, world| run(&view, &world).job().is_some_and(|job| job.kind() == JobKind::Promote);
+    assert!(logs(asked(&["b"]).enrolled(), world(), NOT_FIRST).logged("--primary-is-off"));
+    assert!(!is_promoted(asked(&["b", "c"]).enrolled(), world().peer(peer("c", 900))));
+    assert!(is_promoted(asked(&["b"]).enrolled(), world().peer(peer("b", 1000))), "b is a standby");
+    assert!(is_promoted(asked(&["b", "a"]).enrolled(), world()), "the operator has stated that b is off");
+    assert!(is_promoted(asked(&["b"]), world()), "as in Patroni");
+}

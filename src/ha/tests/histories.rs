@@ -354,6 +354,19 @@ fn nobody_is_promoted_beside_a_primary_that_has_lost_its_guard() {
 }
 
 #[test]
+fn a_cluster_from_init_promotes_nobody_beside_a_primary_that_a_pause_has_left_running() {
+    let paused = |m: &mut Member| (m.data.guard, m.data.pause) = (Some(GuardState::Idle), Some(true));
+    // An agent that was restarted in the pause has seen no leader.
+    for led in [cluster().leader("b").member_with("b", paused).cluster.ok(), None] {
+        let resumed = view().member("c", 1000).enrolled().change(|v| v.memory.last_led = led);
+        let world = || world().peer(peer("c", 900));
+        let trace = logs(resumed.clone(), world().change(|w| w.writable = true), NOT_FIRST);
+        assert_eq!(trace.finish.memory.candidacy.unfenced_primary.as_deref(), Some("b"));
+        does(resumed, world(), WON, Some(JobKind::Promote));
+    }
+}
+
+#[test]
 fn the_timeout_of_a_probe_repeats_the_poll_but_not_the_probe() {
     let led = cluster().leader("b").member_with("b", |m| m.data.guard = Some(GuardState::Armed)).cluster.ok();
     let view = view().member("c", 1000).change(|v| v.memory.last_led = led);

@@ -35,16 +35,12 @@ fn the_lock_is_renewed_beside_any_job() {
             &format!("updated leader lock during {action}"),
         );
         assert_eq!(trace.asked, [Command::RenewLeader]);
-        logs(
-            view().leader("b").job(job, JobPhase::Working),
-            world(),
-            match action {
-                "promote" => "lost leader before promote".to_owned(),
-                "starting primary after failure" => format!("lost leader lock during {action}"),
-                other => format!("{other} in progress"),
-            }
-            .as_str(),
-        );
+        let (sentence, next) = match job.kind() {
+            JobKind::Promote => ("lost leader before promote".to_owned(), None),
+            JobKind::StartPrimary => (format!("lost leader lock during {action}"), Some(JobKind::Stop)),
+            _ => (format!("{action} in progress"), None),
+        };
+        does(view().leader("b").job(job, JobPhase::Working), world(), &sentence, next);
     }
     let named = view().leader("b").job(follow(), JobPhase::Working).change(|v| {
         v.memory.jobs.action = Some((crate::ha::JobId(40), "changing primary_conninfo and restarting".to_owned()));

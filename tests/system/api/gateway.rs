@@ -215,6 +215,13 @@ impl Gateway for Fake {
         })
     }
 
+    async fn write_failsafe(&self, members: indexmap::IndexMap<String, String>) -> Result<(), DcsError> {
+        self.with(|s| {
+            s.cluster.as_mut().map_err(|e| e.clone())?.failsafe = Some(members);
+            Ok(())
+        })
+    }
+
     async fn write_operation(&self, operation: patroni::cluster::Operation) -> Result<(), DcsError> {
         self.with(|s| {
             if s.write_fails {

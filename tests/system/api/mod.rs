@@ -322,6 +322,32 @@ fn a_switchover_is_written_and_followed() {
 }
 
 #[apply(system_test)]
+fn a_failover_to_a_member_outside_the_failsafe_key_needs_the_statement_that_the_primary_is_off() {
+    use patroni::cluster::membership::Membership;
+    use patroni::cluster::{ClusterConfig, Revision};
+    let fake = Fake::new(snapshot());
+    fake.with(|s| {
+        s.peers = vec![PeerStatus { reachable: true, ..PeerStatus::unreachable("b") }];
+        let cluster = s.cluster.as_mut().unwrap();
+        let data = Arc::new(json!({"failsafe_mode": true}).as_object().unwrap().clone());
+        cluster.config = Some(ClusterConfig { revision: Revision(1), data });
+        cluster.membership = Some(Arc::new(Membership { id: "x".into(), ..Membership::default() }));
+        cluster.failsafe = Some([("a".to_owned(), "http://a:8008/patroni".to_owned())].into());
+        cluster.leader = None;
+        cluster.members.retain(|member| member.name == "b");
+        // The request ends when the `failover` key cannot be written.
+        s.write_fails = true;
+    });
+    let server = start(&fake);
+    let keys = || fake.with(|s| Vec::from_iter(s.cluster.as_ref().unwrap().failsafe.clone().unwrap().into_keys()));
+    let refused = ask(&server, "POST", "/failover", Some(json!({"candidate": "b"})));
+    assert!(refused.code == 412 && refused.body.contains("--primary-is-off"), "{}", refused.body);
+    assert_eq!(keys(), ["a"]);
+    let stated = ask(&server, "POST", "/failover", Some(json!({"candidate": "b", "primary_is_off": true})));
+    assert_eq!((stated.body.as_str(), keys()), ("failed to write failover key into DCS", vec!["a".into(), "b".into()]));
+}
+
+#[apply(system_test)]
 fn a_scheduled_switchover_is_noted_and_forgotten() {
     let fake = Fake::new(snapshot());
     let server = start(&fake);
