@@ -25,6 +25,21 @@ pub struct Takeover {
     /// It has the last record of a switchover, so the archive has nothing more.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_shutdown_checkpoint: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub required_wal: Option<RequiredWal>,
+}
+
+/// The WAL that a promotion in a synchronous mode must not fork before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequiredWal {
+    /// The timeline of the holder's segments.
+    pub timeline: Timeline,
+    /// The confirmed position.
+    pub until: Lsn,
+    /// How far `pg_wal` was found intact.
+    pub read_until: Lsn,
+    /// The replay position while the next segment cannot be read.
+    pub replay: Option<UnchangedLsn>,
 }
 
 /// How the standby came to hold the lock.
@@ -79,6 +94,7 @@ impl Takeover {
             prepared: None,
             has_all_commits: false,
             has_shutdown_checkpoint: false,
+            required_wal: None,
         }
     }
 

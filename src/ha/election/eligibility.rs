@@ -165,7 +165,8 @@ impl Election<'_> {
     }
 
     /// The confirmed position that the leader published, as far as it is in the cluster's history.
-    pub(super) fn confirmed(&self) -> Option<Lsn> {
+    #[must_use]
+    pub fn confirmed(&self) -> Option<Lsn> {
         let confirmed = self.cluster.status.confirmed.filter(|at| at.lsn.0 > 0 && self.mode() != Off)?;
         let end = WalEnd { timeline: Some(confirmed.timeline), received: confirmed.lsn, ..WalEnd::default() };
         self.cluster.lineage().locate(end).filter(|at| at.branch == Branch::Published).map(|at| at.lsn)

@@ -15,6 +15,7 @@ mod histories;
 mod jobs;
 mod lock;
 mod missing_wal;
+mod own_wal;
 mod properties;
 mod publish;
 mod race;

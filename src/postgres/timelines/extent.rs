@@ -1,6 +1,7 @@
-//! What the WAL of a stopped primary has at or after a position. Only the segments there are read; pg_waldump would need
-//! the start of a record, and the nearest known one can be gigabytes earlier.
+//! What the local WAL has at or after a position. Only the segments there are read; pg_waldump would need the
+//! start of a record, and the nearest known one can be gigabytes earlier.
 
+use super::checksums::Records;
 use super::first_record::{Layout, PAGE_HEADER, SEGMENT_HEADER};
 use crate::types::{Lsn, Timeline};
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ const TRANSACTION: [u8; 1] = [1];
 
 pub type Check = fn(&Path, &Layout, Timeline, Lsn) -> io::Result<bool>;
 
-/// `lsn` must be later than the last checkpoint. Checksums are not verified.
+/// Whether the segment that ends at or after `lsn` is intact up to there. `lsn` must be later than the last checkpoint.
 pub fn reaches(wal_dir: &Path, layout: &Layout, timeline: Timeline, lsn: Lsn) -> io::Result<bool> {
     let last = lsn.0.saturating_sub(1);
     match File::open(wal_dir.join(layout.file_name(timeline, last))) {
@@ -32,13 +33,19 @@ pub fn reaches(wal_dir: &Path, layout: &Layout, timeline: Timeline, lsn: Lsn) ->
 fn is_written(mut segment: impl Read, layout: &Layout, last: u64) -> io::Result<bool> {
     let mut page = vec![0; usize::try_from(layout.page).map_err(io::Error::other)?];
     let first = last - last % layout.segment;
+    let mut records = Records::default();
     for address in (first..=last).step_by(page.len()) {
         segment.read_exact(&mut page)?;
         // A recycled segment has pages with older addresses.
         if field(&page, AT_ADDRESS).map(u64::from_ne_bytes) != Some(address) {
             return Ok(false);
         }
-        let mut at = if address == first { SEGMENT_HEADER } else { PAGE_HEADER } + length(&page, AT_CONTINUED);
+        let header = if address == first { SEGMENT_HEADER } else { PAGE_HEADER };
+        let wanted = page.get(..=usize::try_from(last - address).map_err(io::Error::other)?).unwrap_or(&page);
+        if !records.accept(wanted, address, usize::try_from(header).map_err(io::Error::other)?) {
+            return Ok(false);
+        }
+        let mut at = header + length(&page, AT_CONTINUED);
         while at < layout.page && at <= last - address {
             match length(&page, at) {
                 0 => return Ok(false),

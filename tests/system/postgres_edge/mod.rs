@@ -193,6 +193,11 @@ fn a_server_runs_and_is_adopted() {
         }
         let after_switch = Lsn(end.0 - end.0 % (16 << 20));
         assert_eq!(member.server.wal_reaches(Timeline(1), after_switch).await, Ok(true));
+        let segment = member.settings.postgresql.data_dir.join(format!("pg_wal/00000001{:016X}", end.0 >> 24));
+        let mut bytes = std::fs::read(&segment).unwrap();
+        bytes[usize::try_from(point.checkpoint.0 - after_switch.0).unwrap() + 30] ^= 1;
+        std::fs::write(segment, bytes).unwrap();
+        assert_eq!(member.server.wal_reaches(Timeline(1), end).await, Ok(false), "a wrong checksum");
         member.server.remove_data().await.unwrap();
         let facts = member.server.look().await;
         assert_eq!((facts.data_dir, facts.newest_timeline), (DataDir::Empty, Some(Timeline(0))));

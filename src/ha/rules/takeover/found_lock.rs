@@ -44,10 +44,13 @@ fn may_have_led(cycle: &Cycle<'_>, peer: &PeerStatus) -> bool {
 pub(super) fn is_decisive(cycle: &Cycle<'_>, count: &Count<'_>, obstacle: Obstacle) -> bool {
     let was_elected = cycle.cluster.lineage().reservation().is_some_and(|(_, member)| member == cycle.me());
     let is_another_eligible = count.result.candidates.iter().any(|candidate| candidate.obstacle().is_none());
+    let is_outside_history = count.own.shared.is_none() && count.election.confirmed().is_some();
     match obstacle {
         Obstacle::LacksConfirmedCommits { .. } | Obstacle::NotSynchronous | Obstacle::NoQuorum { .. } => true,
         // That election has accepted its position.
         _ if was_elected => false,
+        // These obstacles hide that it may lack the confirmed position.
+        Obstacle::Diverged | Obstacle::OldTimeline { .. } if is_outside_history => true,
         Obstacle::Lagging { .. } if count.election.mode() != SynchronousMode::Off => true,
         _ => is_another_eligible,
     }

@@ -6,6 +6,7 @@
 
 mod catch_up;
 mod found_lock;
+mod own_wal;
 
 use super::demote::{Resigned, resign};
 use super::{archive, election_log, poll, replica, timelines};
@@ -28,6 +29,8 @@ enum NextStep {
     /// A position is not known yet.
     Wait,
     Release(String),
+    /// Releases the lock too. Only a restart makes PostgreSQL forget a received position that its files do not back.
+    RestartAsStandby(String),
 }
 
 /// An election under the lock.
@@ -89,12 +92,20 @@ pub(super) fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
         Stage::Final => true,
     };
     let decision = if is_decided { NextStep::Promote } else { hold_election(cycle, &mut takeover, status)? };
+    let decision = match decision {
+        NextStep::Promote if !cycle.facts.paused => own_wal::prove(cycle, &mut takeover, status)?,
+        other => other,
+    };
     let origin = takeover.origin;
     let waited = cycle.view.now.since(takeover.since);
     cycle.memory.takeover = Some(takeover);
     let rule = match decision {
         NextStep::Promote => return Ok(None),
         NextStep::Release(reason) => return release(cycle, origin, &reason).map(Some),
+        NextStep::RestartAsStandby(reason) => {
+            cycle.memory.promotion.was_down = true;
+            return release(cycle, origin, &reason).map(Some);
+        }
         NextStep::AwaitVotes => Decision::AwaitingVotes,
         NextStep::Wait => Decision::JobInProgress("promote".to_owned()),
         NextStep::CatchUp(source) => {
@@ -124,13 +135,15 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
     let result = elect(&election);
     let own =
         result.candidate(cycle.me()).ok_or_else(|| EarlyExit::Bug("the election omits this member".to_owned()))?;
-    let decision = decide(cycle, takeover, &Count { election, result: &result, own, status }, ballot);
+    let count = Count { election, result: &result, own, status };
+    let decision = decide(cycle, takeover, &count, ballot);
     if matches!(decision, NextStep::Promote) {
         if takeover.ballot.is_some() && ballot.is_none() {
             cycle.warn("A voter has not detached from the former primary within ttl. Its present position counts");
         }
         (takeover.stage, takeover.has_all_commits) = (Stage::Passed(cluster.sync.revision), own.has_all_commits);
         takeover.has_shutdown_checkpoint = own.has_shutdown_checkpoint;
+        takeover.required_wal = own_wal::required(cycle, &count);
         cycle.memory.sync.ahead = result.ahead_of(cycle.me());
     }
     Ok(decision)
