@@ -11,6 +11,9 @@ use openssl::ssl::{SslConnector, SslMethod};
 use std::time::Duration;
 use tonic::transport::Endpoint;
 
+/// As in etcd's own client. The keys of many Citus groups exceed tonic's default of 4 MiB.
+pub(super) const MAX_RESPONSE: usize = i32::MAX as usize;
+
 /// gRPC requires HTTP/2. This is its length-prefixed ALPN name (RFC 7301).
 const ALPN_HTTP_2: &[u8] = b"\x02h2";
 

@@ -113,9 +113,11 @@ impl Etcd3Store {
 
     /// A quorum read of the cluster's keys.
     async fn range(&self, options: GetOptions, time_limit: Duration) -> Result<Reply<GetResponse>, DcsError> {
-        let request = |mut client: Client| {
+        let request = |client: Client| {
             let (prefix, options) = (self.keys.prefix(), options.clone().with_prefix());
-            async move { client.get(prefix, Some(options)).await }
+            async move {
+                client.kv_client().max_decoding_message_size(channel::MAX_RESPONSE).get(prefix, Some(options)).await
+            }
         };
         self.caller.call(Effect::Read, Retries::UntilTimeout, time_limit, request).await.map_err(plain)
     }

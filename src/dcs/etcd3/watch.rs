@@ -177,7 +177,8 @@ impl Watcher {
         let connection = caller.connection(&endpoint).number;
         let opening = async {
             let client = caller.client(&endpoint, OPEN_TIMEOUT).await?;
-            client.watch_client().watch(self.prefix.clone(), Some(options)).await.map_err(|e| Failure::of(&e))
+            let mut client = client.watch_client().max_decoding_message_size(super::channel::MAX_RESPONSE);
+            client.watch(self.prefix.clone(), Some(options)).await.map_err(|e| Failure::of(&e))
         };
         let error = match timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(stream)) => {

@@ -21,9 +21,9 @@ impl Etcd3Store {
         time_limit: Duration,
         txn: Txn,
     ) -> Result<Reply<TxnResponse>, CallError> {
-        let request = |mut client: Client| {
+        let request = |client: Client| {
             let txn = txn.clone();
-            async move { client.txn(txn).await }
+            async move { client.kv_client().max_decoding_message_size(super::channel::MAX_RESPONSE).txn(txn).await }
         };
         let reply = self.caller.call(Effect::Write, retries, time_limit, request).await?;
         if reply.response.succeeded() {

@@ -80,9 +80,18 @@ impl Nodes {
         found.collect()
     }
 
+    /// Like [`Nodes::list`], but a node that does not catch up has an error as its status.
+    async fn examine(&self, timeout: Duration) -> Vec<Found> {
+        let mut found = self.list(timeout).await;
+        let ask = |address: String| async move { self.ask(vec![address], timeout).await.pop_first()?.1.ok() };
+        let voters = found.iter_mut().filter(|found| found.member.as_ref().is_some_and(|member| member.voter));
+        super::quorum::note_stalls(voters.map(|found| &mut found.status).collect(), ask).await;
+        found
+    }
+
     /// Polls all nodes, with this timeout for each. Returns `None` if no node reports the voters.
     pub async fn quorum(&self, timeout: Duration) -> Option<Quorum> {
-        let found = self.list(timeout).await;
+        let found = self.examine(timeout).await;
         let members = found.iter().filter_map(|found| Some((found.member.as_ref()?, &found.status)));
         Some(Quorum::of(members)).filter(|quorum| quorum.voters > 0)
     }
@@ -94,7 +103,7 @@ impl Nodes {
     pub async fn check_removal(&self, address: &str, timeout: Duration) -> Result<(), String> {
         let left = countdown(&self.clock, ELECTION_TIMEOUT);
         loop {
-            let found = self.list(timeout).await;
+            let found = self.examine(timeout).await;
             let result = majority_without(&found, address);
             // A node is usually stopped just before its removal, and may have been the leader.
             let is_election = found.iter().any(Found::awaits_leader);

@@ -113,11 +113,16 @@ impl Node {
     pub async fn quorum(&self, timeout: Duration) -> Option<Quorum> {
         let core = locked(&self.host.core).clone().ok()?;
         let own = core.status();
-        let statuses = join_all(own.members.iter().map(async |member| match member.node == own.node {
+        let mut statuses = join_all(own.members.iter().map(async |member| match member.node == own.node {
             true => Ok(own.clone()),
             false => core.status_of(&member.address, timeout).await.ok_or_else(|| "no response".to_owned()),
         }))
         .await;
+        let core = &core;
+        let ask = |address: String| async move {
+            if address == core.options.address { Some(core.status()) } else { core.status_of(&address, timeout).await }
+        };
+        super::quorum::note_stalls(statuses.iter_mut().collect(), ask).await;
         Some(Quorum::of(own.members.iter().zip(&statuses))).filter(|quorum| quorum.voters > 0)
     }
 

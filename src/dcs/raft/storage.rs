@@ -33,6 +33,8 @@ const ARRIVING: &str = "arriving";
 
 /// The log is short and is read from its end, so a small cache is enough.
 const CACHE: usize = 256 << 10;
+/// A message to a follower must be sent and stored within the timeout of a heartbeat.
+const MAX_BATCH_BYTES: usize = 256 << 10;
 
 /// The file of the node with this address.
 #[must_use]
@@ -192,6 +194,24 @@ impl Storage {
         })
     }
 
+    /// Where a message with the entries from `start` must end. It has at least one.
+    fn batch_end(&self, start: u64, end: u64) -> Result<u64, Error> {
+        if end <= start + 1 {
+            return Ok(end);
+        }
+        self.read(|transaction| {
+            let (log, mut bytes) = (transaction.open_table(LOG)?, 0);
+            for entry in log.range(start..end)? {
+                let (index, text) = entry?;
+                bytes += text.value().len();
+                if bytes > MAX_BATCH_BYTES {
+                    return Ok(index.value().max(start + 1));
+                }
+            }
+            Ok(end)
+        })
+    }
+
     /// The entries of a range, if it is within the last append.
     fn among_appended(&self, range: &impl RangeBounds<u64>) -> Option<Vec<Entry<Types>>> {
         let appended = locked(&self.appended);
@@ -256,6 +276,15 @@ impl RaftLogReader<Types> for Storage {
     ) -> Result<Vec<Entry<Types>>, StorageError<NodeId>> {
         self.entries(range).map_err(failure(ErrorSubject::Logs, ErrorVerb::Read))
     }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry<Types>>, StorageError<NodeId>> {
+        let batch = self.batch_end(start, end).and_then(|end| self.entries(start..end));
+        batch.map_err(failure(ErrorSubject::Logs, ErrorVerb::Read))
+    }
 }
 
 impl RaftLogStorage<Types> for Storage {
@@ -308,5 +337,26 @@ impl RaftLogStorage<Types> for Storage {
             write(transaction, PURGED, &upto)
         });
         done.map_err(failure(ErrorSubject::Log(upto), ErrorVerb::Delete))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_is_limited_in_bytes_but_has_one_entry() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = Storage::open(&dir.path().join("node")).unwrap();
+        let sizes = [10, 10, MAX_BATCH_BYTES, 2 * MAX_BATCH_BYTES, 10, 10];
+        let fill = |transaction: &WriteTransaction| {
+            let mut log = transaction.open_table(LOG)?;
+            for (index, size) in (0..).zip(sizes) {
+                log.insert(index, vec![b' '; size].as_slice())?;
+            }
+            Ok(())
+        };
+        storage.change(fill).unwrap();
+        assert_eq!([0, 2, 3, 4].map(|start| storage.batch_end(start, 6).unwrap()), [2, 3, 4, 6]);
     }
 }

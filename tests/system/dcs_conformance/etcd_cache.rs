@@ -56,6 +56,16 @@ async fn a_quiet_cycle_needs_no_read_until_a_request_fails() {
 }
 
 #[apply(system_test)]
+async fn a_read_may_exceed_the_default_limit_of_grpc() {
+    let server = Server::start(&[]).await;
+    let large = data(&"x".repeat(1 << 20));
+    for name in ["a", "b", "c", "d", "e"] {
+        member(server.host(), name, 60).touch_member(&large, TIME_LIMIT).await.unwrap();
+    }
+    assert_eq!(member(server.host(), "f", 60).load(TIME_LIMIT).await.unwrap().members.len(), 5);
+}
+
+#[apply(system_test)]
 async fn a_member_reads_what_it_has_written() {
     let server = Server::start(&[]).await;
     let (proxy, other) = (Proxy::start(server.host()).await, member(server.host(), "b", 60));
