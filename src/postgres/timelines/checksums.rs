@@ -76,17 +76,7 @@ fn length(bytes: &[u8], at: usize) -> Option<usize> {
 
 /// The CRC-32C of the record's data, and then of its header.
 fn checksum(record: &[u8]) -> u32 {
-    static TABLE: std::sync::LazyLock<[u32; 256]> = std::sync::LazyLock::new(|| {
-        let shift = |crc: u32, _| if crc & 1 == 0 { crc >> 1 } else { (crc >> 1) ^ 0x82F6_3B78 };
-        std::array::from_fn(|byte| (0..8).fold(u32::try_from(byte).unwrap_or_default(), shift))
-    });
-    let table = &*TABLE;
-    let add = |crc: u32, byte: &u8| {
-        let [low, ..] = crc.to_le_bytes();
-        (crc >> 8) ^ table.get(usize::from(low ^ byte)).copied().unwrap_or_default()
-    };
-    let parts = [record.get(RECORD_HEADER..), record.get(..AT_CRC)];
-    !parts.into_iter().flatten().fold(u32::MAX, |crc, part| part.iter().fold(crc, add))
+    [record.get(RECORD_HEADER..), record.get(..AT_CRC)].into_iter().flatten().fold(0, crc32c::crc32c_append)
 }
 
 #[cfg(test)]

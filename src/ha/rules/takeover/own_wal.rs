@@ -40,6 +40,9 @@ pub(super) fn prove(
     let next = segment_end.map_or(wal.until, Lsn).min(wal.until);
     let problem = match cycle.ask(call::own_wal_reaches(wal.timeline, next))? {
         Ok(true) => {
+            if next < wal.until {
+                cycle.info(format!("Checking the WAL that is not yet replayed: at {next} of {}", wal.until));
+            }
             (wal.read_until, wal.replay) = (next, None);
             cycle.wake_within(Duration::ZERO);
             return Ok(NextStep::Wait);
