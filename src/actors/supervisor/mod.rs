@@ -21,7 +21,7 @@ use super::supervisor::commands::{apply_settings, execute};
 use super::supervisor::server::{LOOK_TIMEOUT, Server, bounded};
 use super::watchdog::LeadRenewed;
 use crate::clock::Clock;
-use crate::cluster::{DataDir, PgState, Role, ServerFacts, ServerProbe};
+use crate::cluster::{ControlState, DataDir, PgState, Role, ServerFacts, ServerProbe};
 use crate::config::Settings;
 use crate::ha::{Command, Outcome};
 use crate::postgres::{PgError, PostgresControl};
@@ -308,12 +308,15 @@ async fn adopt(server: &Rc<Server>) {
         return;
     };
     // The promotion of an earlier agent can complete at any moment, so that server needs a lease and a fence.
-    let signal = if by_files == Role::Replica { server.control.promote_signal(postmaster).await } else { None };
+    // PostgreSQL removes the recovery files before the last steps of a promotion.
+    let has_ended = facts.control.as_ref().is_some_and(|control| control.state == ControlState::InProduction);
+    let may_be_promoting = by_files == Role::Replica || by_files == Role::Primary && !has_ended;
+    let signal = if may_be_promoting { server.control.promote_signal(postmaster).await } else { None };
     if let Some(signal) = signal {
         server.note_promote_signal(postmaster, signal);
     }
     let in_recovery = if signal.is_some() { Role::Promoted } else { Role::Replica };
-    server.set_role(if by_files == Role::Replica { in_recovery } else { by_files });
+    server.set_role(if by_files == Role::Replica || signal.is_some() { in_recovery } else { by_files });
     server.probe().await;
     if server.state() != PgState::Running {
         return;

@@ -108,6 +108,27 @@ fn a_promotion_of_the_previous_agent_completes_under_the_lock() {
     assert_eq!((node.postmaster(), node.get("/patroni").json()["timeline"].as_u64()), (postmaster, Some(2)));
 }
 
+/// PostgreSQL has removed `standby.signal` when it runs `recovery_end_command`.
+#[apply(system_test)]
+fn a_new_agent_waits_for_the_last_steps_of_a_promotion() {
+    let waits = "touch ../promoting; timeout 120 sh -c 'while test -e ../promoting; do sleep 0.05; done'";
+    let mut cluster = Cluster::new("takeover-last-steps");
+    cluster.add(NodeOptions::new(0));
+    cluster.wait_leader(40);
+    cluster.add(NodeOptions::new(1).with(json!({"postgresql": {"recovery_conf": {"recovery_end_command": waits}}})));
+    cluster.wait_streaming(1, 60);
+    assert_eq!(cluster.nodes[0].stop(), 0);
+    let flag = cluster.nodes[1].data_dir.with_file_name("promoting");
+    cluster.wait("the slow promotion", 60, || flag.exists());
+    cluster.nodes[1].kill_agent();
+    cluster.nodes[1].start();
+    cluster.wait_cycles(1, 3);
+    std::fs::remove_file(flag).unwrap();
+    assert_eq!(cluster.wait_other_leader(0, 60), 1);
+    let timelines: serde_json::Value = serde_json::from_str(&cluster.key("timeline").unwrap()).unwrap();
+    assert_eq!(timelines["reserved"], 2, "{timelines}");
+}
+
 #[apply(system_test)]
 fn a_new_agent_repeats_a_promotion_that_postgres_has_forgotten() {
     let (mut cluster, startup) = suspend_promotion("takeover-forgotten");
