@@ -9,6 +9,7 @@ use crate::ha::election::Obstacle;
 use crate::ha::shutdown::SPARE_TIMEOUT;
 use crate::ha::sync::appearance;
 use crate::ha::{Command, JobKind, JobPhase};
+use crate::types::Mono;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -104,11 +105,19 @@ fn suppliers_of_successor(cycle: &mut Cycle<'_>) -> Result<Option<BTreeSet<Strin
 /// The standby, and the members through which `replicatefrom` leads its WAL.
 fn suppliers(cycle: &Cycle<'_>, standby: &PeerStatus) -> BTreeSet<String> {
     let source_of = |name: &str| known_members(cycle).find(|it| it.name == name)?.data.tags.replicatefrom();
+    // A standby whose source has lost its key follows the leader from its next cycle on, unless the stop has begun.
+    let stop = cycle.view.server.last_stop.map_or(cycle.view.now, |(_, signalled_at)| signalled_at);
+    let is_recent = |expired: &(Member, Mono)| stop.since(expired.1) < cycle.view.global.loop_wait;
+    let is_followed = |name: &str| {
+        cycle.cluster.member(name).is_some()
+            || cycle.memory.expired_members.iter().any(|it| it.0.name == name && is_recent(it))
+    };
     let mut names = BTreeSet::from([standby.name.clone()]);
     let mut source = standby.tags.replicatefrom().or_else(|| source_of(&standby.name));
     // The tags can form a cycle.
     while let Some(name) = source
         && name != cycle.me()
+        && is_followed(name)
         && names.insert(name.to_owned())
     {
         source = source_of(name);

@@ -241,6 +241,7 @@ fn a_stop_spares_the_senders_that_feed_its_successor() {
         for (name, source) in ["a", "b", "c", "d"].into_iter().zip(sources) {
             view = view.member_with(name, |member| member.data.tags = from(source));
         }
+        let view = view.cluster_with(|cluster| cluster.status.retain_slots = Some(vec![sources[2].to_owned()]));
         let world = received.iter().fold(world(), |world, (name, lsn)| world.peer(peer(name, *lsn)));
         let trace = run(&view, &world.change(|w| w.wal_end = Some(1100)));
         let spare = trace.all().find_map(|command| match command {
@@ -254,6 +255,7 @@ fn a_stop_spares_the_senders_that_feed_its_successor() {
     assert_eq!(spare(["d", "a", "b", ""], &[("c", 1100)]), "d", "the primary's own tag");
     assert_eq!(spare(["", "c", "b", ""], &[("c", 1100)]), "d", "a cycle");
     assert_eq!(spare(["", "", "", "b"], &[("c", 1100), ("d", 1100)]), "bd", "a direct successor is preferred");
+    assert_eq!(spare(["", "", "e", ""], &[("c", 1100)]), "bde", "a source without a key is not followed");
 }
 
 #[test]
