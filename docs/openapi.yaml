@@ -220,7 +220,7 @@ paths:
   /config:
     get:
       tags: [status]
-      summary: The dynamic configuration, with its key order preserved
+      summary: The dynamic configuration, with its key order preserved; secrets are masked for a caller who may not change it
       responses:
         '200': {$ref: '#/components/responses/Config'}
         '502': {description: 'The DCS holds no dynamic configuration'}

@@ -20,6 +20,7 @@ pub mod keys;
 mod known;
 mod layers;
 pub mod loose;
+pub mod masked;
 pub mod membership;
 mod options;
 pub mod parameters;

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 
 pub const MASK: &str = "********";
+/// The keys of the configuration whose values are commands, although their names do not say so.
+pub const SCRIPTS: [&str; 3] = ["callbacks", "before_stop", "pre_promote"];
 
 /// Matches `NAME=`, `--option ` or `Bearer ` as group 1. The rest of the match is the secret.
 const ASSIGNMENT: &str = concat!(

@@ -7,6 +7,7 @@ use crate::api::call::Body;
 use crate::cluster::{Cluster, PgState};
 use crate::config;
 use crate::config::hba::{Change, Unlisted};
+use crate::config::masked::{masked, unmask};
 use crate::dcs::DcsError;
 use actix_web::web::Payload;
 use serde_json::{Map, Value};
@@ -17,18 +18,23 @@ use std::time::Duration;
 const INITIALIZATION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
-/// GET: returns the configuration, or 502 if the DCS has none.
+/// GET: returns the configuration, or 502 if the DCS has none. Only a caller who may change it sees its secrets.
 pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
     let cluster = initialized(call, info::latest(call).await?).await?;
-    Ok(cluster.config.as_ref().map_or_else(|| Reply::error(502), |config| Reply::json(200, &config.data)))
+    let Some(config) = &cluster.config else { return Ok(Reply::error(502)) };
+    Ok(match call.check_access(MembersCount::AsConfigured).await {
+        Ok(()) => Reply::json(200, &config.data),
+        Err(_) => Reply::json(200, &masked(&config.data)),
+    })
 }
 
 /// PATCH: merges objects, and null removes a key. 409 on a concurrent change.
 pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
-    let request = call.json(payload, Body::Required).await?;
+    let mut request = call.json(payload, Body::Required).await?;
     let cluster = initialized(call, info::load(call).await?).await?;
     let Some(config) = &cluster.config else { return Ok(Reply::error(503)) };
+    unmask(&mut request, &config.data).map_err(|reason| refusal(400, reason))?;
     let mut data = (*config.data).clone();
     if config::patch(&mut data, &request) {
         check_rules(call, &cluster, &data).await?;
@@ -44,8 +50,10 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
 /// PUT: replaces the configuration unconditionally.
 pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
-    let request = call.json(payload, Body::Required).await?;
+    let mut request = call.json(payload, Body::Required).await?;
     let cluster = initialized(call, info::load(call).await?).await?;
+    let stored = cluster.config.as_ref().map(|config| Arc::clone(&config.data)).unwrap_or_default();
+    unmask(&mut request, &stored).map_err(|reason| refusal(400, reason))?;
     let same = cluster.config.as_ref().is_some_and(|config| config::same(&request, &config.data));
     if !same {
         check_rules(call, &cluster, &request).await?;

@@ -34,7 +34,10 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     let stored = cluster.config.clone().ok_or_else(missing)?;
     let before = edit::text(&stored.data);
     let (after, data) = match changed(context, args, &stored.data)? {
-        Some(data) => (edit::text(&data), data),
+        Some(mut data) => {
+            crate::config::masked::unmask(&mut data, &stored.data).map_err(CtlError::Message)?;
+            (edit::text(&data), data)
+        }
         None => edit::in_editor(&before, &name)?,
     };
     // Key order is irrelevant.

@@ -1,10 +1,11 @@
 //! Access control for unsafe requests.
 
 use super::client::send;
-use super::fixture::snapshot;
+use super::fixture::{object, snapshot};
 use super::gateway::Fake;
 use super::{ask, start};
 use patroni::config::settings::{BasicAuth, Secret};
+use serde_json::json;
 use std::sync::Arc;
 
 #[apply(system_test)]
@@ -48,6 +49,29 @@ fn unsafe_requests_need_the_password() {
     // A password change takes effect immediately.
     fake.with(|s| Arc::make_mut(&mut s.snapshot.settings).restapi.authentication = None);
     assert_eq!(ask(&server, "POST", "/reload", None).code, 202);
+}
+
+#[apply(system_test)]
+fn the_configuration_shows_its_secrets_only_with_the_password() {
+    let mut snapshot = snapshot();
+    Arc::make_mut(&mut snapshot.settings).restapi.authentication =
+        Some(BasicAuth { username: "u".into(), password: Secret::new("p") });
+    let fake = Fake::new(snapshot);
+    let stored = json!({"ttl": 30, "postgresql": {"parameters": {"archive_command": "KEY=sesame push %p"}}});
+    fake.with(|s| s.cluster.as_mut().unwrap().config.as_mut().unwrap().data = object(stored.clone()).into());
+    let server = start(&fake);
+    let with_login = |method, body: Option<&str>| {
+        send(server.addresses()[0], method, "/config", body, &["Authorization: Basic dTpw"])
+    };
+    assert_eq!(with_login("GET", None).json(), stored);
+    let open = ask(&server, "GET", "/config", None).body;
+    assert!(!open.contains("sesame"), "{open}");
+    for method in ["PUT", "PATCH"] {
+        assert_eq!(with_login(method, Some(&open.replace("30", "40"))).code, 200);
+        let written = fake.with(|s| s.written_config.take()).unwrap().0;
+        assert_eq!((&written["ttl"], &written["postgresql"]), (&json!(40), &stored["postgresql"]));
+        assert_eq!(with_login(method, Some(&open.replace("archive", "restore"))).code, 400);
+    }
 }
 
 #[apply(system_test)]
