@@ -29,8 +29,8 @@ synchronous:
   mode: quorum
   # The number of standbys that must confirm a commit.
   count: 1
-  # Block commits while there is no synchronous standby.
-  strict: false
+  # Block commits while there is no synchronous standby. Unset: true with three members or more.
+  strict: null
 
 # The primary keeps running while the API server is down, as long as it reaches all other members.
 failsafeMode: true

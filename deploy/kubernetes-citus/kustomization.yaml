@@ -1,4 +1,5 @@
-# A Citus cluster: a coordinator (group 0) of three members, and two workers (groups 1 and 2) of two members each.
+# A Citus cluster: a coordinator (group 0) and two workers (groups 1 and 2), of three members each.
+# All groups use the secret "demo", which you create as for ../kubernetes.
 #   kubectl apply -k deploy/kubernetes-citus
 #   kubectl exec demo-0-0 -- patronictl list
 # The manifests are those of ../kubernetes, once for each group.

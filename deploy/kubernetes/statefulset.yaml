@@ -4,7 +4,7 @@ metadata:
   name: demo
   labels: {application: patroni, cluster-name: demo}
 spec:
-  # Two members allow a failover. Three allow one while another member is down.
+  # Commits wait for a standby. With fewer than three members, turn synchronous_mode_strict off first.
   replicas: 3
   serviceName: demo-members
   # Members start in parallel and elect a leader.
@@ -74,6 +74,9 @@ spec:
         - {name: PATRONI_REWIND_USERNAME, value: rewinder}
         - name: PATRONI_REWIND_PASSWORD
           valueFrom: {secretKeyRef: {name: demo, key: rewind-password}}
+        - {name: PATRONI_RESTAPI_USERNAME, value: patroni}
+        - name: PATRONI_RESTAPI_PASSWORD
+          valueFrom: {secretKeyRef: {name: demo, key: restapi-password}}
         # The agent is live as long as its HA cycles run. Long operations such as a base backup do not block them.
         livenessProbe:
           httpGet: {path: /liveness, port: patroni}
@@ -121,9 +124,14 @@ data:
   patroni.yml: |
     bootstrap:
       dcs:
-        ttl: 30
-        loop_wait: 10
-        retry_timeout: 10
+        short_leases: true
+        ttl: 10
+        loop_wait: 2
+        retry_timeout: 4
+        failsafe_mode: true
+        synchronous_mode: quorum
+        synchronous_mode_strict: true
+        synchronous_mode_strict_placeholder: true
         maximum_lag_on_failover: 1048576
         postgresql:
           use_pg_rewind: true

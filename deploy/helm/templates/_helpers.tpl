@@ -57,7 +57,15 @@ securityContext:
 {{- $mode := .Values.synchronous.mode }}
 {{- $_ = set $config "synchronous_mode" (ternary $mode (has (toString $mode) (list "on" "true")) (eq (toString $mode) "quorum")) }}
 {{- $_ = set $config "synchronous_node_count" .Values.synchronous.count }}
-{{- $_ = set $config "synchronous_mode_strict" .Values.synchronous.strict }}
+{{- $hasSpare := and (ge (int .Values.members) 3) (not (empty $config.synchronous_mode)) }}
+{{- $strict := .Values.synchronous.strict }}
+{{- if kindIs "invalid" $strict }}
+{{- $strict = and $hasSpare (not (hasSuffix "_only" (toString $config.synchronous_cross_site))) }}
+{{- end }}
+{{- $_ = set $config "synchronous_mode_strict" $strict }}
+{{- if and $strict $hasSpare (not (hasKey $config "synchronous_mode_strict_placeholder")) }}
+{{- $_ = set $config "synchronous_mode_strict_placeholder" true }}
+{{- end }}
 {{- $_ = set $config "postgresql" ($config.postgresql | default dict) }}
 {{- $parameters := dict }}
 {{- range $name, $value := .Values.postgresql.parameters }}

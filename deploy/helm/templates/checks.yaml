@@ -71,3 +71,9 @@
 {{- fail (printf "members: the leader %s would be removed together with other members. Switch over to %s-0 first, or remove one member at a time" $leader $name) }}
 {{- end }}
 {{- end }}
+
+{{- /* Commits would wait until the first standby has been copied. */}}
+{{- $turnsStrict := and (kindIs "invalid" .Values.synchronous.strict) (include "patroni.dynamic" . | fromJson).synchronous_mode_strict }}
+{{- if and $turnsStrict (eq (int (dig "spec" "replicas" 0 $running)) 1) }}
+{{- fail "members: with three members, commits wait for a standby, and this cluster has none yet. Set members to 2 first, and wait until the second is ready" }}
+{{- end }}

@@ -4,8 +4,6 @@ kind: Kustomization
 resources:
 - ../../kubernetes
 nameSuffix: "-0"
-replicas:
-- {name: demo, count: 3}
 labels:
 - pairs: {citus-group: "0", citus-type: coordinator}
   # Extend only existing selectors. The primary's service must not get one.

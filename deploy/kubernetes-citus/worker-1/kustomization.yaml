@@ -4,8 +4,6 @@ kind: Kustomization
 resources:
 - ../../kubernetes
 nameSuffix: "-1"
-replicas:
-- {name: demo, count: 2}
 labels:
 - pairs: {citus-group: "1", citus-type: worker}
   # Extend only existing selectors. The primary's service must not get one.

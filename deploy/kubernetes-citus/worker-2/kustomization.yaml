@@ -4,8 +4,6 @@ kind: Kustomization
 resources:
 - ../../kubernetes
 nameSuffix: "-2"
-replicas:
-- {name: demo, count: 2}
 labels:
 - pairs: {citus-group: "2", citus-type: worker}
   # Extend only existing selectors. The primary's service must not get one.

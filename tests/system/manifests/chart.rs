@@ -91,6 +91,24 @@ fn the_defaults_are_secure() {
 
 #[apply(system_test)]
 #[needs(Helm)]
+fn strict_mode_is_the_default_from_three_members_on() {
+    for (values, expected) in [
+        ("members=3", (true, true)),
+        ("members=2", (false, false)),
+        ("members=2,synchronous.strict=true", (true, false)),
+        ("synchronous.strict=false", (false, false)),
+        ("synchronous.mode=off", (false, false)),
+        ("dynamicConfiguration.synchronous_mode_strict_placeholder=false", (true, false)),
+        ("dynamicConfiguration.synchronous_cross_site=remote_only", (false, true)),
+    ] {
+        let all = render(&["--set", values]);
+        let global = &agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet")).global;
+        assert_eq!((global.synchronous_mode_strict, global.strict_placeholder), expected, "{values}");
+    }
+}
+
+#[apply(system_test)]
+#[needs(Helm)]
 fn options_reach_the_agent_and_prometheus() {
     let all = render(&["--set", EVERYTHING]);
     let settings = agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
@@ -232,7 +250,7 @@ fn comparable(mut object: Value) -> Value {
     object
 }
 
-/// The plain manifests are the chart without the defaults that would change an existing cluster.
+/// The plain manifests have the chart's defaults, except for the store, which cannot change in an existing cluster.
 #[apply(system_test)]
 #[needs(Helm)]
 fn the_plain_manifests_match_the_chart() {
@@ -242,20 +260,13 @@ fn the_plain_manifests_match_the_chart() {
         "/containers/0/image",
         // Only the chart has these.
         "/template/metadata/annotations/checksum",
-        "/env/PATRONI_RESTAPI_USERNAME/",
-        "/env/PATRONI_RESTAPI_PASSWORD/",
         "/dcs/set_by_helm/",
         "/annotations/helm.sh/resource-policy",
         // Defaults that the chart spells out.
         "/httpGet/scheme: \"HTTP\"",
-        "/dcs/failsafe_mode: false",
-        "/dcs/synchronous_mode: false",
-        "/dcs/synchronous_mode_strict: false",
         "/dcs/synchronous_node_count: 1",
     ];
-    let values = "store=endpoints,endpointSlice=false,networkPolicy.enabled=false,failsafeMode=false,\
-                  synchronous.mode=off,dynamicConfiguration.ttl=30,dynamicConfiguration.loop_wait=10,\
-                  dynamicConfiguration.retry_timeout=10";
+    let values = "store=endpoints,endpointSlice=false";
     let by_name = |objects: Vec<Value>| -> Value {
         let shared =
             objects.into_iter().filter(|o| !matches!(o["kind"].as_str(), Some("Kustomization" | "Secret" | "Job")));

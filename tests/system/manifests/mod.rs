@@ -136,6 +136,8 @@ fn the_agent_takes_the_configuration_of_the_manifests() {
     let settings = agent_settings(of_kind("ConfigMap"), of_kind("StatefulSet"));
     assert_eq!((settings.name.as_str(), settings.store.name()), ("demo-0", "kubernetes"));
     assert_eq!(settings.restapi.api_url(), "http://10.0.0.1:8008/patroni");
+    assert!(settings.restapi.authentication.is_some() && settings.global.keeps_sync_names());
+    assert!(all.iter().all(|(_, object)| object["kind"] != "Secret"), "a password in the repository is public");
 }
 
 #[apply(system_test)]
