@@ -15,7 +15,9 @@ tests:
           - exp_labels: {severity: critical, scope: a, check: commits}
             exp_annotations:
               summary: "The check 'commits' of a is critical"
-              description: Run `patronictl doctor` for the cause and the remedy.
+              description: >-
+                Run `patronictl doctor` for the cause and the remedy. Commits wait for a standby. In strict mode,
+                `patronictl edit-config -s synchronous_mode_strict=false` accepts commits that only the primary has.
       - eval_time: 16m
         alertname: PatroniWarningFinding
         exp_alerts:

@@ -95,7 +95,7 @@ pub struct ServerCheckup {
     /// `None` without a proxy that applies pg_hba.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_unlisted_clients: Option<crate::config::hba::Unlisted>,
-    /// The REST API requires a client certificate for every request.
+    /// GET /config shows secrets only to a caller with a login or a client certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub api_is_private: bool,
     /// What could not be checked, and why.

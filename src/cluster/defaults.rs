@@ -14,10 +14,18 @@ pub const KEEPALIVES: [(&str, u32); 3] =
     [("tcp_keepalives_idle", 5), ("tcp_keepalives_interval", 2), ("tcp_keepalives_count", 3)];
 
 /// The dynamic keys that depend neither on the DCS nor on the hosts.
-#[must_use]
-pub fn dynamic() -> Value {
-    let postgresql = json!({"use_pg_rewind": true, "basebackup": {"checkpoint": "fast"}, "parameters": Value::from_iter(KEEPALIVES)});
+fn dynamic() -> Value {
+    let postgresql = json!({"use_pg_rewind": true, "remove_data_directory_on_missing_wal": true,
+        "basebackup": {"checkpoint": "fast"}, "parameters": Value::from_iter(KEEPALIVES)});
     json!({"failsafe_mode": true, "synchronous_mode": "quorum", RECOVERY_LIMIT.0: RECOVERY_LIMIT.1, "postgresql": postgresql})
+}
+
+/// The first dynamic configuration for a lease of `ttl` seconds, without the sizes and the access rules.
+#[must_use]
+pub fn for_ttl(ttl: u32) -> Value {
+    let mut tree = serde_json::Map::from_iter(timing(ttl).map(|(key, value)| (key.to_owned(), value)));
+    tree.extend(dynamic().as_object().cloned().unwrap_or_default());
+    tree.into()
 }
 
 /// The dynamic keys for a lease of `ttl` seconds.

@@ -45,6 +45,8 @@ pub enum HostWork {
     Restore,
     /// Write the local files for the current version, and reload.
     Apply,
+    /// Erase the cluster's secrets, before the host leaves.
+    Erase,
     /// This member was removed: stop the agent permanently.
     Leave,
     /// Issue these certificates for the next version.

@@ -58,7 +58,12 @@ impl Cluster {
                 "timeline" => cluster.timeline_state = TimelineState::parse(entry.revision, entry.value),
                 "failsafe" => cluster.failsafe = failsafe(entry.value),
                 "operation" => cluster.operation = Some(Arc::new(Operation::parse(entry.revision, entry.value))),
-                "backup" => cluster.backup = Some(Arc::new(BackupState::parse(entry.revision, entry.value))),
+                "backup" => {
+                    let state = BackupState::parse(entry.revision, entry.value);
+                    let catalog = state.catalog.as_ref().filter(|_| state.disabled.is_none());
+                    cluster.has_backup = catalog.is_some_and(|catalog| !catalog.backups.is_empty());
+                    cluster.backup = Some(Arc::new(state));
+                }
                 "membership" => cluster.membership = Some(Arc::new(Membership::parse(entry.revision, entry.value))),
                 other => {
                     if let Some(member) = member(other, &entry) {

@@ -50,6 +50,12 @@ pub struct Membership {
     pub rotation: Option<Rotation>,
     /// The ID of the operation that completed the last rotation.
     pub rotated_by: Option<String>,
+    /// The removed hosts that may still have the present passwords.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub exposed_passwords: BTreeSet<String>,
+    /// The removed hosts that may still have the key of the present authority.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub exposed_authority: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,6 +84,12 @@ pub struct Enrolled {
     pub sealed: Option<String>,
     /// The last [`Membership::version`] that is in effect on it.
     pub applied: u64,
+    /// The last [`super::Cluster::generation`] that it has had. `None` if its settings keep it from confirming commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirms: Option<String>,
+    /// During its removal: it no longer has the passwords and the authority's key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_erased: bool,
 }
 
 /// A witness has only `raft`.
@@ -234,6 +246,16 @@ impl Membership {
             self.revoked.retain(|_, until| *until > now || Some(*until) != oldest);
         }
         self.revoked.insert(certificate.key.clone(), certificate.expires_at);
+    }
+
+    /// Removes a host's entry and revokes its keys. Secrets that it has not erased are exposed until their rotation.
+    pub fn expel(&mut self, name: &str, entry: &Enrolled, now: Wall) {
+        self.members.remove(name);
+        entry.certificates().for_each(|certificate| self.revoke(certificate, now));
+        if !entry.is_witness() && !entry.has_erased {
+            self.exposed_passwords.insert(name.to_owned());
+            self.exposed_authority.extend(self.authority.as_ref().map(|_| name.to_owned()));
+        }
     }
 
     /// Advice if the embedded store has two voters. Without their number from the store, every host counts, although

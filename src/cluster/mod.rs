@@ -43,6 +43,7 @@ mod sites;
 mod slot;
 mod slot_name;
 mod status;
+mod strict;
 mod sync;
 pub mod sync_list;
 mod tags;
@@ -90,6 +91,7 @@ pub use schedule::ScheduleTime;
 pub use slot::{SlotCopy, SlotKind, SlotPlan, SlotProof, SlotReport, WantedSlot};
 pub use slot_name::slot_name;
 pub use status::{Confirmed, Status};
+pub use strict::STRICT_FROM;
 pub use sync::SyncState;
 pub use timeline::{PublishedTimeline, TimelineState};
 pub use upgrade_files::{Milestone, RestoreDirectory, SavedRestore, SavedSwitch, SavedUpgrade, UpgradeFiles};
@@ -153,9 +155,12 @@ pub struct Cluster {
     pub operation: Option<Arc<Operation>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub membership: Option<Arc<membership::Membership>>,
-    /// No rule reads it, so the journal omits it.
+    /// The rules need only `has_backup`, so the journal omits it.
     #[serde(skip)]
     pub backup: Option<Arc<backup::BackupState>>,
+    /// Backups are enabled, and `backup` lists one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_backup: bool,
 }
 
 impl Cluster {

@@ -65,6 +65,12 @@ impl MemberTags {
         self.0.get("replicatefrom").and_then(Value::as_str).filter(|name| !name.is_empty())
     }
 
+    /// Whether the member streams from the primary itself, and may be synchronous.
+    #[must_use]
+    pub fn may_confirm(&self) -> bool {
+        !self.nosync() && !self.nostream() && self.replicatefrom().is_none()
+    }
+
     /// The tags as shown in the member key and the REST API. Boolean tags that are off are omitted, unless the matching
     /// priority is also set.
     #[must_use]

@@ -47,7 +47,8 @@ pub(super) fn settings(
     let scope = root.text("scope").unwrap_or_default();
     let pg = root.section("postgresql");
     let restapi = root.section("restapi");
-    let global = global::read(dynamic, &pg, root.flag(STRICT_PLACEHOLDER.name), &mut warnings);
+    let placeholder = root.raw(STRICT_PLACEHOLDER.name).map(|_| root.flag(STRICT_PLACEHOLDER.name));
+    let global = global::read(dynamic, &pg, placeholder, &mut warnings);
     root.section("tags").name_misread();
     let tags: Map<String, Value> =
         root.section("tags").entries().map(|(key, value)| (key.clone(), value.clone())).collect();

@@ -26,7 +26,7 @@ pub fn permanent_slots_key(dynamic: &Map<String, Value>) -> &'static str {
 pub(super) fn read(
     dynamic: &Map<String, Value>,
     postgresql: &Section<'_>,
-    strict_placeholder: bool,
+    strict_placeholder: Option<bool>,
     warnings: &mut Vec<String>,
 ) -> DynamicConfig {
     let mut reader = Reader { dynamic, warnings, short_leases: false };
@@ -40,7 +40,7 @@ pub(super) fn read(
     let synchronous_cross_site = reader.cross_site();
     let strict_placeholder = match dynamic.get(STRICT_PLACEHOLDER.name) {
         None | Some(Value::Null) => strict_placeholder,
-        Some(_) => reader.switch(STRICT_PLACEHOLDER.name),
+        Some(_) => Some(reader.switch(STRICT_PLACEHOLDER.name)),
     };
     DynamicConfig {
         ttl,
@@ -66,7 +66,9 @@ pub(super) fn read(
         synchronous_mode: reader.synchronous_mode(),
         synchronous_mode_strict: reader.switch("synchronous_mode_strict"),
         // `*` would accept a standby of any site.
-        strict_placeholder: strict_placeholder || synchronous_cross_site.is_exclusive(),
+        strict_placeholder: strict_placeholder == Some(true) || synchronous_cross_site.is_exclusive(),
+        strict_is_unset: dynamic.get("synchronous_mode_strict").is_none_or(Value::is_null),
+        placeholder_is_unset: strict_placeholder.is_none(),
         synchronous_cross_site,
         primary_race_backoff: seconds(reader.integer("primary_race_backoff")),
         synchronous_node_count: u32::try_from(reader.integer("synchronous_node_count")).unwrap_or(1),
@@ -99,7 +101,7 @@ impl DynamicConfig {
         let mut warnings = Vec::new();
         let global = {
             let postgresql = Section::root(dynamic, &local, &problems).section("postgresql");
-            read(dynamic, &postgresql, false, &mut warnings)
+            read(dynamic, &postgresql, None, &mut warnings)
         };
         warnings.extend(problems.warnings.into_inner());
         (global, warnings)

@@ -1,4 +1,4 @@
-//! Finds secrets in the dynamic configuration, which GET /config returns without a login.
+//! Finds secrets in the dynamic configuration, which GET /config returns if the REST API has no login.
 
 use super::settings::Postgresql;
 use crate::types::quantity::parse_bool;
@@ -6,13 +6,8 @@ use crate::types::secrets::mask;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-pub const REMEDY: &str = "Copy that whole key into the configuration file of every member, where it takes precedence, \
-    and reload. Then remove the rule or parameter with `patronictl edit-config`, and change the secret. A host that \
-    joins later needs the key in its own file too.";
-
-/// `standby_cluster` cannot be set in a member's own file.
-pub const STANDBY_REMEDY: &str = "Let the command read the secret from a file or from the environment on every member. \
-    Then remove it with `patronictl edit-config`, and change the secret.";
+pub const REMEDY: &str = "Set restapi.authentication on every member, so that GET /config masks the secret for callers \
+    without the login. Then change the secret.";
 
 const HBA_OPTIONS: [&str; 3] = ["ldapbindpasswd", "radiussecret", "radiussecrets"];
 
@@ -43,8 +38,8 @@ fn sentence(what: &str, path: &str) -> String {
     format!("anyone who reaches the REST API can read the {what} in {path} at GET /config")
 }
 
-/// Names the secrets that a member has, whatever its present role. After [`REMEDY`], nothing keeps them equal on all
-/// members. `hba_file` is the content of pg_hba.conf, which counts if the agent does not write that file.
+/// Names the secrets that a member has, whatever its present role. Nothing keeps those of its own file equal on
+/// all members. `hba_file` is the content of pg_hba.conf, which counts if the agent does not write that file.
 #[must_use]
 pub fn held_secrets(postgresql: &Postgresql, hba_file: &str) -> BTreeSet<String> {
     let roles = &postgresql.by_role;

@@ -358,7 +358,7 @@ fn settings_must_not_contradict_each_other() {
     });
     one("WARNING settings: synchronous_mode_strict with 1 standby(s) for synchronous_node_count 1", |w| {
         sync(w);
-        w.global.synchronous_mode_strict = true;
+        (w.global.synchronous_mode_strict, w.global.strict_is_unset) = (true, false);
     });
     one("CRITICAL settings: synchronous_mode is on, but synchronous_commit", |w| {
         sync(w);

@@ -4,11 +4,9 @@
 
 use super::succession::reason;
 use crate::cluster::{Cluster, Member, Modes, PeerStatus};
-use crate::config::DynamicConfig;
 use crate::ha::election::{Choice, Election, ElectionResult, Obstacle, Occasion, Request, WaitReason, elect};
 use crate::ha::failsafe::{unaware_primary, unaware_primary_advice};
 use indexmap::IndexMap;
-use serde_json::Map;
 use std::time::Duration;
 
 fn action(request: Request<'_>) -> &'static str {
@@ -54,7 +52,7 @@ pub fn successors(cluster: &Cluster, responses: &[PeerStatus], request: Request<
     let asked = members_to_ask(cluster, request)?;
     if let Some(candidate) = request.candidate
         && cluster.is_unlocked()
-        && settings(cluster).failsafe_mode
+        && cluster.global().0.failsafe_mode
         && let Some(primary) = unaware_primary(cluster, candidate, responses)
     {
         return Err(format!("{} is not possible: {}", action(request), unaware_primary_advice(primary, candidate)));
@@ -66,7 +64,7 @@ pub fn successors(cluster: &Cluster, responses: &[PeerStatus], request: Request<
 /// The election that would follow the request.
 #[must_use]
 pub fn election(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_>) -> ElectionResult {
-    let global = &settings(cluster);
+    let global = &cluster.global().0;
     let occasion = match cluster.is_unlocked() {
         true => Occasion::Vacancy { former_leader: None, elapsed: Duration::ZERO },
         false => Occasion::handover(None),
@@ -74,14 +72,10 @@ pub fn election(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_
     elect(&Election { cluster, global, responses, request: Some(request), occasion })
 }
 
-fn settings(cluster: &Cluster) -> DynamicConfig {
-    DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data)).0
-}
-
 /// The `failsafe` key with the candidate, if the operator's statement that the primary is off has to add it.
 #[must_use]
 pub fn failsafe_key_with(cluster: &Cluster, candidate: &str) -> Option<IndexMap<String, String>> {
-    let mut map = cluster.failsafe.clone().filter(|map| cluster.is_unlocked() && !map.contains_key(candidate))?;
+    let mut map = cluster.failsafe.clone().filter(|map| !map.contains_key(candidate))?;
     map.insert(candidate.to_owned(), cluster.member(candidate)?.data.api_url.clone()?);
     Some(map)
 }

@@ -423,7 +423,7 @@ fn default_action(job: &Job) -> &'static str {
         Job::Bootstrap => "bootstrap",
         Job::PostBootstrap => "post_bootstrap",
         Job::Clone { .. } => "bootstrap",
-        Job::Reinitialize { .. } => "reinitialize",
+        Job::Reinitialize { .. } | Job::CopyBeside { .. } => "reinitialize",
         Job::CopySlots { .. } => "copy_logical_slots",
         Job::ArchiveCheckpoint => "demoting to a standby cluster",
         Job::MoveDataAside => "moving data directory aside",

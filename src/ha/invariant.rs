@@ -225,6 +225,7 @@ fn may_destroy(view: &View, job: &Job) -> bool {
             let allowed = view.global.remove_data_directory_on_diverged_timelines || wal_is_missing(view);
             empty || asked || allowed || is_left_behind_by_upgrade(view) || is_left_behind_by_restore(view)
         }
+        Job::CopyBeside { .. } => wal_is_missing(view),
         Job::MoveDataAside => {
             view.memory.bootstrap.is_running || unfinished == Some(Unfinished::Started) || is_replaced(view)
         }

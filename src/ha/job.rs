@@ -77,6 +77,12 @@ pub enum Job {
         /// pg_basebackup from the leader only.
         basebackup_only: bool,
     },
+    /// Like `Reinitialize` with pg_basebackup, but the old data is kept until the copy is complete.
+    /// [`JobResult::TryAgain`] if there is no room for both.
+    CopyBeside {
+        source: Box<Upstream>,
+        upstream: Option<Box<Upstream>>,
+    },
     /// Copy these logical slots from the leader, which restarts this standby. If there is nothing to copy, the server
     /// keeps running.
     CopySlots {
@@ -177,7 +183,7 @@ impl Job {
             Self::Bootstrap => JobKind::Bootstrap,
             Self::PostBootstrap => JobKind::PostBootstrap,
             Self::Clone { .. } => JobKind::Clone,
-            Self::Reinitialize { .. } => JobKind::Reinitialize,
+            Self::Reinitialize { .. } | Self::CopyBeside { .. } => JobKind::Reinitialize,
             Self::CopySlots { .. } => JobKind::CopySlots,
             Self::ArchiveCheckpoint => JobKind::ArchiveCheckpoint,
             Self::MoveDataAside => JobKind::MoveDataAside,
@@ -259,6 +265,6 @@ pub enum JobResult {
     PrePromoteFailed,
     /// The error message.
     Failed(String),
-    /// Rewind: the leader is unreachable or not ready; retry later.
+    /// Rewind: the leader is unreachable or not ready. CopyBeside: there is no room. Nothing has changed; retry later.
     TryAgain(String),
 }

@@ -79,6 +79,12 @@ pub struct Me {
     pub dynamic_config: Arc<serde_json::Map<String, serde_json::Value>>,
     /// Some replica creation method works without a leader (`no_leader`).
     pub replica_method_without_leader: bool,
+    /// `create_replica_methods` has other methods than pg_basebackup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_replica_scripts: bool,
+    /// As a standby, it has `recovery_min_apply_delay`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_delayed: bool,
     /// A `pre_promote` script is configured.
     pub has_pre_promote: bool,
     /// A standby gets a `restore_command` from the agent's configuration.
@@ -98,6 +104,15 @@ pub struct Me {
     /// The value for the member key. `None` in the journal of an agent that did not publish it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserves_timelines: Option<bool>,
+}
+
+impl Me {
+    /// Whether it can confirm commits at once when another standby fails. A delayed standby connects to a new primary
+    /// only when its delay has passed.
+    #[must_use]
+    pub fn may_confirm(&self) -> bool {
+        self.tags.may_confirm() && !self.is_delayed
+    }
 }
 
 /// Why the DCS could not be read.

@@ -1,11 +1,11 @@
 //! The files that are derived from the state: the CA file, the certificate with its key, and the lowest layer of the
 //! local configuration.
 
-use super::{MembershipError, OwnFiles, Secrets, State, pki};
+use super::{MembershipError, OwnFiles, Secrets, Stage, State, pki};
 use crate::cluster::membership::{Membership, Phase};
 use crate::config::membership::LAYER_FILE;
 use crate::config::{patch, yaml};
-use crate::postgres::files::write_changed;
+use crate::postgres::files::{remove, write_changed};
 use serde_json::{Map, Value, json};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -14,6 +14,9 @@ pub const API_USER: &str = "patroni";
 /// These roles have no passwords. They log in with a member's certificate.
 pub const REPLICATION_USER: &str = "patroni_replication";
 pub const REWIND_USER: &str = "patroni_rewind";
+
+/// `postgresql.pgpass`, in the membership directory.
+pub const PASSWORD_FILE: &str = "pgpass";
 
 const AUTHORITY_FILE: &str = "ca.crt";
 /// The certificate and its key share a file, so that they change together.
@@ -33,6 +36,9 @@ impl State {
         let derived = files(self, dir)?;
         let text = serde_json::to_string_pretty(self).map_err(|e| MembershipError::Invalid(e.to_string()))?;
         write(super::state::FILE, &text)?;
+        if self.stage == Stage::Removed {
+            remove(&dir.join(PASSWORD_FILE)).map_err(|e| MembershipError::File(e.to_string()))?;
+        }
         derived.iter().try_fold(false, |changed, (name, text)| Ok(write(name, text)? || changed))
     }
 }

@@ -12,7 +12,7 @@ mod state;
 mod tests;
 pub mod token;
 
-pub use layer::{API_USER, REPLICATION_USER, REWIND_USER, authority_file, tls_files};
+pub use layer::{API_USER, PASSWORD_FILE, REPLICATION_USER, REWIND_USER, authority_file, tls_files};
 pub use secrets::Secrets;
 pub use state::{FILE as STATE_FILE, OwnFiles, Stage, State};
 

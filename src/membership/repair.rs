@@ -1,6 +1,6 @@
 //! The changes to a host's state that are made without the DCS.
 
-use super::{MembershipError, Secrets, State};
+use super::{MembershipError, Secrets, Stage, State};
 use crate::cluster::membership::Membership;
 use crate::types::Wall;
 
@@ -31,6 +31,22 @@ impl State {
         Ok(Self { membership, ..self.clone() })
     }
 
+    /// The state of a removed host, without the cluster's secrets. The passwords that protect its own ports are
+    /// replaced, because its agent can reload the configuration before it exits.
+    pub fn erased(&self) -> Result<Self, MembershipError> {
+        let replaced = |password: &Option<String>| password.as_ref().map(|_| Secrets::password()).transpose();
+        let secrets = Secrets {
+            api_password: replaced(&self.secrets.api_password)?,
+            raft_password: replaced(&self.secrets.raft_password)?,
+            ..Secrets::default()
+        };
+        let mut state = Self { stage: Stage::Removed, secrets, next: None, ..self.clone() };
+        // An unfinished rotation has new secrets, and can have put a key into use that is erased with them.
+        state.membership.rotation = None;
+        state.membership.members.values_mut().for_each(|member| member.sealed = None);
+        Ok(state)
+    }
+
     /// The state of the only remaining host. `stored` is the key in its node of the embedded store, which can be newer.
     pub fn alone(&self, stored: Option<&Membership>, now: Wall) -> Result<Self, MembershipError> {
         let mut state = self.clone();
@@ -38,9 +54,8 @@ impl State {
         for known in stored.into_iter().chain([&self.membership]) {
             membership.version = membership.version.max(known.version.saturating_add(1));
             let others = known.members.iter().filter(|(name, _)| **name != self.name);
-            others.flat_map(|(_, other)| other.certificates()).for_each(|it| membership.revoke(it, now));
+            others.for_each(|(name, other)| membership.expel(name, other, now));
         }
-        membership.members.retain(|name, _| *name == self.name);
         membership.tokens.clear();
         // This also shuts out the hosts that joined while this one was cut off, whose keys it does not know.
         state.secrets.raft_password = Some(Secrets::password()?);

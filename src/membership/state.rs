@@ -196,6 +196,12 @@ impl State {
         for member in next.members.values_mut().filter(|member| !member.is_witness()) {
             member.sealed = Some(pki::seal(&member.certificate.pem, &message)?);
         }
+        // `doctor` warns of an unfinished rotation from here on. A host that is removed during it knows the new secrets.
+        match what {
+            Rotated::Passwords => next.exposed_passwords.clear(),
+            Rotated::Authority => next.exposed_authority.clear(),
+            Rotated::Certificates => {}
+        }
         next.rotation = Some(Rotation { id: random_hex::<8>()?, what, phase: Phase::Distribute, authority });
         Ok(next)
     }

@@ -50,7 +50,8 @@ pub(super) async fn end_recovery_conflicts(connection: &LocalConnection) -> Resu
     for row in connection.query(END_CONFLICTS).await? {
         let [pid, user, database] = [0, 1, 2].map(|column| row.text(column).unwrap_or_default());
         warn!(
-            "Terminated session {pid} (user {user}, database {database}): it blocked WAL replay during the promotion"
+            "Terminated session {pid} (user {user}, database {database}): it blocked WAL replay, for which a promotion \
+             or the primary's commits were waiting"
         );
     }
     Ok(())

@@ -280,6 +280,10 @@ pub trait DataControl {
         cancel: Cancel,
     ) -> Result<(), PgError>;
 
+    /// Runs pg_basebackup beside the existing data, and replaces that once the copy is complete. `false`: there is no
+    /// room for both, and nothing has changed. The server must be stopped.
+    async fn copy_beside(&self, source: &Upstream, cancel: Cancel) -> Result<bool, PgError>;
+
     /// Whether [`Self::create_replica`] got as far as changing the data directory.
     fn copy_has_begun(&self) -> bool;
 

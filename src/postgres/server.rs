@@ -119,6 +119,9 @@ impl Server {
     pub(super) async fn prepare_directory(&self) {
         directory::repair_mode(&self.instance);
         super::debian::complete_release(&self.instance.config_dir());
+        if let Err(error) = super::provision::beside::discard(&self.instance).await {
+            error!("Could not remove {error}");
+        }
         self.timeline_files.before_start().await;
         self.archive_keeper.before_start(&self.control).await;
     }

@@ -110,6 +110,10 @@ impl DataControl for Server {
         replica::create((&self.instance, &self.timeline_files, &self.progress), source, only, &cancel).await
     }
 
+    async fn copy_beside(&self, source: &Upstream, cancel: Cancel) -> Result<bool, PgError> {
+        replica::create_beside((&self.instance, &self.timeline_files, &self.progress), source, &cancel).await
+    }
+
     fn copy_has_begun(&self) -> bool {
         self.instance.copying_to.get().is_some()
     }

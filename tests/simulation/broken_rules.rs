@@ -228,3 +228,10 @@ pub fn lingering(view: &View) -> Round {
     }
     round
 }
+
+/// Rules without strict mode.
+pub fn lenient(view: &View) -> Round {
+    let mut view = view.clone();
+    view.global.synchronous_mode_strict = false;
+    decide(&view)
+}

@@ -1,6 +1,7 @@
 //! The episodes of a run: faults, switchovers and pauses. The cluster must recover after each.
 
 use super::faults::Fault;
+use super::model_config::Preset;
 use super::run::{Cluster, HEAL_BOUND, STEP, StandbySetup, StoreSetup, TIME_LIMIT};
 use super::sequences::Sequence;
 use patroni::dcs::FailoverRequest;
@@ -12,11 +13,14 @@ impl Cluster {
         if self.options.returns_only {
             return self.lose_successor().await;
         }
+        if self.options.preset == Preset::Init && self.world.lock().rng.u32(0..5) == 0 {
+            return self.destroy_host().await;
+        }
         if self.options.dense {
             return self.dense_episode().await;
         }
-        // The other episodes need an operator who reaches the DCS whatever has happened to the members.
-        if self.options.store == StoreSetup::Raft {
+        // The other episodes need three members, and an operator who reaches the DCS whatever has happened to them.
+        if matches!(self.options.store, StoreSetup::Raft | StoreSetup::WithWitness) {
             let switches = self.world.lock().rng.u32(0..4) == 0;
             return if switches { self.switchover().await } else { self.harm().await };
         }

@@ -15,9 +15,10 @@ pub struct Kind {
     pub minutes: u64,
 }
 
-pub const KINDS: [Kind; 11] = [
+pub const KINDS: [Kind; 12] = [
     Kind { name: "random", options: drawn, minutes: 120 },
     Kind { name: "init", options: initialized, minutes: 120 },
+    Kind { name: "witness", options: with_witness, minutes: 30 },
     Kind { name: "standby", options: turning, minutes: 120 },
     Kind { name: "dense", options: dense, minutes: 60 },
     Kind { name: "dense-init", options: dense_after_init, minutes: 30 },
@@ -62,6 +63,10 @@ pub fn initialized(seed: u64, length: Duration) -> Options {
         archive: seed.is_multiple_of(2),
         ..options(seed, length)
     }
+}
+
+pub fn with_witness(seed: u64, length: Duration) -> Options {
+    Options { store: StoreSetup::WithWitness, ..initialized(seed, length) }
 }
 
 /// A cluster that is a standby cluster at times; every other seed begins as one.

@@ -11,6 +11,7 @@ mod broken_rules;
 mod checked_rules;
 mod checker;
 mod coverage;
+mod destruction;
 mod episodes;
 mod events;
 mod faults;
@@ -62,11 +63,12 @@ mod wal;
 mod world;
 
 use broken_rules::{
-    credulous, cutting, deaf, disorderly, forgetful, frugal, hasty, impatient, lingering, newborn, obstinate,
+    credulous, cutting, deaf, disorderly, forgetful, frugal, hasty, impatient, lenient, lingering, newborn, obstinate,
     possessive, timid, trusting, unheeding, unprepared, usurping,
 };
 use checked_rules::{check, checked, record_decisions};
-use kinds::{dense_after_init, drawn, initialized, turning};
+use destruction::Before;
+use kinds::{dense_after_init, drawn, initialized, turning, with_witness};
 use memory_dcs::MemoryStore;
 use model_config::Preset;
 use patroni::cluster::Keys;
@@ -176,6 +178,29 @@ fn clusters_with_their_store_on_the_members_survive_dense_faults() {
     assert!(survive(0, 15, dense_after_init).promotions > 0, "hardly anything happened");
 }
 
+#[test]
+fn two_members_with_a_witness_survive_random_faults() {
+    assert!(survive(0, 15, with_witness).promotions > 0, "hardly anything happened");
+}
+
+#[test]
+fn story_no_commit_is_lost_with_the_host_of_the_primary() {
+    for (seed, before) in (0..).zip(Before::ALL) {
+        survive(seed, 0, |seed, length| Options {
+            story: Some(Story::PrimaryDestroyed(before)),
+            ..initialized(seed, length)
+        });
+    }
+}
+
+#[test]
+fn the_checker_sees_a_primary_that_commits_alone_after_init() {
+    let story = Some(Story::PrimaryDestroyed(Before::Shutdown));
+    let broken = |seed| Options { story, decide: lenient, ..initialized(seed, Duration::ZERO) };
+    caught("acknowledges a commit that is on one disk", broken);
+    caught("no commit for 23 s after the loss of one host", broken);
+}
+
 /// Seed 26 has an incident with a promotion by hand, and seed 88 an unguarded primary beside a voter without a DCS.
 /// In the third, a former primary diverges while pg_rewind is disabled. The fourth has a failover to a member that was
 /// promoted by hand earlier.
@@ -216,7 +241,7 @@ fn standby_clusters_have_no_primary_and_turn_into_primary_clusters_and_back() {
 }
 
 /// Runs one seed, or `PATRONI_SIM_SEED`. The same seeds in every run find little, so they are only a sample.
-fn survive(seed: u64, minutes: u64, options: fn(u64, Duration) -> Options) -> Outcome {
+fn survive(seed: u64, minutes: u64, options: impl Fn(u64, Duration) -> Options) -> Outcome {
     let seed = number("PATRONI_SIM_SEED").unwrap_or(seed);
     let outcome = simulate(options(seed, Duration::from_mins(minutes)));
     assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));

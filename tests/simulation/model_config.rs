@@ -22,7 +22,7 @@ pub enum Preset {
     /// Patroni's defaults, with pg_rewind.
     #[default]
     Patroni,
-    /// What `patroni init` writes. The operator does not change these.
+    /// What `patroni init` writes, with members that have joined. The operator does not change these.
     Init,
 }
 
@@ -34,11 +34,9 @@ impl Inner {
                 "ttl": 30, "loop_wait": 10, "retry_timeout": 10, "maximum_lag_on_failover": MAXIMUM_LAG,
                 "postgresql": {"use_pg_rewind": true, "use_slots": true}
             }),
-            Preset::Init => defaults::dynamic(),
+            Preset::Init => defaults::for_ttl(defaults::SHORT_TTL),
         };
-        if self.preset == Preset::Init {
-            defaults::timing(defaults::SHORT_TTL).into_iter().for_each(|(key, value)| data[key] = value);
-        } else if self.failsafe.on {
+        if self.preset == Preset::Patroni && self.failsafe.on {
             data["failsafe_mode"] = true.into();
         }
         self.tuning.into_config(&mut data);
@@ -60,12 +58,14 @@ pub fn shorten(data: &mut Map<String, Value>, ttl: u64) {
 pub struct SyncSettings {
     pub mode: SynchronousMode,
     pub strict: bool,
+    pub placeholder: bool,
     pub count: u32,
     /// `synchronous_cross_site`.
     pub sites: &'static str,
 }
 
-pub const NO_SYNC: SyncSettings = SyncSettings { mode: SynchronousMode::Off, strict: false, count: 1, sites: "any" };
+pub const NO_SYNC: SyncSettings =
+    SyncSettings { mode: SynchronousMode::Off, strict: false, placeholder: false, count: 1, sites: "any" };
 
 impl Default for SyncSettings {
     fn default() -> Self {
@@ -80,7 +80,8 @@ impl SyncSettings {
             3..6 => SynchronousMode::Quorum,
             _ => SynchronousMode::Off,
         };
-        Self { mode, strict: rng.u32(0..3) == 0, count: rng.u32(1..=2), ..NO_SYNC }
+        let strictness = rng.u32(0..6);
+        Self { mode, strict: strictness < 2, placeholder: strictness == 0, count: rng.u32(1..=2), ..NO_SYNC }
     }
 
     pub fn on(self) -> bool {
@@ -96,6 +97,7 @@ impl SyncSettings {
         };
         data.insert("synchronous_mode".to_owned(), mode);
         data.insert("synchronous_mode_strict".to_owned(), self.strict.into());
+        data.insert("synchronous_mode_strict_placeholder".to_owned(), self.placeholder.into());
         data.insert("synchronous_node_count".to_owned(), self.count.into());
         data.insert("synchronous_cross_site".to_owned(), self.sites.into());
     }

@@ -46,6 +46,11 @@ impl ModelPostgres {
         if self.world.lock().data_dir(self.node) != DataDir::Empty {
             self.remove_data().await?;
         }
+        self.base_backup(upstream, cancel).await
+    }
+
+    /// Replaces any old data when the copy is complete.
+    async fn base_backup(&self, upstream: &Upstream, cancel: Cancel) -> Result<(), PgError> {
         if self.reachable(upstream).is_none() {
             sleep(Duration::from_millis(200)).await;
             return Err(PgError::Program("pg_basebackup exited with code=1".to_owned()));
@@ -188,6 +193,14 @@ impl DataControl for ModelPostgres {
         self.copy(source, cancel).await
     }
 
+    async fn copy_beside(&self, source: &Upstream, cancel: Cancel) -> Result<bool, PgError> {
+        self.disk().await;
+        if self.is_broken(Part::Space) || self.world.lock().rng.u32(0..3) == 0 {
+            return Ok(false);
+        }
+        self.base_backup(source, cancel).await.map(|()| true)
+    }
+
     async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd {
         self.rewind_to(leader, cancel).await
     }
@@ -225,8 +238,8 @@ impl DataControl for ModelPostgres {
         Ok(())
     }
 
-    /// The model refuses no copy.
+    /// A copy in the model leaves either no data or complete data.
     fn copy_has_begun(&self) -> bool {
-        true
+        self.server(|s| s.data.is_none())
     }
 }

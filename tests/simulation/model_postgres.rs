@@ -12,6 +12,7 @@ use patroni::cluster::{
     WalFlush,
 };
 use patroni::config::Settings;
+use patroni::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
 use patroni::postgres::{
     CallbackControl, Cancel, LeaderPoint, MonitorControl, PgError, PostgresControl, ServerAccess, SessionEnd,
     SlotControl, StartAs, SyncControl,
@@ -221,7 +222,11 @@ impl CallbackControl for ModelPostgres {
 
 #[async_trait(?Send)]
 impl PostgresControl for ModelPostgres {
-    fn configure(&self, _: Arc<Settings>) {}
+    fn configure(&self, settings: Arc<Settings>) {
+        let global = &settings.global;
+        let is_active = global.synchronous_mode != SynchronousMode::Off && global.standby_cluster.is_none();
+        self.server(|s| s.keeps_sync_names = is_active && global.keeps_sync_names());
+    }
 
     async fn look(&self) -> ServerFacts {
         self.disk().await;
@@ -284,6 +289,9 @@ impl PostgresControl for ModelPostgres {
         self.disk().await;
         self.server(|s| {
             let data = s.data.as_mut().ok_or_else(|| PgError::File("no data directory".to_owned()))?;
+            if s.keeps_sync_names && data.sync_names.is_empty() && s.process.is_none() {
+                STRICT_PLACEHOLDER_NAME.clone_into(&mut data.sync_names);
+            }
             match start {
                 StartAs::Standby { upstream } => {
                     data.standby_signal = true;

@@ -159,6 +159,11 @@ impl Inner {
         };
         let earlier = process.stopping;
         let is_primary = !process.in_recovery;
+        // A server that has become ready since the last step has updated its control file.
+        let has_started = is_primary && earlier.is_none() && now >= process.ready_at;
+        if let Some(data) = self.nodes[node].server.data.as_mut().filter(|_| has_started) {
+            (data.control, data.fresh) = (ControlState::InProduction, false);
+        }
         let name = self.name(node);
         self.log(now, format!("{name} postgres is stopped {mode:?}"));
         if self.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40)) {

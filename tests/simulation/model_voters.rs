@@ -8,6 +8,8 @@ pub struct Voters {
     pub is_used: bool,
     /// The real store runs, so this model only tells the checker what to expect.
     pub is_real: bool,
+    /// Whether the witness runs, if there is one. Its number follows those of the members.
+    pub witness: Option<bool>,
     /// The hosts whose agents have ever run.
     joined: [bool; 4],
     leader: Option<usize>,
@@ -15,23 +17,37 @@ pub struct Voters {
 }
 
 impl Inner {
+    fn hosts(&self) -> std::ops::Range<usize> {
+        0..self.members() + usize::from(self.voters.witness.is_some())
+    }
+
     fn is_voter(&self, node: usize) -> bool {
-        self.voters.joined[node] && !self.is_removed(node)
+        node == self.members() || self.voters.joined[node] && !self.is_removed(node)
+    }
+
+    /// A member that is cut off from the DCS does not reach the witness.
+    fn hosts_are_linked(&self, a: usize, b: usize) -> bool {
+        let reaches_witness = |node: usize| self.nodes.get(node).is_none_or(|it| !it.off && !it.store.cut);
+        match a.max(b) == self.members() {
+            true => self.voters.witness == Some(true) && reaches_witness(a.min(b)),
+            false => self.linked(a, b),
+        }
     }
 
     /// The store has its own thread, so it also votes in a stalled agent.
     fn reaches_voter(&self, node: usize, voter: usize) -> bool {
-        self.is_voter(voter) && self.nodes[voter].agent && self.linked(node, voter)
+        self.is_voter(voter) && self.nodes.get(voter).is_none_or(|it| it.agent) && self.hosts_are_linked(node, voter)
     }
 
     fn has_majority(&self, node: usize) -> bool {
-        let count = |is: &dyn Fn(usize) -> bool| (0..self.members()).filter(|voter| is(*voter)).count();
+        let count = |is: &dyn Fn(usize) -> bool| self.hosts().filter(|voter| is(*voter)).count();
         self.reaches_voter(node, node) && count(&|it| self.reaches_voter(node, it)) * 2 > count(&|it| self.is_voter(it))
     }
 
     /// Whether a request of this node arrives. Any voter forwards it to the leader.
     pub fn reaches_store(&self, node: usize) -> bool {
-        let forwards = |leader| (0..self.members()).any(|it| self.reaches_voter(node, it) && self.linked(it, leader));
+        let forwards =
+            |leader| self.hosts().any(|it| self.reaches_voter(node, it) && self.hosts_are_linked(it, leader));
         !self.voters.is_used || self.voters.leader.is_some_and(|leader| self.has_majority(leader) && forwards(leader))
     }
 
@@ -57,7 +73,7 @@ impl Inner {
             return false;
         }
         (0..self.members()).for_each(|node| self.voters.joined[node] |= self.nodes[node].agent);
-        let fit: Vec<usize> = (0..self.members()).filter(|node| self.has_majority(*node)).collect();
+        let fit: Vec<usize> = self.hosts().filter(|node| self.has_majority(*node)).collect();
         // A mere election justifies no failover.
         if fit.is_empty() || self.holder(now).is_some_and(|holder| !fit.contains(&holder)) {
             self.excuses.last = now;

@@ -38,6 +38,8 @@ pub struct Promise {
     /// Connections are slow.
     pub slow: bool,
     pub level: Level,
+    /// No server may acknowledge a commit alone.
+    pub needs_two_disks: bool,
     /// The mode in the dynamic configuration.
     requested: SyncSettings,
     /// Quorum mode is in force, or may still be.
@@ -230,6 +232,7 @@ impl Inner {
         }
         if self.promise.last.is_none_or(|last| at != last && self.wal.contains(at, last)) {
             (self.promise.last, self.promise.restored) = (Some(at), false);
+            self.check_two_disks(node, at, now);
         }
     }
 

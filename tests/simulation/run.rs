@@ -78,6 +78,8 @@ pub enum StoreSetup {
     External,
     /// It needs a majority of the agents: see `model_voters.rs`.
     OnMembers,
+    /// The same with two members, and a witness as the third voter.
+    WithWitness,
     /// Each agent runs a node of the real embedded store.
     Raft,
 }
@@ -143,7 +145,11 @@ pub fn run(options: Options, clients: impl FnOnce(&Arc<World>) -> StoreClients +
     let options = Options { synchronous, wipes, ..options };
     on_paused_clock(async move |clock| {
         let names = ["a", "b", "c", REMOTE];
-        let count = if options.standby == StandbySetup::Never { 3 } else { 4 };
+        let count = match (options.store, options.standby) {
+            (StoreSetup::WithWitness, _) => 2,
+            (_, StandbySetup::Never) => 3,
+            _ => 4,
+        };
         let world = World::new(clock, options.seed, &names[..count]);
         world.lock().archive.is_used = options.archive && options.standby == StandbySetup::Never;
         if options.sites {
@@ -172,6 +178,7 @@ impl Cluster {
             (world.preset, world.guards) = (options.preset, options.guard != GuardSetup::Absent);
             world.voters.is_used = options.store != StoreSetup::External;
             world.voters.is_real = options.store == StoreSetup::Raft;
+            world.voters.witness = (options.store == StoreSetup::WithWitness).then_some(true);
             world.failsafe.begin(options.failsafe, options.forgets);
             if options.dense && options.story.is_some() {
                 world.tuning = Tuning { has_watchdog: true, has_pre_promote: true, ..Tuning::default() };
@@ -235,6 +242,9 @@ impl Cluster {
             world.standby.section = true;
             world.found_remote(now);
         }
+        if self.options.preset == Preset::Init {
+            self.enrol_hosts().await;
+        }
         for node in 0..self.nodes() {
             self.start_agent(node);
             self.wait(0, if self.options.dense { 0 } else { 3000 }).await;
@@ -247,6 +257,7 @@ impl Cluster {
         if self.options.preset == Preset::Init || self.options.synchronous && self.options.story.is_none() {
             self.change_sync().await;
         }
+        self.world.lock().promise.needs_two_disks = self.options.preset == Preset::Init && self.nodes() == 3;
         if let Some(story) = self.options.story {
             self.note_ttl();
             self.run_story(story).await;
@@ -327,15 +338,16 @@ impl Cluster {
     }
 
     pub fn restart_ended(&self) {
-        for node in 0..self.nodes() {
-            let (alive, off) = {
-                let world = self.world.lock();
-                (world.nodes[node].agent, world.nodes[node].off)
-            };
-            if !alive && !off {
-                self.kill_agent(node);
-                self.start_agent(node);
-            }
+        (0..self.nodes()).for_each(|node| self.restart_ended_agent(node));
+    }
+
+    pub fn restart_ended_agent(&self, node: usize) {
+        let (alive, off) = {
+            let world = self.world.lock();
+            (world.nodes[node].agent, world.nodes[node].off)
+        };
+        if !alive && !off {
+            self.restart_agent(node);
         }
     }
 

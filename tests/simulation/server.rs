@@ -119,6 +119,8 @@ pub struct Process {
 
 #[derive(Default)]
 pub struct Server {
+    /// Its agent starts it with the placeholder if it has no other list.
+    pub keeps_sync_names: bool,
     pub data: Option<Data>,
     pub extras: super::operations::disk::Extras,
     pub process: Option<Process>,

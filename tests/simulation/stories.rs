@@ -1,8 +1,9 @@
 //! Fixed sequences of events. They run to their end, so the report lists every violation.
 
+use super::destruction::Before;
 use super::events::TOMORROW;
 use super::faults::Fault;
-use super::model_config::SyncSettings;
+use super::model_config::{NO_SYNC, SyncSettings};
 use super::parts::Part;
 use super::planned::{Action, Defect, Delay};
 use super::requests::Lost;
@@ -13,7 +14,7 @@ use patroni::config::settings::SynchronousMode;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const SYNC: SyncSettings = SyncSettings { mode: SynchronousMode::On, strict: false, count: 1, sites: "any" };
+const SYNC: SyncSettings = SyncSettings { mode: SynchronousMode::On, ..NO_SYNC };
 /// The time for the leader key to expire and for a standby to take over.
 const FAILOVER: Duration = Duration::from_secs(120);
 
@@ -80,6 +81,8 @@ pub enum Story {
     PreparedDataLost,
     /// A standby cluster meets the faults that have decisions of their own there.
     StandbyCluster,
+    /// The primary's host is destroyed after this event.
+    PrimaryDestroyed(Before),
     Sequence(Sequence),
     /// The sequence in strict synchronous mode.
     StrictSequence(Sequence),
@@ -133,6 +136,7 @@ impl Cluster {
                 self.set_sync(SyncSettings { strict: true, ..SYNC }).await;
                 self.run_sequence(sequence).await
             }
+            Story::PrimaryDestroyed(before) => self.destroy_host_after(before, self.primary()).await,
             Story::Sequence(sequence) => self.run_sequence(sequence).await,
             Story::Planned(action, delay) => self.planned_action(action, delay).await,
             Story::DefectOfPrimary(defect) => self.defect_of_primary(defect).await,

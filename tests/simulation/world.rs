@@ -452,6 +452,7 @@ impl Inner {
         self.foreign_branches.push(branch);
         self.has_promotion_by_hand = true;
         self.log(now, format!("{} is promoted by hand", self.name(node)));
+        self.check_promotion_by_hand(node, now);
         self.begin_branch(node, at, branch, now);
         // Like an agent that has just started, its agent needs a cycle to find out.
         self.nodes[node].agent_since = now;

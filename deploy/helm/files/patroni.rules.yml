@@ -23,7 +23,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The check '{{ $labels.check }}' of {{ $labels.scope }} is critical{{ with $labels.member }} on {{ . }}{{ end }}"
-          description: Run `patronictl doctor` for the cause and the remedy.
+          description: >-
+            Run `patronictl doctor` for the cause and the remedy.{{ if eq $labels.check "commits" }} Commits wait for a
+            standby. In strict mode, `patronictl edit-config -s synchronous_mode_strict=false` accepts commits that only the
+            primary has.{{ end }}
       - alert: PatroniWarningFinding
         # These become critical if nobody acts, and have no rule of their own.
         expr: max by (scope, check, member) (patroni_findings{grade="warning", check=~"disk|certificate|slot|host|clocks"}) > 0

@@ -47,9 +47,17 @@ pub struct ApplyDynamic {
     pub ticket: Ticket,
     /// The value of the `config` key.
     pub data: Map<String, Value>,
+    pub conditions: Conditions,
+    pub reply: Recipient<DynamicApplied>,
+}
+
+/// The state of the cluster on which some settings depend.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Conditions {
     /// The reason why `short_leases` cannot be enabled, if any.
     pub against_short_leases: Option<String>,
-    pub reply: Recipient<DynamicApplied>,
+    /// See [`crate::cluster::Cluster::is_strict_by_default`].
+    pub is_strict_by_default: bool,
 }
 
 /// The effective configuration after [`ApplyDynamic`], whether or not that succeeded.
@@ -96,6 +104,7 @@ pub struct ConfigStore {
     unsaved: bool,
     /// All members support short leases.
     short_leases: bool,
+    is_strict_by_default: bool,
 }
 
 enum Work {
@@ -115,15 +124,16 @@ impl ConfigStore {
             subscribers: Subscribers::default(),
             unsaved,
             short_leases: false,
+            is_strict_by_default: false,
         }
     }
 
     fn in_force(&self, source: &dyn ConfigSource) -> Arc<Settings> {
         let settings = source.settings();
-        match settings.global.shortened().filter(|_| self.short_leases) {
-            Some(global) => Arc::new(Settings { global, ..Settings::clone(&settings) }),
-            None => settings,
-        }
+        let global = settings.global.shortened().filter(|_| self.short_leases);
+        let global = global.unwrap_or_else(|| settings.global.clone());
+        let global = if self.is_strict_by_default { global.with_strict_defaults() } else { global };
+        if global == settings.global { settings } else { Arc::new(Settings { global, ..Settings::clone(&settings) }) }
     }
 
     fn work(&mut self, work: Work, ctx: &mut Context<Self>) {
@@ -168,21 +178,38 @@ impl ConfigStore {
             false
         });
         self.unsaved |= changed;
+        let Conditions { against_short_leases, is_strict_by_default } = message.conditions;
+        let default_has_changed = self.set_strict_default(source, is_strict_by_default);
         let wanted = source.settings().global.short_leases.is_some();
-        let short_leases = wanted && message.against_short_leases.is_none();
+        let short_leases = wanted && against_short_leases.is_none();
         let switched = std::mem::replace(&mut self.short_leases, short_leases) != short_leases;
         let settings = self.in_force(source);
         let ttl = settings.global.ttl.as_secs();
-        match message.against_short_leases {
+        match against_short_leases {
             Some(reason) if wanted => tracing::info!("Short leases are not in force, ttl is {ttl}: {reason}"),
             None if wanted && switched => tracing::info!("Short leases are in force, ttl is {ttl}"),
             _ => {}
         }
         let dynamic = source.dynamic();
         message.reply.do_send(DynamicApplied { ticket: message.ticket, settings: settings.clone(), dynamic });
-        if changed || switched {
+        if changed || switched || default_has_changed {
             tell(&self.subscribers.all, &settings);
         }
+    }
+
+    /// Returns whether that changes the settings.
+    fn set_strict_default(&mut self, source: &dyn ConfigSource, is_on: bool) -> bool {
+        let before = self.in_force(source);
+        self.is_strict_by_default = is_on;
+        let after = self.in_force(source);
+        match (before.global.synchronous_mode_strict, after.global.synchronous_mode_strict) {
+            (false, true) => tracing::info!("Strict synchronous mode is on: three servers can confirm commits"),
+            (true, false) => {
+                tracing::info!("Strict synchronous mode is off: fewer than three servers can confirm commits")
+            }
+            _ => {}
+        }
+        before.global != after.global
     }
 
     fn reloaded(&mut self, source: &dyn ConfigSource, result: Result<bool, String>) {

@@ -118,7 +118,7 @@ impl Fixture {
         self.store.do_send(ApplyDynamic {
             ticket,
             data,
-            against_short_leases: None,
+            conditions: Default::default(),
             reply: self.probe.clone().recipient(),
         });
     }

@@ -2,7 +2,7 @@
 
 use super::run_cycle::{CONFIGURE, LOAD, OBSERVE, STATUS};
 use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_timeout};
-use crate::actors::config_store::{ApplyDynamic, DynamicApplied};
+use crate::actors::config_store::{ApplyDynamic, Conditions, DynamicApplied};
 use crate::actors::messages::{
     ApiServed, Ask, ClusterLoaded, Executed, HostReported, Observed, ReportTo, ServerMoved, SettingsChanged,
     StatusResponse, Ticket, Wake,
@@ -24,15 +24,15 @@ impl Coordinator {
         let obstacle =
             |_| short_leases::obstacle(cluster, &self.settings.name, self.settings.store.name(), &self.watchdog);
         let against_short_leases = config.data.get(SHORT_LEASES).and_then(obstacle);
-        if self.config.applied.as_ref().is_some_and(|(key, against)| key == config && *against == against_short_leases)
-        {
+        let conditions = Conditions { against_short_leases, is_strict_by_default: cluster.is_strict_by_default() };
+        if self.config.applied.as_ref().is_some_and(|(key, applied)| key == config && *applied == conditions) {
             return false;
         }
-        self.config.offered = Some((config.clone(), against_short_leases.clone()));
+        self.config.offered = Some((config.clone(), conditions.clone()));
         self.deadline(ticket, CONFIGURE_TIMEOUT, ctx);
         let reply = ctx.address().recipient();
         let data = (*config.data).clone();
-        self.partners.config.do_send(ApplyDynamic { ticket, data, against_short_leases, reply });
+        self.partners.config.do_send(ApplyDynamic { ticket, data, conditions, reply });
         true
     }
 

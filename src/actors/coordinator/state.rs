@@ -1,6 +1,7 @@
 //! The coordinator's state, by topic.
 
 use super::schedule::Schedule;
+use crate::actors::config_store::Conditions;
 use crate::clock::Clock;
 use crate::cluster::host::HostReport;
 use crate::cluster::{ClusterConfig, Postmaster};
@@ -24,10 +25,9 @@ pub(super) struct Identity {
 /// The dynamic configuration on its way from the DCS to the settings.
 pub(super) struct ConfigDelivery {
     pub effective: Arc<Map<String, Value>>,
-    /// The `config` key that the config store has acknowledged, and the one last sent to it, each with the reason that
-    /// prevented short leases.
-    pub applied: Option<(ClusterConfig, Option<String>)>,
-    pub offered: Option<(ClusterConfig, Option<String>)>,
+    /// The `config` key that the config store has acknowledged, and the one last sent to it.
+    pub applied: Option<(ClusterConfig, Conditions)>,
+    pub offered: Option<(ClusterConfig, Conditions)>,
 }
 
 /// The latest knowledge about the local server.

@@ -10,8 +10,6 @@ use std::path::{Path, PathBuf};
 /// Size at which the file is rotated.
 const FILE_BYTES: u64 = 10_000_000;
 const MODE: u32 = 0o600;
-/// Sections and keys of the configuration that hold commands under other names.
-const SCRIPTS: [&str; 3] = ["callbacks", "before_stop", "pre_promote"];
 
 pub struct JournalFile {
     path: PathBuf,
@@ -57,7 +55,7 @@ fn mask(value: &mut Value, name: &str, is_script: bool) {
         Value::Array(items) => items.iter_mut().for_each(|item| mask(item, "", is_script)),
         Value::Object(entries) => {
             for (key, value) in entries {
-                mask(value, key, is_script || SCRIPTS.contains(&key.as_str()));
+                mask(value, key, is_script || secrets::SCRIPTS.contains(&key.as_str()));
             }
         }
         _ => {}

@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::cluster::host::{HostReport, HostTask, HostWork};
 use crate::cluster::membership::Membership;
 use crate::ha::{Command, Outcome};
-use crate::membership::{Stage, State, pki};
+use crate::membership::{State, pki};
 use crate::postgres::provision::password::Commit;
 use actix::{Actor, AsyncContext, Context, Handler, Recipient, WrapFuture};
 use std::cell::{Cell, RefCell};
@@ -123,8 +123,9 @@ impl<H: Host> Worker<H> {
             HostWork::SetPassword if membership.servers().count() == 1 => host.set_password(Commit::Local).await?,
             HostWork::SetPassword => host.set_password(Commit::Synchronous).await?,
             HostWork::RemoveVote(address) => host.remove_vote(&address).await?,
+            HostWork::Erase => host.update(|state: State| state.erased()).await?,
             HostWork::Leave => {
-                host.update(|state| Ok(State { stage: Stage::Removed, ..state })).await?;
+                host.update(|state: State| state.erased()).await?;
                 tracing::warn!("This member was removed from the cluster: stopping");
                 host.stop();
             }

@@ -316,7 +316,8 @@ impl Gateway for RestGateway {
             server: ServerCheckup {
                 proxy_hba_gaps: gaps.ok().and_then(Result::ok).flatten(),
                 proxy_unlisted_clients: snapshot.settings.proxy.client_check(),
-                api_is_private: snapshot.settings.restapi.verify_client == VerifyClient::Required,
+                api_is_private: snapshot.settings.restapi.verify_client == VerifyClient::Required
+                    || snapshot.settings.restapi.authentication.is_some(),
                 // Behind NAT, a host may be unable to connect to its own address.
                 shown_certificate: shown.filter(|shown| shown.expires.is_some()),
                 ..server

@@ -119,6 +119,10 @@ impl DataControl for ScriptedPostgres {
         Ok(self.restart_after_bootstrap.get())
     }
 
+    async fn copy_beside(&self, source: &Upstream, cancel: Cancel) -> Result<bool, PgError> {
+        self.create_replica(Some(source), true, cancel).await.map(|()| true)
+    }
+
     async fn create_replica(&self, _: Option<&Upstream>, _: bool, mut cancel: Cancel) -> Result<(), PgError> {
         self.note("create_replica");
         if self.copy_is_refused.get() {

@@ -5,7 +5,6 @@
 use super::origin;
 use crate::cluster::{Cluster, ClusterView, Driver, MemberStatus, MemberTags, MemberView, PeerStatus};
 use crate::cluster::{ReplicationRow, connection_string};
-use crate::config::DynamicConfig;
 use crate::diagnosis::backups::BackupStatus;
 use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, MemberReport, Severity};
 use crate::diagnosis::response::Response;
@@ -16,7 +15,7 @@ use crate::ha::site_loss::{SiteLoss, Voters, site_losses};
 use crate::ha::sync::appearance;
 use crate::types::{Lsn, Wall};
 use clap::ValueEnum;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -40,8 +39,7 @@ pub fn group(
     let leader = &cluster.leader_name().and_then(|name| statuses.get(name.as_str())).cloned().unwrap_or_default();
     let written = leader.location().or(leader.xlog.as_ref().and_then(|xlog| xlog.received_location));
     let position = written.unwrap_or(cluster.last_lsn());
-    let (global, complaints) =
-        DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data));
+    let (global, complaints) = cluster.global();
     let reports = members.iter().zip(responses).zip(checkups).map(|((member, response), checkup)| {
         MemberReport::new(member, response, checkup.as_ref().filter(|_| response.is_there()))
     });

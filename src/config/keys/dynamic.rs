@@ -110,7 +110,7 @@ pub const KEYS: &[Key] = &[
     .default("off"),
     key("synchronous_mode_strict", FLAG, "block commits while there is no synchronous standby")
         .checked()
-        .default("false"),
+        .default_is("on with [three servers](../operating/synchronous.md#strict-mode) from `patroni init`, otherwise off"),
     STRICT_PLACEHOLDER,
     key("synchronous_node_count", at_least(1), "desired number of synchronous standbys").checked().default("1"),
     key(
@@ -162,7 +162,7 @@ pub const STRICT_PLACEHOLDER: Key = key(
     "in strict mode, use a placeholder standby name instead of `*`. A local value applies unless the dynamic \
          configuration sets one",
 )
-.default("false");
+.default_is("as for `synchronous_mode_strict`");
 
 const STANDBY_CLUSTER: &[Key] = &[
     key("host", TEXT, "host of the remote cluster").any_of().values("one host, or several separated by commas"),

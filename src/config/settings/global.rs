@@ -44,6 +44,11 @@ pub struct DynamicConfig {
     /// `synchronous_mode_strict_placeholder`: without standbys, strict mode waits for the previous ones or for a
     /// placeholder name instead of `*`.
     pub strict_placeholder: bool,
+    /// The operator has not set these two keys, so [`Self::with_strict_defaults`] can turn them on.
+    #[serde(default)]
+    pub strict_is_unset: bool,
+    #[serde(default)]
+    pub placeholder_is_unset: bool,
     pub synchronous_node_count: u32,
     #[serde(default)]
     pub synchronous_cross_site: CrossSite,
@@ -99,6 +104,16 @@ impl DynamicConfig {
         self.short_leases.is_some() && self.ttl < REGULAR_MIN_TTL
     }
 
+    /// These values for a cluster that has a spare standby: strict mode and its placeholder are on unless they are set.
+    /// A policy that excludes sites can leave no standby although two are running, so it needs the operator's choice.
+    #[must_use]
+    pub fn with_strict_defaults(&self) -> Self {
+        let applies = self.synchronous_mode != SynchronousMode::Off && !self.synchronous_cross_site.is_exclusive();
+        let is_strict = self.synchronous_mode_strict || applies && self.strict_is_unset;
+        let strict_placeholder = self.strict_placeholder || is_strict && self.placeholder_is_unset;
+        Self { synchronous_mode_strict: is_strict, strict_placeholder, ..self.clone() }
+    }
+
     /// Whether strict mode keeps explicit standby names and never falls back to `*`.
     #[must_use]
     pub fn keeps_sync_names(&self) -> bool {
@@ -108,6 +123,10 @@ impl DynamicConfig {
 
 /// A name for `synchronous_standby_names` that no standby has (see [`DynamicConfig::strict_placeholder`]).
 pub const STRICT_PLACEHOLDER_NAME: &str = "__patroni_strict_sync_replica_placeholder__";
+
+/// What to tell the operator while strict mode blocks commits.
+pub const STRICT_REMEDY: &str = "Start, repair or add a standby. To accept commits that only the primary has, run \
+    `patronictl edit-config -s synchronous_mode_strict=false`.";
 
 /// `synchronous_mode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ mod global;
 mod postgresql;
 
 pub use clients::{Balance, PgBouncer, Proxy, ProxyProtocol, Vip};
-pub use global::{CrossSite, DynamicConfig, STRICT_PLACEHOLDER_NAME, SynchronousMode, Timing};
+pub use global::{CrossSite, DynamicConfig, STRICT_PLACEHOLDER_NAME, STRICT_REMEDY, SynchronousMode, Timing};
 pub use postgresql::{Bootstrap, ByRole, CustomMethod, PgRole, PgUser, Postgresql, RoleSettings};
 
 use super::store::Store;

@@ -1,7 +1,6 @@
 //! `patronictl doctor`.
 
 use crate::cluster::{CertificateFile, Checkup, Cluster, HostCheckup};
-use crate::config::DynamicConfig;
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::console::Console;
@@ -16,7 +15,6 @@ use crate::ha::forecast::succession;
 use crate::ha::site_loss::site_losses;
 use crate::net::tls::{Holds, expiry};
 use futures_util::future::join_all;
-use serde_json::Map;
 use std::time::Duration;
 
 /// A busy member can miss its deadline once.
@@ -98,8 +96,7 @@ async fn gather<'c>(
         join_all(members.iter().map(|member| shown_certificate(member.data.api_url.as_deref(), TIMEOUT)))
     );
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, response)| response.peer(m.name.as_str())).collect();
-    let nothing = Map::new();
-    let (global, complaints) = DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
+    let (global, complaints) = cluster.global();
     let member_report = |(member, ((status, checkup), shown))| MemberReport {
         shown,
         ..MemberReport::new(member, status, Some(checkup))

@@ -1,7 +1,6 @@
 //! `patronictl explain`.
 
 use crate::cluster::Cluster;
-use crate::config::DynamicConfig;
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
@@ -12,7 +11,6 @@ use crate::diagnosis::explain::{ClusterExplanation, MemberExplanation};
 use crate::diagnosis::response::Response;
 use crate::ha::forecast::succession;
 use crate::ha::site_loss::site_losses;
-use serde_json::Map;
 
 /// The cluster to explain and, optionally, a single member.
 struct Asked<'a> {
@@ -76,8 +74,7 @@ async fn explain<'a>(
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, response)| response.peer(m.name.as_str())).collect();
     let leader = members.iter().position(|m| Some(&m.name) == cluster.leader_name());
     let position = leader.and_then(|at| statuses.get(at)).and_then(Response::location);
-    let nothing = Map::new();
-    let (global, _) = DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&nothing, |c| &c.data));
+    let (global, _) = cluster.global();
     let voters = match context.nodes() {
         Ok(nodes) => nodes.quorum(TIMEOUT).await.unwrap_or_default().states(),
         Err(_) => Vec::new(),

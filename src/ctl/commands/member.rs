@@ -66,7 +66,7 @@ async fn remove(
     if let Some(address) = entry.as_ref().and_then(|entry| entry.raft_address()) {
         context.nodes()?.check_removal(&address, TIMEOUT).await.map_err(CtlError::message)?;
     }
-    let prompt = format!("Remove {name} from {scope}? Its agent and PostgreSQL are stopped; its files stay.");
+    let prompt = format!("Remove {name} from {scope}? Its agent and PostgreSQL are stopped; its data stays.");
     operation::confirm(context, force || entry.is_none(), &prompt)?;
     complete(context, scope, json!({"kind": "remove", "member": name})).await?;
     context.console.line(&format!("{name} was removed."));
@@ -74,10 +74,17 @@ async fn remove(
         context
             .console
             .line("Connection strings may still name it. Print them again with `patronictl dsn --uri --direct`.");
+        let cluster = context.load(scope).await?;
         let authority = if rest.authority.is_some() { " and `patronictl rotate certificates --authority`" } else { "" };
-        context.console.line(&format!(
-            "Its disk has the cluster's secrets. Unless you erase it, run `patronictl rotate passwords`{authority}."
-        ));
+        context.console.line(&match cluster.enrolled().is_some_and(|it| !it.exposed_passwords.contains(name)) {
+            true => "It has erased the cluster's passwords and the authority's key. Its disk still has the data, and \
+                     the secrets of the backup repository if there is one."
+                .to_owned(),
+            false => format!(
+                "It could not be reached, so its disk has the cluster's secrets. Run `patronictl rotate \
+                 passwords`{authority}."
+            ),
+        });
     }
     if let Some(advice) = rest.witness_advice(None) {
         context.console.line(advice);

@@ -3,14 +3,13 @@
 use super::operation::{self, confirm};
 use crate::cluster::operation::{OtherCluster, RemoteServer, SwitchStep};
 use crate::cluster::{Cluster, Member, Operation, host_and_port, slot_name};
-use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ctl::console::Console;
 use crate::ctl::context::Context;
 use crate::ctl::operation_args::SwitchCluster;
 use crate::ctl::{CtlError, setup};
 use hyper::Method;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 /// This many WAL files can wait for an archiver that keeps up.
 const NORMAL_BACKLOG: u64 = 2;
@@ -36,7 +35,7 @@ pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), 
         )));
     }
     let slot =
-        args.slot.clone().or_else(|| (settings(&from).use_slots && settings(&to).use_slots).then(|| slot_name(source)));
+        args.slot.clone().or_else(|| (from.global().0.use_slots && to.global().0.use_slots).then(|| slot_name(source)));
     let of_source = json!({"kind": "switch", "side": "source", "other": describe(target, &to)?, "slot": slot});
     let of_target = json!({"kind": "switch", "side": "target", "other": describe(source, &from)?, "slot": slot});
     let mut on_target = async |context: &mut Context<'_>, method: Method, body: Option<Value>| match &mut other {
@@ -101,10 +100,6 @@ fn with(body: &Value, key: &str, value: Value) -> Value {
     fields.into()
 }
 
-fn settings(cluster: &Cluster) -> DynamicConfig {
-    DynamicConfig::of_dynamic(cluster.config.as_ref().map_or(&Map::new(), |config| &config.data)).0
-}
-
 fn describe(name: &str, cluster: &Cluster) -> Result<OtherCluster, CtlError> {
     let server = |member: &Member| {
         let (host, port) = host_and_port(member.data.conn_url.as_deref()?);
@@ -130,7 +125,7 @@ fn plan(args: &SwitchCluster, [from, to]: [&Cluster; 2], slot: Option<&str>, che
     lines.extend(lost.map(|slot| {
         format!("WARNING the logical slot {slot} does not move to {target}. Its consumer loses the changes that it has not read.")
     }));
-    let is_synchronous = |cluster| settings(cluster).synchronous_mode != SynchronousMode::Off;
+    let is_synchronous = |cluster: &Cluster| cluster.global().0.synchronous_mode != SynchronousMode::Off;
     if is_synchronous(from) && !is_synchronous(to) {
         lines.push(format!("WARNING {source} has synchronous_mode on, and {target} does not."));
     }

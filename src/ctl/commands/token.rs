@@ -58,9 +58,13 @@ async fn create(context: &mut Context<'_>, scope: &str, ttl: Option<&str>, forma
     let own = membership.servers().find(|(name, _)| Some(name.as_str()) == context.own_name());
     let leader = || membership.members.get(cluster.leader_name()?.as_str());
     let peer = own.map(|(_, own)| own).or_else(leader).map(|peer| peer.join_address()).unwrap_or_default();
-    let (command, expires) = (format!("sudo patroni join {peer} {}", token.reveal()), time(now + ttl));
+    let expires = time(now + ttl);
     let text = match format {
-        Format::Pretty => format!("Until {expires}, add a member by running this on its host:\n  {command}"),
+        Format::Pretty => format!(
+            "Until {expires}, add a member by running this on its host:\n  sudo patroni join {peer}\n\
+             Enter this token when it asks:\n  {}",
+            token.reveal()
+        ),
         _ => {
             let rows = vec![vec![json!(token.id), json!(expires), json!(token.reveal()), json!(peer)]];
             Rows { columns: vec!["ID", "Expires", "Token", "Peer"], rows, ..Rows::default() }.render(format)

@@ -28,7 +28,7 @@ fn published_secrets(report: &ClusterReport<'_>, out: &mut Findings) {
         out.warning(Check::Passwords, None, text, published::REMEDY);
     }
     for text in section("standby_cluster").map(|it| published::secrets_in("standby_cluster", it)).unwrap_or_default() {
-        out.warning(Check::Passwords, None, text, published::STANDBY_REMEDY);
+        out.warning(Check::Passwords, None, text, published::REMEDY);
     }
 }
 

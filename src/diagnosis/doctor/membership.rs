@@ -1,7 +1,7 @@
 //! The `membership` key of a cluster that `patroni init` created.
 
 use super::{Check, ClusterReport, Findings};
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::{Membership, Rotated};
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let Some(membership) = report.cluster.enrolled() else { return };
@@ -14,9 +14,23 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         let advice = format!("Run `patronictl rotate {}`.", rotation.what.arguments());
         out.warning(Check::Membership, None, "a rotation is unfinished, so old secrets may still work", &advice);
     }
+    exposed_secrets(membership, out);
     for (name, _) in membership.servers().filter(|(name, _)| report.cluster.member(name).is_none()) {
         let advice = format!("Start its agent. If the host is lost, run `patronictl member remove {name}`.");
         out.warning(Check::Membership, Some(name), "it has joined, but its agent is not running", &advice);
+    }
+}
+
+fn exposed_secrets(membership: &Membership, out: &mut Findings) {
+    for (hosts, secret, what) in [
+        (&membership.exposed_passwords, "passwords", Rotated::Passwords),
+        (&membership.exposed_authority, "certificate authority's key", Rotated::Authority),
+    ] {
+        if !hosts.is_empty() {
+            let hosts = Vec::from_iter(hosts.iter().map(String::as_str)).join(", ");
+            let text = format!("the {secret} may still be on the disk of a removed host: {hosts}");
+            out.warning(Check::Passwords, None, text, &format!("Run `patronictl rotate {}`.", what.arguments()));
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
 use crate::cluster::MemberStatus;
+use crate::config::settings::{STRICT_REMEDY, SynchronousMode};
 use crate::ha::sync::names;
 use serde::Serialize;
 
@@ -167,8 +168,7 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
     let names = status.synchronous_standby_names().or(leader.setting("synchronous_standby_names"));
     let commits = Commits::of(status, names, status.synchronous_commit().or(leader.setting("synchronous_commit")));
     let advice = if report.global.synchronous_mode_strict {
-        "Start, repair or add a standby. To accept commits that only the primary has, run `patronictl edit-config -s \
-         synchronous_mode_strict=false`."
+        STRICT_REMEDY
     } else {
         "Start or repair the synchronous standbys. `patronictl explain` shows why the leader still waits for them."
     };
@@ -178,10 +178,21 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
             let text = "Commits hang. The synchronous standbys are connected, but confirm nothing.";
             out.critical(Check::Commits, None, text, advice);
         }
+        _ if commits_alone(report, names) => {
+            let text = "The primary acknowledges commits without a standby, so the loss of its host would lose them.";
+            let advice = "Start, repair or add a standby. With three members from patroni init, commits wait for one \
+                          unless synchronous_mode_strict is false.";
+            out.warning(Check::Commits, None, text, advice);
+        }
         Severity::Ok => out.ok(Check::Commits, None, commits.text),
         // The checks `settings` and `machine` report these.
         Severity::Warning | Severity::Unknown => {}
     }
+}
+
+fn commits_alone(report: &ClusterReport<'_>, standby_names: Option<&str>) -> bool {
+    let is_synchronous = report.global.synchronous_mode != SynchronousMode::Off;
+    is_synchronous && standby_names.is_some_and(|text| names::parse(text).is_ok_and(|listed| listed.num == 0))
 }
 
 #[cfg(test)]
@@ -202,6 +213,20 @@ mod tests {
             })
             .concat();
             assert!(found.contains(wanted) && found.starts_with("CRITICAL commits") != wanted.is_empty(), "{found}");
+        }
+    }
+
+    #[test]
+    fn a_primary_that_commits_alone_is_a_warning_in_a_synchronous_mode() {
+        for mode in [super::SynchronousMode::Off, super::SynchronousMode::Quorum] {
+            let found = sick(|report| {
+                report.global.synchronous_mode = mode;
+                set_status(report, 0, json!({"xlog": {"location": 1}}));
+                server(report, 0).settings.insert("synchronous_standby_names".into(), String::new());
+            });
+            let is_reported =
+                found.iter().any(|it| it.starts_with("WARNING commits") && it.contains("without a standby"));
+            assert_eq!(is_reported, mode != super::SynchronousMode::Off, "{found:?}");
         }
     }
 

@@ -43,7 +43,7 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
         let advice =
             if able == 0 { "Start or add a standby." } else { "Add members, or lower synchronous_node_count." };
         out.warning(Check::Settings, None, text, advice);
-    } else if global.synchronous_mode_strict && able == wanted {
+    } else if global.synchronous_mode_strict && !global.strict_is_unset && able == wanted {
         let text = format!(
             "synchronous_mode_strict with {able} standby(s) for synchronous_node_count {wanted}: there is no spare \
              standby, and writes block when none is available"

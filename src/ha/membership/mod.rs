@@ -25,6 +25,10 @@ const RENEW_BEFORE: jiff::SignedDuration = jiff::SignedDuration::from_hours(120 
 pub struct Me {
     pub host: HostReport,
     pub leads: bool,
+    /// Its settings let it be a synchronous standby at any time.
+    pub may_confirm: bool,
+    /// Its server runs with the cluster's present data.
+    pub has_present_data: bool,
     /// For how long it has seen the operation at the current step.
     pub waited: Duration,
     pub now: Wall,
@@ -52,7 +56,7 @@ pub fn operation(cluster: &Cluster) -> Option<&Operation> {
 }
 
 fn global(cluster: &Cluster) -> DynamicConfig {
-    cluster.config.as_ref().map(|config| DynamicConfig::of_dynamic(&config.data).0).unwrap_or_default()
+    cluster.global().0
 }
 
 /// The next task, if any.
@@ -71,7 +75,7 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     }
     let Some(own) = membership.members.get(&me.host.name) else { return removal::leave(cluster, membership, me) };
     if removal::must_stop(cluster, me) {
-        return Some(Task::Run(HostWork::Leave));
+        return Some(removal::erase_and_leave(membership, own, me));
     }
     let step = operation(cluster).and_then(|operation| match &operation.kind {
         OperationKind::Rotate(rotate) => Some((operation, rotation::step(membership, operation, rotate, me))),
@@ -92,7 +96,7 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     if me.host.applied != membership.version || me.host.rotation.as_ref() != rotation {
         return Some(Task::Run(HostWork::Apply));
     }
-    if let Some(next) = published(membership, own, me) {
+    if let Some(next) = published(cluster, membership, own, me) {
         return Some(Task::Write(Box::new(next)));
     }
     let mut orders = orders(membership, me.now);
@@ -106,7 +110,7 @@ fn step_timeout(cluster: &Cluster) -> Duration {
 }
 
 /// The key with this member's entry brought up to date, if that changes it.
-fn published(membership: &Membership, own: &Enrolled, me: &Me) -> Option<Membership> {
+fn published(cluster: &Cluster, membership: &Membership, own: &Enrolled, me: &Me) -> Option<Membership> {
     if let Some(address) = me.host.address.clone().filter(|address| *address != own.address) {
         let mut next = membership.next_version();
         next.members.insert(me.host.name.clone(), Enrolled { address, ..own.clone() });
@@ -114,13 +118,15 @@ fn published(membership: &Membership, own: &Enrolled, me: &Me) -> Option<Members
     }
     let certificate = me.host.own_certificate.as_ref().filter(|certificate| **certificate != own.certificate);
     let ports = me.host.ports.map_or(own.ports, |ports| Ports { raft: own.ports.raft, ..ports });
-    if (own.applied, &own.next_key, own.ports) == (me.host.applied, &me.host.next_key, ports) && certificate.is_none() {
+    let generation = me.has_present_data.then(|| cluster.generation()).flatten();
+    let confirms = generation.or_else(|| own.confirms.clone()).filter(|_| me.may_confirm);
+    let wanted = (me.host.applied, &me.host.next_key, ports, &confirms);
+    if (own.applied, &own.next_key, own.ports, &own.confirms) == wanted && certificate.is_none() {
         return None;
     }
     let mut next = if certificate.is_some() { membership.next_version() } else { membership.clone() };
-    let certificate = certificate.unwrap_or(&own.certificate).clone();
-    let entry =
-        Enrolled { applied: me.host.applied, next_key: me.host.next_key.clone(), ports, certificate, ..own.clone() };
+    let (certificate, next_key) = (certificate.unwrap_or(&own.certificate).clone(), me.host.next_key.clone());
+    let entry = Enrolled { applied: me.host.applied, next_key, ports, certificate, confirms, ..own.clone() };
     next.members.insert(me.host.name.clone(), entry);
     Some(next)
 }

@@ -3,9 +3,9 @@
 
 use super::{Me, NO_LEADER, Step, Task, global, lagging};
 use crate::cluster::host::HostWork;
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::{Enrolled, Membership};
 use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalStep};
-use crate::cluster::{Cluster, Operation, PgState, slot_name};
+use crate::cluster::{Cluster, Operation, PgState, STRICT_FROM, slot_name};
 use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::refusal::MembershipRefusal;
@@ -33,7 +33,14 @@ pub(in crate::ha) fn plan(
         return Err(MembershipRefusal::NoSuccessor(name.to_owned()));
     }
     let is_strict = global.synchronous_mode_strict && global.synchronous_mode != SynchronousMode::Off;
-    if is_strict && cluster.member(name).is_some() && running.len() <= global.synchronous_node_count as usize {
+    let would_block = match global.strict_is_unset {
+        // The default ends with the removal, unless enough servers remain. One standby satisfies it.
+        true => {
+            running.len() <= 1 && cluster.confirming_servers().iter().filter(|it| **it != name).count() >= STRICT_FROM
+        }
+        false => running.len() <= global.synchronous_node_count as usize,
+    };
+    if is_strict && cluster.member(name).is_some() && would_block {
         return Err(MembershipRefusal::NeededForCommits(name.to_owned()));
     }
     let step = if leads { RemovalStep::Switchover } else { RemovalStep::Vote };
@@ -59,6 +66,16 @@ pub(super) fn end_outdated(cluster: &Cluster, membership: &Membership) -> Option
 pub(super) fn must_stop(cluster: &Cluster, me: &Me) -> bool {
     let is_mine = |removal: &Removal| removal.member == me.host.name && removal.step >= RemovalStep::Stop;
     !me.leads && super::operation(cluster).and_then(Operation::removal).is_some_and(is_mine)
+}
+
+/// A server first erases the cluster's secrets and records that, so that the operator need not rotate them.
+pub(super) fn erase_and_leave(membership: &Membership, own: &Enrolled, me: &Me) -> Task {
+    if own.has_erased || own.is_witness() {
+        return Task::Run(HostWork::Leave);
+    }
+    let mut next = membership.clone();
+    next.members.insert(me.host.name.clone(), Enrolled { has_erased: true, ..own.clone() });
+    Task::After(HostWork::Erase, Box::new(Task::Write(Box::new(next))))
 }
 
 /// For a member without an entry. Only a revocation proves a removal: the key may have been restored from a backup that
@@ -108,8 +125,7 @@ pub(super) fn step(
         RemovalStep::Revoke => {
             let Some(entry) = entry else { return Ok(Task::Record(Box::new(at(RemovalStep::CleanUp)))) };
             let mut next = membership.next_version();
-            next.members.remove(name);
-            entry.certificates().for_each(|certificate| next.revoke(certificate, me.now));
+            next.expel(name, entry, me.now);
             Ok(Task::Write(Box::new(next)))
         }
         // The vote is removed again, because a node that restarted before the revocation has rejoined.

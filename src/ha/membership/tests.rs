@@ -71,6 +71,7 @@ fn shown(task: Option<Task>) -> String {
         None => String::new(),
         Some(Task::Record(next)) => record(&next),
         Some(Task::After(HostWork::RemoveVote(address), next)) => format!("remove {address}, {}", shown(Some(*next))),
+        Some(Task::After(work, next)) => format!("{work:?}, {}", shown(Some(*next))),
         Some(Task::Run(work)) => format!("{work:?}"),
         Some(Task::Write(next)) => format!("{:?} without {:?}", next.members.keys(), next.revoked.keys()),
         Some(other) => format!("{other:?}"),
@@ -118,7 +119,7 @@ fn a_member_loses_its_vote_then_stops_and_then_loses_its_certificate() {
         ("b", Switchover, json!({"config": {"pause": true}}), "a", ""),
         ("b", Vote, json!({}), "a", "remove b:2, Stop"),
         ("b", Vote, json!({}), "b", ""),
-        ("b", Stop, json!({}), "b", "Leave"),
+        ("b", Stop, json!({}), "b", r#"Erase, ["a", "b", "c"] without []"#),
         ("b", Stop, json!({}), "c", ""),
         ("b", Stop, json!({}), "a", ""),
         ("b", Stop, json!({"members/b": {"state": "stopped"}}), "a", "Revoke"),
@@ -170,4 +171,46 @@ fn a_host_with_a_newer_copy_corrects_a_restored_key() {
         let ahead = with_host(name, |host| (host.saved, host.applied) = (2, 2));
         assert_eq!(next_task(&cluster(&json!({})), &ahead), Some(Task::Run(HostWork::Restore)));
     }
+}
+
+fn with_written(cluster: &Cluster, task: Option<Task>) -> Cluster {
+    match task {
+        Some(Task::After(_, task)) => with_written(cluster, Some(*task)),
+        Some(Task::Write(next)) => Cluster { membership: Some(Arc::new(*next)), ..cluster.clone() },
+        _ => cluster.clone(),
+    }
+}
+
+#[test]
+fn the_secrets_of_a_removed_server_are_exposed_unless_it_has_erased_them() {
+    let stopping = removing("b", RemovalStep::Stop, &json!({}));
+    let erased = with_written(&stopping, next_task(&stopping, &me("b")));
+    assert_eq!(next_task(&erased, &me("b")), Some(Task::Run(HostWork::Leave)));
+    for (before, exposed) in [(erased, &[][..]), (stopping, &["b"])] {
+        let revoking = Cluster { membership: before.membership, ..removing("b", RemovalStep::Revoke, &json!({})) };
+        let after = with_written(&revoking, next_task(&revoking, &me("a")));
+        assert_eq!(Vec::from_iter(&after.enrolled().unwrap().exposed_passwords), exposed);
+    }
+}
+
+#[test]
+fn a_server_counts_for_strict_mode_from_its_first_copy_until_its_settings_exclude_it() {
+    let mut cluster = cluster(&json!({"initialize": "7000000000000000001", "config": {"synchronous_mode": "quorum"}}));
+    for (name, may_confirm, has_present_data, is_strict) in [
+        ("a", true, true, false),
+        ("b", true, true, false),
+        ("c", true, false, false),
+        ("c", true, true, true),
+        // It is stopped, or copied again.
+        ("c", true, false, true),
+        ("c", false, true, false),
+        ("c", true, false, false),
+        ("c", true, true, true),
+    ] {
+        cluster = with_written(&cluster, next_task(&cluster, &Me { may_confirm, has_present_data, ..me(name) }));
+        assert_eq!(global(&cluster).synchronous_mode_strict, is_strict, "{name} {may_confirm} {has_present_data}");
+    }
+    // The removal itself ends the default.
+    cluster.members.retain(|member| member.name != "c");
+    assert!(request(&cluster, "b").is_ok());
 }

@@ -31,6 +31,9 @@ pub struct RepairMemory {
     /// When the data directory was last reinitialized because of missing WAL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_for_wal_at: Option<Mono>,
+    /// When a copy last found no room beside the old data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacked_room_at: Option<Mono>,
     /// The restored timeline for which this agent has begun to replace the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_for: Option<Timeline>,

@@ -186,6 +186,12 @@ fn cloned(cycle: &mut Cycle<'_>, end: &JobEnd) {
         _ => name.strip_prefix("bootstrap ").unwrap_or(&name).to_owned(),
     };
     let done = matches!(end.result, JobResult::Done | JobResult::StillStarting);
+    if matches!(end.job, Job::CopyBeside { .. }) && !done {
+        // The old data is still there, so only the rule for missing WAL can begin the next attempt.
+        let repair = &mut cycle.memory.repair;
+        repair.copied_for_wal_at = None;
+        repair.lacked_room_at = matches!(end.result, JobResult::TryAgain(_)).then_some(end.at);
+    }
     if cycle.memory.bootstrap.is_running {
         // A clone of the remote server needs no `post_bootstrap`; only the keys of the standby cluster remain to be
         // written.

@@ -2,7 +2,7 @@
 
 use super::ancestry::{self, LeaderWal};
 use super::{archive, diverged, last_copy};
-use crate::cluster::{DataDir, PgState, ReplicationFault, Role, Upstream};
+use crate::cluster::{DataDir, Member, PgState, ReplicationFault, Role, Upstream};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{Stall, StartEvent};
@@ -123,7 +123,8 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageRes
     }
     let Some((leader, to_leader)) = upstream::to_leader(cycle.view, &cluster) else { return Ok(None) };
     let is_primary = (leader.data.role, leader.data.state) == (Some(Role::Primary), Some(PgState::Running));
-    if !is_primary {
+    let keeps_old_data = can_keep_old_data(cycle);
+    if !is_primary || !keeps_old_data && !may_delete_first(cycle) {
         return Ok(None);
     }
     if asked.name != to_leader.name && probe(cycle, &to_leader, position)?.is_none() {
@@ -134,10 +135,11 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageRes
         return Ok(None);
     }
     let Some((_, source)) = upstream::to_clone(cycle.view, &cluster, false) else { return Ok(None) };
-    let source = Some(Box::new(source));
-    let upstream = Some(Box::new(asked.clone()));
-    // A backup can lead to the same missing WAL. In a cluster from `patroni init`, pg_basebackup is always possible.
-    let job = Job::Reinitialize { source, upstream, basebackup_only: cluster.enrolled().is_some() };
+    let (source, upstream) = (Box::new(source), Some(Box::new(asked.clone())));
+    let job = match keeps_old_data {
+        true => Job::CopyBeside { source, upstream },
+        false => Job::Reinitialize { source: Some(source), upstream, basebackup_only: cluster.enrolled().is_some() },
+    };
     let refused = cycle.start("reinitializing due to missing WAL", job)?.err();
     if refused.is_none() {
         cycle.memory.repair.copied_for_wal_at = Some(cycle.view.now);
@@ -145,4 +147,34 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageRes
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(Some(refused.unwrap_or(Decision::ReinitializingMissingWal)))
+}
+
+/// A script fills the data directory itself. It can also restore a backup that leads to the same missing WAL, so a
+/// cluster from `patroni init` uses pg_basebackup, which is always possible there.
+fn can_keep_old_data(cycle: &Cycle<'_>) -> bool {
+    let uses_basebackup = cycle.cluster.enrolled().is_some() || !cycle.view.me.has_replica_scripts;
+    let lacks_room = cycle.memory.repair.lacked_room_at.is_some_and(|at| cycle.view.now.since(at) < COPY_INTERVAL);
+    uses_basebackup && !lacks_room
+}
+
+/// Whether the database would survive the loss of the primary without this data directory.
+///
+/// Standbys take turns by name. Each has published its fault in an earlier cycle, so of two that decide at the same
+/// time, at least one sees the other.
+fn may_delete_first(cycle: &Cycle<'_>) -> bool {
+    let cluster = &cycle.cluster;
+    let lacks_wal = |member: &Member| member.data.replication_fault == Some(ReplicationFault::MissingWal);
+    let others =
+        || cluster.members.iter().filter(|it| it.name != cycle.me() && Some(&it.name) != cluster.leader_name());
+    let streams = |member: &Member| {
+        let is_streaming = member.data.replication_state.as_deref() == Some("streaming");
+        member.is_running() && is_streaming && member.data.replication_fault.is_none()
+    };
+    let goes_first = |member: &Member| match member.data.state {
+        Some(PgState::CreatingReplica) => true,
+        Some(PgState::Running | PgState::Starting) => lacks_wal(member) && member.name.as_str() < cycle.me(),
+        _ => lacks_wal(member),
+    };
+    let has_other_copy = cluster.has_backup || cycle.view.me.replica_method_without_leader || others().any(streams);
+    has_other_copy && cluster.member(cycle.me()).is_some_and(lacks_wal) && !others().any(goes_first)
 }

@@ -45,6 +45,7 @@ mod slots;
 mod starting;
 mod stop;
 mod sync;
+mod sync_blocked;
 mod sync_primary;
 mod sync_priority;
 mod sync_quorum;

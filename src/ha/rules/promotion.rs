@@ -1,5 +1,6 @@
 //! The promotion of the standby that holds the lock: its steps in order, and the limits that keep it from blocking.
 
+use super::sync_blocked::CONFLICT_TIMEOUT;
 use super::{archive, candidates, demote, diverged, full_disk, slots, sync_primary, takeover, timelines, unresponsive};
 use crate::cluster::NodeStatus;
 use crate::ha::cycle::{Cycle, StageResult, Step};
@@ -10,8 +11,6 @@ use crate::ha::{Cause, Command, Decision, Job, Why, Writes};
 use crate::types::{Timeline, UnchangedLsn};
 use std::time::Duration;
 
-/// Queries that conflict with recovery are terminated when replay has stalled for this long.
-const CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The end of recovery can be as slow on every member, so a low `primary_start_timeout` would prevent all promotions.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(300);
 /// After so many failed promotions, another member gets the lock.

@@ -272,6 +272,7 @@ pub(super) fn forget(cycle: &mut Cycle<'_>) {
     sync.quorum_since = None;
     sync.confirm_until = None;
     sync.holding = false;
+    sync.blocked = None;
     sync.missing_since = None;
 }
 

@@ -5,7 +5,7 @@
 //! unknown outcome may still take effect, so `settle` rules that out before anything else is decided.
 
 use super::sync::{self, alone, filler, mode, quorum_is_active, set_list, voters, write};
-use super::{sync_priority, sync_quorum, sync_reconnect};
+use super::{sync_blocked, sync_priority, sync_quorum, sync_reconnect};
 use crate::cluster::{SyncNames, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call;
@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 /// Runs on a primary after it has renewed the lock.
 pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
+    sync_blocked::report(cycle);
     if !settle(cycle)? {
         return Ok(());
     }

@@ -3,7 +3,7 @@
 
 use super::{candidates, sync};
 use crate::cluster::{SyncNames, SyncState};
-use crate::config::settings::SynchronousMode;
+use crate::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
 use crate::ha::Command;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::quorum::{Goal, QuorumState, Transition, transitions};
@@ -181,17 +181,30 @@ pub(super) fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<Strin
     Ok(sync::write(cycle, key)?.then_some(text))
 }
 
-/// The list has no effect on a standby, and is emptied to avoid confusing operators. But a new list takes a moment to
-/// come into force, so the candidate of a switchover sets its own while the leader stops.
+/// The list has no effect on a standby, and is emptied to avoid confusing operators. A strict mode with the placeholder
+/// keeps that instead, so that a promotion by hand acknowledges nothing. A new list takes a moment to come into force,
+/// so the candidate of a switchover sets its own while the leader stops.
 pub(super) fn set_list_of_standby(cycle: &mut Cycle<'_>) {
     let Some(status) = cycle.view.status.as_ref().filter(|status| status.in_recovery) else { return };
-    if sync::mode(cycle) == SynchronousMode::Off || cycle.facts.has_lock || cycle.job.is_some() {
+    let has_placeholder = status.synchronous_standby_names == STRICT_PLACEHOLDER_NAME;
+    // Without the DCS, a new agent does not know whether strict mode is on by default.
+    if cycle.facts.has_lock || cycle.job.is_some() || has_placeholder && cycle.view.cluster.is_err() {
+        return;
+    }
+    if sync::mode(cycle) == SynchronousMode::Off {
+        if has_placeholder && !std::mem::replace(&mut cycle.memory.sync.given_back, true) {
+            cycle.defer(Command::SetSyncNames(SyncNames::Users));
+        }
         return;
     }
     let is_candidate = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
-    let text = if is_candidate && sync::quorum_is_active(cycle) { plan_promotion(cycle).1 } else { String::new() };
+    let text = match () {
+        () if is_candidate && sync::quorum_is_active(cycle) => plan_promotion(cycle).1,
+        () if cycle.view.global.keeps_sync_names() => STRICT_PLACEHOLDER_NAME.to_owned(),
+        () => String::new(),
+    };
     if status.synchronous_standby_names != text {
-        cycle.memory.sync.owned = true;
+        (cycle.memory.sync.owned, cycle.memory.sync.given_back) = (true, false);
         cycle.defer(Command::SetSyncNames(SyncNames::Own(text)));
     }
 }

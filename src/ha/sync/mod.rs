@@ -15,7 +15,7 @@ pub use crate::cluster::NameSet;
 pub use sites::SitePolicy;
 pub use tracker::{Observed, Tracker, Wanted};
 
-use crate::types::Mono;
+use crate::types::{Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};
 
 /// The synchronous replication state that is kept between cycles.
@@ -37,6 +37,12 @@ pub struct SyncMemory {
     pub quorum_since: Option<Mono>,
     /// The warning that strict mode keeps its names without an active standby has been logged.
     pub holding: bool,
+    /// Since when strict mode has had no synchronous standby, and whether the remedy has been logged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<(Mono, bool)>,
+    /// The replay position of a standby that commits wait for, until it connects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<UnchangedLsn>,
     /// Since when too few standbys of the list are connected for commits to be confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_since: Option<Mono>,

@@ -37,6 +37,8 @@ pub(crate) fn view() -> View {
         no_initdb_for: None,
         dynamic_config: Arc::new([("ttl".to_owned(), 30.into())].into_iter().collect()),
         replica_method_without_leader: false,
+        has_replica_scripts: false,
+        is_delayed: false,
         has_pre_promote: false,
         has_restore_command: false,
         store: "etcd3".to_owned(),

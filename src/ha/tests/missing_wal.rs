@@ -5,7 +5,7 @@ use crate::cluster::ReplicationFault::{Diverged, MissingWal};
 use crate::cluster::{PgState, ReplicationFault, Role};
 use crate::ha::invariant::{Invariant, check_round};
 use crate::ha::testing::*;
-use crate::ha::{Command, Job, JobKind, Round, View};
+use crate::ha::{Command, Job, JobKind, JobResult, Round, View};
 use crate::types::{Lsn, Timeline};
 use serde_json::json;
 
@@ -122,6 +122,49 @@ fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
         assert_eq!(trace.job().map(Job::kind), copies.then_some(JobKind::Reinitialize), "{what}");
         assert_eq!(fault(&trace), Some(MissingWal), "{what}");
         assert!(!copies || trace.finish.memory.repair.copied_for_wal_at.is_some(), "{what}");
+    }
+}
+
+#[test]
+fn the_old_data_is_deleted_first_only_without_room_and_beside_another_copy() {
+    let gone = responses(&[("b", true)]);
+    let with = |view: View, name, state, fault| {
+        view.member(name, 1000).member_with(name, |m| {
+            (m.data.state, m.data.replication_fault) = (Some(state), fault);
+            m.data.replication_state = (state == PgState::Running && fault.is_none()).then(|| "streaming".to_owned());
+        })
+    };
+    let lacking = |view, name| with(view, name, PgState::Running, Some(MissingWal));
+    let full = || allowed().change(|v| v.memory.repair.lacked_room_at = Some(v.now));
+    let published = || lacking(full(), "a");
+    let backed_up = || published().cluster_with(|c| c.has_backup = true);
+    for (what, view, expected) in [
+        ("there is room", allowed(), Some("beside")),
+        ("no other copy", published(), None),
+        ("another standby streams", with(published(), "c", PgState::Running, None), Some("first")),
+        ("the others cannot know yet", with(full(), "c", PgState::Running, None), None),
+        ("a backup", backed_up(), Some("first")),
+        ("the next standby waits", lacking(backed_up(), "c"), Some("first")),
+        ("another one goes first", lacking(backed_up(), "0"), None),
+        ("another one is stopping for it", with(backed_up(), "c", PgState::Stopping, Some(MissingWal)), None),
+        ("another one is being copied", with(backed_up(), "c", PgState::CreatingReplica, None), None),
+        ("a script", lacking(allowed(), "a").change(|v| v.me.has_replica_scripts = true), None),
+    ] {
+        let trace = run(&later(view, &gone, 30), &gone);
+        let how = trace.job().map(|job| if matches!(job, Job::CopyBeside { .. }) { "beside" } else { "first" });
+        assert_eq!(how, expected, "{what}");
+    }
+}
+
+#[test]
+fn a_copy_that_has_left_the_old_data_is_repeated() {
+    let gone = responses(&[("b", true)]);
+    let job = run(&later(allowed(), &gone, 30), &gone).job().cloned().unwrap();
+    for (result, lacks_room) in [(JobResult::Failed(String::new()), false), (JobResult::TryAgain(String::new()), true)]
+    {
+        let view = allowed().change(|v| v.memory.repair.copied_for_wal_at = Some(v.now)).ended(job.clone(), result);
+        let repair = run(&view, &gone).finish.memory.repair;
+        assert_eq!((repair.copied_for_wal_at, repair.lacked_room_at.is_some()), (None, lacks_room));
     }
 }
 

@@ -1,11 +1,12 @@
 //! A strict synchronous mode that keeps its names (`synchronous_mode_strict_placeholder`).
 
 use super::sync::{become_sync, key, leading, listed, steps, streams};
-use crate::cluster::NodeStatus;
+use crate::cluster::{NodeStatus, SyncNames};
 use crate::config::settings::STRICT_PLACEHOLDER_NAME as NOBODY;
-use crate::config::settings::SynchronousMode::{On, Quorum};
+use crate::config::settings::SynchronousMode::{Off, On, Quorum};
 use crate::ha::testing::*;
-use crate::ha::{JobKind, Outcome, View};
+use crate::ha::{Command, JobKind, Outcome, View};
+use crate::types::{Lsn, Timeline};
 
 const STAYS: &str = "no action. I am (a), the leader with the lock";
 const HELD: &str = "No active replication connections from Patroni members and synchronous_mode_strict is requested. ";
@@ -135,4 +136,69 @@ fn a_quorum_keeps_standbys_that_have_not_reconnected_after_a_promotion() {
     let view = strict(listed(streams(key(leading(Quorum), "b", 0, &["a"]), &[]), "ANY 1 (b)"));
     let trace = logs(view, world(), STAYS);
     assert_eq!(steps(&trace), ["key a 0 b"]);
+}
+
+#[test]
+fn the_remedy_is_logged_once_when_commits_have_waited_for_a_ttl() {
+    let alone = strict(listed(streams(key(leading(Quorum), "a", 0, &["b"]), &[]), "ANY 1 (b)"));
+    let mut view = alone.clone();
+    for (seconds, is_logged) in [(0, false), (29, false), (30, true), (60, false)] {
+        view.now = alone.now + secs(seconds);
+        let trace = run(&view, &world());
+        assert_eq!(trace.logged("synchronous_mode_strict=false"), is_logged, "{seconds}");
+        view.memory.sync = trace.finish.memory.sync;
+    }
+}
+
+/// `a` follows `b`.
+fn standby() -> View {
+    view().leader("b").member("b", 9000).change(|v| v.global.synchronous_mode = Quorum)
+}
+
+#[test]
+fn a_standby_keeps_the_placeholder_while_the_mode_is_on() {
+    let off = standby().change(|v| v.global.synchronous_mode = Off);
+    for (what, view, expected) in [
+        ("on", strict(standby()), Some(SyncNames::Own(NOBODY.to_owned()))),
+        ("it has it", strict(listed(standby(), NOBODY)), None),
+        ("not strict", listed(standby(), NOBODY), Some(SyncNames::Own(String::new()))),
+        ("no synchronous mode", listed(off, NOBODY), Some(SyncNames::Users)),
+        ("no DCS", listed(standby(), NOBODY).without_dcs(), None),
+    ] {
+        let commands = run(&view, &world()).finish.commands;
+        let list =
+            commands.into_iter().find_map(|it| if let Command::SetSyncNames(list) = it { Some(list) } else { None });
+        assert_eq!(list, expected, "{what}");
+    }
+}
+
+#[test]
+fn queries_that_block_replay_are_ended_only_while_commits_wait_for_that_standby() {
+    let behind = |view: View| view.change(|v| v.status.as_mut().unwrap().receive_lsn = Some(Lsn(5000)));
+    let detached = |view: View| view.change(|v| v.status.as_mut().unwrap().receiver = None);
+    let blocked = || detached(behind(strict(standby())));
+    let beside = |timeline| {
+        blocked().member("c", 9000).member_with("b", |m| m.data.timeline = Some(Timeline(2))).member_with("c", |m| {
+            (m.data.replication_state, m.data.timeline) = (Some("streaming".to_owned()), Some(Timeline(timeline)));
+        })
+    };
+    for (what, view, replayed, expected) in [
+        ("blocked", blocked(), 0, true),
+        ("replay advances", blocked(), 1, false),
+        ("it streams", behind(strict(standby())), 0, false),
+        ("not strict", detached(behind(standby())), 0, false),
+        ("nosync", blocked().tagged(serde_json::json!({"nosync": true})), 0, false),
+        ("delayed", blocked().change(|v| v.me.is_delayed = true), 0, false),
+        ("in pause", blocked().paused(), 0, false),
+        ("another standby confirms", beside(2), 0, false),
+        ("the other one has not followed the leader", beside(1), 0, true),
+    ] {
+        let first = run(&view, &world()).finish;
+        assert!(!first.commands.contains(&Command::EndRecoveryConflicts), "{what}");
+        let later = view.change(|v| {
+            (v.memory.sync, v.now) = (first.memory.sync, v.now + secs(1));
+            v.status.as_mut().unwrap().replay_lsn.as_mut().unwrap().0 += replayed;
+        });
+        assert_eq!(run(&later, &world()).finish.commands.contains(&Command::EndRecoveryConflicts), expected, "{what}");
+    }
 }

@@ -61,16 +61,24 @@ pub(crate) fn apply(
 
 /// The value to use if a synchronous mode is on and the rules have not set one yet in this process.
 fn unsaid(instance: &Instance, start: Option<&StartAs>, version: PgVersion) -> String {
+    let settings = instance.settings();
+    let global = &settings.global;
+    let is_standby = match start {
+        Some(start) => matches!(start, StartAs::Standby { .. }),
+        None => has_recovery_file(instance, version),
+    };
     let kept = match start {
-        Some(StartAs::Standby { .. }) => return String::new(),
+        // Whether strict mode is on by default is not known before the DCS has been read.
+        Some(StartAs::Standby { .. }) => in_file(instance).filter(|text| text == STRICT_PLACEHOLDER_NAME),
         Some(StartAs::CustomRecovery { .. }) => None,
         Some(StartAs::Primary) | None => in_file(instance),
     };
-    let strict = instance.settings().global.synchronous_mode_strict;
-    let standby = start.is_none() && has_recovery_file(instance, version);
     // In strict mode, commits must wait for a standby from the start.
-    let filler = if instance.settings().global.strict_placeholder { STRICT_PLACEHOLDER_NAME } else { "*" };
-    let filler = if strict && !standby { filler } else { "" };
+    let filler = match () {
+        () if global.keeps_sync_names() => STRICT_PLACEHOLDER_NAME,
+        () if global.synchronous_mode_strict && !is_standby => "*",
+        () => "",
+    };
     kept.filter(|text| !text.is_empty()).unwrap_or_else(|| filler.to_owned())
 }
 
@@ -116,6 +124,8 @@ mod tests {
     #[test]
     fn the_value_before_the_rules_have_set_one() {
         let strict = |s: &mut Settings| s.global.synchronous_mode_strict = true;
+        let named = |s: &mut Settings| s.global = s.global.with_strict_defaults();
+        let nobody = Some(STRICT_PLACEHOLDER_NAME);
         let off = |s: &mut Settings| s.global.synchronous_mode = SynchronousMode::Off;
         let standby_cluster =
             |s: &mut Settings| s.global.standby_cluster = Some(crate::config::StandbyCluster::default());
@@ -130,6 +140,8 @@ mod tests {
             ("what an earlier agent wrote", applied(strict, Some(&primary), Some("b")), Some("b")),
             ("strict, the list was empty", applied(strict, None, Some("")), Some("*")),
             ("a standby has no list", applied(strict, Some(&standby), Some("b")), None),
+            ("except for the placeholder", applied(named, Some(&standby), Some("b")), nobody),
+            ("which it keeps without the DCS", applied(|_| (), Some(&standby), nobody), nobody),
         ] {
             assert_eq!(value.as_deref(), wanted, "{what}");
         }

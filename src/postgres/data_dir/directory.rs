@@ -73,12 +73,12 @@ pub(crate) fn leads_to(data_dir: &Path, folder: &Path) -> bool {
 }
 
 /// The WAL directory, if it is a symlink.
-pub(super) fn wal_links(data_dir: &Path) -> Links {
+pub(crate) fn wal_links(data_dir: &Path) -> Links {
     ["pg_xlog", "pg_wal"].iter().filter_map(|name| link(data_dir.join(name))).collect()
 }
 
 /// Tablespace symlinks, which have numeric names. An in-place tablespace is not a symlink.
-pub(super) fn tablespace_links(data_dir: &Path) -> Links {
+pub(crate) fn tablespace_links(data_dir: &Path) -> Links {
     let Ok(entries) = fs::read_dir(data_dir.join("pg_tblspc")) else { return Vec::new() };
     let numbered = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_digit());
     let entries = entries.flatten().filter(|e| e.file_name().to_str().is_some_and(numbered));
@@ -231,7 +231,7 @@ fn remove_all(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Removes the control file first, so that no server can start on a partly removed directory.
-fn spoil(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn spoil(data_dir: &Path) -> io::Result<()> {
     durable::remove_file(&data_dir.join("global/pg_control"))
 }
 
@@ -246,9 +246,13 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 
 /// Removes the contents of a directory, except `lost+found`.
 pub(crate) fn empty(directory: &Path) -> io::Result<()> {
+    empty_except(directory, &[LOST_AND_FOUND])
+}
+
+pub(crate) fn empty_except(directory: &Path, kept: &[&str]) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        if entry.file_name() == LOST_AND_FOUND {
+        if kept.iter().any(|name| entry.file_name() == *name) {
             continue;
         }
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }

@@ -88,7 +88,8 @@ pub(crate) fn mark(instance: &Instance, writer: Writer) -> Result<Option<File>, 
     Ok(file.ok())
 }
 
-fn create_file(path: &Path, text: &str) -> io::Result<File> {
+/// Creates a locked file, as the standard input of a program.
+pub(crate) fn create_file(path: &Path, text: &str) -> io::Result<File> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
     durable::replace(path, text.as_bytes(), 0o600)?;
     let mut file = OpenOptions::new().read(true).append(true).open(path)?;
@@ -145,7 +146,7 @@ pub(crate) fn apply(instance: &Instance, facts: ServerFacts) -> ServerFacts {
     let Some(content) = content(&data_dir) else { return ServerFacts { unfinished: look(&data_dir), ..facts } };
     if facts.postmaster.is_some() {
         // The operator has started this server. The marker must not prevent its restart.
-        let is_outdated = content != Content::PartialCopy && !has_writers(&data_dir);
+        let is_outdated = content != Content::PartialCopy && !is_in_use(&marker(&data_dir));
         if is_outdated && let Err(error) = unmark(instance) {
             warn!("{error}");
         }
@@ -186,8 +187,8 @@ pub(crate) fn refuse_start(instance: &Instance) -> Result<(), PgError> {
     }
 }
 
-fn has_writers(data_dir: &Path) -> bool {
-    let Ok(file) = OpenOptions::new().append(true).open(marker(data_dir)) else { return false };
+fn is_in_use(input: &Path) -> bool {
+    let Ok(file) = OpenOptions::new().append(true).open(input) else { return false };
     matches!(file_lock::try_lock(&file, 0), Ok(false))
 }
 
@@ -216,19 +217,23 @@ pub(crate) async fn move_aside(instance: &Instance) -> Result<PathBuf, PgError> 
 /// Kills the leftover processes of a binary that an earlier agent started, since the WAL receiver of `pg_basebackup`
 /// never exits on its own. Fails while any of them is still running, even in another container.
 pub(crate) async fn end_writers(instance: &Instance) -> Result<(), PgError> {
-    let data_dir = instance.data_dir();
-    let Ok(file) = fs::metadata(marker(&data_dir)) else { return Ok(()) };
+    end_users_of(&marker(&instance.data_dir())).await
+}
+
+/// The same for the programs that have this file from [`create_file`] as their standard input.
+pub(crate) async fn end_users_of(input: &Path) -> Result<(), PgError> {
+    let Ok(file) = fs::metadata(input) else { return Ok(()) };
     // A script can start its next program while it is being killed.
     for _ in 0..KILL_ROUNDS {
         let mut writers = sys::with_input(file.dev(), file.ino());
         // Later commands of a pipeline have another input.
         writers.extend(sys::descendants_of(&writers.iter().map(|it| it.pid).collect(), &sys::process_stats()));
         postmaster::kill(&writers).await;
-        if !has_writers(&data_dir) {
+        if !is_in_use(input) {
             return Ok(());
         }
     }
-    Err(PgError::Program(format!("a program of an earlier agent still writes to {}", data_dir.display())))
+    Err(PgError::Program(format!("a program of an earlier agent still writes a copy; it has {} open", input.display())))
 }
 
 /// The stage of the data directory, if it is marked for initdb and is still the one that the marker was written for.

@@ -65,7 +65,7 @@ pub fn waits_to_send(pid: i32) -> bool {
 }
 
 /// The total size of the files below a directory, including linked WAL and tablespace directories.
-fn size_of(directory: &Path, depth: u32) -> u64 {
+pub(crate) fn size_of(directory: &Path, depth: u32) -> u64 {
     let size = |entry: std::fs::DirEntry| match std::fs::metadata(entry.path()) {
         Ok(found) if found.is_dir() => depth.checked_sub(1).map_or(0, |depth| size_of(&entry.path(), depth)),
         Ok(found) => found.len(),

@@ -31,7 +31,7 @@ const SEES: &str = "SELECT count(*) FROM (SELECT 'pg_tblspc/' || oid AS place FR
 const SYSTEM_ID_AT: usize = 24;
 
 /// The options of pg_basebackup with their values.
-type Options = [(String, Option<String>)];
+pub(super) type Options = [(String, Option<String>)];
 
 /// Clears the directories, whose data directory no longer exists. Contents that may belong to another server are kept
 /// and the reason is logged; pg_basebackup then fails.
@@ -50,7 +50,10 @@ async fn look_and_clear(instance: &Instance, source: &Upstream) -> Result<(), Sq
     let options = instance.settings().postgresql.basebackup.clone();
     let wal = wal_folder(&options).into_iter().map(|folder| (folder, true));
     let tablespaces = tablespace_folders(&options, &locations).into_iter().map(|folder| (folder, false));
-    for (folder, is_wal) in wal.chain(tablespaces).filter(|(folder, _)| !directory::is_empty(folder)) {
+    // A copy beside the old data leaves its directories alone.
+    let is_own = |folder: &Path| folder.canonicalize().is_ok_and(|it| directory::leads_to(&instance.data_dir(), &it));
+    let is_left_over = |folder: &Path| !directory::is_empty(folder) && !is_own(folder);
+    for (folder, is_wal) in wal.chain(tablespaces).filter(|(folder, _)| is_left_over(folder)) {
         let system_id = session.query(SYSTEM_ID).await?.first().and_then(|row| row.parse(0));
         let major = session.query(MAJOR).await?.first().and_then(|row| row.text(0)).unwrap_or_default().to_owned();
         let cleared = if sees(&session, &folder).await? {
@@ -87,19 +90,24 @@ async fn sees(session: &Session, folder: &Path) -> Result<bool, SqlError> {
     Ok(response?.first().and_then(|row| row.text(0)) != Some("0"))
 }
 
-fn wal_folder(options: &Options) -> Option<PathBuf> {
+pub(super) fn wal_folder(options: &Options) -> Option<PathBuf> {
     let option = options.iter().rfind(|(name, _)| ["waldir", "xlogdir"].contains(&name.as_str()))?;
     option.1.as_ref().map(PathBuf::from)
 }
 
 /// The local directories for the source's tablespaces: mapped, or at the same path.
 fn tablespace_folders(options: &Options, locations: &[&str]) -> Vec<PathBuf> {
-    let mapped = options.iter().filter(|(name, _)| name == "tablespace-mapping");
-    let mapped: Vec<(String, String)> = mapped.filter_map(|(_, value)| mapping(value.as_deref()?)).collect();
+    let mapped = mappings(options);
     let same = locations.iter().copied().filter(|place| !mapped.iter().any(|(old, _)| old == place));
     let folders = mapped.iter().map(|(_, new)| new.as_str()).chain(same).map(PathBuf::from);
     // Some are inside the data directory (`allow_in_place_tablespaces`).
     folders.filter(|folder| folder.is_absolute()).collect()
+}
+
+/// The source's and the local directory of each `tablespace-mapping`.
+pub(super) fn mappings(options: &Options) -> Vec<(String, String)> {
+    let mapped = options.iter().filter(|(name, _)| name == "tablespace-mapping");
+    mapped.filter_map(|(_, value)| mapping(value.as_deref()?)).collect()
 }
 
 /// Parses OLDDIR=NEWDIR. An equals sign in a name is escaped with a backslash.

@@ -17,6 +17,7 @@ use crate::postgres::programs;
 use crate::postgres::{Cancel, PgError};
 use crate::types::PgVersion;
 use serde_json::{Map, Value};
+use std::path::Path;
 use std::time::Duration;
 use tracing::{error, info, warn};
 
@@ -25,7 +26,7 @@ const TRIES: usize = 2;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The server to copy from: a connection string without the password, and an environment with the password file.
-struct Source<'a> {
+pub(super) struct Source<'a> {
     upstream: Option<&'a Upstream>,
     connstring: String,
     environment: Vec<(String, String)>,
@@ -87,7 +88,7 @@ pub async fn create_replica(
     }))
 }
 
-async fn describe<'a>(instance: &Instance, source: &'a Upstream) -> Result<Source<'a>, PgError> {
+pub(super) async fn describe<'a>(instance: &Instance, source: &'a Upstream) -> Result<Source<'a>, PgError> {
     let mut conn = member_connection(instance, source, &instance.replication_user());
     let passfile = pgpass::write(&instance.settings(), &conn)?;
     conn.shift_remove("password");
@@ -132,21 +133,12 @@ async fn basebackup(
             select_programs(instance, source).await;
             backup_targets::clear_targets(instance, source).await;
         }
-        let mut options =
-            basebackup_arguments(&instance.settings().postgresql.basebackup, server_version(instance).await);
+        let mut options = configured_arguments(instance).await;
         if !options.iter().any(|option| option.starts_with("--waldir")) {
             options.extend(linked_wal.iter().map(|wal| format!("--waldir={}", wal.display())));
         }
-        let program = Program::of_server(instance, "pg_basebackup")
-            .arg(format!("--pgdata={}", instance.data_dir().display()))
-            .args(["-X", "stream"])
-            .arg(format!("--dbname={} {}", place.connstring, conninfo::KEEPALIVES))
-            .args(&options)
-            .envs(place.environment.clone());
-        let end = with_progress(program, instance, progress)
-            .input(unfinished::mark(instance, Writer::BaseBackup)?)
-            .run(cancel)
-            .await;
+        let program = basebackup_program(instance, progress, place, &instance.data_dir(), &options);
+        let end = program.input(unfinished::mark(instance, Writer::BaseBackup)?).run(cancel).await;
         match end {
             Ok(finished) if finished.success() => return Ok(true),
             Ok(finished) => {
@@ -177,8 +169,24 @@ async fn select_programs(instance: &Instance, source: &Upstream) {
     }
 }
 
-/// Enables progress reporting, unless the user has disabled the size estimate.
-fn with_progress(program: Program, instance: &Instance, progress: &ProgressBoard) -> Program {
+pub(super) async fn configured_arguments(instance: &Instance) -> Vec<String> {
+    basebackup_arguments(&instance.settings().postgresql.basebackup, server_version(instance).await)
+}
+
+/// It reports its progress, unless the user has disabled the size estimate.
+pub(super) fn basebackup_program(
+    instance: &Instance,
+    progress: &ProgressBoard,
+    place: &Source<'_>,
+    target: &Path,
+    arguments: &[String],
+) -> Program {
+    let program = Program::of_server(instance, "pg_basebackup")
+        .arg(format!("--pgdata={}", target.display()))
+        .args(["-X", "stream"])
+        .arg(format!("--dbname={} {}", place.connstring, conninfo::KEEPALIVES))
+        .args(arguments)
+        .envs(place.environment.clone());
     let unwanted = instance.settings().postgresql.basebackup.iter().any(|(name, _)| name == "no-estimate-size");
     if unwanted { program } else { program.arg("--progress").tell_progress(progress, Work::BaseBackup) }
 }

@@ -2,6 +2,7 @@
 
 pub mod archive;
 pub(super) mod backup_targets;
+pub(super) mod beside;
 pub mod bootstrap;
 pub mod create_replica;
 pub mod interrupted;

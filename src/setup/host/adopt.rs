@@ -3,8 +3,8 @@
 use super::default_server::POSTGRES_PORT;
 use super::machine::Machine;
 use super::{block_on, programs, release, say, text, tls};
+use crate::config::parameters;
 use crate::config::settings::PgUser;
-use crate::config::{parameters, published};
 use crate::membership::{REPLICATION_USER, REWIND_USER, State};
 use crate::postgres::configuration::conf_file::{self, AUTO_CONF};
 use crate::postgres::connection::conninfo::Conninfo;
@@ -273,7 +273,7 @@ pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopt
             tls::check_client_ca(machine.args.ca_file.as_deref(), former.as_deref(), &hba)
         })
         .map_err(refuse)?;
-    let mut warnings = if role == Role::Primary { warnings_of_primary(&server, &dynamic) } else { Vec::new() };
+    let mut warnings = if role == Role::Primary { warnings_of_primary(&server) } else { Vec::new() };
     let bin_dir = crate::setup::running::programs_of(data_dir)?;
     say(format!("PostgreSQL {} in {}; address {address}", server.get("server_version"), data_dir.display()));
     let local = json!({"listen": listen(server.get("listen_addresses"), address, port), "data_dir": data_dir,
@@ -291,11 +291,8 @@ pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopt
     Ok(Adopted { role, server, port, local, dynamic, config_dir, warnings, debian, conn })
 }
 
-fn warnings_of_primary(server: &Server, dynamic: &Value) -> Vec<String> {
-    let secrets = published::secrets(&dynamic["postgresql"]).into_iter();
-    let mut warnings = Vec::from_iter(
-        secrets.map(|it| format!("after the adoption, {it}. {}", published::REMEDY.trim_end_matches('.'))),
-    );
+fn warnings_of_primary(server: &Server) -> Vec<String> {
+    let mut warnings = Vec::new();
     if !server.local_slots.is_empty() {
         warnings.push(format!(
             "these slots stay on this host, and would not survive a failover: {}. `patroni join --adopt` replaces those \

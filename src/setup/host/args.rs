@@ -83,8 +83,9 @@ pub struct BackupArguments {
 pub struct JoinArguments {
     /// Any running member, as HOST or HOST:PORT of its REST API
     pub peer: String,
-    /// The token from `patroni init` or `patronictl token create`; - reads it from standard input
-    pub token: String,
+    /// The token from `patroni init` or `patronictl token create`. Omit it, or give -, to be asked for it or to write
+    /// it to standard input: other users of the host can see arguments
+    pub token: Option<String>,
     /// Join as a voter of the embedded store without PostgreSQL
     #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "session_port", "unlisted_clients", "data_dir", "bin_dir"])]
     pub witness: bool,

@@ -90,7 +90,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         return Err(vip::in_use(address, &mac));
     }
     let dcs = args.dcs_url.as_deref().map(|url| external_dcs(url, &args.dcs_option)).transpose()?;
-    let timing = timing(args.ttl, dcs.as_ref().map_or("raft", |dcs| &dcs.name))?;
+    let ttl = ttl(args.ttl, dcs.as_ref().map_or("raft", |dcs| &dcs.name))?;
     if let Some(dcs) = &dcs
         && !read_cluster(machine, dcs, &args.name)?.is_empty()
     {
@@ -104,7 +104,8 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         Some(server) => (server.local.clone(), server.dynamic.clone(), json!({}), None),
         None => new_server(args, machine, &address, source.as_ref())?,
     };
-    let (capacity, mut dynamic) = (Capacity::of_host(&postgresql), dynamic(&timing, &shared));
+    let (capacity, mut dynamic) = (Capacity::of_host(&postgresql), defaults::for_ttl(ttl));
+    merge(&mut dynamic, &shared);
     if adopted.is_none() && source.is_none() {
         capacity.size(&mut dynamic);
     }
@@ -146,7 +147,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
         capacity.fit(&mut lowered, &dynamic.as_object().map(sizes_in).unwrap_or_default(), "the new cluster");
         merge(&mut dynamic, &json!({"postgresql": lowered}));
         // The timing of the backup suited another DCS and other hosts.
-        merge(&mut dynamic, &timing);
+        merge(&mut dynamic, &Value::from_iter(defaults::timing(ttl)));
         template.set_bootstrap(json!({"dcs": dynamic}));
     }
     files::save_config(machine, &template)?;
@@ -170,25 +171,16 @@ fn new_server(
     Ok((local, shared, json!({"initdb": initdb}), Some(data_dir)))
 }
 
-/// The dynamic keys for `--ttl` on this type of DCS.
-fn timing(ttl: Option<u32>, store: &str) -> Result<Value, String> {
-    let ttl = match (ttl, short_leases::own_obstacle(store, &WatchdogReport::default())) {
+/// The lease for `--ttl` on this type of DCS.
+fn ttl(ttl: Option<u32>, store: &str) -> Result<u32, String> {
+    match (ttl, short_leases::own_obstacle(store, &WatchdogReport::default())) {
         (Some(ttl), Some(reason)) if ttl < REGULAR_TTL => {
-            return Err(format!("--ttl {ttl} needs short leases, and {reason}; choose {REGULAR_TTL} or more"));
+            Err(format!("--ttl {ttl} needs short leases, and {reason}; choose {REGULAR_TTL} or more"))
         }
-        (Some(ttl), _) => ttl,
-        (None, Some(_)) => REGULAR_TTL,
-        (None, None) => SHORT_TTL,
-    };
-    Ok(Value::from_iter(defaults::timing(ttl)))
-}
-
-/// The first dynamic configuration.
-fn dynamic(timing: &Value, shared: &Value) -> Value {
-    let mut tree = timing.clone();
-    merge(&mut tree, &defaults::dynamic());
-    merge(&mut tree, shared);
-    tree
+        (Some(ttl), _) => Ok(ttl),
+        (None, Some(_)) => Ok(REGULAR_TTL),
+        (None, None) => Ok(SHORT_TTL),
+    }
 }
 
 fn first_state(
@@ -295,7 +287,8 @@ async fn finish(
     let token = token.reveal();
     // Scripts log the progress messages.
     if args.host.format == Format::Pretty {
-        say(format!("Within an hour, run this on each further host:\n  sudo patroni join {peer} {token}{own}"));
+        say(format!("Within an hour, run this on each further host:\n  sudo patroni join {peer}{own}"));
+        say(format!("Enter this token when it asks:\n  {token}"));
         if args.adopt {
             say("On a host with a running standby of this server, add --adopt to keep its data.");
         }

@@ -25,7 +25,7 @@ use futures_util::FutureExt as _;
 use hyper::Method;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::io::Read as _;
+use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
-    let token = read_token(&args.token)?;
+    let token = read_token(args.token.as_deref())?;
     let mut machine = Machine::new(&args.host)?;
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
     let is_new = completed.is_none();
@@ -97,11 +97,15 @@ async fn warn_of_host(args: &JoinArguments, state: &State, cluster: &Cluster) ->
     Ok(())
 }
 
-fn read_token(given: &str) -> Result<JoinToken, String> {
-    let mut text = given.to_owned();
-    if given == "-" {
-        text.clear();
-        std::io::stdin().take(1024).read_to_string(&mut text).map_err(|error| format!("standard input: {error}"))?;
+fn read_token(given: Option<&str>) -> Result<JoinToken, String> {
+    let text = match given.filter(|given| *given != "-") {
+        Some(given) => Ok(given.to_owned()),
+        None if std::io::stdin().is_terminal() => crate::setup::password::ask("Token: "),
+        None => std::io::read_to_string(std::io::stdin().take(1024)),
+    };
+    let text = text.map_err(|error| format!("cannot read the token: {error}"))?;
+    if text.trim().is_empty() {
+        return Err("no token was given; enter it in a terminal, or write it to standard input".to_owned());
     }
     JoinToken::parse(&text).ok_or_else(|| {
         "the token is incomplete or mistyped; copy all 74 characters, or get a new one with `patronictl token create`"

@@ -37,7 +37,6 @@ impl Capacity {
 
     /// Adds the limit of retained WAL to the dynamic configuration, unless it has one. Returns whether it set -1 instead.
     pub fn limit_wal(&self, dynamic: &mut Value) -> bool {
-        merge(dynamic, &json!({"postgresql": {"remove_data_directory_on_missing_wal": true}}));
         let is_set = dynamic.pointer(&format!("/postgresql/parameters/{WAL_LIMIT}")).is_some();
         let Some(limit) = self.wal_limit.filter(|_| !is_set) else { return false };
         // The limit would also invalidate the slots of an adopted server, whose consumers cannot be copied again.

@@ -57,7 +57,7 @@ impl Template {
         let is_local = address == "localhost" || address.parse::<IpAddr>().is_ok_and(|it| it.is_loopback());
         let listen = format!("{}{}", if is_local { "" } else { "localhost," }, at(ports.postgres));
         let mut section = json!({"listen": listen, "connect_address": at(ports.postgres),
-            "pgpass": machine.dir.join("pgpass"), "parameters": {"unix_socket_directories": socket_dir(machine)}});
+            "pgpass": machine.dir.join(crate::membership::PASSWORD_FILE), "parameters": {"unix_socket_directories": socket_dir(machine)}});
         if let (Some(section), Some(given)) = (section.as_object_mut(), postgresql.as_object()) {
             patch(section, given);
         }

@@ -194,7 +194,7 @@ class Rust(Patroni):
 
     def set_up(self) -> None:
         first, *others = self.members
-        token = re.findall(r'patroni join \S+ (\S+)', self.enrol(first, 'init', '--name=bench'))[0]
+        token = re.findall(r'\w{8}\.\w{32}\.\w{32}', self.enrol(first, 'init', '--name=bench'))[0]
         for host in others:
             self.enrol(host, 'join', first.address, token)
 

@@ -1,8 +1,8 @@
 //! The membership directories of the model's members. The keys and certificates are real, and are kept in memory.
 
-use super::Run;
+use crate::faults::Fault;
 use crate::model_postgres::ModelPostgres;
-use crate::run::TIME_LIMIT;
+use crate::run::{Cluster, STEP, TIME_LIMIT};
 use crate::world::Inner;
 use actix::Recipient;
 use async_trait::async_trait;
@@ -14,6 +14,7 @@ use patroni::membership::{Secrets, Stage, State, pki};
 use patroni::postgres::provision::password::Commit;
 use patroni::types::Mono;
 
+const JOIN_BOUND: std::time::Duration = std::time::Duration::from_mins(3);
 const PORTS: Ports = Ports {
     postgres: Some(5432),
     api: Some(8008),
@@ -101,9 +102,9 @@ impl Inner {
     }
 }
 
-impl Run {
+impl Cluster {
     /// `patroni init`.
-    pub(super) fn init_host(&self) {
+    pub fn init_host(&self) {
         let now = self.world.clock.wall();
         let ((authority, authority_key), key) =
             (pki::new_authority("sim", None, now).unwrap(), pki::new_key().unwrap());
@@ -119,10 +120,27 @@ impl Run {
         self.world.lock().operations.hosts.insert(0, state);
     }
 
+    /// `patroni init` on the first host, and `patroni join` on each other one as soon as that is accepted.
+    pub async fn enrol_hosts(&self) {
+        self.init_host();
+        self.start_agent(0);
+        for node in 1..self.nodes() {
+            let deadline = self.world.now() + JOIN_BOUND;
+            while self.join_host(node).await.is_none() {
+                if self.world.now() > deadline {
+                    return self.violate(format!("host {node} cannot join"));
+                }
+                self.restart_ended_agent(0);
+                tokio::time::sleep(STEP).await;
+            }
+        }
+    }
+
     /// `patroni join` on an empty host. `None`: it was refused.
-    pub(super) async fn join_host(&self, node: usize) -> Option<()> {
-        let (cluster, now, key) = (self.load(0).await, self.world.clock.wall(), pki::new_key().unwrap());
+    pub async fn join_host(&self, node: usize) -> Option<()> {
         let primary = self.primary()?;
+        let cluster = self.operator.load_now(TIME_LIMIT).await.ok()?;
+        let (now, key) = (self.world.clock.wall(), pki::new_key().unwrap());
         let name = self.world.lock().name(node);
         let state = self.world.lock().operations.hosts[&primary].clone();
         let membership =
@@ -141,7 +159,8 @@ impl Run {
         let Welcome { membership, secrets } = reception.admit(&applicant).ok()?;
         self.operator.write_membership(&membership, TIME_LIMIT).await.ok()?;
         self.world.lock().operations.hosts.insert(node, State { name, key: Some(key), secrets, membership, ..state });
-        self.reinitialize(node);
+        Fault::DiskReplaced(node).begin(self);
+        Fault::DiskReplaced(node).end(self);
         Some(())
     }
 }

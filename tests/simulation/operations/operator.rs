@@ -8,7 +8,6 @@ use crate::model_peers::api_address;
 use crate::run::TIME_LIMIT;
 use patroni::cluster::operation::{Direction, OtherCluster, RemoteServer, RestoreStep, Side, SwitchStep, UpgradeStep};
 use patroni::cluster::{Cluster, Operation};
-use patroni::config::DynamicConfig;
 use patroni::dcs::{Dcs, FailoverRequest};
 use patroni::ha::operation::switch::SwitchRequest;
 use patroni::ha::operation::{self, Action, OperationRequest, Situation};
@@ -30,16 +29,18 @@ impl Run {
     }
 
     pub(super) async fn set_up(&self) {
-        if self.layout == Layout::Enrolled {
+        let is_enrolled =
+            self.layout == Layout::Enrolled || self.options.preset == Preset::Init && self.layout != Layout::Pair;
+        if is_enrolled {
             self.init_host();
         }
         self.start_agent(0);
         self.wait(30_000, 40_000).await;
         self.configure(0).await;
         for node in 1..self.nodes() {
-            match self.layout {
-                Layout::Enrolled => self.join_host(node).await.unwrap(),
-                _ => self.start_agent(node),
+            match is_enrolled {
+                true => self.join_host(node).await.unwrap(),
+                false => self.start_agent(node),
             }
             self.wait(30_000, 40_000).await;
         }
@@ -75,7 +76,7 @@ impl Run {
             let config = Arc::make_mut(&mut state).config.as_mut()?;
             Arc::make_mut(&mut config.data).insert("backup".into(), json!({"repo": "/backups"}));
         }
-        let global = DynamicConfig::of_dynamic(&state.config.as_ref()?.data).0;
+        let global = state.global().0;
         let situation = Situation {
             cluster: &state,
             global: &global,

@@ -66,4 +66,5 @@ fn missing_wal(name: &str, change_own_wal: fn(&std::path::Path)) {
     patch(&cluster, json!({"remove_data_directory_on_missing_wal": true}));
     cluster.wait("the new copy", 60, || standby.sql("SELECT count(*) FROM t").as_deref() == Ok("4"));
     cluster.wait("the end of the fault", 20, || standby.get("/replica").code == 200);
+    assert!(standby.log().contains("beside the old data"), "{}", cluster.logs());
 }

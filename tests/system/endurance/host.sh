@@ -84,7 +84,7 @@ EOF
 }
 
 application() { daemon application /usr/bin/python3 /mnt/application.py "$@"; }
-new_token() { ctl token create --ttl 1d | awk '/patroni join / { print $NF }' | replace /mnt/token; }
+new_token() { ctl token create --ttl 1d | awk 'END { print $NF }' | replace /mnt/token; }
 servers() { ctl member -f tsv | awk -v port="$1" '$3 == "server" { print $2 ":" port }' | paste -sd,; }
 
 # Gives the application and Prometheus what an operator has to give them after a change.

@@ -48,7 +48,8 @@ impl Cluster {
 
     pub fn perform(&mut self, step: Step) -> Result<[Seen; 2], Failure> {
         assert!(step.parts().all(|part| self.is_possible(part)), "{step} is not possible in this cluster");
-        let allow = |(number, it)| (number, it, allowance(step, self.servers.len() - 1, self.setup.has("strict"), it));
+        let is_strict = self.setup.has("strict") || self.servers.len() >= patroni::cluster::STRICT_FROM;
+        let allow = |(number, it)| (number, it, allowance(step, self.servers.len() - 1, is_strict, it));
         let allowances: Vec<_> = self.clients().into_iter().map(allow).collect();
         let operator = self.operator(step);
         self.history.forget_recent();

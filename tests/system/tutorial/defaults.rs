@@ -1,6 +1,7 @@
 //! The defaults of `patroni init`.
 
 mod extensions;
+mod strict;
 
 use crate::tutorial::testbed::Testbed;
 

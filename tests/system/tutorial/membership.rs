@@ -1,6 +1,6 @@
 //! `patroni init`, `patroni join`, and the commands that change the members and their secrets.
 
-use crate::tutorial::page::token_in;
+use crate::tutorial::page::{token_in, with_token};
 use crate::tutorial::testbed::{TIMEOUT, Testbed};
 use std::time::{Duration, Instant};
 
@@ -60,7 +60,10 @@ impl Testbed {
     }
 
     fn join_command(&mut self, member: &str) -> String {
-        self.ok(member, "patronictl token create").lines().last().unwrap().trim().to_owned()
+        let output = self.ok(member, "patronictl token create");
+        let (command, token) = (output.lines().nth(1).unwrap().trim(), token_in(&output).unwrap());
+        assert!(command.starts_with("sudo patroni join ") && !command.contains(&token), "{output}");
+        with_token(command, &token)
     }
 
     /// Waits until `doctor` has no finding. The findings of a busy or nearly full test machine do not count,
@@ -83,7 +86,7 @@ pub(super) fn follow_readme(testbed: &mut Testbed) {
     commands.iter().for_each(|(host, _)| testbed.install(host));
     let (started, mut token) = (Instant::now(), String::new());
     for (host, command) in commands {
-        let output = testbed.ok(host, &format!("sudo patroni {}", command.replace("TOKEN", &token)));
+        let output = testbed.ok(host, &with_token(&format!("sudo patroni {command}"), &token));
         token = token_in(&output).unwrap_or(token);
         assert_eq!(output.contains("Add a third member, or a witness"), host == "db2", "{output}");
     }
@@ -206,9 +209,11 @@ fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_l
     testbed.until("db2", "! patronictl raft | grep 10.0.0.1");
     testbed.until(&leader, "test ! -e /var/lib/postgresql/prod/data/pg_replslot/db1");
     testbed.ok("db1", &join);
-    testbed.is_healthy("db1");
+    let exposed = "(patronictl doctor || true) | grep -c 'may still be on the disk of a removed host: db1'";
+    assert_eq!(testbed.until("db1", exposed), "2\n");
 
     rotate_everything(testbed);
+    testbed.is_healthy("db1");
 
     // The leader leaves.
     let leader = testbed.leader("db1", "", 2);
@@ -217,7 +222,13 @@ fn three_commands_give_a_cluster_whose_hosts_and_secrets_can_be_replaced_under_l
         &format!("patronictl member remove {leader} --force"),
         "run the command on another member",
     );
-    assert!(testbed.ok("db1", &format!("patronictl member remove {leader} --force")).contains("or a witness"));
+    let password = setting(testbed, "db1", "username: postgres");
+    let output = testbed.ok("db1", &format!("patronictl member remove {leader} --force"));
+    assert!(output.contains("or a witness") && output.contains("It has erased"), "{output}");
+    testbed.ok(
+        &leader,
+        &format!("test -z \"$(grep -rl {password} {DIR})\"; grep '\"authority_key\": null' {DIR}/state.json"),
+    );
     testbed.until(&leader, "! systemctl is-active patroni && test ! -e /var/lib/postgresql/prod/data/postmaster.pid");
     assert!(testbed.ok(&leader, "runuser -u postgres -- patroni /etc/patroni/patroni.yml").contains("was removed"));
     writes(testbed);

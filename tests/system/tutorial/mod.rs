@@ -88,7 +88,7 @@ fn follow_text(testbed: &mut Testbed, path: &str, page: &str, hosts: &[&str]) {
     assert!(prompts > 0 && steps.len() == prompts, "{steps:?}");
     let (mut has_failed_over, mut token) = (false, String::new());
     for step in steps.into_iter().filter(|step| !SKIPPED.contains(&step.command.as_str())) {
-        let step = &Step { command: step.command.replace("TOKEN", &token), ..step };
+        let step = &Step { command: page::with_token(&step.command, &token), ..step };
         for host in if step.host == "all" { hosts.to_vec() } else { vec![step.host.as_str()] } {
             println!("{}@{host}: {}", step.user, step.command.lines().next().unwrap());
             testbed.power_on(host);

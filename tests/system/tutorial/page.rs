@@ -77,6 +77,12 @@ pub fn token_in(output: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
+/// The command as a reader runs it, who enters the token when `patroni join` asks for it.
+pub fn with_token(command: &str, token: &str) -> String {
+    let asks = command.trim_start_matches("sudo ").starts_with("patroni join ");
+    if asks { format!("echo {token} | {command}") } else { command.replace("TOKEN", token) }
+}
+
 /// WAL positions, dates, times, tokens and system identifiers.
 fn varies(word: &str) -> bool {
     let is_number = |part: &str, radix| !part.is_empty() && part.chars().all(|c| c.is_digit(radix));

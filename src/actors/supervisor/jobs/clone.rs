@@ -7,6 +7,9 @@ use crate::ha::{JobPhase, JobResult};
 use crate::postgres::{PgError, StartAs};
 use tracing::error;
 
+const NO_ROOM: &str = "there is no room for a new copy beside the old data. That data is deleted first only while \
+    another standby streams or a backup exists. To delete it now, run patronictl reinit";
+
 /// Copies into an empty data directory and starts a standby. A failed or cancelled copy is removed. Data that has
 /// appeared since the rules found the directory empty (a volume mounted late) is not touched.
 pub(super) async fn run(
@@ -28,6 +31,16 @@ pub(super) async fn replace(
     upstream: Option<Box<Upstream>>,
     basebackup_only: bool,
 ) -> Result<JobResult, PgError> {
+    let copy = context.control().create_replica(source, basebackup_only, context.cancel.clone());
+    fill(context, async { copy.await.map(|()| true) }, upstream).await
+}
+
+/// Runs a copy and starts a standby. The copy returns `false` if it has no room.
+pub(super) async fn fill(
+    context: &JobContext,
+    copy: impl Future<Output = Result<bool, PgError>>,
+    upstream: Option<Box<Upstream>>,
+) -> Result<JobResult, PgError> {
     let server = &context.server;
     let facts = server.look().await;
     if server.postmaster().is_some() {
@@ -39,14 +52,15 @@ pub(super) async fn replace(
     server.set_state(PgState::CreatingReplica);
     server.set_role(Role::Uninitialized);
     context.phase(JobPhase::Copying);
-    let cancel = context.cancel.clone();
-    let copy = context.control().create_replica(source, basebackup_only, cancel);
     let end = match context.program("copy of another member", copy).await {
         Ok(end) => end,
         Err(error) => Err(error),
     };
     server.set_state(PgState::Stopped);
-    if let Err(error) = end.and_then(|()| context.check_cancelled()) {
+    if end == Ok(false) {
+        return Ok(JobResult::TryAgain(NO_ROOM.to_owned()));
+    }
+    if let Err(error) = end.and_then(|_| context.check_cancelled()) {
         if error != PgError::Cancelled {
             error!("failed to create a replica: {error}");
         }

@@ -97,6 +97,7 @@ async fn run(context: &JobContext, job: Job) -> Result<JobResult, PgError> {
         Job::Reinitialize { source, upstream, basebackup_only } => {
             reinitialize::run(context, source.as_deref(), upstream, basebackup_only).await
         }
+        Job::CopyBeside { source, upstream } => reinitialize::beside(context, &source, upstream).await,
         Job::CopySlots { upstream, slots } => copy_slots::run(context, &upstream, &slots).await,
         Job::ArchiveCheckpoint => archive_checkpoint::run(context).await,
         Job::MoveDataAside => data_dir::move_aside(context).await,

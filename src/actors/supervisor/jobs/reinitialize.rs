@@ -14,6 +14,21 @@ pub(super) async fn run(
     upstream: Option<Box<Upstream>>,
     basebackup_only: bool,
 ) -> Result<JobResult, PgError> {
+    stop(context).await?;
+    clone::replace(context, source, upstream, basebackup_only).await
+}
+
+/// The same, but the old data is kept until the copy is complete.
+pub(super) async fn beside(
+    context: &JobContext,
+    source: &Upstream,
+    upstream: Option<Box<Upstream>>,
+) -> Result<JobResult, PgError> {
+    stop(context).await?;
+    clone::fill(context, context.control().copy_beside(source, context.cancel.clone()), upstream).await
+}
+
+async fn stop(context: &JobContext) -> Result<(), PgError> {
     let timeout = Some(context.server.settings().global.retry_timeout);
     let stop = Shutdown {
         mode: StopMode::Immediate,
@@ -24,6 +39,5 @@ pub(super) async fn run(
         pauses_pools: false,
         within_restart: false,
     };
-    shut_down(context, stop).await?;
-    clone::replace(context, source, upstream, basebackup_only).await
+    shut_down(context, stop).await.map(drop)
 }

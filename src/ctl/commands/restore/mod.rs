@@ -136,7 +136,7 @@ fn consequences(restore: &Restore, point: &str) -> String {
          The restore DISCARDS ALL LATER COMMITS IN ALL DATABASES, also those made from now on.\n\
          All sessions are closed, {member} becomes the primary, and the other members are copied again.\n\
          That can take hours for a large database. Until then no failover is possible, and \
-         synchronous_mode_strict blocks commits.\n{rollback}"
+         commits wait if synchronous_mode_strict is set.\n{rollback}"
     )
 }
 

@@ -29,8 +29,21 @@ pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), EarlyEx
         // A change of a member key starts no cycle.
         cycle.wake_within(RETRY);
     }
-    let me = Me { host: host.clone(), leads: cycle.facts.has_lock && cycle.facts.is_leader, waited, now: view.wall };
+    let me = Me {
+        host: host.clone(),
+        leads: cycle.facts.has_lock && cycle.facts.is_leader,
+        may_confirm: view.me.may_confirm(),
+        has_present_data: has_present_data(cycle),
+        waited,
+        now: view.wall,
+    };
     membership::next_task(&cluster, &me).map_or(Ok(()), |task| perform(cycle, task))
+}
+
+fn has_present_data(cycle: &Cycle<'_>) -> bool {
+    let Some(status) = &cycle.view.status else { return false };
+    let is_in_service = if status.in_recovery { status.is_streaming() } else { cycle.facts.has_lock };
+    is_in_service && cycle.facts.system_id == cycle.cluster.system_id() && !super::restore::precedes_restore(cycle)
 }
 
 fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), EarlyExit> {
