@@ -241,7 +241,7 @@ pub struct Failover {
     pub dry_run: bool,
     /// State that the former primary's host is off, or that its PostgreSQL is stopped. A cluster from `patroni init` needs
     /// this for a candidate that is not in the failsafe key
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long)]
     pub primary_is_off: bool,
     /// Skip all prompts; requires --candidate
     #[arg(long)]

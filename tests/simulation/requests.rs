@@ -2,7 +2,7 @@
 
 use super::faults::Fault;
 use super::replication::SENDER_TIMEOUT;
-use super::run::{Cluster, HEAL_BOUND};
+use super::run::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::wal::Position;
 use patroni::types::Lsn;
 use std::time::Duration;
@@ -137,6 +137,7 @@ impl Cluster {
         self.world.lock().archive.is_down = true;
         sleep(Duration::from_secs(35)).await;
         Fault::NodeLost(candidate).end(self);
+        self.state_that_primary_is_off(candidate).await;
         self.fail_over(candidate).await;
         self.wait_for(HEAL_BOUND, || self.world.lock().holder(self.world.now())).await;
         self.wait(15_000, 50_000).await;
@@ -146,6 +147,20 @@ impl Cluster {
             self.violate("a promotion has left WAL in a slow archive".to_owned());
         }
         Some(())
+    }
+
+    /// `patronictl failover --primary-is-off`.
+    async fn state_that_primary_is_off(&self, candidate: usize) {
+        let name = self.world.lock().name(candidate);
+        let load = async || self.operator.load_now(TIME_LIMIT).await.unwrap();
+        while load().await.member(&name).is_none() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        if let Some(members) = patroni::diagnosis::handover::failsafe_key_with(&*load().await, &name) {
+            let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
+            self.operator.write_failsafe(&map, TIME_LIMIT).await.unwrap();
+            self.world.lock().failsafe.map.push(candidate);
+        }
     }
 
     fn has(&self, node: usize, wal: Position) -> bool {

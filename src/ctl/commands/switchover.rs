@@ -9,6 +9,7 @@ use crate::ctl::groups::{Extent, NO_GROUP};
 use crate::ctl::output::Format;
 use crate::ctl::{CtlError, rows};
 use crate::dcs::FailoverRequest;
+use crate::diagnosis::handover;
 use crate::net::http::{HttpError, HttpResponse};
 use hyper::Method;
 use serde_json::{Map, Value, json};
@@ -89,8 +90,11 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
         clusters = context.load_all(name).await?;
     }
     let request = complete(context, &clusters.main, requested)?;
+    let stated = request.candidate.as_deref().filter(|_| requested.is_primary_off);
+    let failsafe_key = stated.and_then(|candidate| handover::failsafe_key_with(&clusters.main, candidate));
     if requested.dry_run {
-        return super::dry_run::run(context, &clusters.main, &request).await;
+        let failsafe = failsafe_key.or_else(|| clusters.main.failsafe.clone());
+        return super::dry_run::run(context, &Cluster { failsafe, ..Cluster::clone(&clusters.main) }, &request).await;
     }
     let behind =
         if requested.switchover { candidate::warn(context, &clusters.main, &request).await } else { Vec::new() };
@@ -131,6 +135,11 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
             let now = context.timestamp(true);
             context.console.line(&format!("{now} Could not {action} using Patroni api, falling back to DCS"));
             let store = context.store(name)?;
+            // A leader that is off holds the lock until it expires.
+            if let Some(members) = failsafe_key {
+                let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
+                store.write_failsafe(&map, context.time_limit()).await.map_err(store_error)?;
+            }
             store.write_failover(&request, None, context.time_limit()).await.map_err(store_error)?;
             clusters
         }

@@ -4,6 +4,7 @@
 use super::{Election, Entry, Obstacle, Occasion, Verdict};
 use crate::cluster::{Branch, TimelineState, WalEnd};
 use crate::config::settings::SynchronousMode::{Off, On, Quorum};
+use crate::ha::failsafe::unaware_primary;
 use crate::types::Lsn;
 
 pub(super) type Check = Result<(), Obstacle>;
@@ -23,7 +24,9 @@ impl Election<'_> {
     fn in_leader_race(&self, entry: &Entry<'_>, all: &[Entry<'_>]) -> Check {
         self.may_lead(entry)?;
         if self.is_forced(entry) {
-            return Ok(());
+            // A request that cannot be met must not hold back the others.
+            let is_unsafe = unaware_primary(self.cluster, &entry.peer.name, self.responses).is_some();
+            return if is_unsafe { self.is_in_failsafe_map(entry) } else { Ok(()) };
         }
         self.is_in_failsafe_map(entry)?;
         self.has_promised_commits(entry, all)?;

@@ -177,15 +177,18 @@ fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>
     }
 }
 
-/// Whether this standby may take the lock, because no primary can be running without this member's consent, or on
-/// that of an earlier agent process.
+/// Logs the remedy if a manual failover to this member is refused because it is not in the map.
+pub(super) fn advise_forced(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) {
+    if let Some(primary) = unaware_primary(&cycle.cluster, cycle.me(), responses) {
+        cycle.warn(unaware_primary_advice(primary, cycle.me()));
+    }
+}
+
+/// Whether this standby may take the lock, because no primary can be running on the consent of an earlier agent
+/// process.
 pub(super) fn may_race(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> bool {
     if !cycle.view.global.failsafe_mode {
         return true;
-    }
-    if let Some(primary) = unaware_primary(&cycle.cluster, cycle.me(), responses) {
-        cycle.warn(unaware_primary_advice(primary, cycle.me()));
-        return false;
     }
     let Some(map) = cycle.cluster.failsafe.as_ref() else { return true };
     let Some(until) = cycle.memory.failsafe.promised_until.filter(|until| *until > cycle.view.now) else { return true };

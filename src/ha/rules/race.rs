@@ -7,7 +7,7 @@ use crate::cluster::{Branch, NodeStatus, PeerStatus, Upstream};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, Lease, StageResult, Step};
-use crate::ha::election::{Election, ElectionResult, Occasion, Request, Verdict, elect};
+use crate::ha::election::{Election, ElectionResult, Obstacle, Occasion, Request, Verdict, elect};
 use crate::ha::takeover::Origin;
 use crate::ha::{Cause, Command, Decision, Event, Victory, upstream};
 use crate::types::lease::scaled;
@@ -147,6 +147,10 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     if let Verdict::Undecided { left, .. } = own.verdict {
         cycle.wake_within(RETRY.min(left));
         return Err(EarlyExit::End(Box::new(Decision::AwaitingMembers)));
+    }
+    if own.obstacle() == Some(Obstacle::NotInFailsafeMap) && request.is_some_and(|it| it.candidate == Some(cycle.me()))
+    {
+        failsafe::advise_forced(cycle, &responses);
     }
     let has_failed_to_catch_up = own.must_catch_up && cycle.memory.race.no_catch_up_until > Some(view.now);
     let has_won = result.winners().contains(&own.name) && !has_failed_to_catch_up;

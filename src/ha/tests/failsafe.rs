@@ -413,4 +413,7 @@ fn a_cluster_from_init_fails_over_to_a_member_outside_the_map_only_if_no_primary
     assert!(is_promoted(asked(&["b"]).enrolled(), world().peer(peer("b", 1000))), "b is a standby");
     assert!(is_promoted(asked(&["b", "a"]).enrolled(), world()), "the operator has stated that b is off");
     assert!(is_promoted(asked(&["b"]), world()), "as in Patroni");
+    let for_other = on(view().failover(None, Some("c")), &["a", "b"]).member("c", 900).enrolled();
+    let for_other = for_other.change(|v| v.memory.failsafe.promised_until = Some(v.now));
+    assert!(is_promoted(for_other, world().peer(peer("c", 900))), "a request that cannot be met holds nobody back");
 }
