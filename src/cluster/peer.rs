@@ -64,6 +64,9 @@ pub struct PeerStatus {
     /// The member's server runs, but did not respond to its agent in time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
+    /// A synchronous or quorum standby is connected to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_sync_standby: bool,
     /// The start of the last WAL record of a primary that has shut down cleanly and has not been started again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_checkpoint: Option<Lsn>,
@@ -143,6 +146,7 @@ impl PeerStatus {
         let in_recovery = !(position(wal, "location") > Lsn(0) || role == Some(Role::Primary));
         let standby = position(wal, "received_location").max(position(wal, "replayed_location"));
         let complete: Option<Lsn> = typed(response, "complete_location");
+        let mut senders = response.get("replication").and_then(Value::as_array).into_iter().flatten();
         let flag = |key: &str| response.get(key).and_then(Value::as_bool).unwrap_or(false);
         Self {
             name: name.to_owned(),
@@ -168,6 +172,7 @@ impl PeerStatus {
             site: response.get("site").and_then(Value::as_str).map(str::to_owned),
             system_id,
             is_busy: false,
+            has_sync_standby: senders.any(|row| row.get("sync_state").is_some_and(|it| it == "sync" || it == "quorum")),
             shutdown_checkpoint: None,
             disk_write_age: response.get("disk_write_age").map(|age| seconds(age).unwrap_or(Duration::MAX)),
         }

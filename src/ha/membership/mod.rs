@@ -25,7 +25,7 @@ const RENEW_BEFORE: jiff::SignedDuration = jiff::SignedDuration::from_hours(120 
 pub struct Me {
     pub host: HostReport,
     pub leads: bool,
-    /// Its settings let it be a synchronous standby at any time.
+    /// Its settings let it be a synchronous standby at any time, and the operator has not taken its data away.
     pub may_confirm: bool,
     /// Its server runs with the cluster's present data.
     pub has_present_data: bool,

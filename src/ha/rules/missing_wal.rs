@@ -117,8 +117,11 @@ fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageRes
     let allowed =
         cycle.view.global.remove_data_directory_on_missing_wal && !cycle.facts.paused && !cycle.in_standby_cluster();
     let too_early = cycle.memory.repair.copied_for_wal_at.is_some_and(|at| cycle.view.now.since(at) < COPY_INTERVAL);
-    // A member in the `sync` key may be the only one that can take over.
-    if !allowed || too_early || diverged::too_early(cycle).is_some() || cluster.sync.matches(cycle.me(), true) {
+    // A member in the `sync` key may be the only one that can take over, so it waits until the leader has removed it. A
+    // strict mode that keeps its last standbys never does, and commits would wait for good.
+    let is_kept = cycle.view.global.keeps_sync_names() && !cluster.sync.leader_matches(cycle.me());
+    let awaits_release = cluster.sync.matches(cycle.me(), true) && !is_kept;
+    if !allowed || too_early || diverged::too_early(cycle).is_some() || awaits_release {
         return Ok(None);
     }
     let Some((leader, to_leader)) = upstream::to_leader(cycle.view, &cluster) else { return Ok(None) };

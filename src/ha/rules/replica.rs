@@ -59,7 +59,7 @@ pub(super) fn follow(cycle: &mut Cycle<'_>, demoted: Decision, followed: Decisio
     }
     resume_replay(cycle);
     sync_quorum::set_list_of_standby(cycle);
-    sync_blocked::end_recovery_conflicts(cycle);
+    sync_blocked::end_recovery_conflicts(cycle)?;
     cut_off::end_on_standby(cycle)?;
     // While there is no leader, a standby keeps its upstream: it may still receive WAL, and before PostgreSQL 13 each
     // change needs a restart. The same applies until a returning leader has written its member key.

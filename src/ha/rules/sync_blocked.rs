@@ -1,15 +1,17 @@
 //! Commits that wait in strict mode because no standby is connected.
 
-use super::sync;
+use super::{poll, sync};
 use crate::cluster::Member;
 use crate::config::settings::{STRICT_REMEDY, SynchronousMode};
 use crate::ha::Command;
-use crate::ha::cycle::Cycle;
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::types::UnchangedLsn;
 use std::time::Duration;
 
 /// Queries that conflict with recovery are terminated when replay has stalled for this long.
 pub(super) const CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same while another member may be about to connect, such as the former leader after a switchover.
+const OTHER_STANDBY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// On the primary: logs the remedy once, when the wait has outlasted that of a failover or a restart.
 pub(super) fn report(cycle: &mut Cycle<'_>) {
@@ -29,33 +31,39 @@ pub(super) fn report(cycle: &mut Cycle<'_>) {
 
 /// On a standby: PostgreSQL connects to the primary only when it has replayed the WAL that it has. While commits wait
 /// for that, the queries that block replay are terminated, as in a promotion.
-pub(super) fn end_recovery_conflicts(cycle: &mut Cycle<'_>) {
+pub(super) fn end_recovery_conflicts(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let view = cycle.view;
     let before = cycle.memory.sync.replay.take();
     let Some(status) = view.status.as_ref().filter(|status| status.in_recovery && !status.is_streaming()) else {
-        return;
+        return Ok(());
     };
     let has_backlog = status.replays_own_wal || status.receive_lsn > status.replay_lsn;
-    if !has_backlog || !is_awaited(cycle) {
-        return;
+    let Some(leader) = cycle.cluster.leader_member().filter(|it| it.is_running() && has_backlog).cloned() else {
+        return Ok(());
+    };
+    let others = || {
+        let is_other = |it: &&Member| it.name != leader.name && it.name != cycle.me() && it.data.tags.may_confirm();
+        cycle.cluster.members.iter().filter(is_other)
+    };
+    let confirms = |other: &Member| {
+        other.data.replication_state.as_deref() == Some("streaming") && other.data.timeline == leader.data.timeline
+    };
+    if !may_be_awaited(cycle) || others().any(confirms) {
+        return Ok(());
     }
+    let timeout = if others().next().is_some() { OTHER_STANDBY_TIMEOUT } else { CONFLICT_TIMEOUT };
     let replay = UnchangedLsn::observe(before, status.replay_lsn.unwrap_or_default(), view.now);
     cycle.memory.sync.replay = Some(replay);
     cycle.wake_within(CONFLICT_TIMEOUT);
-    if replay.duration(view.now) >= CONFLICT_TIMEOUT {
+    // The key of a standby shows its connection only after that member's next cycle.
+    if replay.duration(view.now) >= timeout && !poll::ask(cycle, &[leader])?.iter().any(|it| it.has_sync_standby) {
         cycle.defer(Command::EndRecoveryConflicts);
     }
+    Ok(())
 }
 
-/// Whether the leader's commits wait until this standby connects.
-fn is_awaited(cycle: &Cycle<'_>) -> bool {
+/// Whether the leader's commits wait for this standby if no other is connected.
+fn may_be_awaited(cycle: &Cycle<'_>) -> bool {
     let is_strict = sync::mode(cycle) != SynchronousMode::Off && cycle.view.global.keeps_sync_names();
-    let Some(leader) = cycle.cluster.leader_member().filter(|leader| leader.is_running()) else { return false };
-    let confirms = |other: &Member| {
-        let streams = other.data.replication_state.as_deref() == Some("streaming");
-        let is_third = other.name != leader.name && other.name != cycle.me();
-        is_third && streams && other.data.timeline == leader.data.timeline && other.data.tags.may_confirm()
-    };
-    let is_needed = cycle.view.me.may_confirm() && !cycle.cluster.members.iter().any(confirms);
-    is_strict && is_needed && !cycle.facts.has_lock && !cycle.facts.paused
+    is_strict && cycle.view.me.may_confirm() && !cycle.facts.has_lock && !cycle.facts.paused
 }

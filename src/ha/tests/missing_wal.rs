@@ -103,6 +103,7 @@ fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
     let copied = |ago| allowed().change(|v| v.memory.repair.copied_for_wal_at = Some(v.now - secs(ago)));
     let unpublished = || super::by_hand::without_identity(allowed()).cluster_with(|c| c.timeline_state.current = None);
     let has_led = unpublished().change(|v| v.memory.repair.primary_timeline = Some(Timeline(2)));
+    let strict = |v: &mut View| (v.global.synchronous_mode_strict, v.global.strict_placeholder) = (true, true);
     for (what, view, world, copies) in [
         ("allowed", allowed(), &[("b", true)][..], true),
         ("no identities", unpublished(), &[("b", true)], true),
@@ -111,6 +112,7 @@ fn it_is_reinitialized_only_if_the_leader_has_all_of_its_data() {
         ("in pause", allowed().paused(), &[("b", true)], false),
         ("in a standby cluster", allowed().standby_cluster(), &[("b", true)], false),
         ("in the sync key", key(allowed(), "b", 0, &["a"]), &[("b", true)], false),
+        ("strict mode keeps it there", key(allowed(), "b", 0, &["a"]).change(strict), &[("b", true)], true),
         ("no primary yet", allowed().member_with("b", |m| m.data.role = Some(Role::Replica)), &[("b", true)], false),
         ("copied recently", copied(3000), &[("b", true)], false),
         ("copied an hour ago", copied(3600), &[("b", true)], true),

@@ -1,7 +1,7 @@
 //! A strict synchronous mode that keeps its names (`synchronous_mode_strict_placeholder`).
 
 use super::sync::{become_sync, key, leading, listed, steps, streams};
-use crate::cluster::{NodeStatus, SyncNames};
+use crate::cluster::{NodeStatus, PeerStatus, SyncNames};
 use crate::config::settings::STRICT_PLACEHOLDER_NAME as NOBODY;
 use crate::config::settings::SynchronousMode::{Off, On, Quorum};
 use crate::ha::testing::*;
@@ -191,7 +191,7 @@ fn queries_that_block_replay_are_ended_only_while_commits_wait_for_that_standby(
         ("delayed", blocked().change(|v| v.me.is_delayed = true), 0, false),
         ("in pause", blocked().paused(), 0, false),
         ("another standby confirms", beside(2), 0, false),
-        ("the other one has not followed the leader", beside(1), 0, true),
+        ("the other one may be about to connect", beside(1), 0, false),
     ] {
         let first = run(&view, &world()).finish;
         assert!(!first.commands.contains(&Command::EndRecoveryConflicts), "{what}");
@@ -200,5 +200,11 @@ fn queries_that_block_replay_are_ended_only_while_commits_wait_for_that_standby(
             v.status.as_mut().unwrap().replay_lsn.as_mut().unwrap().0 += replayed;
         });
         assert_eq!(run(&later, &world()).finish.commands.contains(&Command::EndRecoveryConflicts), expected, "{what}");
+    }
+    for has_sync_standby in [false, true] {
+        let world = world().peer(PeerStatus { has_sync_standby, ..peer("b", 9000) });
+        let first = run(&beside(1), &world).finish;
+        let later = beside(1).change(|v| (v.memory.sync, v.now) = (first.memory.sync, v.now + secs(5)));
+        assert_ne!(run(&later, &world).finish.commands.contains(&Command::EndRecoveryConflicts), has_sync_standby);
     }
 }

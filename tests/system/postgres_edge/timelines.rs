@@ -132,7 +132,9 @@ fn a_reserved_number_is_reached_and_pg_rewind_repairs_the_others() {
         winner.start(&start).await;
         assert_eq!(size(winner.wal("00000002.history")), None);
         assert!(old.server.promote(Some(Timeline(3))).await.is_err(), "it is a primary");
-        assert_eq!(size(old.wal("00000002.history")), None);
+        // After an error, placeholders stay until the next start, because the server may have the signal.
+        assert_eq!(old.server.look().await.newest_timeline, Some(Timeline(1)));
+        std::fs::remove_file(old.wal("00000002.history")).unwrap();
 
         assert_eq!(twin.promote(Some(2)).await, 2);
         assert_eq!(winner.promote(Some(4)).await, 4);

@@ -112,8 +112,8 @@ fn the_uri_of_a_new_cluster_has_its_address() {
     // What doctor reports about exposed passwords.
     testbed.sql("db1", "GRANT SELECT ON pg_authid TO patroni_rewind");
     testbed.ok("db1", "patronictl edit-config --force -p app.jwt_secret=sesame");
-    for text in ["REVOKE SELECT ON pg_catalog.pg_authid FROM patroni_rewind", "app.jwt_secret at GET /config"] {
-        testbed.until("db1", &format!("(patronictl doctor || true) | grep '{text}'"));
-    }
+    let revoke = "REVOKE SELECT ON pg_catalog.pg_authid FROM patroni_rewind";
+    testbed.until("db1", &format!("(patronictl doctor || true) | grep '{revoke}'"));
+    testbed.ok("db5", "curl -s --cacert ca.crt https://db1:8008/config | grep jwt_secret | grep -v sesame");
     testbed.ok("db1", "patroni leave --force; ! ip -o address | grep 10.0.0.100");
 }

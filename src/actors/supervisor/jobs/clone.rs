@@ -7,8 +7,9 @@ use crate::ha::{JobPhase, JobResult};
 use crate::postgres::{PgError, StartAs};
 use tracing::error;
 
-const NO_ROOM: &str = "there is no room for a new copy beside the old data. That data is deleted first only while \
-    another standby streams or a backup exists. To delete it now, run patronictl reinit";
+const NO_ROOM: &str = "a new copy does not fit beside the old data, or one directory of the server is inside another. \
+    The next attempt deletes the old data first, as soon as another standby streams or a backup exists. Without \
+    either, free some space or run patronictl reinit";
 
 /// Copies into an empty data directory and starts a standby. A failed or cancelled copy is removed. Data that has
 /// appeared since the rules found the directory empty (a volume mounted late) is not touched.
@@ -32,13 +33,14 @@ pub(super) async fn replace(
     basebackup_only: bool,
 ) -> Result<JobResult, PgError> {
     let copy = context.control().create_replica(source, basebackup_only, context.cancel.clone());
-    fill(context, async { copy.await.map(|()| true) }, upstream).await
+    fill(context, async { copy.await.map(|()| true) }, false, upstream).await
 }
 
 /// Runs a copy and starts a standby. The copy returns `false` if it has no room.
 pub(super) async fn fill(
     context: &JobContext,
     copy: impl Future<Output = Result<bool, PgError>>,
+    is_beside: bool,
     upstream: Option<Box<Upstream>>,
 ) -> Result<JobResult, PgError> {
     let server = &context.server;
@@ -59,6 +61,10 @@ pub(super) async fn fill(
     server.set_state(PgState::Stopped);
     if end == Ok(false) {
         return Ok(JobResult::TryAgain(NO_ROOM.to_owned()));
+    }
+    if end.is_ok() && is_beside {
+        // The old data has been given up for this complete copy.
+        context.check_cancelled()?;
     }
     if let Err(error) = end.and_then(|_| context.check_cancelled()) {
         if error != PgError::Cancelled {

@@ -25,7 +25,7 @@ pub(super) async fn beside(
     upstream: Option<Box<Upstream>>,
 ) -> Result<JobResult, PgError> {
     stop(context).await?;
-    clone::fill(context, context.control().copy_beside(source, context.cancel.clone()), upstream).await
+    clone::fill(context, context.control().copy_beside(source, context.cancel.clone()), true, upstream).await
 }
 
 async fn stop(context: &JobContext) -> Result<(), PgError> {

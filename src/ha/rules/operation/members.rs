@@ -32,12 +32,18 @@ pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), EarlyEx
     let me = Me {
         host: host.clone(),
         leads: cycle.facts.has_lock && cycle.facts.is_leader,
-        may_confirm: view.me.may_confirm(),
+        may_confirm: view.me.may_confirm() && !is_emptied_by_hand(cycle),
         has_present_data: has_present_data(cycle),
         waited,
         now: view.wall,
     };
     membership::next_task(&cluster, &me).map_or(Ok(()), |task| perform(cycle, task))
+}
+
+/// As in a restore by hand, after which the standbys need a new copy.
+fn is_emptied_by_hand(cycle: &Cycle<'_>) -> bool {
+    let server = &cycle.view.server;
+    cycle.facts.paused && server.job.is_none() && server.facts.data_dir == crate::cluster::DataDir::Empty
 }
 
 fn has_present_data(cycle: &Cycle<'_>) -> bool {

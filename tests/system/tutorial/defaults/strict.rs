@@ -22,8 +22,9 @@ fn with_three_members_no_server_acknowledges_a_commit_alone() {
     testbed.sql("db1", "CREATE TABLE t (n int)");
     testbed.until("db1", "(patronictl doctor || true) | grep '^WARNING *commits.*without a standby'");
     // The prompt discards what was typed before it appeared.
-    let typed = format!("while sleep 1; do echo {token}; done");
-    assert!(testbed.ok("db2", &format!("script -qec 'patroni join db1' /dev/null < <({typed})")).contains("Token: "));
+    let typed = format!("until grep -qs 'Token: ' /tmp/screen; do sleep 0.2; done; echo {token}");
+    let screen = testbed.ok("db2", &format!("{{ {typed}; }} | script -qfec 'patroni join db1' /tmp/screen"));
+    assert!(!screen.contains(&token), "{screen}");
     await_list(testbed, "db2", "");
     testbed.ok("db3", &format!("echo {token} | patroni join db1"));
     ["db2", "db3"].into_iter().for_each(|host| await_list(testbed, host, PLACEHOLDER));
@@ -33,6 +34,14 @@ fn with_three_members_no_server_acknowledges_a_commit_alone() {
     testbed.ok("db3", &format!("echo 'tags: {{nosync: true}}' >>/etc/patroni/patroni.yml; {reload}"));
     await_list(testbed, "db2", "");
     testbed.ok("db3", &format!("sed -i '/^tags:/d' /etc/patroni/patroni.yml; {reload}"));
+    await_list(testbed, "db2", PLACEHOLDER);
+
+    // Nor does one whose data is taken away in maintenance mode, as in a restore by hand.
+    testbed.ok("db3", "patronictl pause --wait; kill -INT $(head -1 /var/lib/postgresql/prod/data/postmaster.pid)");
+    testbed.until("db3", "cd /var/lib/postgresql/prod; test ! -e data/postmaster.pid && mv data data.old");
+    testbed.until("db1", "test $(grep -c 'Strict synchronous mode is off' /var/log/patroni.log) = 2");
+    testbed.ok("db3", "patronictl resume --wait");
+    testbed.until("db3", "curl -kfs https://db3:8008/quorum");
     await_list(testbed, "db2", PLACEHOLDER);
 
     ["db3", "db2"].into_iter().for_each(|host| drop(testbed.ok(host, "systemctl stop patroni")));
