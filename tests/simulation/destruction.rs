@@ -38,7 +38,8 @@ impl Inner {
     /// `node` acknowledges a commit at `at`.
     pub(super) fn check_two_disks(&mut self, node: usize, at: Position, now: Mono) {
         let has_it = |other: &usize| self.nodes[*other].server.end().is_some_and(|end| self.wal.contains(end, at));
-        if self.promise.needs_two_disks && (0..self.members()).filter(has_it).count() < 2 {
+        let outside = usize::from(self.foreign.is_some_and(|standby| standby.upstream == node));
+        if self.promise.needs_two_disks && (0..self.members()).filter(has_it).count() + outside < 2 {
             self.violate_once(now, format!("{} acknowledges a commit that is on one disk", self.name(node)));
         }
     }
@@ -86,7 +87,10 @@ impl Cluster {
         self.wait(1_000, 1_000).await;
         let (acknowledged, bound) = {
             let world = self.world.lock();
-            (world.promise.last, world.ttl + AFTER_LEASE)
+            // A new agent honours the failsafe consent that its predecessor may have given, for a regular lease.
+            let has_new_agents = matches!(before, Before::Shutdown | Before::Reboot);
+            let lease = if has_new_agents { world.ttl.max(patroni::types::lease::REGULAR_MIN_TTL) } else { world.ttl };
+            (world.promise.last, lease + AFTER_LEASE)
         };
         // The checks of each promotion and acknowledgement ensure that the earlier commits are there.
         let serves = || self.world.lock().promise.last.filter(|last| Some(last.lsn) > acknowledged.map(|it| it.lsn));

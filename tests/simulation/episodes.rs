@@ -1,7 +1,6 @@
 //! The episodes of a run: faults, switchovers and pauses. The cluster must recover after each.
 
 use super::faults::Fault;
-use super::model_config::Preset;
 use super::run::{Cluster, HEAL_BOUND, STEP, StandbySetup, StoreSetup, TIME_LIMIT};
 use super::sequences::Sequence;
 use patroni::dcs::FailoverRequest;
@@ -13,7 +12,7 @@ impl Cluster {
         if self.options.returns_only {
             return self.lose_successor().await;
         }
-        if self.options.preset == Preset::Init && self.world.lock().rng.u32(0..5) == 0 {
+        if self.is_enrolled() && self.world.lock().rng.u32(0..5) == 0 {
             return self.destroy_host().await;
         }
         if self.options.dense {

@@ -198,7 +198,7 @@ fn the_checker_sees_a_primary_that_commits_alone_after_init() {
     let story = Some(Story::PrimaryDestroyed(Before::Shutdown));
     let broken = |seed| Options { story, decide: lenient, ..initialized(seed, Duration::ZERO) };
     caught("acknowledges a commit that is on one disk", broken);
-    caught("no commit for 23 s after the loss of one host", broken);
+    caught("no commit for 35 s after the loss of one host", broken);
 }
 
 /// Seed 26 has an incident with a promotion by hand, and seed 88 an unguarded primary beside a voter without a DCS.

@@ -39,7 +39,7 @@ pub struct Connection {
 #[derive(Clone, Copy, Debug)]
 pub struct Foreign {
     name: usize,
-    upstream: usize,
+    pub upstream: usize,
     /// Since when the upstream's agent has been able to see the connection and to write to the DCS.
     visible_since: Mono,
 }

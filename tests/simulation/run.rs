@@ -242,7 +242,7 @@ impl Cluster {
             world.standby.section = true;
             world.found_remote(now);
         }
-        if self.options.preset == Preset::Init {
+        if self.is_enrolled() {
             self.enrol_hosts().await;
         }
         for node in 0..self.nodes() {
@@ -257,7 +257,7 @@ impl Cluster {
         if self.options.preset == Preset::Init || self.options.synchronous && self.options.story.is_none() {
             self.change_sync().await;
         }
-        self.world.lock().promise.needs_two_disks = self.options.preset == Preset::Init && self.nodes() == 3;
+        self.world.lock().promise.needs_two_disks = self.is_enrolled() && self.nodes() == 3;
         if let Some(story) = self.options.story {
             self.note_ttl();
             self.run_story(story).await;
@@ -335,6 +335,11 @@ impl Cluster {
         world.promise.settle();
         world.excuses.healed = self.world.now();
         world.take_images(self.world.now());
+    }
+
+    /// The nodes of the real embedded store have fixed partners, so no host can begin alone.
+    pub fn is_enrolled(&self) -> bool {
+        self.options.preset == Preset::Init && self.options.store != StoreSetup::Raft
     }
 
     pub fn restart_ended(&self) {

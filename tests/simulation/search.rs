@@ -157,6 +157,16 @@ fn a_dcs_that_is_restored_into_an_aborted_switch_leaves_one_primary() {
 }
 
 #[test]
+fn standbys_that_have_stopped_within_a_second_take_over_from_a_lost_primary() {
+    assert_eq!(run_seed("dense-init", 1_799_177_007_739).failure, None);
+}
+
+#[test]
+fn a_switchover_to_any_member_does_not_wait_for_a_standby_that_was_just_lost() {
+    assert_eq!(run_seed("dense-init", 1_799_177_007_752).failure, None);
+}
+
+#[test]
 fn failures_are_grouped_by_their_message() {
     let group = pattern("no primary for 60 s although a is fit to lead");
     assert_eq!(group, pattern("no primary for 90 s although c is fit to lead"));

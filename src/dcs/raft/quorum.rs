@@ -140,10 +140,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_is_behind_is_down_only_if_it_stands_still() {
-        let began = tokio::time::Instant::now();
+        let clock = &crate::clock::Clock::tokio(crate::types::Wall::UNIX_EPOCH);
+        let began = clock.mono();
         // Node 2 is slow, and node 3 is stuck.
         let ask = |address: String| async move {
-            Some(status(0, 5 + u64::from(address == "2" && began.elapsed() > Duration::from_secs(2))))
+            Some(status(0, 5 + u64::from(address == "2" && clock.mono().since(began) > Duration::from_secs(2))))
         };
         let mut statuses = [(0, 100), (1, 100), (2, 5), (3, 5)].map(|(node, applied)| Ok(status(node, applied)));
         note_stalls(statuses.iter_mut().collect(), ask).await;

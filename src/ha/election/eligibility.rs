@@ -62,8 +62,11 @@ impl Election<'_> {
         if reached.is_none() && !keeps_its_data && !within_lag.contains(&entry.peer.name) {
             self.is_within_lag(entry, confirmed)?;
         }
-        // The shutdown checkpoint will replace the votes of a requested member.
-        if !self.is_requested(entry) {
+        // The shutdown checkpoint replaces the votes in a switchover, and will do so for a requested member.
+        let is_writer_stopping =
+            self.request.and_then(|it| it.leader).is_some_and(|it| self.cluster.sync.leader_matches(it));
+        let has_checkpoint = is_writer_stopping && reached.is_some();
+        if !self.is_requested(entry) && !has_checkpoint {
             self.has_quorum(entry, all)?;
         }
         refuse(entry.peer.disk_full, Obstacle::DiskFull)

@@ -94,6 +94,10 @@ fn take_steps(cycle: &mut Cycle<'_>, observed: &Observed, confirm_until: Mono) -
             return Ok(Taken::Some);
         }
         match step {
+            Transition::Quorum { quorum, voters, .. } if gives_up_failover(cycle, observed, *quorum, voters) => {
+                cycle.wake_within(sync::LOOK);
+                return Ok(Taken::Some);
+            }
             Transition::Quorum { leader, quorum, voters } => {
                 if !write(cycle, leader, *quorum, voters)? {
                     return Ok(Taken::Some);
@@ -110,6 +114,21 @@ fn take_steps(cycle: &mut Cycle<'_>, observed: &Observed, confirm_until: Mono) -
         }
     }
     Ok(Taken::All)
+}
+
+/// Whether this step drops voters before the others have their commits, so that no standby could take over without the
+/// leader. The present key still proves who has all commits, and strict mode keeps it until the others have caught up.
+fn gives_up_failover(cycle: &Cycle<'_>, observed: &Observed, quorum: i64, voters: &NameSet) -> bool {
+    let now = state(cycle, observed);
+    let count = |names: &NameSet| i64::try_from(names.len()).unwrap_or(i64::MAX);
+    let is_within = |inner: &NameSet, outer: &NameSet| inner.difference(outer).is_empty();
+    let dropped = now.voters.difference(voters);
+    let only_drops = !voters.is_empty() && !dropped.is_empty() && is_within(voters, &now.voters);
+    let is_proof = is_within(&now.sync, &now.voters) && now.quorum + now.numsync >= count(&now.voters);
+    let are_fit = observed.untrusted.union(&sync::unfit(cycle)).intersection(&dropped).is_empty();
+    let needs_leader = quorum >= count(voters) && now.quorum < count(&now.voters);
+    let applies = cycle.view.global.keeps_sync_names() && cycle.cluster.sync.leader_matches(cycle.me());
+    applies && only_drops && is_proof && are_fit && needs_leader && is_within(&observed.active, voters)
 }
 
 fn state(cycle: &Cycle<'_>, observed: &Observed) -> QuorumState {

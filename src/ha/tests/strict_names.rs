@@ -48,6 +48,15 @@ fn without_standbys_key_and_list_stay_as_they_are() {
 }
 
 #[test]
+fn a_voter_stays_in_the_key_until_another_has_its_commits() {
+    for (lsn, wanted) in [(900, &["list ANY 1 (c)"][..]), (1000, &["list ANY 1 (c)", "key a 0 c"])] {
+        let c = ("c", "quorum", lsn);
+        let view = listed(streams(key(leading(Quorum), "a", 1, &["b", "c"]), &[c]), "ANY 1 (b,c)");
+        assert_eq!(steps(&run(&strict(view), &become_sync(&[c]))), wanted);
+    }
+}
+
+#[test]
 fn it_is_reported_once_and_again_after_a_standby_was_there() {
     let view = || strict(streams(listed(key(leading(On), "a", 0, &["b"]), "b"), &[]));
     let trace = logs(view(), world(), STAYS);
