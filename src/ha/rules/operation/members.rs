@@ -5,6 +5,7 @@ use super::{RETRY, hand_over, time_in, write};
 use crate::cluster::host::{HostTask, HostWork};
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::TaskState;
+use crate::cluster::{DataDir, Role};
 use crate::ha::MAX_ROUNDS;
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit};
@@ -40,10 +41,12 @@ pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), EarlyEx
     membership::next_task(&cluster, &me).map_or(Ok(()), |task| perform(cycle, task))
 }
 
-/// As in a restore by hand, after which the standbys need a new copy.
+/// As in a restore by hand, after which the standbys need a new copy. One empty member only has a new disk.
 fn is_emptied_by_hand(cycle: &Cycle<'_>) -> bool {
     let server = &cycle.view.server;
-    cycle.facts.paused && server.job.is_none() && server.facts.data_dir == crate::cluster::DataDir::Empty
+    let is_empty = cycle.facts.paused && server.job.is_none() && server.facts.data_dir == DataDir::Empty;
+    is_empty
+        && cycle.cluster.members.iter().any(|it| it.name != cycle.me() && it.data.role == Some(Role::Uninitialized))
 }
 
 fn has_present_data(cycle: &Cycle<'_>) -> bool {
