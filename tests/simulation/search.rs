@@ -167,6 +167,11 @@ fn a_switchover_to_any_member_does_not_wait_for_a_standby_that_was_just_lost() {
 }
 
 #[test]
+fn one_new_disk_in_maintenance_mode_leaves_strict_mode_on() {
+    assert_eq!(run_seed("dense-init", 1_799_177_910_677).failure, None);
+}
+
+#[test]
 fn failures_are_grouped_by_their_message() {
     let group = pattern("no primary for 60 s although a is fit to lead");
     assert_eq!(group, pattern("no primary for 90 s although c is fit to lead"));
