@@ -45,6 +45,13 @@ paths:
     get:
       tags: [health]
       summary: Does this member hold the leader lock, as primary or standby leader?
+      description: >-
+        With `watch=true`, the response is 200 with the content type application/x-ndjson, and stays open. It has one
+        JSON object for each change of this member's state, for `patroni connect`. An agent that has too many such
+        clients responds as without the parameter.
+      parameters:
+        - $ref: '#/components/parameters/Watch'
+        - {name: lag, in: query, description: 'With watch, also send a line when the lag crosses this number of bytes', schema: {type: integer}}
       responses: *health_responses
     head: *health_bare
     options: *health_bare
@@ -347,6 +354,8 @@ paths:
                         wal_status: {type: string, nullable: true}
                         synced: {type: boolean, description: PostgreSQL synchronizes the slot from the primary and keeps it in a promotion}
                         doubt: {type: string, description: 'On a standby: why it may be unsafe to use after a failover'}
+                        catalog_age: {type: integer, description: The transactions for which the slot has retained dead catalog rows}
+                  stale_indexes: {type: array, items: {type: string}, description: The indexes that a major upgrade has yet to rebuild}
                   dropped_parameters: {type: array, items: {type: string}, description: Parameters that the agent has left out or limited}
                   proxy_hba_gaps:
                     type: array
@@ -609,6 +618,14 @@ paths:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
         '202': {description: 'Received'}
+  /wake:
+    post:
+      tags: [operations]
+      summary: Starts an HA cycle now; sent to the leader by a synchronous standby that is about to stop
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '202': {description: The cycle is scheduled}
   /pgbouncer:
     post:
       tags: [operations]
@@ -1036,6 +1053,11 @@ components:
       description: Maximum lag behind the leader, in bytes or with a unit (kB, MB, GB, TB)
       schema: {type: string}
       example: 16MB
+    Watch:
+      name: watch
+      in: query
+      description: Stream the changes
+      schema: {type: boolean}
     ReplicationState:
       name: replication_state
       in: query
@@ -1247,7 +1269,7 @@ components:
           description: On a standby, with `check=disk` in the query. The seconds since the last completed test write to `pg_wal` began, or null. Each such request begins a write
         last_switchover:
           type: string
-          enum: [stopping, cancelled, interrupted]
+          enum: [copying_slots, lacks_slots, stopping, cancelled, interrupted]
           description: The state of the last switchover from this member. Absent if a successor has received all WAL
         shutdown_checkpoint:
           type: integer

@@ -10,6 +10,7 @@ use patroni::actors::lifecycle::{Blueprint, run};
 use patroni::actors::membership;
 use patroni::actors::peers::http;
 use patroni::actors::rest::server;
+use patroni::clients::connect::ConnectArguments;
 use patroni::clock::Clock;
 use patroni::config::Config;
 use patroni::config::environment::text_variables;
@@ -42,6 +43,7 @@ const COMMANDS: &str = "\
 Commands:
   init                  Create a cluster with this host as its first member
   join                  Add this host to a cluster that init created
+  connect               Run a proxy to the cluster on the application's host
   leave                 Reset a removed host, so that it can join again
   recover               Continue on this host after the loss of the majority
   set-address           Give this host a new address
@@ -134,6 +136,9 @@ fn main() -> ExitCode {
     }
     if first == "join" {
         return ExitCode::from(setup::host::join(&setup::host::JoinArguments::parse_from(std::env::args_os().skip(1))));
+    }
+    if first == "connect" {
+        return ExitCode::from(setup::host::connect(&ConnectArguments::parse_from(std::env::args_os().skip(1))));
     }
     if first == "recover"
         || first == "set-address"

@@ -77,6 +77,9 @@ tests:
       - {series: 'patroni_leader_lease_seconds{scope="a",name="two"}', values: '0x5'}
       - {series: 'patroni_primary{scope="a",name="one"}', values: '1x5'}
       - {series: 'patroni_is_paused{scope="a",name="one"}', values: '0x5'}
+      - {series: 'patroni_leader_lease_seconds{scope="short",name="one"}', values: '4.9 4.2 4.6 4.1 4.4 4.8'}
+      - {series: 'patroni_primary{scope="short",name="one"}', values: '1x5'}
+      - {series: 'patroni_is_paused{scope="short",name="one"}', values: '0x5'}
       - {series: 'patroni_leader_lease_seconds{scope="paused",name="one"}', values: '0x5'}
       - {series: 'patroni_primary{scope="paused",name="one"}', values: '1x5'}
       - {series: 'patroni_is_paused{scope="paused",name="one"}', values: '1x5'}
@@ -281,3 +284,22 @@ tests:
             exp_annotations:
               summary: "two (a) cannot use the backup repository"
               description: It would take no backups after a failover. `patronictl doctor` shows the error.
+  - interval: 1m
+    input_series:
+      - {series: 'patroni_postgres_running{scope="a",name="kept"}', values: '0x1500'}
+      - {series: 'patroni_upgrade_kept{scope="a",name="kept"}', values: '1x1500'}
+      - {series: 'patroni_upgrade_awaits_finish{scope="a",name="kept"}', values: '1x1500'}
+      - {series: 'patroni_replica{scope="a",name="kept"}', values: '1x1500'}
+      - {series: 'patroni_xlog_replayed_location{scope="a",name="kept"}', values: '0x1500'}
+      - {series: 'patroni_xlog_location{scope="a",name="one"}', values: '900000000x1500'}
+    alert_rule_test:
+      - {eval_time: 1h, alertname: PatroniPostgresDown, exp_alerts: []}
+      - {eval_time: 1h, alertname: PatroniReplicationLag, exp_alerts: []}
+      - {eval_time: 23h, alertname: PatroniUpgradeUnfinished, exp_alerts: []}
+      - eval_time: 24h30m
+        alertname: PatroniUpgradeUnfinished
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: a}
+            exp_annotations:
+              summary: The major upgrade of a is not finished
+              description: The old files take disk space, and a kept standby cannot take over. Run `patronictl upgrade --finish`.

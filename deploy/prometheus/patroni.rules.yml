@@ -29,7 +29,7 @@ groups:
             primary has.{{ end }}
       - alert: PatroniWarningFinding
         # These become critical if nobody acts, and have no rule of their own.
-        expr: max by (scope, check, member) (patroni_findings{grade="warning", check=~"disk|certificate|slot|host|clocks"}) > 0
+        expr: max by (scope, check, member) (patroni_findings{grade="warning", check=~"disk|certificate|slot|host|clocks|indexes"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -56,6 +56,13 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} is in maintenance mode"
           description: Automatic failover is disabled. Enable it again with `patronictl resume`.
+      - alert: PatroniUpgradeUnfinished
+        expr: max by (scope) (patroni_upgrade_awaits_finish) == 1
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: "The major upgrade of {{ $labels.scope }} is not finished"
+          description: The old files take disk space, and a kept standby cannot take over. Run `patronictl upgrade --finish`.
       - alert: PatroniFailsafe
         expr: max by (scope) (patroni_failsafe_mode_is_active) == 1
         for: 1m
@@ -73,7 +80,7 @@ groups:
           summary: "The agent at {{ $labels.instance }} does not respond"
           description: The member does not take part in the cluster, and no other alert covers its PostgreSQL.
       - alert: PatroniPostgresDown
-        expr: patroni_postgres_running == 0
+        expr: patroni_postgres_running == 0 unless on (scope, name) patroni_upgrade_kept == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -90,7 +97,7 @@ groups:
         expr: >-
           max by (scope) ({__name__=~"patroni_xlog_location|patroni_xlog_received_location"})
           - on (scope) group_right () (patroni_xlog_replayed_location and on (scope, name) patroni_replica == 1)
-          > 100 * 1024 * 1024
+          > 100 * 1024 * 1024 unless on (scope, name) patroni_upgrade_kept == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -144,7 +151,10 @@ groups:
   - name: patroni-agent
     rules:
       - alert: PatroniLeaseRunsOut
-        expr: patroni_leader_lease_seconds < 5 and on (scope, name) patroni_primary == 1 and on (scope, name) patroni_is_paused == 0
+        # A short lease is below 5 s even when it has just been renewed.
+        expr: >-
+          patroni_leader_lease_seconds < 5 and patroni_leader_lease_seconds <= max_over_time(patroni_leader_lease_seconds[10m]) / 2
+          and on (scope, name) patroni_primary == 1 and on (scope, name) patroni_is_paused == 0
         for: 10s
         labels: {severity: critical}
         annotations:

@@ -32,6 +32,9 @@ rm -f /run/patroni-rust.state
 %posttrans
 [ -d /run/systemd/system ] || exit 0
 if grep -qsx enabled /run/patroni-rust.state; then systemctl enable patroni; fi
+for unit in $(systemctl list-units --plain --no-legend --state=active 'patroni-connect*.service' | cut -d' ' -f1); do
+    systemctl reload $unit
+done
 if systemctl is-active patroni >/dev/null; then
     echo 'patroni.service still runs the previous version. Run `patronictl pause`, `systemctl restart patroni` and `patronictl resume`.'
 elif grep -qsx active /run/patroni-rust.state; then
@@ -47,6 +50,7 @@ for unit in patroni-vip patroni; do
     systemctl disable $unit
 done
 systemctl stop 'patroni@*'
+systemctl stop 'patroni-connect*'
 
 %postun
 [ ! -d /run/systemd/system ] || systemctl daemon-reload

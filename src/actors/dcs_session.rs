@@ -47,6 +47,11 @@ pub struct ReadStore {
     pub response: oneshot::Sender<Result<Arc<Cluster>, DcsError>>,
 }
 
+/// Deletes this member's key, within this time.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct EndSession(pub Duration);
+
 /// A write that the REST API may perform without the rules.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StoreWrite {
@@ -195,6 +200,15 @@ impl Handler<ReadStore> for DcsSession {
             }
             respond(msg.response, result);
         });
+    }
+}
+
+impl Handler<EndSession> for DcsSession {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, EndSession(time_limit): EndSession, _ctx: &mut Self::Context) -> Self::Result {
+        let dcs = self.dcs.clone();
+        Box::pin(async move { drop(tokio::time::timeout(time_limit, dcs.close(time_limit)).await) })
     }
 }
 

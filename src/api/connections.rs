@@ -1,17 +1,21 @@
 //! Accepts the REST server's connections, performs the TLS handshake, and serves them with one HTTP service that exists
 //! while any connection is open.
 
+use super::call::Target;
 use super::routes::{self, App};
-use super::stream::{Socket, Stream};
+use super::stream::{Slot, Socket, Stream};
 use super::tls::{Secured, Tls};
+use super::watch::Watchers;
 use crate::config::settings::RestApi;
 use crate::net::IdleConnections;
 use crate::types::Mono;
 use actix_http::error::DispatchError;
 use actix_http::{ConnectionType, HttpService};
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, map_config};
+use actix_web::body::BodyStream;
 use actix_web::dev::{AppConfig, Extensions};
-use actix_web::{HttpRequest, web};
+use actix_web::http::Method;
+use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::future::LocalBoxFuture;
 use openssl::ssl::{Ssl, SslAcceptor};
 use std::cell::{Cell, RefCell};
@@ -20,7 +24,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 /// How long an idle connection is kept open.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -69,7 +73,10 @@ pub(super) struct Connections {
     tls: watch::Receiver<Tls>,
     busy: Rc<Busy>,
     capacity: Arc<Semaphore>,
+    watchers: Rc<Watchers>,
     idle: IdleConnections,
+    /// Notified when all connections but those of watchers are to end.
+    closing: Notify,
     /// An HTTP service runs a timer twice a second, so it is dropped when no connection is open.
     service: RefCell<Weak<Serve>>,
     /// The `restapi.request_timeout` that it was built with.
@@ -80,11 +87,13 @@ pub(super) struct Connections {
 impl Connections {
     pub(super) fn new(app: App, tls: watch::Receiver<Tls>) -> Rc<Self> {
         Rc::new(Self {
+            watchers: Rc::new(Watchers::new(Arc::clone(&app.gateway))),
             app: web::Data::new(app),
             tls,
             busy: Rc::default(),
             capacity: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             idle: IdleConnections::default(),
+            closing: Notify::new(),
             service_timeout: Cell::default(),
             service: RefCell::new(Weak::<fn(Stream, SocketAddr) -> Served>::new()),
             warned_at: Cell::default(),
@@ -101,7 +110,7 @@ impl Connections {
                     let Ok(capacity) = self.idle.evict_until(Arc::clone(&self.capacity).acquire_owned()).await else {
                         return;
                     };
-                    tokio::task::spawn_local(Rc::clone(&self).converse(tcp, address, capacity));
+                    tokio::task::spawn_local(Rc::clone(&self).attend(tcp, address, Rc::new(capacity.into())));
                 }
                 Err(error) => {
                     if !failing {
@@ -122,7 +131,28 @@ impl Connections {
         }
     }
 
-    async fn converse(self: Rc<Self>, tcp: TcpStream, address: SocketAddr, _permit: OwnedSemaphorePermit) {
+    /// Ends all connections but those of watchers, and completes when those have ended too. An agent stops its REST API
+    /// before its server, and the watchers must hear of that stop.
+    pub(super) fn close(&self) -> impl Future<Output = ()> {
+        self.closing.notify_waiters();
+        self.watchers.gone()
+    }
+
+    async fn attend(self: Rc<Self>, tcp: TcpStream, address: SocketAddr, slot: Slot) {
+        let closed = async {
+            self.closing.notified().await;
+            if !Arc::ptr_eq(slot.borrow().semaphore(), &self.capacity) {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = closed => {}
+            () = self.converse(tcp, address, Rc::clone(&slot)) => {}
+        }
+    }
+
+    async fn converse(&self, tcp: TcpStream, address: SocketAddr, slot: Slot) {
         let RestApi { handshake_timeout, request_timeout, .. } = self.app.gateway.snapshot().settings.restapi;
         let first_timeout = if self.tls.borrow().acceptor.is_some() { handshake_timeout } else { request_timeout };
         // `readable` would not work: tokio assumes that a new connection is readable.
@@ -139,7 +169,7 @@ impl Connections {
             },
         };
         if let Some(serve) = self.service(request_timeout).await
-            && let Err(error) = serve(Stream::new(socket, generation), address).await
+            && let Err(error) = serve(Stream::new(socket, generation, slot), address).await
         {
             self.log_failure(address, &error);
         }
@@ -162,7 +192,8 @@ impl Connections {
     }
 
     fn keeping(&self) -> Keeping {
-        Keeping { busy: Rc::clone(&self.busy), tls: self.tls.clone(), capacity: Arc::clone(&self.capacity) }
+        let (busy, watchers) = (Rc::clone(&self.busy), Rc::clone(&self.watchers));
+        Keeping { busy, tls: self.tls.clone(), capacity: Arc::clone(&self.capacity), watchers }
     }
 
     async fn service(&self, timeout: Duration) -> Option<Rc<Serve>> {
@@ -189,9 +220,22 @@ struct Keeping {
     busy: Rc<Busy>,
     tls: watch::Receiver<Tls>,
     capacity: Arc<Semaphore>,
+    watchers: Rc<Watchers>,
 }
 
 impl Keeping {
+    /// The stream of bulletins, if the request asks for it. Its connection then gives up its ordinary slot.
+    fn watch(&self, request: &HttpRequest, app: &App) -> Option<HttpResponse> {
+        let is_possible = request.method() == Method::GET && request.query_string().contains("watch");
+        let target = is_possible.then(|| Target::new(request.path(), request.query_string()))?;
+        *request.conn_data::<Slot>()?.borrow_mut() = self.watchers.admit(&target)?;
+        let (tls, generation) = (self.tls.clone(), request.conn_data::<Secured>()?.generation);
+        let lines = self.watchers.lines(&target, move || tls.borrow().generation == generation);
+        let mut response = routes::stream_head(app).set_body(BodyStream::new(lines)).map_into_boxed_body();
+        response.head_mut().set_connection_type(ConnectionType::Close);
+        Some(response)
+    }
+
     /// A connection is closed if slots are scarce or its TLS settings have been replaced.
     fn may_stay(&self, request: &HttpRequest) -> bool {
         let secured = request.conn_data::<Secured>();
@@ -205,6 +249,9 @@ async fn service(app: web::Data<App>, keeping: Keeping, timeout: Duration) -> Op
         let keeping = keeping.clone();
         let request_under_way = keeping.busy.begin();
         async move {
+            if let Some(stream) = keeping.watch(&request, &app) {
+                return stream;
+            }
             let mut response = routes::serve(&request, payload, app).await;
             if !keeping.may_stay(&request) {
                 response.head_mut().set_connection_type(ConnectionType::Close);
@@ -220,6 +267,7 @@ async fn service(app: web::Data<App>, keeping: Keeping, timeout: Duration) -> Op
         .client_disconnect_timeout(CLOSE_TIMEOUT)
         .on_connect_ext(|stream: &Stream, extensions: &mut Extensions| {
             extensions.insert(stream.secured());
+            extensions.insert(stream.slot());
         })
         .h1(map_config(app, |()| AppConfig::default()));
     // The factory has logged any error.

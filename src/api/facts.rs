@@ -194,14 +194,18 @@ pub fn may_respond(state: PgState) -> bool {
     matches!(state, PgState::Running | PgState::Restarting | PgState::Starting)
 }
 
-/// When proxies send new clients to a leader that runs the checkpoint before a planned stop.
+/// The period of `long_checkpoint`, if this leader will announce its stop to the members' proxies.
 #[must_use]
 pub fn serving_period(snapshot: &Snapshot) -> Option<Range<Mono>> {
+    long_checkpoint(snapshot).filter(|_| snapshot.settings.proxy.is_on() || snapshot.settings.pgbouncer.is_some())
+}
+
+/// When proxies send new clients to a leader that runs the checkpoint before a planned stop.
+pub(super) fn long_checkpoint(snapshot: &Snapshot) -> Option<Range<Mono>> {
     let Snapshot { server, settings, .. } = snapshot;
     let job = server.job.as_ref().filter(|job| job.phase == JobPhase::Checkpoint && !job.cancelled)?;
     let (cluster, read_at) = snapshot.cluster.as_ref()?;
     let has_lock = cluster.leader_name()?.as_str() == settings.name;
     let is_primary = matches!(server.state, PgState::Running | PgState::Restarting) && !server.facts.recovery_files;
-    let announces_stop = settings.proxy.is_on() || settings.pgbouncer.is_some();
-    (has_lock && is_primary && announces_stop).then(|| job.since + LONG_CHECKPOINT..*read_at + settings.global.ttl)
+    (has_lock && is_primary).then(|| job.since + LONG_CHECKPOINT..*read_at + settings.global.ttl)
 }

@@ -3,6 +3,7 @@
 use super::Facts;
 use super::status::dcs_last_seen;
 use crate::cluster::backup::Job;
+use crate::cluster::operation::UpgradeStep;
 use crate::cluster::{PgState, ReplicationFault, Role, ScheduleTime};
 use crate::config::settings::SynchronousMode;
 use crate::dcs::raft::quorum::Quorum;
@@ -145,6 +146,15 @@ fn own(page: &mut Page, facts: &Facts) {
     page.gauge("patroni_replication_diverged", help, fault(ReplicationFault::Diverged));
     let help = "1 if WAL that this standby needs has been removed, else 0.";
     page.gauge("patroni_replication_missing_wal", help, fault(ReplicationFault::MissingWal));
+    let upgrade = facts.cluster.as_ref().and_then(|cluster| cluster.running_operation()?.upgrade());
+    let help = "1 if a major upgrade waits for patronictl upgrade --finish, else 0.";
+    page.gauge("patroni_upgrade_awaits_finish", help, u8::from(upgrade.is_some_and(|it| it.step == UpgradeStep::Wait)));
+    let help = "1 if this member stays stopped on the old version for a rollback, else 0.";
+    page.gauge(
+        "patroni_upgrade_kept",
+        help,
+        u8::from(upgrade.is_some_and(|it| it.keeps(&facts.snapshot.settings.name))),
+    );
     if let Some(citus) = &facts.snapshot.settings.citus {
         page.gauge("patroni_citus_group", "Citus group of this member; 0 is the coordinator.", citus.group);
     }

@@ -3,6 +3,7 @@
 
 mod access;
 mod allowlist;
+mod bulletin;
 pub mod call;
 mod connections;
 pub mod facts;
@@ -20,6 +21,7 @@ pub mod status;
 mod stream;
 mod tls;
 pub mod ui;
+mod watch;
 
 pub use facts::{Facts, ForElection};
 pub use freshness::Freshness;
@@ -55,6 +57,9 @@ use ui::history::{Event, History, Latest};
 pub trait Gateway: Send + Sync {
     /// The newest snapshot. Never blocks.
     fn snapshot(&self) -> Arc<Snapshot>;
+
+    /// The snapshots as they are published.
+    fn snapshots(&self) -> tokio::sync::watch::Receiver<Arc<Snapshot>>;
 
     fn clock(&self) -> &crate::clock::Clock;
 

@@ -73,13 +73,12 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
             // A primary in failsafe mode depends on its responses.
             crate::sys::raise_priority();
             let connections = Connections::new(app, tls_in_force);
-            let served = tokio::task::LocalSet::new().block_on(&runtime, serve(listeners, connections, stopping));
+            let served = tokio::task::LocalSet::new().block_on(&runtime, serve(listeners, connections, stopping, end));
             if let Err(error) = served {
                 tracing::error!("REST API stopped: {error}");
             }
             // A hung name lookup must not delay the shutdown.
             runtime.shutdown_background();
-            drop(end);
         })
         .map_err(failed)?;
     tracing::info!("REST API listens on {addresses:?}");
@@ -93,11 +92,12 @@ fn check_tokens(restapi: &RestApi) {
     }
 }
 
-/// Serves until it is asked to stop. The connections end with the enclosing `LocalSet`.
+/// Serves until it is asked to stop, and then drops `end`. The connections end with the enclosing `LocalSet`.
 async fn serve(
     listeners: Vec<TcpListener>,
     connections: Rc<Connections>,
     mut stopping: watch::Receiver<Stop>,
+    end: watch::Sender<()>,
 ) -> std::io::Result<()> {
     let mut accepting = Vec::new();
     for listener in listeners {
@@ -113,6 +113,13 @@ async fn serve(
     }
     if how == Stop::AfterRequests && tokio::time::timeout(STOP_TIMEOUT, connections.idle()).await.is_ok() {
         tokio::time::sleep(FLUSH_TIMEOUT).await;
+    }
+    let watchers = connections.close();
+    // Lets the other connections end.
+    tokio::task::yield_now().await;
+    drop(end);
+    if how == Stop::AfterRequests {
+        watchers.await;
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The agent's state as the REST server sees it. A snapshot is immutable and replaced entirely.
 
+use crate::cluster::operation::RemoteServer;
 use crate::cluster::{Cluster, NodeStatus, ReplicationFault, SwitchoverState, WalEnd};
 use crate::config::Settings;
 use crate::ha::ServerReport;
@@ -48,6 +49,20 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// The servers of `standby_cluster.api_urls`.
+    #[must_use]
+    pub fn remote_servers(&self) -> Vec<RemoteServer> {
+        let standby_cluster = self.settings.global.standby_cluster.iter();
+        let servers = standby_cluster.flat_map(|it| it.addresses().into_iter().zip(&it.api_urls));
+        servers.map(|((host, port), url)| RemoteServer { host, port, api_url: url.clone() }).collect()
+    }
+
+    /// A starting agent does not know its server's role yet, and a proxy would cut sessions for that.
+    #[must_use]
+    pub fn knows_role(&self) -> bool {
+        self.cluster.is_some() && (!self.cycle_open || self.status.is_some())
+    }
+
     /// The replication fault, given the server's latest status. Divergence is detected here before the next cycle finds
     /// it.
     #[must_use]

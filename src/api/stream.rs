@@ -2,14 +2,21 @@
 
 use super::lenient;
 use super::tls::Secured;
+use std::cell::RefCell;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_openssl::SslStream;
+
+/// The permit that a connection holds until it is closed.
+pub(super) type Slot = Rc<RefCell<OwnedSemaphorePermit>>;
 
 #[derive(Debug)]
 pub(super) struct Stream {
+    slot: Slot,
     socket: Socket,
     /// [`super::tls::Tls::generation`] when the connection was accepted.
     generation: u64,
@@ -26,8 +33,12 @@ pub(super) enum Socket {
 }
 
 impl Stream {
-    pub(super) fn new(socket: Socket, generation: u64) -> Self {
-        Self { socket, generation, fresh: true, held: Vec::new() }
+    pub(super) fn new(socket: Socket, generation: u64, slot: Slot) -> Self {
+        Self { slot, socket, generation, fresh: true, held: Vec::new() }
+    }
+
+    pub(super) fn slot(&self) -> Slot {
+        Rc::clone(&self.slot)
     }
 
     fn poll_first_request(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {

@@ -11,17 +11,19 @@ pub const BYTES: &str = "patroni_proxy_bytes_total";
 pub const SESSIONS: &str = "patroni_proxy_sessions";
 pub const SESSIONS_MOVED: &str = "patroni_proxy_sessions_moved_total";
 pub const SESSIONS_CLOSED: &str = "patroni_proxy_sessions_closed_total";
+pub const RESPONDING: &str = "patroni_proxy_responding_members";
 pub const PAUSED: &str = "patroni_pgbouncer_paused";
 pub const IN_SYNC: &str = "patroni_pgbouncer_in_sync";
 pub const PAUSES: &str = "patroni_pgbouncer_pauses_total";
 
-const GAUGES: [(&str, &str); 8] = [
+const GAUGES: [(&str, &str); 9] = [
     (LISTENING, "1 if the proxy port is listening on its configured address, else 0."),
     (LIMIT, "Effective limit on the proxy's client connections."),
     (CONNECTIONS, "Open connections from the proxy to servers, by port and member."),
     (WAITING, "Clients that are waiting for a server, by port."),
     (SERVERS, "Servers that qualify for new connections, by port."),
     (SESSIONS, "Clients of the session port."),
+    (RESPONDING, "Members whose REST API responds to patroni connect."),
     (PAUSED, "1 while the agent holds the pools paused, else 0."),
     (IN_SYNC, "1 if the last update of PgBouncer succeeded, else 0."),
 ];

@@ -1,9 +1,11 @@
-//! How clients reach the cluster: the agent's own endpoint (`proxy`) and the local PgBouncer (`pgbouncer`).
+//! How clients reach the cluster: the agent's own endpoint (`proxy`), the local PgBouncer (`pgbouncer`), and the same
+//! proxy on the application's host (`connect`).
 //!
-//! Both derive their routes from the agent's snapshots. The proxy is a separate process. A thread of the agent supervises
+//! The first two derive their routes from the agent's snapshots. The proxy is a separate process. A thread of the agent supervises
 //! it and manages PgBouncer; it exists only once one of the two is configured, or a proxy has asked for the pg_hba rules.
 
 mod access;
+pub mod connect;
 mod local_server;
 mod metrics;
 mod pgbouncer;
@@ -178,8 +180,7 @@ impl Clients {
     /// Publishes the input of the routers whenever it changes.
     async fn feed(mut self, inputs: watch::Sender<Input>, http: fn(&Settings) -> HttpOptions) {
         let (mut handover, mut access) = (self.handover.subscribe(), self.access.subscribe());
-        // A starting agent does not know its server's role yet, and a running proxy would cut sessions for that.
-        drop(self.snapshots.wait_for(|now| now.cluster.is_some() && (!now.cycle_open || now.status.is_some())).await);
+        drop(self.snapshots.wait_for(|now| now.knows_role()).await);
         loop {
             let (new, old) = (self.input(http), inputs.borrow().clone());
             let (is_open, started) = {

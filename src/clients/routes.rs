@@ -3,6 +3,7 @@
 use super::remote::{self, Remote};
 use super::report::{Report, STREAMING};
 use super::view::{ClientSettings, Handover, Input, RunningOperation, View};
+use crate::cluster::bulletin::Listed;
 use crate::cluster::operation::{RemoteServer, Side};
 use crate::cluster::{Member, MemberData, PgState, Role, host_and_port};
 use crate::config::python;
@@ -45,7 +46,18 @@ impl Server {
         }
     }
 
-    fn remote(server: &RemoteServer) -> Self {
+    pub fn listed(member: &Listed) -> Self {
+        let address = is_plain(&member.host).then(|| (member.host.clone(), member.port));
+        Self {
+            name: member.name.clone(),
+            site: None,
+            api_url: Some(member.api_url.clone()),
+            proxy_address: None,
+            address,
+        }
+    }
+
+    pub fn remote(server: &RemoteServer) -> Self {
         let address = is_plain(&server.host).then(|| (server.host.clone(), server.port));
         Self {
             name: remote::name(server),

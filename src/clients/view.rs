@@ -4,7 +4,7 @@ use super::access::{Access, Policies};
 use super::report::Own;
 use super::{session_options, sessions};
 use crate::api::Snapshot;
-use crate::cluster::operation::{RemoteServer, Side, SwitchStep};
+use crate::cluster::operation::{RemoteServer, Side};
 use crate::cluster::{Member, Operation};
 use crate::config::Settings;
 use crate::config::settings::{PgBouncer, Proxy, Vip};
@@ -103,15 +103,11 @@ pub struct RunningOperation {
 
 impl RunningOperation {
     fn of(operation: &Operation) -> Self {
-        use SwitchStep::{Follow, Stop, Stopped};
-        let switch = operation.switch();
-        let stopping = switch.filter(|it| it.side == Side::Source && matches!(it.step, Stop | Stopped | Follow));
-        let remote = stopping.map(|it| it.other.servers.clone());
         Self {
             holds_clients: operation.holds_clients(),
             sets_data_back: operation.sets_data_back(),
-            side: switch.map(|it| it.side),
-            remote,
+            side: operation.switch().map(|it| it.side),
+            remote: operation.next_servers(),
         }
     }
 }
@@ -129,7 +125,6 @@ impl View {
 
     pub fn of(snapshot: &Snapshot, handover: Option<Handover>) -> Self {
         let global = &snapshot.settings.global;
-        let remote = global.standby_cluster.iter().flat_map(|it| it.addresses().into_iter().zip(&it.api_urls));
         let (cluster, read_at) = snapshot.cluster.clone().unzip();
         let cluster = cluster.unwrap_or_default();
         Self {
@@ -137,7 +132,7 @@ impl View {
             loop_wait: global.loop_wait,
             is_paused: global.pause,
             is_standby_cluster: global.standby_cluster.is_some(),
-            remote: remote.map(|((host, port), url)| RemoteServer { host, port, api_url: url.clone() }).collect(),
+            remote: snapshot.remote_servers(),
             failsafe_until: snapshot.failsafe_until,
             own: Own::of(snapshot),
             handover,

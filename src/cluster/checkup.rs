@@ -98,6 +98,9 @@ pub struct ServerCheckup {
     /// GET /config shows secrets only to a caller with a login or a client certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub api_is_private: bool,
+    /// The indexes that a major upgrade has yet to rebuild, each with its database.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale_indexes: Vec<String>,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
 }
@@ -199,7 +202,7 @@ pub struct CertificateFile {
     pub error: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SlotUse {
     pub name: String,
     /// `physical` or `logical`.
@@ -216,6 +219,9 @@ pub struct SlotUse {
     /// On a standby: why it may be unsafe to use after a failover to this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<String>,
+    /// For how many transactions it has kept VACUUM from removing catalog rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog_age: Option<u64>,
 }
 
 /// `vip.address` on this host.

@@ -2,7 +2,7 @@
 
 use super::{Cluster, host_and_port};
 use crate::types::address::join;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 
 /// The server that a client wants.
@@ -175,7 +175,10 @@ impl Application<'_> {
         let start = match self.driver {
             Driver::Django => {
                 let pairs = parameters.iter().flat_map(|it| it.split('&')).filter_map(|pair| pair.split_once('='));
-                let options: Map<String, Value> = pairs.map(|(name, value)| (name.to_owned(), json!(value))).collect();
+                let decoded = |(name, value): (&str, &str)| {
+                    (name.to_owned(), json!(percent_decode_str(value).decode_utf8_lossy()))
+                };
+                let options: Map<String, Value> = pairs.map(decoded).collect();
                 let entry = json!({"ENGINE": "django.db.backends.postgresql", "NAME": database,
                     "USER": self.user.unwrap_or_default(), "HOST": names, "PORT": ports, "OPTIONS": options});
                 return entry.to_string();

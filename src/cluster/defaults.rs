@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-/// The `ttl` with a DCS that supports short leases. `docs/reference/performance.md` has the measurement.
+/// The `ttl` with the embedded store. `docs/reference/performance.md` has the measurements.
+pub const EMBEDDED_TTL: u32 = 5;
+/// The `ttl` with another DCS that supports short leases. Its own elections take longer.
 pub const SHORT_TTL: u32 = 8;
 /// The lowest `ttl` without short leases.
 pub const REGULAR_TTL: u32 = 20;

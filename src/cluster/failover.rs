@@ -11,6 +11,10 @@ use serde_json::Value;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SwitchoverState {
+    /// The primary still serves clients, while the candidate copies logical slots.
+    CopyingSlots,
+    /// The candidate did not get its copies in time, so this member remains the leader.
+    LacksSlots,
     /// The primary stops, and keeps the lock until a successor has all WAL.
     Stopping,
     /// No candidate received WAL before the stop, or had all WAL after it, so this member remains the leader.

@@ -1,7 +1,7 @@
 //! A configuration for HAProxy on the application's host, and the string with which the application connects to it.
 
 use super::membership::{API_PORT, Membership};
-use super::{Application, Cluster, Driver, Target, host_and_port};
+use super::{Application, Certificates, Cluster, Driver, LocalString, host_and_port};
 use crate::types::address::{join, split_host_port};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -41,6 +41,8 @@ pub struct Haproxy<'a> {
     pub cert_file: Option<&'a str>,
     /// A name in the certificates of all PostgreSQL servers.
     pub server_name: Option<&'a str>,
+    /// The present address of a host name. HAProxy resolves a name only when it starts, and uses this if that fails.
+    pub resolve: fn(&str) -> Option<IpAddr>,
 }
 
 #[derive(Debug)]
@@ -88,7 +90,11 @@ listen primary
 {lines}
 listen replicas
     bind {LOOPBACK}:{replicas}
-    balance leastconn
+    # A cancel request is a new connection, and must reach the standby of its session. So this host stays with one.
+    balance random
+    stick-table type ip size 1k
+    stick on src
+    option redispatch
     use_backend primary if {{ nbsrv(replicas) eq 0 }}
     option httpchk OPTIONS /replica
     http-check expect status 200
@@ -124,6 +130,8 @@ listen replicas
                 label.push('_');
             }
             lines += &format!("    server {label} {} port {}", join(&postgres.0, postgres.1), api.1);
+            let fallback = Some(&postgres.0).filter(|host| is_host_name(host)).and_then(|host| (self.resolve)(host));
+            lines.extend(fallback.map(|address| format!(" init-addr libc,{address}")));
             if api.0 != postgres.0 {
                 lines += &if api.0.contains(':') { format!(" addr [{}]", api.0) } else { format!(" addr {}", api.0) };
             }
@@ -160,61 +168,13 @@ listen replicas
         }
     }
 
-    /// It has no keepalives and no limit for queries, because HAProxy closes the sessions of a lost server.
     fn connection_string(self, cluster: &Cluster, notes: &mut Vec<String>) -> Result<String, String> {
-        let Application { driver, target, .. } = self.application;
-        // HAProxy takes every server for the primary until its first check, and a former primary until its sixth.
-        let primary_only = match driver {
-            Driver::Jdbc => Some("targetServerType=primary"),
-            // asyncpg before 0.28 would send the parameter to the server.
-            Driver::Asyncpg | Driver::NodePg => None,
-            _ => Some("target_session_attrs=read-write"),
-        };
-        let timeout = (driver.uses_libpq() || driver == Driver::Pgx).then_some("connect_timeout=10");
-        let parameters = primary_only.filter(|_| target != Target::Standby).into_iter().chain(timeout);
-        let mut parameters: Vec<String> = parameters.map(str::to_owned).collect();
-        parameters.extend(self.verification(cluster, notes)?);
-        notes.extend(driver.note().filter(|_| driver.uses_libpq()).map(str::to_owned));
-        let port = self.port + u16::from(target == Target::Standby);
-        Ok(self.application.render(&[(self.server_name.unwrap_or(LOOPBACK).to_owned(), port)], parameters))
-    }
-
-    /// The parameters that verify the server. A member's own name would not do: it leaves the certificates of the
-    /// others when that member is removed.
-    fn verification(self, cluster: &Cluster, notes: &mut Vec<String>) -> Result<Option<String>, String> {
-        let driver = self.application.driver;
-        let with_own_authority = cluster.enrolled().filter(|membership| membership.authority.is_some());
-        if let Some(name) = self.server_name {
-            if with_own_authority.is_some_and(|it| !it.alt_names.iter().any(|alt| alt.eq_ignore_ascii_case(name))) {
-                return Err(format!(
-                    "{name} was not given to `patroni init --alt-name`, so it does not stay in the certificates of \
-                     all servers. Omit --server-name"
-                ));
-            }
-            let root = with_own_authority.map(|_| format!("&sslrootcert={}", self.ca_file)).unwrap_or_default();
-            if driver.uses_libpq() {
-                return Ok(Some(format!("hostaddr={LOOPBACK}&sslmode=verify-full{root}")));
-            }
-            notes.push(format!("Add the line `{LOOPBACK} {name}` to /etc/hosts on the application's host."));
-            return Ok(Some(format!("sslmode=verify-full{root}")));
-        }
-        if with_own_authority.is_some() {
-            notes.push(format!(
-                "The string verifies the server's CA, but not its name. This CA certifies only the hosts of this \
-                 cluster, so put no other CA into {}.",
-                self.ca_file
-            ));
-            // Otherwise node-pg treats verify-ca as verify-full.
-            let compatible = if driver == Driver::NodePg { "uselibpqcompat=true&" } else { "" };
-            return Ok(Some(format!("{compatible}sslmode=verify-ca&sslrootcert={}", self.ca_file)));
-        }
-        if cluster.enrolled().is_some() {
-            return Err("This cluster has your own certificates, so the string must verify the server's name. Pass \
-                        --server-name with a name that is in the certificates of all servers"
-                .to_owned());
-        }
-        notes.push("The string does not verify the server. If PostgreSQL uses TLS, pass --server-name.".to_owned());
-        Ok(None)
+        let Self { application, port, ca_file, server_name, .. } = self;
+        let timeout =
+            (application.driver.uses_libpq() || application.driver == Driver::Pgx).then_some("connect_timeout=10");
+        let string =
+            LocalString { application, address: (LOOPBACK, port), ca_file: Some(ca_file), server_name, timeout };
+        string.render(&Certificates::of(cluster), notes)
     }
 }
 

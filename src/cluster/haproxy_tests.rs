@@ -1,12 +1,12 @@
 use super::*;
 use crate::cluster::membership::{Authority, Certificate, Enrolled, Ports};
-use crate::cluster::{Keys, RawKey, Revision, Via};
+use crate::cluster::{Keys, RawKey, Revision, Target, Via};
 use clap::ValueEnum as _;
 use serde_json::json;
 
 fn options(driver: Driver) -> Haproxy<'static> {
     let application = Application { target: Target::Primary, driver, via: Via::Direct, database: None, user: None };
-    Haproxy { application, port: 5000, ca_file: "/ca.crt", cert_file: None, server_name: None }
+    Haproxy { application, port: 5000, ca_file: "/ca.crt", cert_file: None, server_name: None, resolve: |_| None }
 }
 
 fn of_keys(keys: &[(String, String)]) -> Cluster {
@@ -74,6 +74,14 @@ fn the_checks_of_a_cluster_from_init_verify_each_server() {
     assert!(config.file.contains(&format!("\n# Connection string: {string}\n")));
     let binds: Vec<&str> = config.file.lines().filter_map(|line| line.strip_prefix("    bind ")).collect();
     assert_eq!(binds, ["127.0.0.1:5000", "127.0.0.1:5001"]);
+}
+
+#[test]
+fn a_name_that_does_not_resolve_at_the_start_has_its_former_address() {
+    let resolving = Haproxy { resolve: |_| "10.0.0.2".parse().ok(), ..options(Driver::Libpq) };
+    let config = resolving.config(&from_init(true)).unwrap();
+    assert!(!servers(&config)[0].contains("init-addr"));
+    assert!(servers(&config)[1].starts_with("b b.example:5433 port 8009 init-addr libc,10.0.0.2 check-ssl"));
 }
 
 #[test]

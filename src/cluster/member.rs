@@ -1,6 +1,6 @@
 //! `members/<name>`: what each agent publishes about itself.
 
-use super::{GuardState, Revision};
+use super::{CopyState, GuardState, Revision, SlotCopies};
 use crate::types::{Lsn, MemberName, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -246,6 +246,9 @@ pub struct MemberData {
     /// Present only while the WAL archive has a gap. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<Box<super::archive::ArchiveOffer>>,
+    /// With `keep_logical_slots`, a standby's copies of the primary's logical slots. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "SlotCopies::is_empty")]
+    pub logical_slots: SlotCopies,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -256,6 +259,14 @@ pub struct Member {
     /// Whether the key is attached to this agent's current session or lease.
     pub own_session: bool,
     pub data: MemberData,
+}
+
+impl Member {
+    /// Whether a consumer could continue on this logical slot if the member were promoted.
+    #[must_use]
+    pub fn has_copy_of(&self, slot: &str) -> bool {
+        self.data.logical_slots.get(slot) == Some(&CopyState::Ready)
+    }
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ impl MemberData {
             reserves_timelines: get("reserves_timelines").is_some_and(truth).then_some(true),
             ballot: typed(get("ballot")),
             archive: typed(get("archive")),
+            logical_slots: typed(get("logical_slots")).unwrap_or_default(),
         }
     }
 

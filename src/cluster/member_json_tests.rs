@@ -44,6 +44,7 @@ fn full() -> MemberData {
         short_leases: None,
         ballot: None,
         archive: None,
+        logical_slots: Default::default(),
         replication_fault: None,
         site: None,
         raft_address: None,

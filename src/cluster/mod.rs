@@ -7,6 +7,7 @@ mod arbitrary;
 pub mod archive;
 pub mod archive_gaps;
 pub mod backup;
+pub mod bulletin;
 mod checkup;
 mod citus;
 mod client_uri;
@@ -24,6 +25,8 @@ mod json_text;
 mod keys;
 mod lineage;
 mod load;
+mod local_string;
+mod logical_slots;
 mod member;
 mod member_id;
 mod member_json;
@@ -41,6 +44,7 @@ mod schedule;
 pub mod sessions;
 mod sites;
 mod slot;
+mod slot_kind;
 mod slot_name;
 mod status;
 mod strict;
@@ -52,6 +56,7 @@ mod upgrade_files;
 mod view;
 mod wal_sender;
 
+pub use bulletin::connect_command;
 pub use checkup::{
     CertificateFile, Checkup, Disk, HostCheckup, HostProblem, HostProblemKind, ServerCheckup, ServiceCheckup, SlotUse,
     Versions, VipCheckup,
@@ -70,6 +75,10 @@ pub use json_text::json_text;
 pub use keys::Keys;
 pub use lineage::{Branch, Lineage, SenderWal, TimelineOrigin, WalEnd, WalPosition};
 pub use load::{Groups, RawKey, groups_from_keys};
+pub use local_string::{Certificates, FIXED_LISTS, LocalString};
+pub use logical_slots::{
+    CopyState, LogicalPlan, LogicalSlot, SlotCopies, SlotDefinition, SlotEntry, SlotRecord, SlotState,
+};
 pub use member::{
     Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
     ScheduledRestartData,
@@ -88,7 +97,8 @@ pub use probe::{ServerIdentity, ServerProbe, ServerState};
 pub use progress::{Progress, Work};
 pub use promote_signal::PromoteSignal;
 pub use schedule::ScheduleTime;
-pub use slot::{SlotCopy, SlotKind, SlotPlan, SlotProof, SlotReport, WantedSlot};
+pub use slot::{SlotCopy, SlotPlan, SlotProof, SlotReport, WantedSlot};
+pub use slot_kind::SlotKind;
 pub use slot_name::slot_name;
 pub use status::{Confirmed, Status};
 pub use strict::STRICT_FROM;

@@ -75,6 +75,9 @@ pub struct NodeStatus {
     /// What the agent found out about the WAL archive after the previous cycle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<Box<super::archive::ArchiveReport>>,
+    /// A primary's logical slots, with `keep_logical_slots`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logical_slots: Vec<super::LogicalSlot>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,19 +1,8 @@
 //! Replication slots: the desired state, and the result of a reconciliation pass.
 
-use super::Upstream;
+use super::{LogicalPlan, LogicalSlot, SlotCopies, SlotKind, Upstream};
 use crate::types::Lsn;
 use serde::{Deserialize, Serialize};
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SlotKind {
-    Physical,
-    Logical {
-        database: String,
-        /// Output plugin.
-        plugin: String,
-    },
-}
 
 /// A slot that must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +35,9 @@ pub struct SlotPlan {
     pub ignore: Vec<serde_json::Value>,
     /// Where a standby verifies its logical slots.
     pub proof: Option<SlotProof>,
+    /// Present with `keep_logical_slots`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<Box<LogicalPlan>>,
 }
 
 /// Where a standby checks whether its logical slots are safe to use.
@@ -65,6 +57,12 @@ pub struct SlotReport {
     pub copy: Vec<String>,
     /// Logical slots that may be unsafe to use after a promotion.
     pub unproven: Vec<String>,
+    /// With `keep_logical_slots`, a standby's copies of the wanted logical slots.
+    #[serde(default, skip_serializing_if = "SlotCopies::is_empty")]
+    pub copies: SlotCopies,
+    /// With `keep_logical_slots`, a primary's logical slots if the pass may have changed them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed: Option<Vec<LogicalSlot>>,
 }
 
 /// A logical slot as stored on the primary.

@@ -2,6 +2,7 @@
 
 use super::archive::ArchiveRecord;
 use super::json;
+use super::logical_slots::SlotRecord;
 use crate::types::{Lsn, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,9 @@ pub struct Status {
     /// How far the WAL is archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<Box<ArchiveRecord>>,
+    /// The primary's logical slots, with `keep_logical_slots`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logical: Option<Box<SlotRecord>>,
 }
 
 /// A position that every member must have reached before it takes over in a synchronous mode.
@@ -61,7 +65,8 @@ impl Status {
         let optime = json::position(fields.get("optime"));
         let archive = structure(fields.get("archive")).filter(|value| json::position(value.get("optime")) == optime);
         let archive = archive.and_then(|value| ArchiveRecord::deserialize(&*value).ok()).map(Box::new);
-        Self { optime, slots, retain_slots, confirmed, current_site, archive }
+        let logical = structure(fields.get("logical")).and_then(|value| Box::deserialize(&*value).ok());
+        Self { optime, slots, retain_slots, confirmed, current_site, archive, logical }
     }
 
     /// The value of the key. Absent and empty parts are omitted.
@@ -76,6 +81,11 @@ impl Status {
                 fields.insert("optime".to_owned(), self.optime.map(|lsn| lsn.0).into());
             }
         }
+        if let Some(logical) = value.get_mut("logical")
+            && self.logical.as_ref().is_some_and(|record| record.slots.is_empty())
+        {
+            *logical = Value::Null;
+        }
         json::object(&value)
     }
 
@@ -88,6 +98,7 @@ impl Status {
             retain_slots: self.retain_slots.clone().or_else(|| last.retain_slots.clone()),
             confirmed: self.confirmed.or(last.confirmed),
             archive: self.archive.clone().or_else(|| last.archive.clone()).filter(|record| !record.is_withdrawn()),
+            logical: self.logical.clone().or_else(|| last.logical.clone()).filter(|record| !record.slots.is_empty()),
             current_site: self
                 .current_site
                 .as_ref()

@@ -41,6 +41,7 @@ impl Cluster {
     #[must_use]
     pub fn global(&self) -> (DynamicConfig, Vec<String>) {
         let (global, warnings) = DynamicConfig::of_dynamic(self.config.as_ref().map_or(&Map::new(), |it| &it.data));
+        let global = if self.enrolled().is_some() { global.enrolled() } else { global };
         (if self.is_strict_by_default() { global.with_strict_defaults() } else { global }, warnings)
     }
 }

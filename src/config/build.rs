@@ -79,6 +79,9 @@ pub(super) fn settings(
         backup: super::backup::Backup::default(),
         tags,
     };
+    if settings.membership.dir.is_some() {
+        settings.global = settings.global.enrolled();
+    }
     super::archiving::apply(&root.section("pgbackrest"), dynamic, &mut settings);
     clients::check_proxy(&root.section("proxy"), &settings);
     if settings.citus.is_some() {

@@ -83,6 +83,7 @@ pub(super) fn read(
         standby_cluster: reader.standby_cluster(),
         slots: reader.slots(),
         ignore_slots: reader.ignore_slots(),
+        keep_logical_slots: reader.keep_logical_slots(),
     }
 }
 
@@ -177,6 +178,16 @@ impl<'a> Reader<'a> {
         parse_bool(value).unwrap_or_else(|| {
             self.warnings.push(format!("{key}={} is not a boolean, defaulting to off", python::repr(value)));
             false
+        })
+    }
+
+    /// An invalid value counts as on, so that a typo cannot drop a slot.
+    fn keep_logical_slots(&mut self) -> Option<bool> {
+        let value = self.dynamic.get("keep_logical_slots").filter(|value| !value.is_null())?;
+        parse_bool(value).or_else(|| {
+            self.warnings
+                .push(format!("keep_logical_slots={} is not a boolean, defaulting to on", python::repr(value)));
+            Some(true)
         })
     }
 

@@ -54,7 +54,7 @@ pub struct Dsn {
     /// Like --uri, but for the port whose sessions survive a switchover
     #[arg(long, conflicts_with = "role")]
     pub sessions: bool,
-    /// Like --uri, but for the ports of PostgreSQL instead of the proxy. Recommended for applications that retry
+    /// Like --uri, but for the ports of PostgreSQL instead of the proxy
     #[arg(long, conflicts_with = "sessions")]
     pub direct: bool,
     /// Like --uri, but give up a lost host after this time instead of 12 s. A COPY that stalls for as long fails too

@@ -30,15 +30,7 @@ fn stores_disks_and_wal_are_examined() {
 fn slots_that_hold_wal_are_found() {
     let with = |held, active, wal_status: Option<&str>| {
         let status = wal_status.map(str::to_owned);
-        SlotUse {
-            name: "s".into(),
-            kind: "physical".into(),
-            active,
-            held,
-            wal_status: status,
-            synced: None,
-            doubt: None,
-        }
+        SlotUse { name: "s".into(), kind: "physical".into(), active, held, wal_status: status, ..SlotUse::default() }
     };
     let doubtful = SlotUse { doubt: Some("no WAL".into()), ..with(Some(4096), false, Some("reserved")) };
     for (slot, wanted) in [
@@ -56,6 +48,10 @@ fn slots_that_hold_wal_are_found() {
             "CRITICAL slot a: physical slot s retains 1.0 GB of WAL, more than max_slot",
         ),
         (with(None, false, Some("lost")), "CRITICAL slot a: physical slot s has lost WAL"),
+        (
+            SlotUse { kind: "logical".into(), catalog_age: Some(60_000_000), ..with(Some(0), false, None) },
+            "WARNING slot a: logical slot s retains 0",
+        ),
         (doubtful, "WARNING slot a: physical slot s may be unsafe to use after a failover to this member: no WAL"),
     ] {
         one(wanted, |w| server(w, 0).slots.push(slot));
@@ -67,7 +63,7 @@ fn slots_that_hold_wal_are_found() {
 fn a_slot_in_use_that_the_next_primary_would_lack_is_named_without_a_warning() {
     let slot = |name: &str, active, synced| {
         let (name, kind) = (name.to_owned(), "logical".to_owned());
-        SlotUse { name, kind, active, held: None, wal_status: None, synced, doubt: None }
+        SlotUse { name, kind, active, synced, ..SlotUse::default() }
     };
     for (case, name, active, copy, is_named) in [
         ("only on the primary", "s", true, None, true),

@@ -367,8 +367,10 @@ fn settings_must_not_contradict_each_other() {
     assert!(sick(sync).is_empty());
     one("WARNING settings a: use_pg_rewind is on, but neither", |w| {
         w.global.use_pg_rewind = true;
-        set(w, "data_checksums", "off");
+        (0..2).for_each(|member| drop(server(w, member).settings.insert("data_checksums".into(), "off".into())));
+        server(w, 1).settings.insert("wal_log_hints".into(), "on".into());
     });
+    one("WARNING settings b: data checksums are on, but off on the leader", |w| set(w, "data_checksums", "off"));
     assert!(sick(|w| w.global.use_pg_rewind = true).is_empty(), "checksums are sufficient");
     one("CRITICAL settings a: fsync is off", |w| set(w, "fsync", "off"));
     one("WARNING settings a: max_wal_senders is 0, too few for 1", |w| set(w, "max_wal_senders", "0"));

@@ -100,6 +100,8 @@ pub enum Command {
     },
     /// Look up the host names of these URLs in the background, so that failsafe calls work without DNS.
     ResolvePeers(Vec<String>),
+    /// POST /wake to the member with this URL, in the background. A changed member key does not start a cycle there.
+    WakePeer(String),
     /// GET /operation on the members of another cluster, within 2 s. [`Outcome::Operation`] is the first response that
     /// has this `id`.
     ReadOperation {
@@ -213,6 +215,8 @@ pub enum Command {
     /// Start or stop forcing `hot_standby_feedback` on, regardless of the configuration. The outcome is immediate; the
     /// files are rewritten and reloaded in the background.
     EnforceFeedback(bool),
+    /// For each logical slot, whether its consumer can continue on the next primary. A stop does not wait for those.
+    SetSlotSafety(std::collections::BTreeMap<String, bool>),
 
     // --- others ---
     /// Like `RunTask`, for the membership directory. [`Outcome::HostTask`].

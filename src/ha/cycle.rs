@@ -12,7 +12,7 @@ use super::{
     Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, Level, LogLine, MAX_ROUNDS, Memory, Outcome,
     RequestId, Response, ResponseKind, Round, View, Why, Writes, sentence::sentence,
 };
-use crate::cluster::{CallbackEvent, Cluster, NodeStatus, PeerStatus, Role, WantedSlot};
+use crate::cluster::{CallbackEvent, Cluster, LogicalSlot, NodeStatus, PeerStatus, Role, WantedSlot};
 use crate::types::Mono;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,10 +70,14 @@ pub(super) struct Cycle<'a> {
     pub slots_done: bool,
     /// Logical slots that must be copied from the leader.
     pub slots_to_copy: Vec<WantedSlot>,
+    /// The primary's logical slots, if they have changed since its status was queried.
+    pub logical_slots: Option<Vec<LogicalSlot>>,
     /// The responses in that election, for the check under the lock in the same cycle.
     pub election_responses: Option<Vec<PeerStatus>>,
     /// A probe of the former leader's server has just ended with a timeout.
     pub has_probe_timed_out: bool,
+    /// The result of such a probe that has run beside the last poll.
+    pub early_probe: Option<Result<bool, super::call::Failure>>,
     /// A rule has renewed, acquired or released the lock in this cycle, or has tried to.
     pub is_lock_attended: bool,
     pub refused: Option<Violation>,
@@ -104,8 +108,10 @@ impl<'a> Cycle<'a> {
             latest_status: None,
             slots_done: false,
             slots_to_copy: Vec::new(),
+            logical_slots: None,
             election_responses: None,
             has_probe_timed_out: false,
+            early_probe: None,
             is_lock_attended: false,
             refused: None,
             log: Vec::new(),

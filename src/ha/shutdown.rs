@@ -73,6 +73,8 @@ pub struct SenderFacts {
     pub sender: WalSender,
     /// The next primary has its slot, so the client can get the rest there.
     pub is_permanent: bool,
+    /// The leader has seen that its logical slot has a usable copy on every successor.
+    pub is_safe: bool,
     /// How long it has delayed the stop without progress.
     pub stalled: Duration,
     /// Set while the last cycle has found that no commit depends on this member's sender.
@@ -93,6 +95,7 @@ impl SenderFacts {
         Self {
             sender,
             is_permanent,
+            is_safe: false,
             stalled: Duration::ZERO,
             spare_timeout: None,
             is_dispensable: false,
@@ -170,6 +173,9 @@ fn may_end(facts: &StopFacts, it: &SenderFacts, elapsed: Duration) -> bool {
         // A link that recovers before `wal_sender_timeout` still delivers the last commits.
         return facts.is_planned && it.spare_timeout.is_some_and(|timeout| it.stalled >= timeout);
     };
+    if facts.is_planned && it.is_safe {
+        return true;
+    }
     // The client may never find this server again. That includes a restart, because the service can be stopped next.
     let can_lose_changes = facts.is_planned && !it.is_permanent;
     if can_lose_changes {

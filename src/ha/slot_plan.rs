@@ -26,6 +26,8 @@ pub struct Node<'a> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Wanted {
     pub slots: Vec<WantedSlot>,
+    /// With `keep_logical_slots`, the logical slots that a primary may have to create.
+    pub declared: Vec<WantedSlot>,
     pub errors: Vec<String>,
 }
 
@@ -43,6 +45,9 @@ pub fn wanted(node: Node<'_>) -> Wanted {
         add_members(node, &mut wanted);
         add_retained(node, &mut wanted);
         add_permanent(node, &mut wanted);
+        if node.view.global.keeps_logical_slots() {
+            follow_record(node, &mut wanted);
+        }
     }
     wanted
 }
@@ -195,6 +200,26 @@ fn add_permanent(node: Node<'_>, wanted: &mut Wanted) {
     }
 }
 
+/// Wants the logical slots that the primary has instead of the declared ones. A leader that publishes no record of them
+/// still publishes the positions of the declared ones.
+fn follow_record(node: Node<'_>, wanted: &mut Wanted) {
+    wanted.declared = wanted.slots.extract_if(.., |slot| slot.is_logical()).collect();
+    let Some(record) = &node.cluster.status.logical else {
+        return wanted.slots.extend(wanted.declared.iter().filter(|slot| slot.lsn.is_some()).cloned());
+    };
+    let sends_feedback = slot_on_primary(node.cluster, node.name, node.tags).is_some();
+    if node.tags.nofailover() || !sends_feedback || !node.facts.version_at_least(110_000) {
+        return;
+    }
+    // The name becomes that of a directory.
+    for (name, entry) in record.usable().filter(|(name, _)| is_valid_name(name)) {
+        if !wanted.has(name) {
+            let (kind, lsn) = (entry.definition.kind(), published(node.cluster, name));
+            wanted.slots.push(WantedSlot { name: name.clone(), kind, lsn, expected_active: None });
+        }
+    }
+}
+
 /// On a leader a permanent slot is expected to be active, unless it belongs to a cascading member.
 fn permanent_physical(node: Node<'_>, name: &str) -> WantedSlot {
     let cascading = node
@@ -255,7 +280,8 @@ pub fn slot_on_primary(cluster: &Cluster, name: &str, member_tags: &MemberTags) 
 pub fn needs_feedback(node: Node<'_>) -> bool {
     let global = &node.view.global;
     let possible = global.use_slots && global.standby_cluster.is_none() && node.facts.version_at_least(110_000);
-    possible && !global.slots.is_empty() && carries_logical(node, node.cluster.members.len())
+    let may_have_slots = !global.slots.is_empty() || node.cluster.status.logical.is_some();
+    possible && may_have_slots && carries_logical(node, node.cluster.members.len())
 }
 
 /// `depth` limits the recursion along the cascade.

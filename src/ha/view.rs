@@ -134,6 +134,9 @@ pub struct ServerReport {
     pub role: Role,
     /// The data directory, control file and process, as checked at the start of this cycle.
     pub facts: ServerFacts,
+    /// What the task of an upgrade is doing.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub task_activity: String,
     /// The result of the last readiness probe.
     pub readiness: Readiness,
     /// The time of that probe.

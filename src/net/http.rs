@@ -22,6 +22,10 @@ use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
+#[path = "http_lines.rs"]
+mod lines;
+pub use lines::HttpLines;
+
 const BODY_LIMIT: usize = 8 * 1024 * 1024;
 
 /// The `User-Agent`.

@@ -1,8 +1,8 @@
 //! The operations on a server and its files, as one trait for each user. Real servers and the simulation implement
 //! them. No method has a default, so that the simulation cannot omit one.
 
-use super::backup::Activity;
 use super::connection::session::SessionEnd;
+use super::process::task_activity::Activity;
 use super::{Cancel, LeaderPoint, PgError, RewindEnd, ShutdownPoint, StartAs, mpp};
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
@@ -326,5 +326,11 @@ pub trait OperationControl {
     async fn probe_remote(&self, host: &str, port: u16) -> ServerProbe;
 
     /// Does this member's work in a major upgrade. `http` is for requests to the leader's agent.
-    async fn upgrade(&self, task: &UpgradeTask, http: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError>;
+    async fn upgrade(
+        &self,
+        task: &UpgradeTask,
+        http: HttpOptions,
+        activity: &Activity,
+        cancel: Cancel,
+    ) -> Result<TaskReport, PgError>;
 }

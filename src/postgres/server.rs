@@ -173,6 +173,11 @@ impl SyncControl for Server {
 #[async_trait(?Send)]
 impl SlotControl for Server {
     async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError> {
+        if let Some(kept) = &plan.kept
+            && let Err(reason) = config_files::set_awaited_slots(&self.configuration, &kept.awaited).await
+        {
+            error!("Could not set synchronized_standby_slots: {reason}");
+        }
         reconcile::sync_slots(&self.slots, plan).await
     }
 

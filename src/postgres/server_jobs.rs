@@ -1,7 +1,8 @@
 //! The stops, the work on the data directory and the operations of [`Server`], delegated to the other modules.
 
-use super::backup::{self, Activity};
+use super::backup;
 use super::data_dir::{unfinished, waldump};
+use super::process::task_activity::Activity;
 use super::process::{activity::scan, before_stop, postmaster};
 use super::provision::{archive, bootstrap, rewind, rewind_marker, single_user};
 use super::server::Server;
@@ -172,8 +173,14 @@ impl OperationControl for Server {
         super::connection::remote_probe::probe(&self.instance, host, port).await
     }
 
-    async fn upgrade(&self, task: &UpgradeTask, http: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
+    async fn upgrade(
+        &self,
+        task: &UpgradeTask,
+        http: HttpOptions,
+        activity: &Activity,
+        cancel: Cancel,
+    ) -> Result<TaskReport, PgError> {
         backup::check::before_upgrade(&self.instance, task, &cancel).await?;
-        upgrade::run(&self.instance, task, http, &cancel).await
+        upgrade::run(&self.instance, task, http, activity, &cancel).await
     }
 }

@@ -43,6 +43,12 @@ fn word(path: &Path) -> Option<String> {
     Some(if needs_quotes { format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")) } else { text })
 }
 
+/// A later word of `ExecStart`, in which systemd would also expand variables.
+#[must_use]
+pub fn argument(text: &str) -> Option<String> {
+    word(Path::new(&text.replace('$', "$$")))
+}
+
 /// The first word of `ExecStart`. `None` if systemd cannot run a program at this path.
 #[must_use]
 pub fn program_word(program: &Path) -> Option<String> {

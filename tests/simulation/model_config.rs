@@ -34,6 +34,7 @@ impl Inner {
                 "ttl": 30, "loop_wait": 10, "retry_timeout": 10, "maximum_lag_on_failover": MAXIMUM_LAG,
                 "postgresql": {"use_pg_rewind": true, "use_slots": true}
             }),
+            Preset::Init if self.has_embedded_store => defaults::for_ttl(defaults::EMBEDDED_TTL),
             Preset::Init => defaults::for_ttl(defaults::SHORT_TTL),
         };
         if self.preset == Preset::Patroni && self.failsafe.on {

@@ -175,6 +175,7 @@ impl Cluster {
         super::model_watchdog::install(&world);
         let fault_kinds = {
             let mut world = world.lock();
+            world.has_embedded_store = options.store == StoreSetup::Raft;
             (world.preset, world.guards) = (options.preset, options.guard != GuardSetup::Absent);
             world.voters.is_used = options.store != StoreSetup::External;
             world.voters.is_real = options.store == StoreSetup::Raft;

@@ -82,6 +82,7 @@ pub struct Node {
 pub struct Inner {
     pub rng: fastrand::Rng,
     pub preset: Preset,
+    pub has_embedded_store: bool,
     pub tuning: Tuning,
     pub voters: Voters,
     /// The server of the next bootstrap is slow to respond, and `post_bootstrap` fails.
@@ -182,6 +183,7 @@ impl World {
         let inner = Inner {
             rng: fastrand::Rng::with_seed(seed),
             preset: Preset::default(),
+            has_embedded_store: false,
             tuning: Tuning::default(),
             voters: Voters::default(),
             bootstrap_fails: false,

@@ -54,6 +54,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::PollPeersAndLost { .. }
         | Command::CallFailsafe { .. }
         | Command::ResolvePeers(_)
+        | Command::WakePeer(_)
         | Command::ReadOperation { .. } => Route::Peers,
         Command::StartJob(_)
         | Command::CancelJob
@@ -73,6 +74,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::EndStalledSenders(_)
         | Command::EndOtherSenders(_)
         | Command::EnforceFeedback(_)
+        | Command::SetSlotSafety(_)
         | Command::QueryOwnTimeline
         | Command::QueryLeader(_)
         | Command::ProbeServer(_)
@@ -140,6 +142,7 @@ pub(super) fn time_limit(command: &Command, global: &DynamicConfig) -> Duration 
         | Command::EndStalledSenders(_)
         | Command::EndOtherSenders(_)
         | Command::EnforceFeedback(_)
+        | Command::SetSlotSafety(_)
         | Command::QueryOwnTimeline
         | Command::ProbeServer(_)
         | Command::AwaitConnection(_)
@@ -156,7 +159,9 @@ pub(super) fn time_limit(command: &Command, global: &DynamicConfig) -> Duration 
         | Command::QueryOwnStatus
         | Command::ProduceWal => STEP_TIMEOUT,
         Command::WatchdogActivate | Command::WatchdogDisable => DEVICE_TIMEOUT,
-        Command::Callback { .. } | Command::ResolvePeers(_) | Command::RunHostTask(_) => NOTICE_TIMEOUT,
+        Command::Callback { .. } | Command::ResolvePeers(_) | Command::WakePeer(_) | Command::RunHostTask(_) => {
+            NOTICE_TIMEOUT
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! actix does not restart an actor that has panicked, so this actor checks that each mailbox is still connected.
 
 mod addresses;
+mod departure;
 mod start;
 mod unique_name;
 
@@ -13,6 +14,7 @@ pub use start::{Blueprint, LocalChange, StartError, run};
 use super::client_manager::ReleaseClients;
 use super::config_store::{Flush, ReloadLocal};
 use super::coordinator::{AgentDone, CheckActors, StopAgent};
+use super::dcs_session::EndSession;
 use super::messages::{ConfirmReload, LocalReread, SettingsChanged};
 use super::rest::server::StopRest;
 use crate::api::Snapshot;
@@ -48,6 +50,8 @@ pub enum Signal {
     Stop,
     /// SIGINT: the same, and the proxy does not wait for another agent.
     StopAll,
+    /// This member was removed from the cluster: the same, and its key is deleted.
+    Leave,
     /// SIGHUP.
     Reload,
 }
@@ -62,6 +66,9 @@ pub struct Lifecycle {
     /// Receives the exit code.
     end: Option<oneshot::Sender<i32>>,
     stopping: bool,
+    /// This member held the leader lock when it was told to stop.
+    has_led: bool,
+    is_removed: bool,
     exit: Exit,
     lost: bool,
     /// The timer of the next periodic check.
@@ -83,6 +90,8 @@ impl Lifecycle {
             snapshots,
             end: Some(end),
             stopping: false,
+            has_led: false,
+            is_removed: false,
             exit: Exit::MayReturn,
             lost: false,
             next_look: None,
@@ -186,7 +195,8 @@ impl Handler<Signal> for Lifecycle {
     type Result = ();
 
     fn handle(&mut self, msg: Signal, _ctx: &mut Self::Context) {
-        if msg == Signal::StopAll {
+        self.is_removed |= msg == Signal::Leave;
+        if matches!(msg, Signal::StopAll | Signal::Leave) {
             self.exit = Exit::Final;
         }
         match msg {
@@ -194,9 +204,10 @@ impl Handler<Signal> for Lifecycle {
                 notify::reloading(Clock::monotonic_micros());
                 self.addresses.config.do_send(ReloadLocal);
             }
-            Signal::Stop | Signal::StopAll if self.stopping => tracing::info!("Patroni is already shutting down"),
-            Signal::Stop | Signal::StopAll => {
+            _ if self.stopping => tracing::info!("Patroni is already shutting down"),
+            Signal::Stop | Signal::StopAll | Signal::Leave => {
                 self.stopping = true;
+                self.has_led = self.snapshots.borrow().lease_until.is_some();
                 notify::stopping();
                 // Stop the REST API first, so that health checks stop routing clients to this member.
                 let (done, _gone) = oneshot::channel();
@@ -246,15 +257,24 @@ impl Handler<AgentDone> for Lifecycle {
 
     fn handle(&mut self, msg: AgentDone, ctx: &mut Self::Context) {
         notify::stopping();
-        // The member key is not deleted: until it expires, it shows this member as stopped.
         let (done, gone) = oneshot::channel();
         self.addresses.rest.do_send(StopRest { done });
         let released = self.addresses.clients.send(ReleaseClients(self.exit));
         let (done, saved) = oneshot::channel();
         self.addresses.config.do_send(Flush(done));
         let incidents = self.addresses.incidents.clone();
+        let (session, settings) = (self.addresses.session.clone(), Arc::clone(&self.snapshots.borrow().settings));
+        let (has_led, is_removed) = (self.has_led, self.is_removed);
         let stopped = async move {
-            incidents.finish().await;
+            let store = async {
+                // Otherwise the member key is not deleted: until it expires, it shows this member as stopped.
+                if is_removed {
+                    session.send(EndSession(settings.global.retry_timeout)).await.unwrap_or_default();
+                } else if has_led {
+                    departure::await_successor(&session, &settings).await;
+                }
+            };
+            tokio::join!(incidents.finish(), store);
             if let Err(error) = released.await {
                 tracing::warn!("the client manager has failed: {error}");
             }

@@ -352,7 +352,7 @@ fn membership_host(addresses: &Addresses) -> Option<membership::Agent> {
         config: addresses.config.clone().recipient(),
         services: lifecycle.clone().recipient(),
         coordinator: addresses.coordinator.clone().recipient(),
-        stop: Rc::new(move || lifecycle.do_send(Signal::StopAll)),
+        stop: Rc::new(move || lifecycle.do_send(Signal::Leave)),
         must_reload: false.into(),
     })
 }

@@ -111,6 +111,12 @@ impl Handler<Execute> for Peers {
                     urls.iter().for_each(|url| transport.resolve_ahead(url));
                     Outcome::Ok
                 }
+                Command::WakePeer(api_url) => {
+                    // Python Patroni refuses it, and acts in its next cycle.
+                    let url = endpoint(api_url, "wake");
+                    actix::spawn(async move { drop(transport.post(&url, &Value::Null, POLL_TIMEOUT).await) });
+                    Outcome::Ok
+                }
                 Command::ReadOperation { id, api_urls } => read_operation(transport.as_ref(), id, api_urls).await,
                 other => Outcome::Failed(format!("not a command for peers: {other:?}")),
             };

@@ -182,6 +182,10 @@ impl Gateway for RestGateway {
         self.snapshots.borrow().clone()
     }
 
+    fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshots.clone()
+    }
+
     fn clock(&self) -> &Clock {
         &self.clock
     }

@@ -54,6 +54,9 @@ impl Gateway for Nobody {
     fn snapshot(&self) -> Arc<Snapshot> {
         unreachable!()
     }
+    fn snapshots(&self) -> tokio::sync::watch::Receiver<Arc<Snapshot>> {
+        unreachable!()
+    }
     fn clock(&self) -> &Clock {
         &self.0
     }

@@ -156,6 +156,7 @@ pub(in crate::actors) fn nothing_known(now: Mono) -> ServerReport {
         facts: ServerFacts::without_server(now, DataDir::Empty),
         readiness: Readiness::Unknown,
         probed_at: None,
+        task_activity: String::new(),
         version: None,
         pending_restart: indexmap::IndexMap::new(),
         job: None,

@@ -66,12 +66,10 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
         }
         Command::ResumeReplay => to_outcome(control.resume_replay().await, |()| Outcome::Ok),
         Command::EndRecoveryConflicts => to_outcome(control.end_recovery_conflicts().await, |()| Outcome::Ok),
-        Command::EndStalledSenders(timeouts) => {
-            server.sender_timeouts.set(timeouts);
-            Outcome::Ok
-        }
-        Command::EndOtherSenders(members) => {
-            server.member_slots.set(Some(members));
+        Command::EndStalledSenders(timeouts) => store(&server.sender_timeouts, timeouts),
+        Command::EndOtherSenders(members) => store(&server.member_slots, Some(members)),
+        Command::SetSlotSafety(safety) => {
+            server.slot_safety.replace(safety);
             Outcome::Ok
         }
         Command::QueryOwnTimeline => to_outcome(control.own_timeline().await, Outcome::Timeline),
@@ -193,6 +191,12 @@ fn checkpoint_after_promote(server: &Rc<Server>) {
         server.end_checkpoint();
         server.wake(Wake::Job);
     });
+}
+
+/// Leaves a value for a job.
+fn store<T>(place: &std::cell::Cell<T>, value: T) -> Outcome {
+    place.set(value);
+    Outcome::Ok
 }
 
 /// Rewrites the files of a running server, and reloads it if they have changed or `anyway` is set.

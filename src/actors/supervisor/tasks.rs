@@ -10,7 +10,9 @@ use std::rc::Rc;
 pub(super) fn request(server: &Rc<Server>, task: UpgradeTask) -> TaskState {
     let (worker, waker) = (Rc::clone(server), Rc::clone(server));
     let run = async move |task, cancel| {
-        let result = worker.control.upgrade(&task, http::options(&worker.settings()), cancel).await;
+        let http = http::options(&worker.settings());
+        let result = worker.control.upgrade(&task, http, &worker.upgrade_activity, cancel).await;
+        worker.upgrade_activity.begin("");
         worker.look().await;
         result
     };

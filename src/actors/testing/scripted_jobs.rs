@@ -7,7 +7,7 @@ use crate::cluster::{
     WantedSlot,
 };
 use crate::net::HttpOptions;
-use crate::postgres::backup::Activity;
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{Cancel, DataControl, OperationControl, PgError, RewindEnd, ShutdownPoint, StartAs, StopControl};
 use crate::types::{Lsn, Timeline};
 use async_trait::async_trait;
@@ -206,7 +206,7 @@ impl OperationControl for ScriptedPostgres {
         not_scripted()
     }
 
-    async fn upgrade(&self, _: &UpgradeTask, _: HttpOptions, _: Cancel) -> Result<TaskReport, PgError> {
+    async fn upgrade(&self, _: &UpgradeTask, _: HttpOptions, _: &Activity, _: Cancel) -> Result<TaskReport, PgError> {
         not_scripted()
     }
 

@@ -136,6 +136,13 @@ pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<
     reply.into_response(&extra, server.as_deref())
 }
 
+/// The head of the response to a watcher.
+pub fn stream_head(app: &App) -> HttpResponse {
+    let (extra, server) = headers(&app.gateway.snapshot().settings.restapi);
+    let reply = Reply { content_type: Some(crate::cluster::bulletin::CONTENT_TYPE), ..Reply::bare(200) };
+    reply.into_response(&extra, server.as_deref())
+}
+
 /// The extra headers and the `Server` header of every response with a body.
 fn headers(restapi: &RestApi) -> (Vec<(String, String)>, Option<String>) {
     let mut extra = restapi.http_extra_headers.clone();
@@ -195,6 +202,11 @@ impl Call<'_> {
                 self.authorize(MembersCount::AsConfigured).await?;
                 self.app.gateway.reload();
                 Ok(Reply::text(202, "reload scheduled"))
+            }
+            Route::Wake => {
+                self.authorize(MembersCount::AsConfigured).await?;
+                self.wake();
+                Ok(Reply::text(202, "cycle scheduled"))
             }
             Route::Failsafe => failsafe::post(self, payload).await,
             Route::PgHba => pg_hba::get(self).await,

@@ -44,6 +44,8 @@ pub enum Route {
     Reinitialize,
     /// POST /reload
     Reload,
+    /// POST /wake
+    Wake,
     /// POST /failsafe
     Failsafe,
     /// POST /pgbouncer
@@ -90,7 +92,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the entire path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 44] = [
+pub const ROUTES: [(&str, &str, Route); 45] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -110,6 +112,7 @@ pub const ROUTES: [(&str, &str, Route); 44] = [
     ("POST", "failover", Route::Failover),
     ("POST", "reinitialize", Route::Reinitialize),
     ("POST", "reload", Route::Reload),
+    ("POST", "wake", Route::Wake),
     ("POST", "failsafe", Route::Failsafe),
     ("POST", "pgbouncer", Route::PausePools),
     ("GET", "pg_hba", Route::PgHba),

@@ -75,6 +75,7 @@ pub fn group(
         "group": number,
         "leader": cluster.leader_name(),
         "position": position.0,
+        "connect": crate::cluster::connect_command(cluster),
         "uri": connection_string(cluster, Driver::Libpq),
         "drivers": Driver::value_variants().iter().filter_map(for_driver).collect::<Vec<_>>(),
         "paused": view.pause,

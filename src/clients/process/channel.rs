@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Interest, Lines};
@@ -121,8 +121,14 @@ impl Writer {
 
 /// Passes the sockets on, with the clients that wait in their backlogs.
 pub async fn send_listeners(stream: &UnixStream, ports: &[Listeners; 3]) -> io::Result<()> {
-    let layout = serde_json::to_vec(&ports.each_ref().map(|port| (&port.address, port.sockets.len())))?;
-    let sockets: Vec<_> = ports.iter().flat_map(|port| &port.sockets).map(AsFd::as_fd).collect();
+    let ports = ports.each_ref().map(|port| (port.address.as_ref(), port.sockets.iter().map(AsFd::as_fd).collect()));
+    send_sockets(stream, ports).await
+}
+
+/// The counterpart of [`receive_listeners`], for sockets on which this process does not accept.
+pub async fn send_sockets(stream: &UnixStream, ports: [(Option<&Endpoint>, Vec<BorrowedFd<'_>>); 3]) -> io::Result<()> {
+    let layout = serde_json::to_vec(&ports.each_ref().map(|(address, sockets)| (address, sockets.len())))?;
+    let sockets: Vec<_> = ports.into_iter().flat_map(|(_, sockets)| sockets).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MOST_LISTENERS))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !control.push(SendAncillaryMessage::ScmRights(&sockets)) {

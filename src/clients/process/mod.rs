@@ -10,7 +10,7 @@ mod run;
 mod supervise;
 mod telemetry;
 
-pub use channel::{Exit, socket_name};
+pub use channel::{Exit, receive_listeners, send_sockets, socket_name};
 pub use requests::{SessionRequest, ask, is_draining};
-pub use run::{PROXY_COMMAND, run_proxy};
+pub use run::{PROXY_COMMAND, raise_descriptor_limit, run_proxy, runtime};
 pub use supervise::supervise;

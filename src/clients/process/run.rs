@@ -69,10 +69,7 @@ pub fn run_proxy(name: &str) -> io::Result<()> {
         .map_err(io::Error::other)?;
     std::panic::set_hook(Box::new(|panic| tracing::error!("proxy: {panic}")));
     metrics::set_global_recorder(meters.clone()).map_err(|error| io::Error::other(error.to_string()))?;
-    let files = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }) {
-        tracing::debug!("proxy: the limit of open files cannot be raised: {error}");
-    }
+    raise_descriptor_limit();
     let process = Rc::new(Process {
         clock: Clock::system(),
         meters,
@@ -84,14 +81,24 @@ pub fn run_proxy(name: &str) -> io::Result<()> {
         is_retired: Cell::new(false),
         is_drain_known: watch::Sender::default(),
     });
-    let runtime =
-        shortage::runtime(tokio::runtime::Builder::new_current_thread().max_blocking_threads(BLOCKING_THREADS))?;
+    let runtime = runtime()?;
     let name = name.to_owned();
     // A task of its own, so that client traffic does not poll it.
     let result =
         tokio::task::LocalSet::new().block_on(&runtime, async { spawn_local(process.run(name, lines)).await? });
     runtime.shutdown_background();
     result
+}
+
+pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
+    shortage::runtime(tokio::runtime::Builder::new_current_thread().max_blocking_threads(BLOCKING_THREADS))
+}
+
+pub fn raise_descriptor_limit() {
+    let files = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }) {
+        tracing::debug!("proxy: the limit of open files cannot be raised: {error}");
+    }
 }
 
 impl Process {

@@ -99,8 +99,14 @@ pub fn choose<'a>(
         let failed = usage.failed_at.filter(|at| now.since(*at) < AVOID);
         let leads = routes.leader_name() == Some(&server.name);
         // Rendezvous hashing: a replica that leaves moves only its own clients, and all members agree.
-        let rank = (routes.settings.proxy.balance == Balance::Source)
-            .then(|| BuildHasherDefault::<DefaultHasher>::default().hash_one((client.to_canonical(), &server.name)));
+        let rank = (routes.settings.proxy.balance == Balance::Source).then(|| {
+            let hasher = BuildHasherDefault::<DefaultHasher>::default();
+            match client.to_canonical() {
+                // The clients of different hosts would otherwise all choose the same replica.
+                client if client.is_loopback() => hasher.hash_one((&routes.settings.name, &server.name)),
+                client => hasher.hash_one((client, &server.name)),
+            }
+        });
         let is_far = routes.settings.proxy.prefer_own_site && server.site != routes.settings.site;
         (failed, leads, usage.refuses_logins, is_far, rank, usage.connections, usage.chosen_at)
     })

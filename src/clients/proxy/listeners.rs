@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::timeout;
 
 /// All clients come back at once after a failover. The kernel caps this at `net.core.somaxconn`.
-const BACKLOG: u32 = 4096;
+pub const BACKLOG: u32 = 4096;
 /// Between two attempts to open a port, and the time for one.
 pub const BIND_RETRY: Duration = Duration::from_secs(5);
 
@@ -24,6 +24,10 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    pub fn new((host, port): (String, u16)) -> Self {
+        Self { host, port, vip: None }
+    }
+
     pub fn of(port: Port, routes: &Routes) -> Option<Self> {
         let (host, port) = port.listen(&routes.settings.proxy)?.clone();
         Some(Self { host, port, vip: routes.settings.vip.address })

@@ -12,7 +12,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
-pub use listeners::{Endpoint, Listeners};
+pub use listeners::{BACKLOG, Endpoint, Listeners};
 pub use session_port::steer_sessions;
 pub use shared::Shared;
 
@@ -38,7 +38,7 @@ pub async fn serve(shared: &Rc<Shared>, [primary, replica, session]: &mut [Liste
     let listening = join_all(ports.map(|(port, listeners)| listen(shared, port, listeners)));
     tokio::select! {
         _ = join(follow_routes(shared), listening) => {}
-        () = server_rules::refresh(shared) => {}
+        () = server_rules::refresh(shared), if !shared.is_standalone => {}
     }
 }
 

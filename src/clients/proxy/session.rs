@@ -71,19 +71,21 @@ impl End {
     }
 
     /// SQLSTATE and text for a client that is refused.
-    fn refusal(&self, port: Port) -> Option<(&'static str, String)> {
-        let loopback = "pg_hba.conf would see this client as loopback: change postgresql.connect_address, or set \
-                        proxy.allow_loopback";
+    fn refusal(&self, port: Port, shared: &Shared) -> Option<(&'static str, String)> {
+        let remedy = if shared.is_standalone { "" } else { ", or set proxy.allow_loopback" };
+        let loopback = "pg_hba.conf would see this client as loopback: change postgresql.connect_address";
         match self {
-            Self::Limit => Some(("53300", "too many clients for proxy.max_connections".to_owned())),
-            Self::Loopback => Some(("28000", loopback.to_owned())),
-            Self::Allowlist => Some(("28000", "this address is not in proxy.allowlist".to_owned())),
+            Self::Limit => Some(("53300", format!("too many clients for {}", shared.option("max_connections")))),
+            Self::Loopback => Some(("28000", format!("{loopback}{remedy}"))),
+            Self::Allowlist => Some(("28000", format!("this address is not in {}", shared.option("allowlist")))),
             Self::Rules(Refusal::InDoubt(_)) => {
                 Some(("28000", "pg_hba.conf may reject this client: connect to PostgreSQL directly".to_owned()))
             }
             Self::Rules(_) => Some(("28000", "pg_hba.conf rejects this client".to_owned())),
             Self::Unreadable => Some(("28000", "expected protocol 3, with user and database in UTF-8".to_owned())),
-            Self::NoServer(_) => Some((CANNOT_CONNECT_NOW, format!("no {} within proxy.wait_timeout", port.name()))),
+            Self::NoServer(_) => {
+                Some((CANNOT_CONNECT_NOW, format!("no {} within {}", port.name(), shared.option("wait_timeout"))))
+            }
             Self::Closed | Self::Cut | Self::Cancel | Self::Abandoned | Self::Evicted => None,
         }
     }
@@ -271,7 +273,7 @@ impl<'a> Session<'a> {
         let [client, listener, source, server] = addresses.map(|address| address.ip().to_canonical());
         // A client on this host could connect from the proxy's address by itself.
         let is_local = client == source || (client == listener || client.is_loopback()) && !source.is_loopback();
-        if is_local || self.shared.settings().proxy.use_proxy_address {
+        if is_local || self.shared.is_standalone || self.shared.settings().proxy.use_proxy_address {
             return Ok(None);
         }
         let (hop, login) = (Hop { client, source, server, transport: packet.transport() }, packet.login());
@@ -297,7 +299,8 @@ impl<'a> Session<'a> {
     /// The client takes the end of its connection as the sign that the request was handled, so the servers' ends are awaited.
     async fn cancel(&self, packet: &Packet) -> End {
         let routes = self.shared.routes.borrow().clone();
-        let servers = routes.members.iter().filter(|member| self.port.keeps(&routes, &member.name));
+        let remote = routes.leader.iter().filter(|leader| !routes.members.contains(leader));
+        let servers = routes.members.iter().chain(remote).filter(|server| self.port.keeps(&routes, &server.name));
         let sent = servers.map(|server| {
             timeout(routes.settings.proxy.connect_timeout, async {
                 let _permit = self.shared.cancels.acquire().await;
@@ -311,7 +314,7 @@ impl<'a> Session<'a> {
     }
 
     async fn refuse(&mut self, packet: Packet, end: End) -> End {
-        let Some((code, text)) = end.refusal(self.port) else { return end };
+        let Some((code, text)) = end.refusal(self.port, self.shared) else { return end };
         let (shared, error) = (self.shared, protocol::fatal(code, &text));
         let sent = Box::pin(shared.idle.unless_evicted(timeout(PACKET_TIMEOUT, self.send_error(packet, &error)))).await;
         if let Some(Ok(Ok(last))) = sent
@@ -369,7 +372,7 @@ impl<'a> Session<'a> {
 
     /// Only the log has the details, because the client is not authenticated.
     fn log_refusal(&self, end: &End) {
-        let Some((_, text)) = end.refusal(self.port) else { return };
+        let Some((_, text)) = end.refusal(self.port, self.shared) else { return };
         let detail = match end {
             End::NoServer(reason) => format!(" ({reason})"),
             End::Rules(reason) => format!(" ({reason})"),

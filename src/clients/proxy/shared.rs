@@ -40,6 +40,8 @@ type ForwardCancel = Box<dyn Fn(CancelKey) -> LocalBoxFuture<'static, ()>>;
 pub struct Shared {
     pub clock: Clock,
     pub routes: watch::Receiver<Routes>,
+    /// This is `patroni connect`. The servers apply pg_hba to its host, so it applies no rules itself.
+    pub is_standalone: bool,
     /// Makes the router poll the members.
     pub recheck: Arc<Notify>,
     /// The effective session limit.
@@ -67,11 +69,17 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// For `patroni connect`.
+    pub fn standalone(clock: Clock, routes: watch::Receiver<Routes>) -> Self {
+        Self { is_standalone: true, ..Self::new(clock, routes, Arc::default()) }
+    }
+
     pub fn new(clock: Clock, routes: watch::Receiver<Routes>, recheck: Arc<Notify>) -> Self {
         Self {
             names: Names::system(clock.clone()),
             clock,
             routes,
+            is_standalone: false,
             recheck,
             limit: Cell::new(0),
             clients: Cell::new(0),
@@ -92,6 +100,15 @@ impl Shared {
 
     pub fn settings(&self) -> Arc<ClientSettings> {
         Arc::clone(&self.routes.borrow().settings)
+    }
+
+    /// The name under which the operator knows this key of `proxy`.
+    pub fn option(&self, key: &str) -> String {
+        if self.is_standalone { format!("--{}", key.replace('_', "-")) } else { format!("proxy.{key}") }
+    }
+
+    pub fn has_sessions_on(&self, member: &str) -> bool {
+        self.usage.borrow().get(member).is_some_and(|usage| usage.connections > 0)
     }
 
     pub fn is_in_allowlist(&self, client: IpAddr) -> bool {

@@ -215,6 +215,14 @@ impl Operation {
         self.is_running() && (is_upgrading || is_switching || is_restoring && self.delay().is_none())
     }
 
+    /// The source of a switch looks for the next primary among these before its own configuration has changed.
+    #[must_use]
+    pub fn next_servers(&self) -> Option<Vec<RemoteServer>> {
+        use SwitchStep::{Follow, Stop, Stopped};
+        let stopping = self.switch().filter(|it| it.side == Side::Source && matches!(it.step, Stop | Stopped | Follow));
+        stopping.map(|it| it.other.servers.clone())
+    }
+
     /// Whether the primary is being replaced by one with an earlier state of the data.
     #[must_use]
     pub fn sets_data_back(&self) -> bool {
@@ -222,12 +230,13 @@ impl Operation {
         is_restoring || self.upgrade().is_some_and(|it| it.step == UpgradeStep::Rollback)
     }
 
-    /// What a switch or a restore is still waiting for after the timeout of its step.
+    /// What a switch or a restore is still waiting for after the timeout of its step, or an upgrade after damage.
     #[must_use]
     pub fn delay(&self) -> Option<&str> {
         let waits = self.switch().is_some_and(|it| matches!(it.step, SwitchStep::Stopped | SwitchStep::Promote));
         let waits =
             waits || self.restore().is_some_and(|it| matches!(it.step, RestoreStep::Install | RestoreStep::Follow));
+        let waits = waits || self.upgrade().is_some_and(Upgrade::is_damaged);
         self.error.as_deref().filter(|_| waits && self.is_running())
     }
 

@@ -21,6 +21,8 @@ pub enum UpgradeWork {
         /// An upgrade follows, so initialize the new cluster and run a checkpoint.
         prepares: bool,
     },
+    /// Test again, just before the stop, whether the consumers of logical slots confirm new WAL.
+    TestSlots,
     /// Run `pg_upgrade` on the stopped primary, write the catalog archive, and put the new files in place.
     PgUpgrade,
     /// Move the files of the stopped standby aside. Fails afterwards if it is not at this checkpoint.
@@ -31,7 +33,7 @@ pub enum UpgradeWork {
     Unpark,
     /// `Unpark`, then `CleanUp`.
     Revert,
-    /// Run `post_upgrade` and, unless this follows a rollback, update extensions and statistics.
+    /// Run `post_upgrade` and, unless this follows a rollback, update extensions, statistics and indexes.
     Finalize { is_rollback: bool },
     /// Remove the files that are not in place.
     CleanUp,
@@ -55,4 +57,10 @@ pub struct TaskReport {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parcel_estimate: Option<u64>,
     pub new: Option<NewCluster>,
+    /// Whether the member's data files have checksums.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_checksums: Option<bool>,
+    /// The new version has written to the data files, so the old files were not put back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_damaged: bool,
 }

@@ -98,6 +98,11 @@ pub struct Participant {
     /// The bytes of the catalog archive that have arrived, if the transfer takes some time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub received: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_checksums: Option<bool>,
+    /// What its check, or its work after the upgrade, is doing.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub activity: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub obstacles: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -193,6 +198,21 @@ impl Upgrade {
         received.saturating_mul(100).checked_div(self.new.as_ref()?.parcel_size)
     }
 
+    /// Whether the upgrade is reverted, and the member that ran `pg_upgrade` cannot return to its old files.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.step == UpgradeStep::Revert && self.progress_of(&self.leader) == Some(MemberProgress::NeedsCopy)
+    }
+
+    /// The text, followed by the activity of the leader or else of any other member.
+    fn with_activity(&self, text: &str) -> String {
+        let active = self.members.iter().filter(|(_, member)| !member.activity.is_empty());
+        match active.min_by_key(|(name, _)| **name != self.leader) {
+            Some((name, member)) => format!("{text}: {name} is {}", member.activity),
+            None => text.to_owned(),
+        }
+    }
+
     pub(super) fn title(&self) -> String {
         let what = if self.check_only { "check of an upgrade" } else { "upgrade" };
         format!("{what} from PostgreSQL {} to {}", self.from, self.to)
@@ -204,7 +224,7 @@ impl Upgrade {
             _ if self.gives_up_rollback => {
                 format!("returning to PostgreSQL {}, if a member still has its data", self.to)
             }
-            UpgradeStep::Check => "checking all members".to_owned(),
+            UpgradeStep::Check => self.with_activity("checking all members"),
             UpgradeStep::Stop => format!("stopping the primary on {leader}"),
             UpgradeStep::PgUpgrade => format!("running pg_upgrade on {leader}"),
             UpgradeStep::Relink => match self.received_percent() {
@@ -214,7 +234,7 @@ impl Upgrade {
             UpgradeStep::Start => format!("starting PostgreSQL {target} on {leader}"),
             UpgradeStep::Follow => format!("waiting for the members to run PostgreSQL {target}"),
             UpgradeStep::Finalize if self.direction == Direction::RolledBack => "running post_upgrade".to_owned(),
-            UpgradeStep::Finalize => "updating extensions and statistics".to_owned(),
+            UpgradeStep::Finalize => self.with_activity("updating extensions and statistics"),
             UpgradeStep::Wait => "waiting for patronictl upgrade --finish".to_owned(),
             UpgradeStep::Finish => format!("bringing all members to PostgreSQL {target} and removing other files"),
             UpgradeStep::Revert if self.stopped_at.is_none() => "cleaning up".to_owned(),

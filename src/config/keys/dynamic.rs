@@ -138,6 +138,12 @@ pub const KEYS: &[Key] = &[
     key("slots", DICTIONARY, "replication slots that survive a failover")
         .also(&["permanent_replication_slots", "permanent_slots"])
         .values("a mapping, see [permanent slots](#permanent-slots)"),
+    key(
+        "keep_logical_slots",
+        FLAG,
+        "every logical slot on the primary survives restarts and failovers, and a lost one is not created again; on by \
+         default in a cluster from `patroni init`; see [Logical replication](../operating/logical-replication.md)",
+    ),
     key("ignore_slots", TEXTS, "slots that the agent does not manage; a slot must match every field of one item")
         .values("a list of mappings with `name`, `type`, `database`, `plugin`"),
 ];

@@ -69,6 +69,9 @@ pub struct DynamicConfig {
     pub slots: Map<String, Value>,
     /// Matchers, as written. While a slot setting is invalid, one matcher that matches every slot.
     pub ignore_slots: Vec<Value>,
+    /// Every logical slot on the primary is permanent. `None`: not set, and not a cluster from `patroni init`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_logical_slots: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +115,18 @@ impl DynamicConfig {
         let is_strict = self.synchronous_mode_strict || applies && self.strict_is_unset;
         let strict_placeholder = self.strict_placeholder || is_strict && self.placeholder_is_unset;
         Self { synchronous_mode_strict: is_strict, strict_placeholder, ..self.clone() }
+    }
+
+    /// These values for a cluster from `patroni init`.
+    #[must_use]
+    pub fn enrolled(self) -> Self {
+        Self { keep_logical_slots: self.keep_logical_slots.or(Some(true)), ..self }
+    }
+
+    /// Whether `keep_logical_slots` applies. A standby cluster has no logical slots.
+    #[must_use]
+    pub fn keeps_logical_slots(&self) -> bool {
+        self.keep_logical_slots == Some(true) && self.standby_cluster.is_none()
     }
 
     /// Whether strict mode keeps explicit standby names and never falls back to `*`.

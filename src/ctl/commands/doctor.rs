@@ -11,6 +11,7 @@ use crate::diagnosis::doctor::{
     ClusterReport, DcsReport, MemberReport, Severity, examine, no_report, report, text, worst,
 };
 use crate::diagnosis::probes::{self, shown_certificate};
+use crate::diagnosis::response::Response;
 use crate::ha::forecast::succession;
 use crate::ha::site_loss::site_losses;
 use crate::net::tls::{Holds, expiry};
@@ -41,10 +42,13 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
         context.store(&name)?.server_clusters(TIMEOUT).await.require_one().map_err(CtlError::message)?;
         return Err(CtlError::message(format!("{name} cluster doesn't have any members")));
     }
-    let dcs = check_dcs(context, &name).await?;
+    // With a lost host, each of these waits for its timeout.
+    let checked = check_dcs(context, &name)?;
+    let (dcs, responses) =
+        tokio::join!(checked, join_all(clusters.iter().map(|(_, cluster)| ask_members(context, cluster))));
     let mut examined = Vec::new();
-    for (group, cluster) in clusters.iter() {
-        let mut report = ClusterReport { expected: args.expect, ..gather(context, cluster, store, &dcs).await };
+    for ((group, cluster), responses) in clusters.iter().zip(responses) {
+        let mut report = ClusterReport { expected: args.expect, ..gather(context, cluster, responses, store, &dcs) };
         check_remaining_databases(context, &mut report.members).await;
         examined.push((group, examine(&report)));
     }
@@ -75,26 +79,36 @@ pub fn unexamined(console: &mut Console, args: &Doctor, error: &CtlError) -> u8 
     Severity::Unknown.code()
 }
 
-async fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<DcsReport, CtlError> {
+fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<impl Future<Output = DcsReport> + use<>, CtlError> {
     // Only the embedded store has nodes.
-    let (dcs, nodes) = (context.store(cluster)?, context.nodes().ok());
-    let quorum = async { nodes?.quorum(TIMEOUT).await };
-    let (report, quorum) = tokio::join!(probes::dcs(dcs.as_ref(), TIMEOUT, context.time_limit()), quorum);
-    Ok(DcsReport { quorum, ..report })
+    let (dcs, nodes, time_limit) = (context.store(cluster)?, context.nodes().ok(), context.time_limit());
+    Ok(async move {
+        let quorum = async { nodes?.quorum(TIMEOUT).await };
+        let (report, quorum) = tokio::join!(probes::dcs(dcs.as_ref(), TIMEOUT, time_limit), quorum);
+        DcsReport { quorum, ..report }
+    })
 }
 
-async fn gather<'c>(
+/// The status, the checkup and the certificate of each member.
+type Responses = (Vec<Response>, Vec<Response>, Vec<Option<CertificateFile>>);
+
+async fn ask_members(context: &Context<'_>, cluster: &Cluster) -> Responses {
+    let members: Vec<_> = cluster.members.iter().collect();
+    tokio::join!(
+        ask::all(context, &members, "patroni", TIMEOUT),
+        ask::all(context, &members, "doctor", LOOK_TIMEOUT),
+        join_all(members.iter().map(|member| shown_certificate(member.data.api_url.as_deref(), TIMEOUT)))
+    )
+}
+
+fn gather<'c>(
     context: &Context<'_>,
     cluster: &'c Cluster,
+    (statuses, checkups, shown): Responses,
     store: Duration,
     dcs: &DcsReport,
 ) -> ClusterReport<'c> {
     let members: Vec<_> = cluster.members.iter().collect();
-    let (statuses, checkups, shown) = tokio::join!(
-        ask::all(context, &members, "patroni", TIMEOUT),
-        ask::all(context, &members, "doctor", LOOK_TIMEOUT),
-        join_all(members.iter().map(|member| shown_certificate(member.data.api_url.as_deref(), TIMEOUT)))
-    );
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, response)| response.peer(m.name.as_str())).collect();
     let (global, complaints) = cluster.global();
     let member_report = |(member, ((status, checkup), shown))| MemberReport {

@@ -5,6 +5,7 @@ use crate::ctl::CtlError;
 use crate::ctl::context::Context;
 use crate::ctl::report_args::Dsn;
 use crate::ctl::select::{self, RoleChoice};
+use std::net::ToSocketAddrs;
 
 const ONE_SERVER: &str = "WARNING: this string names one PostgreSQL server, and does not follow a switchover or a \
     failover. Replace its host and port with those of your proxy.";
@@ -52,6 +53,8 @@ async fn haproxy(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<()
         ca_file: args.ca_file.as_deref().unwrap_or("/etc/haproxy/patroni-ca.crt"),
         cert_file: args.cert_file.as_deref(),
         server_name: args.server_name.as_deref(),
+        // Debian resolves a host's own name to a loopback address.
+        resolve: |host| (host, 0).to_socket_addrs().ok()?.map(|it| it.ip()).find(|ip| !ip.is_loopback()),
     };
     let config = haproxy.config(&context.load(name).await?).map_err(CtlError::message)?;
     context.console.write(&config.file);

@@ -69,16 +69,17 @@ async fn explain<'a>(
     wanted: Option<&str>,
 ) -> ClusterExplanation<'a> {
     let members: Vec<_> = cluster.members.iter().collect();
-    let (statuses, explanations) =
-        tokio::join!(ask::all(context, &members, "patroni", TIMEOUT), ask::all(context, &members, "explain", TIMEOUT));
+    let quorum = async { context.nodes().ok()?.quorum(TIMEOUT).await };
+    let (statuses, explanations, quorum) = tokio::join!(
+        ask::all(context, &members, "patroni", TIMEOUT),
+        ask::all(context, &members, "explain", TIMEOUT),
+        quorum
+    );
     let peers: Vec<_> = members.iter().zip(&statuses).map(|(m, response)| response.peer(m.name.as_str())).collect();
     let leader = members.iter().position(|m| Some(&m.name) == cluster.leader_name());
     let position = leader.and_then(|at| statuses.get(at)).and_then(Response::location);
     let (global, _) = cluster.global();
-    let voters = match context.nodes() {
-        Ok(nodes) => nodes.quorum(TIMEOUT).await.unwrap_or_default().states(),
-        Err(_) => Vec::new(),
-    };
+    let voters = quorum.unwrap_or_default().states();
     let chosen = |explained: &MemberExplanation<'_>| wanted.is_none_or(|name| explained.member.name == name);
     let stories =
         members.iter().zip(statuses.iter().zip(&explanations)).map(|(member, (status, body))| MemberExplanation {

@@ -71,9 +71,7 @@ async fn remove(
     complete(context, scope, json!({"kind": "remove", "member": name})).await?;
     context.console.line(&format!("{name} was removed."));
     if entry.is_some_and(|entry| !entry.is_witness()) {
-        context
-            .console
-            .line("Connection strings may still name it. Print them again with `patronictl dsn --uri --direct`.");
+        context.console.line(&format!("{} that name it must be printed again.", crate::cluster::FIXED_LISTS));
         let cluster = context.load(scope).await?;
         let authority = if rest.authority.is_some() { " and `patronictl rotate certificates --authority`" } else { "" };
         context.console.line(&match cluster.enrolled().is_some_and(|it| !it.exposed_passwords.contains(name)) {

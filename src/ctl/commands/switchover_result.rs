@@ -42,6 +42,13 @@ pub(super) async fn complete(
         context.console.line(&format!("Waiting for {name} to stop. Ctrl-C does not cancel the switchover"));
     }
     let state = final_state(context, leader).await;
+    if state == Some(SwitchoverState::LacksSlots) && response.status != 200 {
+        "Switchover failed".clone_into(&mut response.text);
+        return Some(format!(
+            "The candidate has no usable copy of a logical slot, so {name} remains the leader. Run patronictl doctor, \
+             and try again when it has one. To give up the slot, drop it or add it to ignore_slots."
+        ));
+    }
     if state == Some(SwitchoverState::Cancelled) && response.status != 200 {
         "Switchover failed".clone_into(&mut response.text);
         return Some(format!(
@@ -70,7 +77,9 @@ async fn final_state(context: &Context<'_>, leader: &Member) -> Option<Switchove
     while failures < ATTEMPTS {
         let responses = ask::all(context, &[leader], "patroni", ask::TIMEOUT).await;
         match responses.first().and_then(|response| response.read::<Report>()) {
-            Some(Report { last_switchover: Some(SwitchoverState::Stopping) }) => failures = 0,
+            Some(Report { last_switchover: Some(SwitchoverState::CopyingSlots | SwitchoverState::Stopping) }) => {
+                failures = 0
+            }
             Some(report) => return report.last_switchover,
             None => failures += 1,
         }

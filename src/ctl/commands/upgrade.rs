@@ -2,9 +2,10 @@
 
 use super::operation::{self, confirm};
 use crate::cluster::operation::{Direction, Upgrade, UpgradeStep};
-use crate::cluster::{Cluster, Operation};
+use crate::cluster::{Checkup, Cluster, Operation};
 use crate::ctl::context::Context;
-use crate::ctl::{CtlError, operation_args};
+use crate::ctl::{CtlError, ask, operation_args};
+use crate::diagnosis::doctor::stale_indexes;
 use crate::diagnosis::units::bytes;
 use crate::ha::permanent_slots;
 use hyper::Method;
@@ -101,7 +102,13 @@ async fn act(context: &mut Context<'_>, name: &str, action: &str) -> Result<Oper
 }
 
 async fn finish(context: &mut Context<'_>, name: &str, force: bool) -> Result<(), CtlError> {
-    let from = under_way(&context.load(name).await?)?.from;
+    let cluster = context.load(name).await?;
+    let from = under_way(&cluster)?.from;
+    let responses = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
+    let checkups = responses.iter().filter_map(|response| response.read::<Checkup>());
+    if let Some(stale) = checkups.map(|checkup| checkup.server.stale_indexes).find(|stale| !stale.is_empty()) {
+        context.console.line(&format!("WARNING: {}. {}", stale_indexes::text(&stale), stale_indexes::ADVICE));
+    }
     confirm(
         context,
         force,
@@ -135,9 +142,11 @@ fn loss(cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
     let slots = cluster.config.as_ref().map(|config| permanent_slots::logical(&config.data)).unwrap_or_default();
     let names: Vec<String> = slots.iter().map(|(name, definition)| format!("{name} {definition}")).collect();
     let permanent = if names.is_empty() { String::new() } else { format!(", also from `slots`: {}", names.join(", ")) };
+    let has_nofailover = cluster.member(kept).is_some_and(|member| member.data.tags.nofailover());
+    let despite = if has_nofailover { " although it has the tag nofailover" } else { "" };
     let since = upgrade.stopped_at?.strftime("%Y-%m-%d %H:%M:%S UTC");
     Some(format!(
-        "{kept} has the data as of {since}, when the old primary stopped.\n\
+        "{kept} has the data as of {since}, when the old primary stopped. It becomes the primary{despite}.\n\
          A rollback LOSES EVERY TRANSACTION COMMITTED SINCE THEN: all WAL of PostgreSQL {to} after {}, {} so far.\n\
          Unlogged tables will be empty. All other members are then copied from {kept}, which removes their data.\n\
          All logical slots are removed{permanent}. Their subscribers stop with an error, and must be set up again.\n\

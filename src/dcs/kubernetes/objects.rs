@@ -176,7 +176,7 @@ impl ObjectKind {
 /// The annotations that hold the fields of a key. Empty if the key is a single annotation.
 const fn fields(key: &str) -> &'static [&'static str] {
     match key.as_bytes() {
-        b"status" => &["optime", "slots", "retain_slots", "confirmed", "current_site", "archive"],
+        b"status" => &["optime", "slots", "retain_slots", "confirmed", "current_site", "archive", "logical"],
         b"failover" => &["leader", "member", "site", "scheduled_at"],
         b"sync" => &["leader", "sync_standby", "quorum"],
         _ => &[],
@@ -243,12 +243,12 @@ mod tests {
             (
                 "status",
                 status,
-                json!({"optime": "5", "slots": "{\"a\":1}", "retain_slots": "[\"a\"]", "confirmed": null, "current_site": null, "archive": null}),
+                json!({"optime": "5", "slots": "{\"a\":1}", "retain_slots": "[\"a\"]", "confirmed": null, "current_site": null, "archive": null, "logical": null}),
             ),
             (
                 "status",
                 r#"{"optime":5}"#,
-                json!({"optime": "5", "slots": null, "retain_slots": null, "confirmed": null, "current_site": null, "archive": null}),
+                json!({"optime": "5", "slots": null, "retain_slots": null, "confirmed": null, "current_site": null, "archive": null, "logical": null}),
             ),
             ("sync", sync, json!({"leader": "a", "sync_standby": null, "quorum": "0"})),
             ("failover", "{}", json!({"leader": null, "member": null, "site": null, "scheduled_at": null})),

@@ -8,6 +8,8 @@ use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Next, Retries};
 use crate::dcs::{DcsError, countdown, locked};
 use crate::types::Mono;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -146,7 +148,8 @@ impl Client {
     }
 
     /// Retries until there is a response or the timeout is spent. A retry has the same command ID, so a write is applied
-    /// once.
+    /// once. An attempt that has used up its share of the time goes on beside the next one: with slow disks, a write
+    /// takes longer than a share on every node.
     ///
     /// # Errors
     /// Never `Conflict`. `Unknown` only for requests that change something.
@@ -161,39 +164,70 @@ impl Client {
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && changes { DcsError::Unknown(text) } else { surely(text) }
         };
+        let attempt = |place, envelope| async move { (place, self.try_until_election(place, envelope).await) };
+        let (mut running, mut busy) = (FuturesUnordered::new(), Vec::new());
+        // The node whose turn it is, and when the next step is due.
+        let (mut current, mut due) = (None, Some(started));
         loop {
-            let time = match attempts.next(self.clock.mono()) {
-                Next::GiveUp => {
-                    let text = format!("{NOT_RESPONDING}: {last}");
-                    return Err(bad_end(lost, text, DcsError::Unreachable));
+            let now = self.clock.mono();
+            if due.is_some_and(|at| at <= now) {
+                if let Some(slow) = current.take() {
+                    self.leave(slow, &Failure::Unknown("it is slow to respond".to_owned()), std::mem::take(&mut first));
                 }
-                Next::Pause(time) => {
-                    sleep(time).await;
-                    continue;
-                }
-                Next::Try(time) => time,
+                due = match attempts.next(now) {
+                    Next::GiveUp => None,
+                    Next::Pause(time) => Some(now + time),
+                    Next::Try(time) => {
+                        let place =
+                            turns.next().ok_or_else(|| DcsError::Unreachable("raft: no node is known".to_owned()))?;
+                        if !busy.contains(&place) {
+                            busy.push(place);
+                            running.push(attempt(place, Envelope::new(attempts.remaining(now), request.clone())));
+                        }
+                        current = Some(place);
+                        Some(now + time)
+                    }
+                };
+            }
+            let (place, result) = tokio::select! {
+                biased;
+                Some(ended) = running.next() => ended,
+                () = sleep(due.unwrap_or(now).since(now)), if due.is_some() => continue,
+                else => return Err(bad_end(lost, format!("{NOT_RESPONDING}: {last}"), DcsError::Unreachable)),
             };
-            let Some(place) = turns.next() else {
-                return Err(DcsError::Unreachable("raft: no node is known".to_owned()));
-            };
-            let failure = match self.try_until_election(place, Envelope::new(time, request.clone())).await {
+            busy.retain(|other| *other != place);
+            if result.is_ok() && current != Some(place) {
+                self.return_to(place);
+            }
+            let failure = match result {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let is_nearby = matches!(place, Target::Partner(address) if Some(address) == self.nearby.as_ref());
-            let is_declined = matches!(failure, Failure::NotDone(_));
-            if first && (*place == Target::Own || is_nearby) && is_declined {
-                // The local node may be suspended and fail immediately. Do not take an attempt away from the partners.
-                attempts.once_more();
-            }
-            self.leave(place, &failure, std::mem::take(&mut first) && !(is_nearby && is_declined));
-            match failure {
-                Failure::Refused(text) => return Err(bad_end(lost, text, DcsError::Refused)),
-                Failure::NotDone(text) => last = text,
-                Failure::Unknown(text) => {
-                    lost = true;
-                    last = text;
+            if current.take_if(|current| *current == place).is_some() {
+                let is_nearby = matches!(place, Target::Partner(address) if Some(address) == self.nearby.as_ref());
+                let is_declined = matches!(failure, Failure::NotDone(_));
+                if first && (*place == Target::Own || is_nearby) && is_declined {
+                    // The local node may be suspended and fail immediately. Do not take an attempt away from the partners.
+                    attempts.once_more();
                 }
+                self.leave(place, &failure, std::mem::take(&mut first) && !(is_nearby && is_declined));
+                due = Some(now);
+            }
+            lost |= matches!(failure, Failure::Unknown(_));
+            match failure {
+                Failure::Refused(text) => return Err(bad_end(lost || !busy.is_empty(), text, DcsError::Refused)),
+                Failure::NotDone(text) | Failure::Unknown(text) => last = text,
+            }
+        }
+    }
+
+    /// A slow node has responded before the others, so the next request begins with it again.
+    fn return_to(&self, place: &Target) {
+        match place {
+            Target::Own => *self.failed() = None,
+            Target::Partner(address) => {
+                let at = locked(&self.partners).iter().position(|partner| partner == address);
+                self.current.store(at.unwrap_or_default(), Ordering::Relaxed);
             }
         }
     }
@@ -268,6 +302,29 @@ mod tests {
             let items = Response::Items { revision: 1, items: Default::default() };
             if address == "b" { Err(TransportError::NotSent("refused".to_owned())) } else { Ok(items) }
         }
+    }
+
+    /// `a` needs 2 s for a request, and the others never respond.
+    struct Slow;
+
+    #[async_trait::async_trait]
+    impl Transport for Slow {
+        async fn ask(&self, address: &str, envelope: &Envelope) -> Result<Response, TransportError> {
+            let work = sleep(if address == "a" { Duration::from_secs(2) } else { Duration::MAX });
+            let ended = timeout(envelope.time_limit(), work).await;
+            ended.map(|()| Response::Applied(Ok(1))).map_err(|_| TransportError::Lost("timed out".to_owned()))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_attempt_goes_on_beside_the_next() {
+        let (partners, clock) = (["a", "b", "c"].map(str::to_owned).to_vec(), Clock::tokio(Default::default()));
+        let client = Client::new(None, Arc::new(Slow), partners, 0, clock);
+        let ask = |millis| {
+            client.ask(Request::Read { prefix: String::new() }, Retries::OneRound, Duration::from_millis(millis))
+        };
+        assert!(ask(3000).await.is_ok() && ask(2500).await.is_ok());
+        assert!(ask(1500).await.is_err());
     }
 
     #[tokio::test]

@@ -10,7 +10,8 @@ use super::types::Types;
 use super::{Transport, protocol::Response};
 use crate::clock::Clock;
 use openraft::{BasicNode, Config, LogId, Raft, ServerState, SnapshotPolicy, StoredMembership};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -28,6 +29,8 @@ pub(super) struct Core {
     pub touch: Touch,
     /// Serializes membership changes.
     pub membership_turn: tokio::sync::Mutex<()>,
+    /// For each command in progress, the lock that its attempts take in turn.
+    pub writing: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<()>>>>,
     pub storage: Storage,
 }
 
@@ -51,7 +54,19 @@ impl Core {
         raft.is_initialized().await.map_err(|error| error.to_string())?;
         let touch = Touch::new(clock.clone(), &options, Arc::clone(&replica));
         let membership_turn = tokio::sync::Mutex::new(());
-        Ok(Self { options, clock, transport, network, node, raft, replica, touch, membership_turn, storage })
+        Ok(Self {
+            options,
+            clock,
+            transport,
+            network,
+            node,
+            raft,
+            replica,
+            touch,
+            membership_turn,
+            writing: Mutex::default(),
+            storage,
+        })
     }
 
     /// Waits until openraft stops, and returns the reason.

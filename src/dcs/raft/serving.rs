@@ -4,11 +4,13 @@ use super::TransportError;
 use super::core::Core;
 use super::join_or_create::{NOT_JOINED, is_deferred};
 use super::network::{APPEND, SNAPSHOT, SentSnapshot, VOTE};
-use super::protocol::{Envelope, Failure, NodeId, Request, Response};
+use super::protocol::{Applied, Command, Envelope, Failure, NodeId, Request, Response};
 use super::types::Types;
+use crate::dcs::locked;
 use crate::types::Mono;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use serde::Serialize;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -176,17 +178,30 @@ impl Core {
         }
         let work = async {
             match request {
-                Request::Write(command) => match self.raft.client_write(command.clone()).await {
-                    Ok(response) => Ok(Response::Applied(response.data)),
-                    // Unknown even if another node is now the leader: the entry may have reached a future leader.
-                    Err(error) => Err(Failure::Unknown(error.to_string())),
-                },
+                Request::Write(command) => self.write_once(command).await.map(Response::Applied),
                 Request::Join { node, address } => self.join(*node, address).await,
                 Request::Remove { address } => self.remove(address).await,
                 _ => Err(Failure::Refused("this request cannot be forwarded".to_owned())),
             }
         };
         timeout(left, work).await.unwrap_or_else(|_| Err(Failure::Unknown(no_majority())))
+    }
+
+    /// A retry waits for the entry of the first attempt. Each further entry would cost a sync on every node, and make
+    /// a slow store slower still.
+    async fn write_once(&self, command: &Command) -> Result<Applied, Failure> {
+        let turn = {
+            let mut writing = locked(&self.writing);
+            writing.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(writing.entry(command.id).or_default())
+        };
+        let _alone = turn.lock().await;
+        if let Some(outcome) = self.replica.look(|state| state.outcome_of(command.id)) {
+            return Ok(outcome);
+        }
+        // Unknown even if another node is now the leader: the entry may have reached a future leader.
+        let written = self.raft.client_write(command.clone()).await;
+        written.map(|response| response.data).map_err(|error| Failure::Unknown(error.to_string()))
     }
 }
 

@@ -40,8 +40,8 @@ pub struct State {
 impl State {
     /// Applies the command at `index` in the log.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
-        if let Some((_, outcome)) = self.outcomes.iter().find(|(id, _)| *id == command.id) {
-            return outcome.clone();
+        if let Some(outcome) = self.outcome_of(command.id) {
+            return outcome;
         }
         if let Some(SessionLease { id, ttl_ms }) = command.session {
             // A late renewal of a short lease must not shorten the longer lease that followed it.
@@ -56,6 +56,11 @@ impl State {
         }
         self.outcomes.push_back((command.id, outcome.clone()));
         outcome
+    }
+
+    /// The result of a recent command.
+    pub fn outcome_of(&self, command: u64) -> Option<Applied> {
+        self.outcomes.iter().find(|(id, _)| *id == command).map(|(_, outcome)| outcome.clone())
     }
 
     fn act(&mut self, command: &Command) -> Applied {

@@ -38,7 +38,7 @@ pub(super) struct RaftStore {
     session: AtomicU64,
     /// The session's TTL in milliseconds.
     ttl: AtomicU64,
-    /// The time before the last successful renewal was sent.
+    /// When the last renewal succeeded. A slow store must not get a second one in the same cycle.
     renewed: Mutex<Option<Mono>>,
     watcher: Watcher,
 }
@@ -120,8 +120,7 @@ impl RaftStore {
             return Err(DcsError::Unknown("unexpected response from Raft".to_owned()));
         };
         if renewal == Renewal::Yes {
-            let mut renewed = locked(&self.renewed);
-            *renewed = renewed.max(Some(sent));
+            *locked(&self.renewed) = Some(self.clock.mono());
         }
         Ok((applied, Lease { until: sent + Duration::from_millis(ttl_ms) }))
     }

@@ -50,10 +50,10 @@ async fn end_of(core: &Core, address: &str) {
         let response = timeout(WATCH, core.transport.ask(address, &envelope)).await;
         let is_answered = matches!(response, Ok(Ok(Response::Changes { .. })));
         // A request that times out is left to the election timeout.
-        let is_cut_short = core.clock.mono().since(begun) < WATCH / 2;
-        if !is_answered && is_cut_short && core.status_of(address, core.options.heartbeat).await.is_none() {
+        let (took, heartbeat) = (core.clock.mono().since(begun), core.options.heartbeat);
+        if !is_answered && took + heartbeat < WATCH && core.status_of(address, heartbeat).await.is_none() {
             return;
         }
-        sleep(core.options.heartbeat).await;
+        sleep(heartbeat.saturating_sub(took)).await;
     }
 }

@@ -39,10 +39,6 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         pending(member, out);
         let Some(server) = member.checkup.as_ref().map(|checkup| &checkup.server) else { continue };
         files(Some(member.name()), &server.startup.adoption, out);
-        if report.cluster.leader_name() == Some(&member.member.name) && !report.global.manage_synchronized_standby_slots
-        {
-            awaited_slots(member.name(), server, out);
-        }
     }
     let Some(membership) = report.cluster.enrolled().filter(|it| it.adopted) else { return };
     let configured =
@@ -66,18 +62,6 @@ fn pending(member: &MemberReport<'_>, out: &mut Findings) {
             let advice = format!("Run `patronictl restart CLUSTER {}`.", member.name());
             out.warning(check, Some(member.name()), text, &advice);
         }
-    }
-}
-
-fn awaited_slots(leader: &str, server: &ServerCheckup, out: &mut Findings) {
-    let list = server.settings.get("synchronized_standby_slots").filter(|_| server.max_wal_size.is_some());
-    let names =
-        list.into_iter().flat_map(|list| list.split(',')).map(|name| name.trim().trim_matches('"').to_lowercase());
-    for name in names.filter(|name| !name.is_empty() && server.slots.iter().all(|slot| slot.name != *name)) {
-        let text =
-            format!("synchronized_standby_slots names the missing slot {name}, so failover slots deliver nothing");
-        let advice = "Name the members' slots with `patronictl edit-config`, and undo any ALTER SYSTEM of it.";
-        out.warning(Check::Slot, Some(leader), text, advice);
     }
 }
 
@@ -126,7 +110,7 @@ mod tests {
 
     fn slot(name: &str, held: u64) -> SlotUse {
         let (name, kind) = (name.to_owned(), "physical".to_owned());
-        SlotUse { name, kind, active: true, held: Some(held), wal_status: None, synced: None, doubt: None }
+        SlotUse { name, kind, active: true, held: Some(held), ..SlotUse::default() }
     }
 
     #[test]
@@ -154,17 +138,6 @@ mod tests {
             server(report, 1).settings.insert("archive_mode".to_owned(), "off".to_owned());
         });
         assert!(found.len() == 1 && found[0].starts_with("WARNING archiving b: archive_mode is off"), "{found:?}");
-    }
-
-    #[test]
-    fn an_awaited_slot_must_exist_on_the_leader() {
-        let found = sick(|report| {
-            server(report, 0).slots = vec![slot("b", 0)];
-            for member in 0..2 {
-                server(report, member).settings.insert("synchronized_standby_slots".to_owned(), "B, old".to_owned());
-            }
-        });
-        assert!(found.len() == 1 && found[0].contains("slot a: synchronized_standby_slots names the missing slot old"));
     }
 
     #[test]

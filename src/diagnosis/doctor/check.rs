@@ -43,6 +43,7 @@ checks! {
     Leader = "leader",
     Logins = "logins",
     Machine = "machine",
+    Indexes = "indexes",
     Member = "member",
     Members = "members",
     Membership = "membership",

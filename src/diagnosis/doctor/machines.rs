@@ -1,7 +1,7 @@
-//! Checks clocks, DCS latency, disks, slots, certificates and watchdogs.
+//! Checks clocks, DCS latency, disks, certificates and watchdogs.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
-use crate::cluster::{CertificateFile, Checkup, Disk, SlotUse};
+use crate::cluster::{CertificateFile, Checkup, Disk};
 use crate::diagnosis::units::{bytes, span};
 use std::time::Duration;
 
@@ -14,8 +14,6 @@ const CERTIFICATE_CRITICAL: i64 = 7;
 /// The percentage of a disk that must be free.
 const DISK_WARNING: u64 = 10;
 const DISK_CRITICAL: u64 = 5;
-/// Bytes of WAL that a slot may retain.
-const SLOT_WARNING: u64 = 1 << 30;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     clocks(report, out);
@@ -50,10 +48,6 @@ fn machine(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, checkup
     }
     for each in &checkup.server.disks {
         out.about(&each.path, |out| disk(name, each, checkup, out));
-    }
-    let free = checkup.server.disks.last().map(|disk| disk.free);
-    for each in &checkup.server.slots {
-        out.about(&each.name, |out| slot(name, each, free, out));
     }
     for file in &checkup.server.certificates {
         out.about(&file.setting, |out| certificate(report, name, file, out));
@@ -125,37 +119,6 @@ fn disk(member: Option<&str>, disk: &Disk, checkup: &Checkup, out: &mut Findings
         out.warning(Check::Disk, member, text, advice);
     } else {
         out.ok(Check::Disk, member, text);
-    }
-}
-
-/// `free` is the free space on the WAL disk, in bytes.
-fn slot(member: Option<&str>, slot: &SlotUse, free: Option<u64>, out: &mut Findings) {
-    let SlotUse { name, kind, active, held, wal_status, doubt, .. } = slot;
-    let advice = "Check the slot's consumer, or drop the slot if it is no longer needed.";
-    let held = held.unwrap_or(0);
-    let text = format!("{kind} slot {name} retains {} of WAL", bytes(held));
-    let inactive = if *active { "" } else { ", and is inactive" };
-    match wal_status.as_deref() {
-        Some("lost") => {
-            let text = format!("{kind} slot {name} has lost WAL that its consumer needs");
-            let advice = "Reinitialize its consumer (`patronictl reinit` for a member), or drop the slot.";
-            out.critical(Check::Slot, member, text, advice);
-        }
-        Some("unreserved") => {
-            let text = format!("{text}, more than max_slot_wal_keep_size: the slot may be invalidated soon");
-            out.critical(Check::Slot, member, text, advice);
-        }
-        _ if free.is_some_and(|free| held > free) => {
-            let text = format!("{text}, more than the free disk space{inactive}");
-            out.critical(Check::Slot, member, text, advice);
-        }
-        _ if let Some(reason) = doubt => {
-            let text = format!("{kind} slot {name} may be unsafe to use after a failover to this member: {reason}");
-            let advice = "Wait, or reconnect its consumer. Until then, it could miss changes after such a failover.";
-            out.warning(Check::Slot, member, text, advice);
-        }
-        _ if held > SLOT_WARNING => out.warning(Check::Slot, member, format!("{text}{inactive}"), advice),
-        _ => out.ok(Check::Slot, member, text),
     }
 }
 

@@ -10,6 +10,7 @@ mod defaults;
 mod hba;
 mod host;
 mod leases;
+mod logical_slots;
 mod machines;
 mod members;
 mod membership;
@@ -17,6 +18,7 @@ mod service;
 mod settings;
 mod sites;
 mod slots;
+pub mod stale_indexes;
 mod startup;
 mod vip;
 
@@ -205,6 +207,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
     slots::examine(report, &mut findings);
+    stale_indexes::examine(report, &mut findings);
     host::examine(report, &mut findings);
     startup::examine(report, &mut findings);
     adoption::examine(report, &mut findings);

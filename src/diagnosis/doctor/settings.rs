@@ -76,6 +76,16 @@ fn server(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mu
                       checksums with pg_checksums. Otherwise it needs a new copy after it has failed as the primary.";
         out.warning(Check::Settings, name, text, advice);
     }
+    let leader = report.members.iter().find(|it| report.cluster.leader_name() == Some(&it.member.name));
+    if let Some((own, theirs)) =
+        member_report.setting("data_checksums").zip(leader.and_then(|it| it.setting("data_checksums")))
+        && own != theirs
+    {
+        let text =
+            format!("data checksums are {own}, but {theirs} on the leader, which prevents an upgrade or a rewind");
+        let advice = "Run pg_checksums on each member without them while it is a stopped standby, or reinitialize it.";
+        out.warning(Check::Settings, name, text, advice);
+    }
     for parameter in ["fsync", "full_page_writes"] {
         if is(parameter, "off") {
             let text = format!("{parameter} is off: an operating system crash or power loss can corrupt the data");

@@ -10,7 +10,7 @@ pub use leader::{
     CandidacyMemory, FailsafeCaller, FailsafeMemory, HealthMemory, LockMemory, PromotionMemory, RaceMemory, WalStall,
 };
 pub use operation::{OperationMemory, ReplayTrial, ServerClaim};
-pub use replication::{RepairMemory, SlotMemory, Stall};
+pub use replication::{Handover, LogicalMemory, RepairMemory, SlotMemory, Stall};
 pub use server::{
     BootstrapMemory, CallbackMemory, JobMemory, PauseMemory, ScheduledRestart, StartEvent, StartMemory, StopEvent,
 };

@@ -1,9 +1,10 @@
 //! The state of replication on the local server.
 
-use crate::cluster::ReplicationFault;
+use crate::cluster::{ReplicationFault, SlotCopies, SlotState};
 use crate::types::{Lsn, Mono, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A standby that cannot follow the leader, and what was done about it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -62,4 +63,43 @@ pub struct SlotMemory {
     pub unproven: Vec<String>,
     /// `hot_standby_feedback` is enforced.
     pub feedback: bool,
+    #[serde(rename = "logical_slots", default, skip_serializing_if = "LogicalMemory::is_empty")]
+    pub logical: LogicalMemory,
+}
+
+/// For `keep_logical_slots`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogicalMemory {
+    /// This standby's copies.
+    pub copies: SlotCopies,
+    /// The slots for which this standby last restarted, and when.
+    pub last_copy: Option<(Vec<String>, Mono)>,
+    /// The last `SetSlotSafety`.
+    pub safety: BTreeMap<String, bool>,
+    /// On the leader, as are all below: since when each slot has its state.
+    pub since: BTreeMap<String, (SlotState, Mono)>,
+    /// Since when each member lacks a copy.
+    pub lacking: BTreeMap<String, Mono>,
+    /// When the standby that may restart got its turn.
+    pub turn_since: Option<Mono>,
+    pub handover: Option<Handover>,
+    /// The slots that were last chosen for `synchronized_standby_slots`.
+    pub awaited: Vec<String>,
+    /// A position that enough standbys had flushed, and when.
+    pub reached: Option<(Lsn, Mono)>,
+}
+
+impl LogicalMemory {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A switchover that waits for copies of logical slots.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Handover {
+    pub candidate: String,
+    pub since: Mono,
+    pub was_synchronous: bool,
 }

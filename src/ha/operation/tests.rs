@@ -78,6 +78,8 @@ fn the_kept_standby_is_one_that_nothing_depends_on() {
         kept(three().member_with("b", |b| b.data.tags = tags(json!({"replicatefrom": "c"})))).as_deref(),
         Some("b")
     );
+    let reporting = |view: View| view.member_with("c", |c| c.data.tags = tags(json!({"nofailover": true})));
+    assert_eq!(kept(reporting(with_synchronous(three(), "b"))).as_deref(), Some("b"));
     assert_eq!(kept(three().cluster_with(|cluster| cluster.members.truncate(2))), None);
     for (names, expected) in [("C", Some("b")), ("ANY 1 (b, c)", Some("c")), ("2 (*)", None), ("other", Some("c"))] {
         let view = three().change(|v| v.status.as_mut().unwrap().synchronous_standby_names = names.to_owned());

@@ -38,8 +38,9 @@ pub(super) fn plan(
     let kept = kept(situation, leader, keep)?;
     let participant = |member: &Member| {
         let name = member.name.to_string();
-        let warning = (Some(&name) == kept.as_ref()).then(|| cost_of_keeping(cluster, leader, &name)).flatten();
-        (name, Participant { warnings: warning.into_iter().collect(), ..Participant::default() })
+        let warnings =
+            if Some(&name) == kept.as_ref() { costs_of_keeping(cluster, leader, member) } else { Vec::new() };
+        (name, Participant { warnings, ..Participant::default() })
     };
     let members = cluster.members.iter().map(participant).collect();
     Ok(Upgrade {
@@ -62,7 +63,8 @@ pub(super) fn plan(
     })
 }
 
-/// The standby that stays on the old version. By default it is one that neither commits nor other standbys depend on.
+/// The standby that stays on the old version. By default it is one that may lead, and that neither commits nor other
+/// standbys depend on.
 fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Result<Option<String>, UpgradeRefusal> {
     let cluster = situation.cluster;
     let all: Vec<&Member> = standbys(cluster, leader).collect();
@@ -81,7 +83,7 @@ fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Res
         // Both positions are from the same moment, which those of different members are not.
         let positions = member.data.receive_lsn.zip(member.data.replay_lsn);
         let is_behind = positions.is_some_and(|(received, replayed)| received.ahead_of(replayed) > NORMAL_BACKLOG);
-        (is_upstream, cluster.sync.matches(name, false), member.data.tags.nofailover(), is_behind)
+        (is_upstream, member.data.tags.nofailover(), cluster.sync.matches(name, false), is_behind)
     };
     let possible = all.iter().rev().filter(|member| can_commit_without(situation, &all, member.name.as_str()));
     let best = if all.len() >= 2 { possible.min_by_key(|member| drawbacks(member)) } else { None };
@@ -98,9 +100,16 @@ fn can_commit_without(situation: &Situation<'_>, standbys: &[&Member], name: &st
     !is_listed(name) || others.filter(|other| is_listed(other.name.as_str())).count() >= list.num
 }
 
-fn cost_of_keeping(cluster: &Cluster, leader: &Member, name: &str) -> Option<String> {
-    let has_successor = standbys(cluster, leader).any(|other| other.name != name && !other.data.tags.nofailover());
-    (!has_successor).then(|| "it stays on the old version, so no failover is possible until --finish".to_owned())
+fn costs_of_keeping(cluster: &Cluster, leader: &Member, kept: &Member) -> Vec<String> {
+    let has_successor = standbys(cluster, leader).any(|other| other.name != kept.name && !other.data.tags.nofailover());
+    let costs = [
+        (!has_successor, "it stays on the old version, so no failover is possible until --finish"),
+        (
+            kept.data.tags.nofailover(),
+            "it has the tag nofailover, but a rollback makes it the primary; --keep chooses another",
+        ),
+    ];
+    costs.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
 }
 
 fn standbys<'c>(cluster: &'c Cluster, leader: &'c Member) -> impl Iterator<Item = &'c Member> {
@@ -130,7 +139,8 @@ pub(super) fn act(cluster: &Cluster, upgrade: &mut Upgrade, action: Action) -> R
         (Action::Abort, _) => return Err(UpgradeRefusal::RolledBack),
         (Action::Finish, Wait) => upgrade.step = Finish,
         (Action::Finish, Finalize) => {
-            let text = "post_upgrade, the updates of extensions or vacuumdb had not finished; repeat them manually";
+            let text =
+                "post_upgrade, the updates of extensions, vacuumdb or REINDEX had not finished; repeat them manually";
             upgrade.members.get_mut(&upgrade.leader).into_iter().for_each(|it| it.warnings.push(text.to_owned()));
             upgrade.step = Finish;
         }

@@ -1,6 +1,7 @@
 //! Manual failover and switchover.
 
 use super::link_check::{self, Links};
+use super::logical::handover::{self, Copies};
 use super::{candidates, demote, election_log, pause, poll, restart};
 use crate::cluster::{Failover, MemberData, PeerStatus, SwitchoverState};
 use crate::ha::call::{self, Failure};
@@ -23,6 +24,17 @@ enum Verdict {
     /// The request must name this member, or one that hangs could win the election.
     Name(String),
     Refuse,
+}
+
+impl From<Copies> for Verdict {
+    fn from(copies: Copies) -> Self {
+        match copies {
+            Copies::Ready => Self::StepDown,
+            Copies::Wait => Self::Wait,
+            Copies::Name(member) => Self::Name(member),
+            Copies::TimedOut => Self::Refuse,
+        }
+    }
 }
 
 /// The leader's part, after its lock was renewed: begins a demotion, or clears a request that cannot be met.
@@ -106,6 +118,10 @@ fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> R
     let me = cycle.me();
     let title = election_log::title(action);
     let candidate = key.candidate.as_deref();
+    match handover::proceed(cycle) {
+        Copies::Ready => {}
+        other => return Ok(other.into()),
+    }
     if key.leader.is_some() {
         cycle.memory.switchover = None;
     }
@@ -154,7 +170,7 @@ fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>)
     let (peers, probes): (Vec<_>, Vec<_>) = eligible.into_iter().filter_map(|peer| Some((peer, probe(peer)?))).unzip();
     let outcomes = cycle.ask(probes)?;
     if outcomes.iter().all(Result::is_ok) {
-        return Ok(Some(Verdict::StepDown));
+        return Ok(Some(handover::begin(cycle, key, &peers).into()));
     }
     let mut remaining = Vec::new();
     for (peer, outcome) in peers.into_iter().zip(outcomes) {

@@ -42,6 +42,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         raft_address: view.me.raft_address.clone(),
         reserves_timelines: view.me.reserves_timelines,
         ballot: cycle.memory.takeover.as_ref().and_then(|takeover| takeover.ballot),
+        logical_slots: cycle.memory.slots.logical.copies.clone(),
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {

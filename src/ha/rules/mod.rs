@@ -23,6 +23,7 @@ mod last_copy;
 mod leader;
 mod link_check;
 mod lock;
+mod logical;
 mod long_action;
 mod long_recovery;
 mod member_key;
@@ -206,6 +207,7 @@ pub(super) fn walk_as_witness(view: &View) -> Round {
 
 fn stages(cycle: &mut Cycle<'_>) -> Step {
     slots::enforce_feedback(cycle);
+    logical::bookkeeping(cycle);
     let rule = first(cycle)?;
     let rule = requests::act(cycle, rule)?;
     let rule = restart::scheduled(cycle, rule)?;

@@ -2,8 +2,8 @@
 
 use super::sync;
 use crate::cluster::{Cluster, GuardState, Member, MemberData, NodeStatus, PeerStatus, Revision, WalEnd};
-use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
+use crate::ha::{call, upstream};
 use crate::types::Timeline;
 use indexmap::IndexMap;
 
@@ -94,7 +94,12 @@ pub(super) fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerS
         Some(at) => call::poll_peers_and_lost(asked.remove(at), asked),
         None => call::poll_peers(asked),
     };
-    let responses = cycle.ask(command)?.unwrap_or_default();
+    // The winner would otherwise wait for the lost host twice. Later elections of a vacancy may have no winner.
+    let is_first_election = cycle.facts.unlocked && !cycle.facts.is_primary && cycle.memory.race.since.is_none();
+    let probe = lost.filter(|_| is_first_election).and_then(|lost| upstream::to_member(lost, cycle.view));
+    let (responses, probed) = cycle.ask((command, probe.map(call::is_writable)))?;
+    cycle.early_probe = probed;
+    let responses = responses.unwrap_or_default();
     let response =
         |name: &str| responses.iter().find(|p| p.name == name).cloned().unwrap_or(PeerStatus::unreachable(name));
     Ok(members.iter().map(|member| without_foreign_data(&cycle.cluster, response(member.name.as_str()))).collect())

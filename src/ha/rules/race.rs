@@ -1,7 +1,7 @@
 //! The leader race: this member runs the election and acts on its result. docs/internals/rules.md gives the reasons.
 
 use super::demote::{self, Resigned};
-use super::{candidates, election_log, failsafe, leader, poll, replica, takeover};
+use super::{attachment, candidates, election_log, failsafe, leader, poll, replica, takeover};
 use crate::cluster::membership::Membership;
 use crate::cluster::{Branch, NodeStatus, PeerStatus, Upstream};
 use crate::config::settings::SynchronousMode;
@@ -46,6 +46,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     let Some(lease) = cycle.acquire()? else {
         cycle.memory.takeover = None;
         cycle.reload()?;
+        // The watch does not report a change that has been read, so the vote for the winner cannot wait for a wake-up.
+        attachment::bookkeeping(cycle);
         return replica::follow(cycle, Decision::LostRaceDemoted, Decision::LostRaceFollowing).map(Some);
     };
     // No earlier agent has begun a promotion under this lock.
@@ -195,7 +197,10 @@ fn finds_unfenced_primary(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> Re
     if servers.is_empty() || cycle.has_probe_timed_out {
         return Ok(false);
     }
-    let outcomes = cycle.ask(Vec::from_iter(servers.iter().cloned().map(call::is_writable)))?;
+    let outcomes = match cycle.early_probe.take() {
+        Some(outcome) => vec![outcome],
+        None => cycle.ask(Vec::from_iter(servers.iter().cloned().map(call::is_writable)))?,
+    };
     cycle.has_probe_timed_out = outcomes.iter().any(|outcome| matches!(outcome, Err(Failure::Unknown(_))));
     let Some((primary, _)) = servers.into_iter().zip(outcomes).find(|(_, outcome)| *outcome == Ok(true)) else {
         return Ok(false);

@@ -1,6 +1,6 @@
 //! The `status` key: the leader's position, the positions of slots, and the slots retained for absent members.
 
-use super::sync;
+use super::{logical, sync};
 use crate::cluster::archive_gaps;
 use crate::cluster::operation::RemovalStep;
 use crate::cluster::slot_name;
@@ -24,7 +24,8 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
     }
     cycle.publish_status = false;
     let Some(position) = cycle.facts.position.filter(|p| p.0 > 0) else { return };
-    let slots = positions(cycle, position);
+    let mut slots = positions(cycle, position);
+    let logical = logical::publish(cycle, &mut slots);
     let retain_slots = retained(cycle, &slots);
     // Empty fields are written too. An omitted field would keep its old value, and the slots would never be dropped.
     let status = Status {
@@ -32,6 +33,7 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         slots: Some(slots),
         retain_slots: Some(retain_slots),
         confirmed: confirmed(cycle),
+        logical,
         archive: archive_gaps::to_publish(&cycle.cluster, cycle.view.status.as_ref()),
         current_site: cycle.view.me.site.clone().or(cycle.cluster.status.current_site.as_ref().map(|_| String::new())),
     };

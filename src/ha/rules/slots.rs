@@ -1,6 +1,7 @@
 //! Decides when replication slots are synchronized and copied. `slot_plan` decides which slots should exist.
 
-use crate::cluster::{Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
+use super::logical::{self, copies};
+use crate::cluster::{CopyState, Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
 use crate::config::python::repr;
 use crate::ha::call::{self, Call};
 use crate::ha::cycle::{Cycle, EarlyExit, Step};
@@ -71,6 +72,11 @@ pub(super) fn found(cycle: &mut Cycle<'_>, report: SlotReport) {
     cycle.slots_to_copy.retain(|slot| report.copy.contains(&slot.name));
     cycle.memory.slots.local = report.slots;
     cycle.memory.slots.unproven = report.unproven;
+    cycle.logical_slots = report.changed;
+    let memory = &mut cycle.memory.slots.logical;
+    memory.last_copy.take_if(|(names, _)| names.iter().all(|name| report.copies.get(name) == Some(&CopyState::Ready)));
+    memory.copies = report.copies;
+    copies::hurry(cycle);
 }
 
 fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
@@ -94,6 +100,7 @@ fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
     let leader = if follows { upstream::to_leader(view, &cluster).map(|(_, leader)| Box::new(leader)) } else { None };
     let slot = slot_plan::slot_on_primary(&cluster, cycle.me(), &view.me.tags);
     SlotPlan {
+        kept: logical::plan(cycle, &wanted.declared),
         slots: wanted.slots,
         drop_unknown: !cycle.facts.paused,
         drop_xmin: leads,
@@ -115,17 +122,22 @@ fn follows_primary(cycle: &Cycle<'_>) -> bool {
     streams && is_primary && !cycle.facts.has_lock && !cycle.facts.paused && cycle.facts.version_at_least(170_000)
 }
 
-/// Starts the copy of logical slots that are missing here. Not in pause: it restarts the server.
+/// Starts the copy of logical slots that are missing here, which restarts the server.
 pub(super) fn copy(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
     let slots = std::mem::take(&mut cycle.slots_to_copy);
     let reloads = cycle.will(|c| matches!(c, Command::ReloadRecovery { .. }));
     let free = cycle.job.is_none() && cycle.view.server.job.is_none() && cycle.exit.is_none() && !reloads;
     let standby = !cycle.facts.is_primary && !cycle.facts.is_leader && !cycle.facts.has_lock;
     // A primary in failsafe mode is not burdened with copies.
-    if slots.is_empty() || !free || !standby || cycle.facts.paused || failsafe::caller(cycle.view).is_some() {
+    if slots.is_empty() || !free || !standby || failsafe::caller(cycle.view).is_some() {
         return Ok(rule);
     }
     let Some((_, leader)) = upstream::to_leader(cycle.view, &cycle.cluster) else { return Ok(rule) };
+    let takes_turns = cycle.view.global.keeps_logical_slots() && cycle.cluster.status.logical.is_some();
+    let may_restart = if takes_turns { copies::begin(cycle, &slots) } else { !cycle.facts.paused };
+    if !may_restart {
+        return Ok(rule);
+    }
     let names = slots.iter().map(|slot| slot.name.clone()).collect();
     let job = Job::CopySlots { upstream: Box::new(leader), slots };
     if cycle.start("copy_logical_slots", job)?.is_err() {

@@ -1,7 +1,7 @@
 //! Shutdown of the agent.
 
 use super::senders::{self, UnsentWal};
-use super::{bootstrap, candidates, demote, postmaster, release, sync};
+use super::{bootstrap, candidates, demote, postmaster, release, retention, sync};
 use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::ProcessEnd;
@@ -116,6 +116,10 @@ fn stop_server(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Step {
     if !keep_lock(cycle, end)? && leads && cycle.view.writes().need_lock() {
         stop_at_once(cycle)?;
     } else {
+        // The successor's copies should know of a logical slot that was dropped or created again since the last cycle.
+        if leads && cycle.cluster.status.logical.is_some() {
+            retention::write_status_later(cycle);
+        }
         let timeout = demote::stop_timeout(cycle);
         start_stop(cycle, Job::Stop { mode: StopMode::Fast, checkpoint: false, timeout, role: None })?;
     }

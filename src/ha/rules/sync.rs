@@ -260,7 +260,8 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
     }
     let asked = cycle.view.requests.iter().any(|r| matches!(r.request, Request::Restart { .. }));
     let due = cycle.memory.scheduled_restart.as_ref().is_some_and(|restart| restart.at <= cycle.view.wall);
-    let due = due || cycle.memory.operation.claim == Some(ServerClaim::Restart);
+    let is_copier = cycle.cluster.status.logical.as_ref().is_some_and(|it| it.copier.as_deref() == Some(cycle.me()));
+    let due = due || is_copier || cycle.memory.operation.claim == Some(ServerClaim::Restart);
     if cycle.memory.process_end.is_none() && !asked && !due && cycle.view.server.job.is_none() {
         cycle.memory.sync.leaving_until = None;
     }
@@ -288,11 +289,19 @@ pub(super) fn must_wait_for_release(cycle: &mut Cycle<'_>) -> bool {
         return false;
     }
     let now = cycle.view.now;
+    let is_new = cycle.memory.sync.leaving_until.is_none();
     let until: Mono = *cycle.memory.sync.leaving_until.get_or_insert(now + cycle.view.global.loop_wait * 2);
     if now >= until {
         return false;
     }
     cycle.info("Waiting for primary to release us from synchronous standby");
-    cycle.wake_within(LEAVE_LOOK.min(until.since(now)));
+    // The member key with `nosync` is written at the end of the first cycle.
+    cycle.wake_within(if is_new { Duration::ZERO } else { LEAVE_LOOK.min(until.since(now)) });
+    let is_published = cycle.cluster.member(cycle.me()).is_some_and(|own| own.data.tags.nosync());
+    let leader = cycle.cluster.leader_member().and_then(|leader| leader.data.api_url.clone());
+    if let Some(url) = leader.filter(|_| is_published && cycle.memory.sync.woken_for != Some(until)) {
+        cycle.memory.sync.woken_for = Some(until);
+        cycle.defer(Command::WakePeer(url));
+    }
     true
 }

@@ -23,6 +23,7 @@ pub(super) fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     match mode(cycle) {
         SynchronousMode::Off => switch_off(cycle),
         _ if !is_in_force(cycle)? || sync_reconnect::awaits_standby(cycle)? => Ok(()),
+        SynchronousMode::On if super::logical::handover::holds_sync_list(cycle) => Ok(()),
         SynchronousMode::On => sync_priority::maintain(cycle),
         SynchronousMode::Quorum => sync_quorum::maintain(cycle),
     }

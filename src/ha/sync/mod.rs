@@ -48,6 +48,9 @@ pub struct SyncMemory {
     pub missing_since: Option<Mono>,
     /// Until when a standby that is about to stop or restart waits to be released.
     pub leaving_until: Option<Mono>,
+    /// The wait for which the leader has been woken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub woken_for: Option<Mono>,
     /// Standbys that had more WAL than this member when it won the election, and are not on its timeline yet. They
     /// report their own end of WAL, which would confirm commits that they do not have.
     #[serde(default, skip_serializing_if = "NameSet::is_empty")]

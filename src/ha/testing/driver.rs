@@ -186,6 +186,7 @@ impl World {
                 slots: self.slots.clone(),
                 copy: self.slots_to_copy.clone(),
                 unproven: self.unproven_slots.clone(),
+                ..SlotReport::default()
             }),
             Command::CallFailsafe { ttl, members, .. } => Outcome::Failsafe {
                 until: view.now + *ttl,

@@ -120,6 +120,7 @@ fn server() -> ServerReport {
         },
         readiness: Readiness::Accepting,
         probed_at: None,
+        task_activity: String::new(),
         version: Some(PgVersion(150_018)),
         pending_restart: PendingRestart::default(),
         job: None,

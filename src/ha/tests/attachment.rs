@@ -96,6 +96,17 @@ fn a_voter_reports_a_ballot_only_after_it_has_detached() {
 }
 
 #[test]
+fn the_loser_of_a_race_votes_in_the_same_cycle() {
+    let vacancy = synchronous(Quorum, 1000, 1000);
+    let winner = |c: &mut Member| (c.data.role, c.data.ballot) = (Some(Role::Replica), Some(7));
+    let won = vacancy.clone().leader("c").member_with("c", winner).cluster.ok();
+    let lost = world().peer(peer("c", 1000)).change(|w| (w.acquire, w.reload) = (Some(Outcome::Conflict), won));
+    let trace = run(&vacancy, &lost);
+    assert!(trace.asked.contains(&Command::AcquireLeader) && trace.asked.contains(&Command::Detach));
+    assert_eq!(trace.finish.memory.attachment.ballot, Some(7));
+}
+
+#[test]
 fn a_twin_does_not_stream_in_any_mode() {
     for (crc, expected) in [(7, true), (8, false)] {
         let view = || published(led_by(Role::Primary, 2), 900).change(|v| v.global.synchronous_mode = Off);

@@ -288,6 +288,7 @@ fn any_response(view: &View, command: &Command, pick: usize) -> Outcome {
             slots: vec![("b".to_owned(), Some(Lsn(1)), true)],
             copy: vec!["l".to_owned()],
             unproven: vec!["l".to_owned()],
+            ..SlotReport::default()
         })],
         _ => vec![Outcome::Ok, Outcome::Ok, Outcome::Conflict],
     };

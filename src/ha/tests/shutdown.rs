@@ -57,6 +57,13 @@ const ROWS: &[Row] = &[
         ],
     },
     Row {
+        name: "logical client with copies",
+        limit: 0,
+        step: EndSender(0),
+        facts: |_| with_sender(Some(1 << 30), |it| it.is_safe = true),
+        look_alikes: &[|it| it.senders[0].is_safe = false, |it| it.senders[0].sender.logical_backlog = None],
+    },
+    Row {
         name: "logical client that loses nothing",
         limit: 5,
         step: EndSender(0),

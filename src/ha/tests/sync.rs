@@ -340,11 +340,19 @@ fn a_synchronous_standby_asks_to_be_released_before_it_stops() {
     let trace = run(&standby().change(stopping), &world());
     assert!(trace.jobs().is_empty() && nosync(&trace), "{:#?}", trace.finish.log);
     assert!(trace.logged("Waiting for primary to release us from synchronous standby"));
-    assert_eq!(trace.finish.wake_in, Some(secs(2)));
+    assert_eq!(trace.finish.wake_in, Some(secs(0)));
     let next = |f: fn(&mut View)| {
         let memory = trace.finish.memory.clone();
         run(&standby().change(stopping).change(|v| v.memory = memory).change(f), &world())
     };
+    let wakes_leader = |trace: &Trace| trace.finish.commands.iter().any(|it| matches!(it, Command::WakePeer(_)));
+    let published = |memory: &crate::ha::Memory| {
+        let tagged = standby().member_with("a", |own| own.data.tags = trace.member_key().unwrap().tags.clone());
+        run(&tagged.change(stopping).change(|v| v.memory = memory.clone()), &world())
+    };
+    let second = published(&trace.finish.memory);
+    assert!(!wakes_leader(&trace) && wakes_leader(&second) && !wakes_leader(&published(&second.finish.memory)));
+    assert_eq!(second.finish.wake_in, Some(secs(2)));
     assert!(next(|v| v.now = v.now + secs(19)).jobs().is_empty());
     assert_eq!(next(|v| v.now = v.now + secs(20)).jobs().len(), 1, "twice loop_wait is enough");
     let released = next(|v| *v = v.clone().cluster_with(|c| c.sync.sync_standby.clear()));

@@ -15,7 +15,7 @@ use UpgradeStep::{Follow, PgUpgrade, Relink, Revert, Rollback, Start, Wait};
 const NEW_ID: &str = "7000000000000000002";
 
 /// The view of the stopped member `me`.
-fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
+pub(super) fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
     let participant =
         |(name, progress): (&str, _)| (name.to_owned(), Participant { progress, ..Participant::default() });
     let (system_id, parcel_digest) = (NEW_ID.to_owned(), String::new());
@@ -55,12 +55,12 @@ fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> View {
 }
 
 /// Tasks succeed, and the leader's server responds.
-fn working() -> World {
+pub(super) fn working() -> World {
     let sender = crate::cluster::SenderWal { timeline: crate::types::Timeline(1), lsn: Lsn(1000), history: Vec::new() };
     world().change(|w| (w.task, w.sender) = (Some(TaskState::Done(Box::default())), Some(sender)))
 }
 
-fn on_version(view: View, major: Option<u32>) -> View {
+pub(super) fn on_version(view: View, major: Option<u32>) -> View {
     view.change(|v| v.server.facts.data_dir = DataDir::Present(major.map(|major| PgVersion(major * 10_000))))
 }
 
@@ -76,7 +76,7 @@ fn synchronous(view: View) -> View {
 
 /// The step that the cycle has written, and the job that it has started.
 #[track_caller]
-fn result(view: &View, world: &World) -> (Option<UpgradeStep>, Option<JobKind>) {
+pub(super) fn result(view: &View, world: &World) -> (Option<UpgradeStep>, Option<JobKind>) {
     let trace = run(view, world);
     let written = trace.all().find_map(|command| match command {
         Command::WriteOperation(operation) => operation.upgrade().map(|upgrade| upgrade.step),
@@ -195,7 +195,7 @@ fn a_rollback_stops_the_primary_only_when_the_old_files_are_in_place() {
     assert_eq!(result(&unlocked_for(kept, 0), &world()), (Some(Follow), None));
 }
 
-fn record_of(view: &View) -> Operation {
+pub(super) fn record_of(view: &View) -> Operation {
     view.cluster.as_ref().unwrap().operation.as_deref().unwrap().clone()
 }
 

@@ -1,6 +1,5 @@
 //! Restores outside a cluster: a side copy, and the data directory of a new cluster.
 
-use super::activity::Activity;
 use super::pgbackrest::Repository;
 use super::recovery::{Placement, Recovery};
 use super::rescue::{self, Rescue};
@@ -19,6 +18,7 @@ use crate::postgres::data_dir::directory;
 use crate::postgres::data_dir::names::is_tablespace_of;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::Program;
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::provision::password::{self, Commit};
 use crate::postgres::provision::users;
 use crate::postgres::upgrade::layout::{entries, remove};

@@ -1,6 +1,5 @@
 //! The regular work on a repository: markers, the catalog, backups and verifications.
 
-use super::activity::Activity;
 use super::archive::segment_name;
 use super::pgbackrest::Repository;
 use super::recovery::{Placement, Recovery};
@@ -17,6 +16,7 @@ use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
 use crate::postgres::monitoring::host::DATABASES;
 use crate::postgres::process::activity::unchanged_for;
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::provision::archive::ready_segments;
 use crate::types::{Lsn, PgVersion, Timeline};
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Backups and restores with pgBackRest. Only `pgbackrest.rs` runs that program.
 
-mod activity;
 mod archive;
 mod branches;
 pub mod check;
@@ -25,7 +24,6 @@ mod target;
 mod wal;
 mod work_directory;
 
-pub use activity::Activity;
 pub use pgbackrest::Repository;
 pub use rescue::{CopyBack, Rescue};
 pub use scratch::Installation;

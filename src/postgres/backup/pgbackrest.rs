@@ -1,6 +1,5 @@
 //! Runs pgBackRest and parses its output.
 
-use super::activity::Activity;
 use super::failure;
 use crate::cluster::backup::Backup;
 use crate::config::Settings;
@@ -9,6 +8,7 @@ use crate::postgres::connection::local;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::process::program::Program;
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{Cancel, PgError};
 use crate::types::digest::{hex, sha256};
 use crate::types::{Timeline, Wall};

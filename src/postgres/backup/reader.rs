@@ -1,11 +1,11 @@
 //! Fetches archived WAL and reads it with `pg_waldump`, which checks each record.
 
-use super::activity::Activity;
 use super::archive::{Archive, segment_name};
 use super::pgbackrest::Repository;
 use super::scratch::Installation;
 use super::{failure, on_disk, wal};
 use crate::postgres::PgError;
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::upgrade::layout::remove;
 use crate::types::Lsn;
 use std::collections::BTreeMap;

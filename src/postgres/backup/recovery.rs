@@ -1,6 +1,5 @@
 //! Restores backups into a directory, reads the archived WAL, and replays it there.
 
-use super::activity::Activity;
 use super::archive::segment_name;
 use super::pgbackrest::Repository;
 use super::reader::Reader;
@@ -10,6 +9,7 @@ use super::work_directory::{self, tablespaces};
 use super::{failure, on_disk};
 use crate::cluster::backup::{Backup, Point, Target};
 use crate::postgres::PgError;
+use crate::postgres::process::task_activity::Activity;
 use crate::types::{Lsn, Timeline};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

@@ -1,6 +1,5 @@
 //! Creates a standby from the repository, which spares the primary and keeps the files that are equal.
 
-use super::activity::Activity;
 use super::pgbackrest::Repository;
 use super::survey::Contents;
 use super::work_directory::{clear_leftovers, tablespaces};
@@ -16,6 +15,8 @@ use crate::postgres::files::{self, Step};
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::pause;
 use crate::postgres::process::progress::{ProgressBoard, ProgressReader};
+use crate::postgres::process::task_activity::Activity;
+use crate::postgres::provision::checksums;
 use crate::postgres::provision::create_replica::after_creation;
 use crate::postgres::upgrade::layout::{entries, remove};
 use crate::postgres::{Cancel, PgError};
@@ -126,6 +127,9 @@ async fn restore(
     let program = repository.restore(backup, &data_dir, activity);
     let program = program.args(kept.iter().map(|(oid, path)| format!("--tablespace-map={oid}={}", path.display())));
     repository.run(program.args(wal_dir.map(|it| format!("--link-map=pg_wal={}", it.display()))).input(marker)).await?;
+    if checksums::of_source_if_different(instance, source).await.is_some() {
+        return failure(checksums::OLD_BACKUP.to_owned());
+    }
     survey.write_histories(instance.wal_dir(), Timeline(system.timeline.0.saturating_add(1))).await?;
     // PostgreSQL refuses a private key that the group can read.
     let write = |(name, content): (String, Vec<u8>)| Step::Write { path: data_dir.join(name), content, mode: 0o600 };

@@ -1,6 +1,5 @@
 //! A member's local work in a restore of the cluster. The rules decide when each task runs.
 
-use super::activity::Activity;
 use super::archive::Archive;
 use super::pgbackrest::Repository;
 use super::reader::Reader;
@@ -20,6 +19,7 @@ use crate::postgres::connection::session::Session;
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::unfinished;
 use crate::postgres::instance::Instance;
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::provision::{create_replica, rewind_marker};
 use crate::postgres::upgrade::layout::entries;
 use crate::postgres::{Cancel, PgError};

@@ -1,7 +1,6 @@
 //! A server on a restored directory. It has only a private socket, archives nothing, and runs no subscription or other
 //! background worker.
 
-use super::activity::Activity;
 use super::scratch_settings::{self, raise_limits};
 use super::{failure, on_disk};
 use crate::cluster::ControlData;
@@ -16,6 +15,7 @@ use crate::postgres::connection::session_defaults;
 use crate::postgres::data_dir::controldata;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::{Program, clean_environment, pause};
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::process::{activity, postmaster};
 use crate::postgres::{Cancel, PgError, programs};
 use crate::sys::{self, durable};

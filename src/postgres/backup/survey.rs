@@ -1,12 +1,12 @@
 //! Reads what a repository can restore along one history.
 
-use super::activity::Activity;
 use super::archive::{Archive, ancestors, segment_size};
 use super::pgbackrest::{Repository, Stanza};
 use super::{failure, on_disk};
 use crate::cluster::backup::{Backup, Catalog, Target, utc};
 use crate::postgres::PgError;
 use crate::postgres::data_dir::history;
+use crate::postgres::process::task_activity::Activity;
 use crate::sys::durable;
 use crate::types::{Timeline, Wall};
 use std::collections::BTreeSet;

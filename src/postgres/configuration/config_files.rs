@@ -32,7 +32,7 @@ pub async fn rewrite(configuration: &Configuration) -> Result<bool, PgError> {
     let mut parameters = config_writer::wanted_parameters(configuration, version).await;
     let names = configuration.sync_names.borrow().clone();
     sync_names::apply(instance, names, &mut parameters, None, version);
-    synchronized_slots::apply(&instance.settings().global, &mut parameters, version);
+    synchronized_slots::apply(configuration, &mut parameters, version);
     if postmaster::find(instance).is_some() {
         match guc::settings(&configuration.connection).await {
             Ok(rows) => compare_with_server(&configuration.connection, &mut parameters, &rows).await,
@@ -86,6 +86,20 @@ pub async fn set_sync_names(configuration: &Configuration, names: &SyncNames) ->
         configuration.sync_names.replace(before);
     }
     result
+}
+
+/// Sets the rules' value of `synchronized_standby_slots`, and reloads the server if that changes a file.
+///
+/// # Errors
+/// The file cannot be written or the server cannot be signalled. The next call tries again.
+pub async fn set_awaited_slots(configuration: &Configuration, slots: &[String]) -> Result<(), PgError> {
+    let (before, list) = (synchronized_slots::awaited(configuration), slots.join(","));
+    configuration.awaited_slots.replace(Some(list.clone()));
+    if list == before {
+        return Ok(());
+    }
+    let result = rewrite(configuration).await.and_then(|_| postmaster::reload(&configuration.instance));
+    result.inspect_err(|_| drop(configuration.awaited_slots.replace(Some(before))))
 }
 
 /// Compares the server's recovery settings with the wanted ones. Returns (they differ, a restart is needed).

@@ -6,7 +6,7 @@ use super::parameters::{self, Parameters};
 use super::places::{base_conf_name, has_recovery_file, postgresql_conf};
 use super::recovery::{self, Recovery};
 use super::state::Configuration;
-use super::{hba, known, sync_names, synchronized_slots};
+use super::{hba, known, stored_slots, sync_names, synchronized_slots};
 use crate::config::parameters::is_recovery;
 use crate::postgres::connection::pgpass;
 use crate::postgres::files::{self, Step};
@@ -38,12 +38,13 @@ pub async fn effective(configuration: &Configuration, start: &StartAs) -> Result
     if let Some(control) = control {
         parameters::raise_to_control_data(&mut parameters, &control.lines, version);
     }
+    stored_slots::raise(&instance.data_dir(), &mut parameters, version).await;
     if promotes_by_itself(configuration, start, version) {
         parameters::set(&mut parameters, "hot_standby", "off".to_owned());
     }
     let names = configuration.sync_names.borrow().clone();
     sync_names::apply(instance, names, &mut parameters, Some(start), version);
-    synchronized_slots::apply(&instance.settings().global, &mut parameters, version);
+    synchronized_slots::apply(configuration, &mut parameters, version);
     Ok(Effective { version, parameters })
 }
 

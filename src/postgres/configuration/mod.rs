@@ -16,6 +16,7 @@ pub mod recovery_check;
 pub mod recovery_target;
 pub mod restore_gate;
 pub mod state;
+pub(super) mod stored_slots;
 pub mod sync_names;
 mod synchronized_slots;
 pub mod values;

@@ -30,6 +30,8 @@ pub struct Configuration {
     pub(super) files_turn: Mutex<()>,
     /// The source of `synchronous_standby_names`; `None` until it is first set in this process.
     pub(super) sync_names: RefCell<Option<SyncNames>>,
+    /// The rules' value of `synchronized_standby_slots`, likewise.
+    pub(super) awaited_slots: RefCell<Option<String>>,
     /// Forces `hot_standby_feedback` on.
     pub enforce_feedback: Cell<bool>,
     pub custom_bootstrap: Cell<CustomBootstrap>,
@@ -45,6 +47,7 @@ impl Configuration {
             written: RefCell::default(),
             files_turn: Mutex::default(),
             sync_names: RefCell::default(),
+            awaited_slots: RefCell::default(),
             enforce_feedback: Cell::default(),
             custom_bootstrap: Cell::default(),
         }

@@ -69,9 +69,9 @@ fn unsaid(instance: &Instance, start: Option<&StartAs>, version: PgVersion) -> S
     };
     let kept = match start {
         // Whether strict mode is on by default is not known before the DCS has been read.
-        Some(StartAs::Standby { .. }) => in_file(instance).filter(|text| text == STRICT_PLACEHOLDER_NAME),
+        Some(StartAs::Standby { .. }) => in_file(instance, NAME).filter(|text| text == STRICT_PLACEHOLDER_NAME),
         Some(StartAs::CustomRecovery { .. }) => None,
-        Some(StartAs::Primary) | None => in_file(instance),
+        Some(StartAs::Primary) | None => in_file(instance, NAME),
     };
     // In strict mode, commits must wait for a standby from the start.
     let filler = match () {
@@ -89,12 +89,16 @@ fn is_active(settings: &Settings) -> bool {
 
 /// The value that an earlier agent process wrote. A running primary must keep waiting for the standbys that may be
 /// promoted.
-fn in_file(instance: &Instance) -> Option<String> {
+pub(super) fn in_file(instance: &Instance, parameter: &str) -> Option<String> {
     let text = std::fs::read_to_string(postgresql_conf(instance)).ok()?;
     if !text.starts_with(conf_file::HEADER) {
         return None;
     }
-    conf_file::parse(&text).into_iter().rev().find(|(name, _)| name.eq_ignore_ascii_case(NAME)).map(|(_, value)| value)
+    conf_file::parse(&text)
+        .into_iter()
+        .rev()
+        .find(|(name, _)| name.eq_ignore_ascii_case(parameter))
+        .map(|(_, value)| value)
 }
 
 #[cfg(test)]

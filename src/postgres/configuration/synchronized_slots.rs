@@ -1,7 +1,8 @@
-//! `manage_synchronized_standby_slots`: consumers of failover slots get only what the synchronous standbys have
-//! received.
+//! `synchronized_standby_slots`: consumers of failover slots get only what standbys have received.
 
 use super::parameters::{self, Parameters};
+use super::state::Configuration;
+use super::sync_names::in_file;
 use crate::cluster::{slot_name, sync_list};
 use crate::config::DynamicConfig;
 use crate::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
@@ -9,8 +10,26 @@ use crate::types::PgVersion;
 
 const NAME: &str = "synchronized_standby_slots";
 
-/// Derives `synchronized_standby_slots` from the `synchronous_standby_names` among these parameters, so that one reload changes both.
-pub(crate) fn apply(global: &DynamicConfig, parameters: &mut Parameters, version: PgVersion) {
+/// Sets the list of the rules, unless the user has configured one or `manage_synchronized_standby_slots` applies.
+pub(crate) fn apply(configuration: &Configuration, parameters: &mut Parameters, version: PgVersion) {
+    let global = &configuration.instance.settings().global;
+    if global.keeps_logical_slots() && version.at_least(170_000) && parameters::get(parameters, NAME).is_none() {
+        let list = awaited(configuration);
+        if !list.is_empty() {
+            parameters::set(parameters, NAME, list);
+        }
+    }
+    follow_sync_names(global, parameters, version);
+}
+
+/// The list of the rules or, until they have set one, that of an earlier agent process.
+pub(super) fn awaited(configuration: &Configuration) -> String {
+    let known = configuration.awaited_slots.borrow().clone();
+    known.or_else(|| in_file(&configuration.instance, NAME)).unwrap_or_default()
+}
+
+/// Derives the list from the `synchronous_standby_names` among these parameters, so that one reload changes both.
+fn follow_sync_names(global: &DynamicConfig, parameters: &mut Parameters, version: PgVersion) {
     let is_synchronous = global.synchronous_mode != SynchronousMode::Off && global.standby_cluster.is_none();
     if !(global.manage_synchronized_standby_slots && is_synchronous && global.use_slots && version.at_least(170_000)) {
         return;
@@ -48,7 +67,11 @@ mod tests {
     fn applied(dynamic: &Value, standbys: Option<&str>, version: u32) -> Option<String> {
         let mut parameters = Parameters::from_iter([(NAME.to_owned(), "users".to_owned())]);
         parameters.extend(standbys.map(|text| ("synchronous_standby_names".to_owned(), text.to_owned())));
-        apply(&DynamicConfig::of_dynamic(dynamic.as_object().unwrap()).0, &mut parameters, PgVersion(version));
+        follow_sync_names(
+            &DynamicConfig::of_dynamic(dynamic.as_object().unwrap()).0,
+            &mut parameters,
+            PgVersion(version),
+        );
         parameters.get(NAME).cloned()
     }
 

@@ -4,7 +4,7 @@ use super::conninfo::{Conninfo, set_user};
 use super::local;
 use super::options::{CONNECT_TIMEOUT, SessionOptions};
 use super::passfile::{self, Purpose};
-use super::session::{IN_RECOVERY, Session};
+use super::session::{IN_RECOVERY, Session, identifier};
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
 use super::wire::{Endpoint, Wire, endpoints, server_error};
@@ -78,8 +78,12 @@ impl ReplicationSession {
 
     /// The server's version (PostgreSQL 10 and later).
     pub async fn version(&mut self) -> Result<Option<crate::types::PgVersion>, SqlError> {
-        let row = self.query("SHOW server_version_num").await?;
-        Ok(row.into_iter().next().flatten().and_then(|number| number.parse().ok()).map(crate::types::PgVersion))
+        Ok(self.show("server_version_num").await?.and_then(|number| number.parse().ok()).map(crate::types::PgVersion))
+    }
+
+    /// The value of a parameter (PostgreSQL 10 and later).
+    pub async fn show(&mut self, name: &str) -> Result<Option<String>, SqlError> {
+        Ok(self.query(&format!("SHOW {name}")).await?.into_iter().next().flatten())
     }
 
     /// TIMELINE_HISTORY: the content of the history file of a timeline above 1.
@@ -112,15 +116,24 @@ impl ReplicationSession {
         timeout(QUERY_TIMEOUT, first_data).await.map_err(late)?
     }
 
-    /// Returns the first row of the result. The session must not be reused after a timeout.
+    /// ALTER_REPLICATION_SLOT (17 and later). It waits while the slot is in use.
+    pub async fn enable_failover(&mut self, slot: &str) -> Result<(), SqlError> {
+        self.run(&format!("ALTER_REPLICATION_SLOT {} (FAILOVER true)", identifier(slot))).await.map(drop)
+    }
+
     async fn query(&mut self, command: &str) -> Result<Vec<Option<String>>, SqlError> {
+        self.run(command).await?.ok_or_else(|| SqlError::new(Stage::Statement, format!("{command} returned no row")))
+    }
+
+    /// Returns the first row of the result. The session must not be reused after a timeout.
+    async fn run(&mut self, command: &str) -> Result<Option<Vec<Option<String>>>, SqlError> {
         match timeout(QUERY_TIMEOUT, self.exchange(command)).await {
             Ok(response) => response,
             Err(_) => Err(SqlError::new(Stage::TimedOut, format!("no response to {command} within 2 seconds"))),
         }
     }
 
-    async fn exchange(&mut self, command: &str) -> Result<Vec<Option<String>>, SqlError> {
+    async fn exchange(&mut self, command: &str) -> Result<Option<Vec<Option<String>>>, SqlError> {
         self.wire.send(|out| frontend::query(command, out)).await?;
         let (mut first, mut failure) = (None, None);
         loop {
@@ -131,10 +144,7 @@ impl ReplicationSession {
                 _ => {}
             }
         }
-        match failure {
-            Some(error) => Err(error),
-            None => first.ok_or_else(|| SqlError::new(Stage::Statement, format!("{command} returned no row"))),
-        }
+        failure.map_or(Ok(first), Err)
     }
 }
 

@@ -77,6 +77,11 @@ impl ControlFile {
     }
 }
 
+/// The control data of a data directory that has just been written.
+pub(in crate::postgres) async fn read_now(instance: &Instance) -> Option<ControlData> {
+    parse(&run(instance, &instance.data_dir()).await?)
+}
+
 fn stamp(file: &Path) -> Option<Stamp> {
     let meta = std::fs::metadata(file).ok()?;
     Some((meta.ino(), meta.size(), meta.mtime(), meta.mtime_nsec()))

@@ -6,6 +6,7 @@ pub(super) mod free_space;
 pub mod history;
 pub(super) mod names;
 pub(super) mod newest_timeline;
+pub(super) mod stale_indexes;
 pub(super) mod unfinished;
 pub mod volumes;
 pub mod waldump;

@@ -10,6 +10,7 @@ use crate::net::tls::{Holds, expiry, is_citus_placeholder};
 use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::data_dir::controldata::ControlFile;
+use crate::postgres::data_dir::stale_indexes::StaleIndexes;
 use crate::postgres::debian;
 use crate::postgres::instance::Instance;
 use crate::postgres::provision::{interrupted, rewind_marker};
@@ -54,7 +55,8 @@ const ARCHIVERS: [&str; 2] = ["archive_command", "archive_library"];
 
 /// 10 and later.
 const LOOK_10: &str = "SELECT pg_catalog.json_build_object(\
-    'slots', (SELECT pg_catalog.json_agg(pg_catalog.json_build_object('slot', pg_catalog.row_to_json(s), 'held', \
+    'slots', (SELECT pg_catalog.json_agg(pg_catalog.json_build_object('slot', pg_catalog.row_to_json(s), \
+        'catalog_age', pg_catalog.age(s.catalog_xmin), 'held', \
         pg_catalog.pg_wal_lsn_diff(CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() \
         ELSE pg_catalog.pg_current_wal_lsn() END, s.restart_lsn))) FROM pg_catalog.pg_replication_slots s), \
     'wal_bytes', (SELECT pg_catalog.sum(size)::bigint FROM pg_catalog.pg_ls_waldir()), \
@@ -85,6 +87,7 @@ struct Look {
 struct SlotRow {
     slot: Slot,
     held: Option<f64>,
+    catalog_age: Option<i64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -139,15 +142,17 @@ pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, mem
     };
     let marker = tokio::fs::try_exists(instance.data_dir().join(rewind_marker::FILE));
     let marker = tokio::time::timeout(FILES_TIMEOUT, marker);
-    let (of_host, marker, archive_interrupted_at, placeholders, versions, ()) = tokio::join!(
+    let (of_host, marker, stale, archive_interrupted_at, placeholders, versions, ()) = tokio::join!(
         of_host,
         marker,
+        tokio::time::timeout(FILES_TIMEOUT, StaleIndexes::left(instance)),
         interrupted::list(instance),
         tokio::time::timeout(FILES_TIMEOUT, archiver::unarchived(instance)),
         service::versions(instance),
         read_files(instance, control, memory, &mut found)
     );
     found.unarchived_placeholders = placeholders.unwrap_or_default();
+    found.stale_indexes = stale.into_iter().flatten().flat_map(|list| list.indexes).map(|it| it.to_string()).collect();
     match of_host.transpose() {
         Ok(host) => found.host = host,
         Err(error) => found.missing.push(format!("locales and libraries: {error}")),
@@ -233,6 +238,7 @@ fn slot(row: SlotRow) -> SlotUse {
         wal_status,
         synced: Some(synced && !temporary),
         doubt: None,
+        catalog_age: row.catalog_age.and_then(|age| u64::try_from(age).ok()),
     }
 }
 

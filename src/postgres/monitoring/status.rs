@@ -10,6 +10,7 @@ use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::connection::session::{Row, Session};
 use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::slots::list::{self, RecentSlots};
+use crate::postgres::slots::step;
 use crate::types::{Lsn, PgVersion, Timeline};
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -173,9 +174,12 @@ impl StatusQuery {
         self.prepare(session).await?;
         let rows = session.query("EXECUTE patroni_status").await?;
         let row = rows.first().ok_or_else(|| SqlError::new(Stage::Statement, "the status query returned no row"))?;
-        let status = read(row, version)?;
+        let mut status = read(row, version)?;
         if version.at_least(SLOTS_SINCE) {
             let slots = list::read(row.from_end(0))?;
+            if !status.in_recovery && self.connection.instance().settings().global.keeps_logical_slots() {
+                status.logical_slots = step::lasting(&slots);
+            }
             self.configuration_loaded.replace(row.from_end(1).map(str::to_owned));
             self.slots.remember(session, at, slots);
         }

@@ -11,4 +11,5 @@ pub(super) mod process_tree;
 pub mod program;
 pub(super) mod progress;
 pub(super) mod start_log;
+pub mod task_activity;
 pub mod titles;

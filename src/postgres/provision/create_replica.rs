@@ -1,6 +1,6 @@
 //! Clones another member by trying the replica creation methods in order, including pg_basebackup.
 
-use super::backup_targets;
+use super::{backup_targets, checksums};
 use crate::cluster::{DataDir, Upstream, Work};
 use crate::config::settings::CustomMethod;
 use crate::postgres::configuration::backups::restore_backups;
@@ -69,12 +69,21 @@ pub async fn create_replica(
             Source { upstream: None, connstring: String::new(), environment: Vec::new() }
         }
     };
-    for method in &methods {
+    for (tried, method) in methods.iter().enumerate() {
         let done = if method.name == "basebackup" {
             basebackup(instance, progress, &place, cancel).await?
         } else {
             custom_method(instance, method, &place, cancel).await?
         };
+        if let Some(source) = source.filter(|_| done && method.name != "basebackup")
+            && checksums::of_source_if_different(instance, source).await.is_some()
+        {
+            warn!("Replica creation method {}: {}", method.name, checksums::OLD_BACKUP);
+            // Such a standby works, until it is rewound or upgraded.
+            if methods.iter().skip(tried).any(|later| later.name == "basebackup") {
+                continue;
+            }
+        }
         if done {
             info!("replica has been created using {}", method.name);
             return after_creation(instance).await;

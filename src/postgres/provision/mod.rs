@@ -4,6 +4,7 @@ pub mod archive;
 pub(super) mod backup_targets;
 pub(super) mod beside;
 pub mod bootstrap;
+pub(super) mod checksums;
 pub mod create_replica;
 pub mod interrupted;
 pub mod members;

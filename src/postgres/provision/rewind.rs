@@ -1,7 +1,7 @@
 //! pg_rewind: its preconditions, its invocation and its result.
 
 use super::archive::{archive_ready, missing_segment, restore_segment};
-use super::{interrupted, rewind_marker, single_user};
+use super::{checksums, interrupted, rewind_marker, single_user};
 use crate::cluster::{ControlState, Upstream, Work};
 use crate::postgres::configuration::guc;
 use crate::postgres::configuration::places::postgresql_conf;
@@ -74,6 +74,13 @@ pub async fn run(
     aim_at_primary(&mut conn);
     if let Err(reason) = leader_is_fit(instance, leader, &conn).await {
         return RewindEnd::TryAgain(reason);
+    }
+    // pg_rewind copies the leader's control file, under which pages without a checksum cannot be read.
+    if checksums::of_source_if_different(instance, leader).await == Some(true) {
+        let reason =
+            format!("{} has data checksums, and this member has none. Run `patronictl reinit` for it", leader.name);
+        error!("Not running pg_rewind: {reason}");
+        return RewindEnd::Failed(reason);
     }
     // pg_rewind replaces this list with that of the leader.
     let interrupted = interrupted::list(instance).await;

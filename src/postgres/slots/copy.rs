@@ -2,6 +2,7 @@
 
 use crate::cluster::{SlotCopy, SlotKind, Upstream, WantedSlot};
 use crate::postgres::PgError;
+use crate::postgres::configuration::stored_slots;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::{aim_at_primary, member_connection};
 use crate::postgres::connection::session::{Row, Session, literal};
@@ -35,7 +36,11 @@ async fn read_from(instance: &Instance, leader: &Upstream, wanted: &[WantedSlot]
     let mut conn = member_connection(instance, leader, &instance.rewind_user());
     aim_at_primary(&mut conn);
     let session = Session::open(&conn, &SessionOptions::short("")).await?;
-    let failover = if session.version().at_least(170_000) { " NOT failover AND" } else { "" };
+    let failover = if session.version().at_least(170_000) && !instance.settings().global.keeps_logical_slots() {
+        " NOT failover AND"
+    } else {
+        ""
+    };
     let names: Vec<String> = wanted.iter().map(|slot| literal(&slot.name)).collect();
     let sql = READ.replace("{failover}", failover).replace("{names}", &names.join(", "));
     let rows = session.query(&sql).await?;
@@ -54,7 +59,9 @@ fn copy_of(row: &Row, wanted: &[WantedSlot]) -> Option<SlotCopy> {
         );
         return None;
     }
-    Some(SlotCopy { name: wanted.name.clone(), state: from_hex(text(4))? })
+    // PostgreSQL removes any other slot when it starts.
+    let state = from_hex(text(4)).filter(|state| stored_slots::is_lasting_logical(state))?;
+    Some(SlotCopy { name: wanted.name.clone(), state: stored_slots::not_synced(state) })
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {

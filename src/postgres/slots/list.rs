@@ -13,7 +13,7 @@ use std::time::Duration;
 /// sessions and are excluded.
 const LOAD: &str = "(SELECT pg_catalog.array_to_json(pg_catalog.array_agg(pg_catalog.row_to_json(r))) FROM (\
     SELECT slot_name AS name, slot_type AS kind, restart_lsn::text, active, xmin::text, plugin, database, \
-    {wal_status} AS wal_status, {catalog}{failover} FROM pg_catalog.pg_replication_slots{where}) r)::text";
+    datoid::bigint, {wal_status} AS wal_status, {catalog}{two_phase}{failover} FROM pg_catalog.pg_replication_slots{where}) r)::text";
 /// 11 and later.
 pub(crate) const ADVANCE: &str = "SELECT pg_catalog.pg_replication_slot_advance({name}, '{lsn}')";
 /// How long a slot list from the status query may be reused, which is within the same cycle.
@@ -66,6 +66,7 @@ pub(crate) fn all_slots(version: PgVersion) -> String {
     };
     LOAD.replace("{wal_status}", wal_status)
         .replace("{catalog}", catalog)
+        .replace("{two_phase}", if version.at_least(140_000) { ", two_phase" } else { "" })
         .replace("{failover}", failover)
         .replace("{where}", filter)
 }
@@ -79,6 +80,9 @@ struct SlotJson {
     xmin: Option<String>,
     plugin: Option<String>,
     database: Option<String>,
+    datoid: Option<u32>,
+    #[serde(default)]
+    two_phase: bool,
     wal_status: Option<String>,
     catalog_xmin: Option<String>,
     confirmed_flush: Option<String>,
@@ -97,6 +101,8 @@ pub(crate) fn read(json: Option<&str>) -> Result<Vec<Slot>, SqlError> {
         name: s.name,
         logical: (s.kind == "logical").then(|| (s.database.unwrap_or_default(), s.plugin.unwrap_or_default())),
         restart_lsn: s.restart_lsn.and_then(|lsn| lsn.parse().ok()),
+        database_oid: s.datoid.unwrap_or_default(),
+        two_phase: s.two_phase,
         active: s.active,
         xmin: s.xmin,
         lost: s.wal_status.as_deref() == Some("lost"),

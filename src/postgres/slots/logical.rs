@@ -1,4 +1,4 @@
-//! Permanent logical slots. A primary creates them; a standby advances them and proves that they are safe to use.
+//! A standby's copies of logical slots: advances them, and proves that they are safe to use.
 
 use super::list::{ADVANCE, is_there};
 use super::step::{Slot, logical_target};
@@ -16,9 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tracing::{error, info, warn};
 
-/// 9.4 and later; runs in the slot's database.
-const CREATE: &str = "SELECT pg_catalog.pg_create_logical_replication_slot({name}, {plugin}) WHERE NOT EXISTS \
-    (SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_type = 'logical' AND slot_name = {name})";
 /// All versions. A restart invalidates earlier proofs.
 const STARTED: &str = "SELECT pg_catalog.pg_postmaster_start_time()::text";
 /// 10 and later.
@@ -50,33 +47,7 @@ pub(crate) struct LogicalMemory {
     to_copy: BTreeSet<String>,
 }
 
-/// Creates missing slots, with one connection per database. Returns whether anything was attempted.
-pub(crate) async fn create_missing(instance: &Instance, plan: &SlotPlan, slots: &[Slot]) -> bool {
-    let mut databases: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
-    for wanted in plan.logical().filter(|wanted| slots.iter().all(|slot| slot.name != wanted.name)) {
-        if let SlotKind::Logical { database, plugin } = &wanted.kind {
-            databases.entry(database).or_default().push((&wanted.name, plugin));
-        }
-    }
-    for (database, missing) in &databases {
-        let session = match open(instance, database, &SessionOptions::short("")).await {
-            Ok(session) => session,
-            Err(reason) => {
-                error!("Failed to connect to database {database} to create logical replication slots: {reason}");
-                continue;
-            }
-        };
-        for (name, plugin) in missing {
-            let sql = CREATE.replace("{name}", &literal(name)).replace("{plugin}", &literal(plugin));
-            if let Err(reason) = session.query(&sql).await {
-                error!("Failed to create logical replication slot '{name}' plugin='{plugin}': {reason}");
-            }
-        }
-    }
-    !databases.is_empty()
-}
-
-async fn open(instance: &Instance, database: &str, options: &SessionOptions) -> Result<Session, SqlError> {
+pub(super) async fn open(instance: &Instance, database: &str, options: &SessionOptions) -> Result<Session, SqlError> {
     let mut conn = local::conninfo(instance);
     conn.insert("dbname".to_owned(), database.to_owned());
     let session = Session::open(&conn, &options.clone().untracked()).await?;
@@ -109,6 +80,7 @@ impl LogicalMemory {
             self.unproven = plan.logical().filter(there).map(|wanted| (wanted.name.clone(), None)).collect();
         }
         self.unproven.retain(|name, _| plan.logical().filter(there).any(|wanted| wanted.name == *name));
+        self.complete.retain(|name| plan.logical().filter(there).any(|wanted| wanted.name == *name));
         self.spent.retain(|name, _| plan.wanted(name).is_some());
         self.slots = plan.logical().filter_map(|wanted| is_there(slots, wanted)).cloned().collect();
         let failed = std::mem::take(&mut self.to_copy);
@@ -120,6 +92,11 @@ impl LogicalMemory {
         };
         let copy = plan.logical().filter(copied).map(|wanted| wanted.name.clone()).collect();
         (copy, self.unproven.keys().cloned().collect())
+    }
+
+    /// Whether this server has the slot and all WAL that it needs.
+    pub(super) fn is_complete(&self, name: &str) -> bool {
+        self.complete.contains(name)
     }
 
     /// The copies on this standby whose position the leader does not publish.
@@ -145,15 +122,15 @@ impl LogicalMemory {
     }
 
     /// Marks slots as safe and returns their names. `feedback` is the catalog_xmin of this standby's physical slot on
-    /// the leader, and `theirs` those of the leader's logical slots. A slot is safe if its WAL is complete, and
-    /// `feedback` is between the leader's value as first noted and the local slot's own catalog_xmin.
+    /// the leader, and `theirs` those of the leader's logical slots. A slot is safe if its WAL is complete, and it needs
+    /// no catalog rows older than `feedback` and the leader's value as first noted.
     fn prove(&mut self, feedback: u64, theirs: &BTreeMap<String, Option<u64>>) -> Vec<String> {
         for (name, noted) in &mut self.unproven {
             *noted = noted.or_else(|| theirs.get(name).copied().flatten());
         }
         let own = |name: &str| self.slots.iter().find(|slot| slot.name == name).and_then(|slot| slot.catalog_xmin);
         let safe = |name: &str, noted: Option<u64>| {
-            noted.zip(own(name)).is_some_and(|(noted, own)| noted <= feedback && feedback <= own)
+            noted.zip(own(name)).is_some_and(|(noted, own)| noted.max(feedback) <= own)
         };
         let safe = |(name, noted): &(&String, &Option<u64>)| self.complete.contains(*name) && safe(name, **noted);
         let proven: Vec<String> = self.unproven.iter().filter(safe).map(|(name, _)| name.clone()).collect();

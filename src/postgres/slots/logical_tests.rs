@@ -47,11 +47,12 @@ fn every_start_of_the_server_makes_its_slots_unproven() {
     assert_eq!(memory.take_in(start("1"), &plan, &[slot("a", 1, 20)]).1, ["a"]);
     let theirs = |xmin: u64| BTreeMap::from([("a".to_owned(), Some(xmin))]);
     memory.looked_for_wal("a", Lsn(1), Ok(()));
-    // The feedback is older than the noted value of the leader's slot.
-    assert!(memory.prove(9, &theirs(10)).is_empty());
+    // The leader's slot has released rows that the local slot needs.
+    assert!(memory.prove(9, &theirs(22)).is_empty());
+    memory.take_in(start("1"), &plan, &[slot("a", 1, 22)]);
     // The feedback is newer than what the local slot needs.
-    assert!(memory.prove(21, &theirs(19)).is_empty());
-    // The noted value is used, not the current one.
+    assert!(memory.prove(23, &theirs(25)).is_empty());
+    // The noted value is used, not the current one. Another slot can keep the feedback older than that.
     assert_eq!(memory.prove(15, &theirs(30)), ["a"]);
     assert!(memory.take_in(start("1"), &plan, &[slot("a", 1, 20)]).1.is_empty());
     assert_eq!(memory.take_in(start("2"), &plan, &[slot("a", 1, 20)]).1, ["a"]);

@@ -3,9 +3,11 @@
 use super::failover;
 use super::list::{ADVANCE, RecentSlots, load};
 use super::logical::{self, LogicalMemory};
+use super::online::OnlineCopies;
+use super::primary::PrimarySlots;
 use super::step::{self, Reason, Slot, Step};
 use super::unplanned::UnplannedSlots;
-use crate::cluster::{SlotKind, SlotPlan, SlotReport};
+use crate::cluster::{CopyState, SlotKind, SlotPlan, SlotReport, WantedSlot};
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::connection::session::{Session, literal};
@@ -31,6 +33,8 @@ pub struct Slots {
     connection: Rc<LocalConnection>,
     recent: Rc<RecentSlots>,
     logical: RefCell<LogicalMemory>,
+    primary: PrimarySlots,
+    online: RefCell<OnlineCopies>,
     /// Slots that are not, or no longer, in the plan.
     unplanned: RefCell<UnplannedSlots>,
 }
@@ -39,7 +43,8 @@ impl Slots {
     /// `recent` provides the slots read by the status query.
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, recent: Rc<RecentSlots>) -> Self {
-        Self { connection, recent, logical: RefCell::default(), unplanned: RefCell::default() }
+        let (logical, primary, online, unplanned) = Default::default();
+        Self { connection, recent, logical, primary, online, unplanned }
     }
 
     /// Why a slot may be unsafe to use after a failover to this server. `None` if it is safe or not managed.
@@ -95,8 +100,10 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
         Some(slots) => slots,
         None => load(session).await?,
     };
-    let (failover_slots, mut slots): (Vec<Slot>, Vec<Slot>) = slots.into_iter().partition(|slot| slot.failover);
-    let plan = &*failover::leave_out(plan, &failover_slots);
+    let (left_alone, is_synchronized) = failover::left_alone(session, plan, &slots).await?;
+    let (failover_slots, mut slots): (Vec<Slot>, Vec<Slot>) =
+        slots.into_iter().partition(|slot| left_alone.contains(&slot.name));
+    let (whole_plan, plan) = (plan, &*failover::leave_out(plan, &left_alone));
     let mut changed = drop_incorrect(known, session, plan, &mut slots).await?;
     for Slot { name, .. } in failover::outdated(session, plan, &failover_slots).await? {
         info!("Trying to drop logical replication slot '{name}' with failover=true and synced=false");
@@ -118,17 +125,42 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
         }
     }
     if plan.primary {
-        changed |= logical::create_missing(instance, plan, &slots).await;
+        changed |= known.primary.maintain(instance, session, plan, &slots).await?;
     }
     if changed {
         // Also discard any list that a status query read during this pass.
         known.recent.forget();
         slots = load(session).await?;
     }
-    let (copy, unproven) = logical::look(&known.logical, session, plan, &slots).await?;
+    let (mut copy, unproven) = logical::look(&known.logical, session, plan, &slots).await?;
+    let unfit = unfit_copies(whole_plan, slots.iter().chain(&failover_slots), is_synchronized);
+    copy.extend(unfit.iter().cloned());
+    let is_missing = |name: &&str| version.at_least(160_000) && slots.iter().all(|slot| slot.name != *name);
+    let missing: Vec<&str> = plan.logical().map(|wanted| wanted.name.as_str()).filter(is_missing).collect();
+    known.online.borrow_mut().follow(instance, plan, &missing);
+    let state = |WantedSlot { name, .. }: &WantedSlot| {
+        let is_synced = |slot: &Slot| slot.name == *name && slot.synced && !slot.lost && is_synchronized;
+        let is_ready = known.logical.borrow().is_complete(name) || failover_slots.iter().any(is_synced);
+        let lacking = if copy.contains(name) { CopyState::Missing } else { CopyState::Pending };
+        (name.clone(), if is_ready && !unfit.contains(name) { CopyState::Ready } else { lacking })
+    };
+    let copies = whole_plan.logical().filter(|_| plan.kept.is_some() && !plan.primary).map(state).collect();
+    let changed = (changed && plan.kept.is_some() && plan.primary).then(|| step::lasting(&slots));
     let there = |slot: &Slot| plan.wanted(&slot.name).is_some_and(|wanted| wanted.kind == slot.kind());
     let report = |slot: Slot| (slot.name.clone(), slot.position(), slot.active);
-    Ok(SlotReport { slots: slots.into_iter().filter(there).map(report).collect(), copy, unproven })
+    Ok(SlotReport { slots: slots.into_iter().filter(there).map(report).collect(), copy, unproven, copies, changed })
+}
+
+/// A standby's copies that cannot stand in for their originals. Each stays until a new copy replaces it.
+fn unfit_copies<'a>(plan: &SlotPlan, slots: impl Iterator<Item = &'a Slot>, is_synchronized: bool) -> Vec<String> {
+    let Some(kept) = plan.kept.as_ref().filter(|kept| kept.has_copies) else { return Vec::new() };
+    let is_unfit = |slot: &&Slot| {
+        let original = kept.originals.get(&slot.name).filter(|_| plan.wanted(&slot.name).is_some());
+        // Only PostgreSQL can advance a slot that it has synchronized. A subscription turns two-phase decoding on once,
+        // after its first copy of the tables.
+        original.is_some_and(|it| if slot.synced { !is_synchronized } else { slot.two_phase != it.two_phase })
+    };
+    slots.filter(is_unfit).map(|slot| slot.name.clone()).collect()
 }
 
 /// Drops slots that are unwanted, have lost their WAL, or have the wrong definition, and removes them from `slots`.
@@ -145,7 +177,15 @@ async fn drop_incorrect(
     for slot in slots.iter() {
         let unknown = unplanned.get(&slot.name).filter(|_| plan.drop_unknown);
         let disposable = || plan.drop_unknown && !step::is_ignored(slot, &plan.ignore);
+        let kept = plan.kept.as_ref().filter(|_| slot.logical.is_some());
         match (plan.wanted(&slot.name), unknown) {
+            _ if kept.is_some_and(|kept| kept.drop.contains(&slot.name) && (plan.drop_unknown || !plan.primary)) => {
+                let reason =
+                    if plan.primary { "its declaration was removed or changed" } else { "the primary has none" };
+                info!("Trying to drop logical replication slot '{}': {reason}", slot.name);
+            }
+            // It may be the only one, even on a standby: a primary starts as a standby after a crash.
+            _ if kept.is_some_and(|kept| !kept.has_copies) => continue,
             (None, Some(reason)) => info!("Trying to drop unknown replication slot '{}': {reason}", slot.name),
             (Some(_), _) if slot.lost && disposable() => {
                 info!("Trying to drop replication slot '{}' with wal_status=lost", slot.name);
@@ -237,4 +277,31 @@ async fn advance(session: &Session, name: &str, lsn: Lsn) -> Result<bool, SqlErr
     let sql = ADVANCE.replace("{lsn}", &lsn.to_string()).replace("{name}", &literal(name));
     let failure = format!("Error while advancing replication slot {name} to position '{lsn}'");
     Ok(tolerate(session.query(&sql).await, &failure)?.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{LogicalPlan, SlotDefinition};
+
+    #[test]
+    fn a_copy_is_replaced_if_nothing_advances_it_or_it_lacks_two_phase_decoding() {
+        let originals = [("s".to_owned(), SlotDefinition { two_phase: true, ..SlotDefinition::default() })].into();
+        let plan = SlotPlan {
+            kept: Some(Box::new(LogicalPlan { has_copies: true, originals, ..LogicalPlan::default() })),
+            slots: vec![WantedSlot {
+                name: "s".to_owned(),
+                kind: SlotKind::Physical,
+                lsn: None,
+                expected_active: None,
+            }],
+            ..SlotPlan::default()
+        };
+        for (two_phase, synced, is_synchronized, expected) in
+            [(true, false, false, 0), (false, false, false, 1), (true, true, false, 1), (false, true, true, 0)]
+        {
+            let slot = Slot { name: "s".to_owned(), two_phase, synced, ..Slot::default() };
+            assert_eq!(unfit_copies(&plan, [&slot].into_iter(), is_synchronized).len(), expected, "{slot:?}");
+        }
+    }
 }

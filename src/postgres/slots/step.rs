@@ -1,8 +1,11 @@
 //! Decides what to do with one replication slot, without a connection.
 
-use crate::cluster::{SlotKind, WantedSlot};
+use crate::cluster::{LogicalSlot, SlotDefinition, SlotKind, WantedSlot};
 use crate::types::{Lsn, PgVersion};
 use serde_json::Value;
+
+/// A subscriber of version 19 or later retains dead rows with this slot (`retain_dead_tuples`).
+const CONFLICT_DETECTION: &str = "pg_conflict_detection";
 
 /// A slot as the server reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -10,6 +13,8 @@ pub(crate) struct Slot {
     pub name: String,
     /// The database and plugin of a logical slot.
     pub logical: Option<(String, String)>,
+    pub database_oid: u32,
+    pub two_phase: bool,
     pub restart_lsn: Option<Lsn>,
     pub confirmed_flush: Option<Lsn>,
     pub active: bool,
@@ -34,6 +39,44 @@ impl Slot {
     pub fn position(&self) -> Option<Lsn> {
         if self.logical.is_some() { self.confirmed_flush } else { self.restart_lsn }
     }
+
+    /// Whether PostgreSQL or Citus has created it for a task of its own, and drops it afterwards.
+    pub fn is_internal(&self) -> bool {
+        self.name == CONFLICT_DETECTION || is_of_table_synchronization(&self.name) || moves_shards(self)
+    }
+}
+
+/// The logical slots that `keep_logical_slots` applies to. A slot that is still being created has no position.
+pub(crate) fn lasting(slots: &[Slot]) -> Vec<LogicalSlot> {
+    let logical = |slot: &Slot| {
+        let ((database, plugin), confirmed) = slot.logical.clone().zip(slot.confirmed_flush)?;
+        let Slot { database_oid, failover, two_phase, active: is_active, lost: is_invalidated, .. } = *slot;
+        let definition = SlotDefinition { database, database_oid, plugin, failover, two_phase };
+        Some(LogicalSlot { name: slot.name.clone(), definition, confirmed, is_active, is_invalidated })
+    };
+    slots.iter().filter(|slot| !slot.is_internal()).filter_map(logical).collect()
+}
+
+/// PostgreSQL's slots for a subscriber's initial table copy: `pg_<subscription>_sync_<table>_<system>` (14 and later).
+/// They are inactive during the copy, and the subscriber drops them.
+fn is_of_table_synchronization(name: &str) -> bool {
+    let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+    match name.split('_').collect::<Vec<_>>().as_slice() {
+        ["pg", subscription, "sync", table, system] => [subscription, table, system].into_iter().all(|n| number(n)),
+        _ => false,
+    }
+}
+
+/// The slots that Citus uses to move and split shards: `citus_shard_<move|split>_slot_<numbers>`. Citus drops them.
+fn moves_shards(slot: &Slot) -> bool {
+    let Some((_, plugin)) = &slot.logical else { return false };
+    let numbers = match plugin.as_str() {
+        "pgoutput" => slot.name.strip_prefix("citus_shard_move_slot_"),
+        "citus" => slot.name.strip_prefix("citus_shard_split_slot_"),
+        _ => None,
+    };
+    let is_number = |text: &str| !text.starts_with('0') && !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+    numbers.is_some_and(|numbers| matches!(numbers.split('_').count(), 2 | 3) && numbers.split('_').all(is_number))
 }
 
 /// The action for a wanted physical slot.
@@ -52,25 +95,8 @@ pub(crate) enum Reason {
     NoRestartLsn,
 }
 
-/// Whether an entry of `ignore_slots` matches in every field that it sets. As in Patroni, `name` is compared even if it
-/// is empty.
 pub(crate) fn is_ignored(slot: &Slot, ignore: &[Value]) -> bool {
-    ignore.iter().any(|matcher| matches(matcher, slot))
-}
-
-fn matches(matcher: &Value, slot: &Slot) -> bool {
-    let kind = if slot.logical.is_some() { "logical" } else { "physical" };
-    let (database, plugin) = slot.logical.as_ref().map(|(d, p)| (d.as_str(), p.as_str())).unzip();
-    let field = |key: &str| matcher.get(key).filter(|v| !v.is_null());
-    let fits = |key: &str, actual: Option<&str>| {
-        let given = field(key).and_then(Value::as_str).filter(|v| !v.is_empty());
-        given.is_none_or(|given| actual == Some(given))
-    };
-    matcher.is_object()
-        && field("name").is_none_or(|name| name.as_str() == Some(slot.name.as_str()))
-        && fits("type", Some(kind))
-        && fits("plugin", plugin)
-        && fits("database", database)
+    slot.kind().is_ignored(&slot.name, ignore)
 }
 
 /// A logical slot of the same name is kept: it could not be dropped.

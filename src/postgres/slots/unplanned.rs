@@ -8,9 +8,6 @@ use crate::cluster::{Postmaster, SlotPlan};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
-/// A subscriber of version 19 or later retains dead rows with this slot (`retain_dead_tuples`).
-const CONFLICT_DETECTION: &str = "pg_conflict_detection";
-
 /// State kept between passes.
 #[derive(Debug, Default)]
 pub(crate) struct UnplannedSlots {
@@ -52,8 +49,8 @@ impl UnplannedSlots {
             } else if first_look {
                 self.leftovers.insert(name.clone());
             }
-            let is_internal = name == CONFLICT_DETECTION || is_of_table_synchronization(name);
-            if wanted || is_internal || moves_shards(slot) || is_ignored(slot, &plan.ignore) {
+            let is_kept = plan.kept.is_some() && plan.primary && slot.logical.is_some();
+            if wanted || is_kept || slot.is_internal() || is_ignored(slot, &plan.ignore) {
                 continue;
             }
             if self.planned.contains(name) {
@@ -69,28 +66,6 @@ impl UnplannedSlots {
         }
         disposable
     }
-}
-
-/// PostgreSQL's slots for a subscriber's initial table copy: `pg_<subscription>_sync_<table>_<system>` (14 and later).
-/// They are inactive during the copy, and the subscriber drops them.
-fn is_of_table_synchronization(name: &str) -> bool {
-    let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    match name.split('_').collect::<Vec<_>>().as_slice() {
-        ["pg", subscription, "sync", table, system] => [subscription, table, system].into_iter().all(|n| number(n)),
-        _ => false,
-    }
-}
-
-/// The slots that Citus uses to move and split shards: `citus_shard_<move|split>_slot_<numbers>`. Citus drops them.
-fn moves_shards(slot: &Slot) -> bool {
-    let Some((_, plugin)) = &slot.logical else { return false };
-    let numbers = match plugin.as_str() {
-        "pgoutput" => slot.name.strip_prefix("citus_shard_move_slot_"),
-        "citus" => slot.name.strip_prefix("citus_shard_split_slot_"),
-        _ => None,
-    };
-    let is_number = |text: &str| !text.starts_with('0') && !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    numbers.is_some_and(|numbers| matches!(numbers.split('_').count(), 2 | 3) && numbers.split('_').all(is_number))
 }
 
 #[cfg(test)]
@@ -161,7 +136,9 @@ mod tests {
 
     #[test]
     fn slots_of_table_synchronization_are_never_dropped() {
-        assert!(UnplannedSlots::default().disposable(SERVER, &plan(&[]), &slots(&[CONFLICT_DETECTION])).is_empty());
+        assert!(
+            UnplannedSlots::default().disposable(SERVER, &plan(&[]), &slots(&["pg_conflict_detection"])).is_empty()
+        );
         for (name, theirs) in [
             ("pg_16394_sync_16385_7720344863714080685", true),
             ("pg_16394_sync_16385_", false),
@@ -170,7 +147,6 @@ mod tests {
             ("pg_1_sync_2_3_4", false),
             ("mypg_1_sync_2_3", false),
         ] {
-            assert_eq!(is_of_table_synchronization(name), theirs, "{name}");
             let dropped = UnplannedSlots::default().disposable(SERVER, &plan(&[]), &slots(&[name]));
             assert_eq!(dropped.is_empty(), theirs, "{name}");
         }

@@ -68,7 +68,7 @@ fn is_allowed(path: &Path, major: u32) -> bool {
 }
 
 /// Visits the allowed entries below `root.join(relative)`, each directory before its contents.
-fn walk(
+pub(super) fn walk(
     (root, major): (&Path, u32),
     relative: &Path,
     visit: &mut impl FnMut(&Path, &fs::Metadata) -> io::Result<()>,
@@ -150,6 +150,8 @@ pub(super) fn unpack(layout: &Layout) -> io::Result<()> {
         };
         unpacked.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
     }
+    // Only its name is still needed. The flush would otherwise write the whole catalog twice.
+    File::create(&archive)?;
     directory::sync_disks(&new)?;
     fs::remove_file(archive)
 }

@@ -3,9 +3,10 @@
 //! Every member starts the new version with its configuration and loads the libraries that the databases use. The leader
 //! also runs `pg_upgrade` on a copy of the schema, because `pg_upgrade --check` does not restore it and so misses errors.
 
-use super::facts::{self, Facts, column};
+use super::facts::{self, Facts};
+use super::sql::{self, column};
 use super::tools::{MAX_ORIGINS, Purpose, Tools};
-use super::{Work, layout, transfer};
+use super::{Work, indexes, layout, proof, slots, transfer};
 use crate::cluster::operation::TaskReport;
 use crate::config::parameters::MAX_LOCKS;
 use crate::postgres::configuration::parameters;
@@ -27,16 +28,10 @@ const PREPARED: &str = "SELECT pg_catalog.format('the prepared transaction %L in
 const CLOSED_DATABASES: &str = "SELECT pg_catalog.format('database %I is invalid or allows no connections; drop it, or \
     set ALLOW_CONNECTIONS', datname) FROM pg_catalog.pg_database \
     WHERE datname <> 'template0' AND (NOT datallowconn OR datconnlimit = -2)";
-/// From 17 on, `pg_upgrade` keeps logical slots and refuses any that has changes to decode.
-const UNREAD_SLOTS: &str = "SELECT pg_catalog.format('the logical slot %I has no client that reads it to the end; \
-    connect its client, or drop it', slot_name) FROM pg_catalog.pg_replication_slots \
-    WHERE slot_type = 'logical' AND NOT temporary AND NOT active";
 const LOST_SLOTS: &str = "SELECT pg_catalog.format('the logical slot %I will be lost with its position, because \
     pg_upgrade keeps slots only from PostgreSQL 17 on; synchronize its client afterwards', slot_name) \
     FROM pg_catalog.pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary";
 const PLUGINS: &str = "SELECT DISTINCT plugin FROM pg_catalog.pg_replication_slots WHERE NOT temporary";
-const SUBSCRIPTIONS: &str = "SELECT pg_catalog.format('the subscription %I will be disabled; enable it afterwards, and \
-    refresh it if the old version is before 17', subname) FROM pg_catalog.pg_subscription";
 const NO_ORIGIN: &str = "SELECT pg_catalog.format('the subscription %I has no replication origin; drop it', subname) \
     FROM pg_catalog.pg_subscription s WHERE 'pg_' || s.oid NOT IN (SELECT roname FROM pg_catalog.pg_replication_origin)";
 const BACKLOG: &str = "SELECT pg_catalog.format('%s WAL files are not archived yet. The stop of the primary waits for \
@@ -55,7 +50,10 @@ const CITUS: &str = "the extension citus is installed, and pg_upgrade would lose
     procedure, or drop the extension";
 /// What the documentation of an extension requires around pg_upgrade.
 const EXTENSION_STEPS: [(&str, &str); 5] = [
-    ("age", "run age_prepare_pg_upgrade() before the upgrade, and age_finish_pg_upgrade() after it"),
+    (
+        "age",
+        "update it to 1.8 or later, run age_prepare_pg_upgrade() before the upgrade, and age_finish_pg_upgrade() after it",
+    ),
     ("citus_columnar", "run columnar_finish_pg_upgrade() afterwards, if its version has that function"),
     ("pglogical", "its replication origins will be lost; set up its subscriptions again afterwards"),
     ("postgis", "run postgis_extensions_upgrade() afterwards in each database that has it"),
@@ -63,15 +61,20 @@ const EXTENSION_STEPS: [(&str, &str); 5] = [
 ];
 
 pub(super) async fn run(work: &Work<'_>, is_leader: bool, prepares: bool) -> Result<TaskReport, PgError> {
-    let session = facts::connect(&local::conninfo(work.instance)).await?;
+    let session = sql::connect(&local::conninfo(work.instance)).await?;
     // The connection proves that the files in place are in use, so any in the work directory are not.
     work.on_disk("create the work directory", layout::Layout::begin).await?;
     let mut report = TaskReport { token_digest: Some(transfer::create_token(work).await?), ..TaskReport::default() };
-    let mut facts = Facts::read(work.instance, &session).await?;
+    let mut facts = Facts::read(work, &session, is_leader).await?;
+    report.has_checksums = Some(facts.has_checksums);
+    report.obstacles.append(&mut facts.obstacles);
+    report.warnings.append(&mut facts.warnings);
     examine_server(work, &session, is_leader, &mut report).await?;
     if is_leader && work.task.from >= 17 {
         facts.libraries.extend(column(&session, PLUGINS).await?);
-        report.obstacles.append(&mut facts.unready_tables);
+        let tested = slots::test(work).await?;
+        report.obstacles.extend(tested.obstacles);
+        report.warnings.extend(tested.warnings);
     }
     drop(session);
     report.parcel_estimate =
@@ -81,6 +84,7 @@ pub(super) async fn run(work: &Work<'_>, is_leader: bool, prepares: bool) -> Res
         let (obstacle, warnings) = examine_extensions(&facts);
         before_trial.extend(obstacle);
         report.warnings.extend(warnings);
+        report.warnings.extend(indexes::warnings(&facts.stale_indexes, &facts.stale_columns, work.task.to));
     }
     let result = if before_trial.is_empty() { try_out(work, &facts, is_leader, &mut report).await } else { Ok(()) };
     report.obstacles.extend(before_trial);
@@ -92,7 +96,7 @@ pub(super) async fn run(work: &Work<'_>, is_leader: bool, prepares: bool) -> Res
     super::tools::end_leftovers(&work.layout.work()).await?;
     work.on_disk("remove the scratch clusters", |layout| layout::remove(&layout.work().join("trial"))).await?;
     if prepares && report.obstacles.is_empty() {
-        prepare(work, &facts, is_leader).await?;
+        work.showing("running a checkpoint", prepare(work, &facts, is_leader)).await?;
         // Later steps rely on the work directory. This also shortens the flushes during the downtime.
         directory::flush(work.instance).await?;
     }
@@ -132,12 +136,10 @@ async fn examine_server(
             .push(format!("{MAX_LOCKS} = {value} allows about half as many locks from PostgreSQL 19 on; double it"));
     }
     let keeps_slots = work.task.from >= 17;
-    for sql in
-        [PREPARED, CLOSED_DATABASES].into_iter().chain([UNREAD_SLOTS, NO_ORIGIN].into_iter().filter(|_| keeps_slots))
-    {
+    for sql in [PREPARED, CLOSED_DATABASES].into_iter().chain(keeps_slots.then_some(NO_ORIGIN)) {
         report.obstacles.extend(column(session, sql).await?);
     }
-    for sql in [SUBSCRIPTIONS, BACKLOG].into_iter().chain((!keeps_slots).then_some(LOST_SLOTS)) {
+    for sql in [BACKLOG].into_iter().chain((!keeps_slots).then_some(LOST_SLOTS)) {
         report.warnings.extend(column(session, sql).await?);
     }
     if settings.restapi.certfile.is_none() {
@@ -220,7 +222,7 @@ async fn try_out(work: &Work<'_>, facts: &Facts, is_leader: bool, report: &mut T
         other => other,
     })?;
     let before = report.obstacles.len();
-    let session = facts::connect(&conn).await?;
+    let session = sql::connect(&conn).await?;
     examine_new_version(&session, facts, to, report).await?;
     // From 17 on, pg_upgrade keeps the origins. The trial has no subscriptions, so it would not notice.
     let findings = if work.task.from >= 17 { &mut report.obstacles } else { &mut report.warnings };
@@ -230,7 +232,8 @@ async fn try_out(work: &Work<'_>, facts: &Facts, is_leader: bool, report: &mut T
     if is_leader && report.obstacles.len() == before {
         let (old, copy) = (Tools::of(work, work.task.from).await?, directory.with_file_name("old"));
         report.warnings.extend(copy_schema(work, &old, facts, &copy).await?);
-        let trial = new.pg_upgrade(&old, &facts.superuser, (&copy, &directory), Purpose::Trial).await;
+        let trial = new.pg_upgrade(&old, &facts.superuser, (&copy, &directory), Purpose::Trial);
+        let trial = work.showing("running pg_upgrade on a copy of the schema", trial).await;
         report.estimate = Some(trial.map_err(|error| match error {
             PgError::Program(text) => PgError::Program(format!(
                 "on a copy of the schema, {text}; change or drop these objects, or install a later release of {to}"
@@ -301,7 +304,8 @@ async fn copy_schema(work: &Work<'_>, old: &Tools<'_>, facts: &Facts, copy: &Pat
     let dump = copy.with_extension("sql");
     let options =
         ["--schema-only", "--no-tablespaces", "--no-subscriptions", "--no-role-passwords", "--no-sync", "--file"];
-    old.run("pg_dumpall", client(work, old.program("pg_dumpall"), "--dbname").await?.args(options).arg(&dump)).await?;
+    let program = client(work, old.program("pg_dumpall"), "--dbname").await?.args(options).arg(&dump);
+    work.showing("dumping the schema", old.run("pg_dumpall", program)).await?;
     old.run("initdb", initdb(old, facts, work.task.from, copy)).await?;
     let conn = conninfo::format(&old.start(copy, &facts.superuser).await?, PgVersion(work.task.from * 10_000));
     let restore = old
@@ -309,7 +313,7 @@ async fn copy_schema(work: &Work<'_>, old: &Tools<'_>, facts: &Facts, copy: &Pat
         .env("PGOPTIONS", &session_defaults::for_private_server(work.task.from))
         .args(["-X", "-q", "-o", "/dev/null", "-v", "VERBOSITY=verbose", "-d", &conn, "-f"])
         .arg(&dump);
-    let restored = old.run("psql", restore).await?;
+    let restored = work.showing("restoring the schema into a scratch cluster", old.run("psql", restore)).await?;
     old.stop(copy).await?;
     // 42710: the superuser exists already.
     let error =
@@ -322,6 +326,8 @@ async fn prepare(work: &Work<'_>, facts: &Facts, is_leader: bool) -> Result<(), 
     if is_leader {
         let (new, superuser) = (Tools::of(work, work.task.to).await?, facts.superuser.clone());
         work.on_disk("write the superuser's name", move |layout| layout.write("superuser", &superuser)).await?;
+        let files = facts.read_and_linked.join("\n");
+        work.on_disk("list catalog files", move |layout| layout.write(proof::READ_AND_LINKED, &files)).await?;
         let has_group_access = files::data_file_mode(&work.layout.data) == 0o640;
         let program =
             initdb(&new, facts, work.task.to, &work.layout.next()).arg("--waldir").arg(work.layout.next_wal());

@@ -1,16 +1,12 @@
 //! What the checks of an upgrade read from the running server.
 
+use super::sql::{QUERY_TIMEOUT, column, connect_to, databases};
+use super::{Work, indexes};
 use crate::postgres::PgError;
-use crate::postgres::connection::conninfo::Conninfo;
-use crate::postgres::connection::local;
-use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
-use crate::postgres::instance::Instance;
-use crate::postgres::monitoring::host::{DATABASES, LIBRARIES};
+use crate::postgres::data_dir::stale_indexes::StaleIndex;
+use crate::postgres::monitoring::host::LIBRARIES;
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The names of some columns differ by version, so the row is read as JSON.
 const TEMPLATE: &str = "SELECT (SELECT rolname FROM pg_catalog.pg_roles WHERE oid = 10), \
@@ -29,6 +25,25 @@ const UNREADY_TABLES: &str = "SELECT pg_catalog.format('the subscription %I has 
     database %I; wait for it, or drop the subscription', subname, srrelid::regclass, pg_catalog.current_database()) \
     FROM pg_catalog.pg_subscription_rel JOIN pg_catalog.pg_subscription s ON s.oid = srsubid \
     WHERE srsubstate NOT IN ('i', 'r')";
+/// Before 17, `pg_upgrade` keeps neither the tables of a subscription nor its position.
+const SUBSCRIPTIONS: &str = "SELECT pg_catalog.format('the subscription %1$I in database %2$I will be disabled, and forget \
+    its tables and its position. Afterwards TRUNCATE those tables, then run ALTER SUBSCRIPTION %1$I ENABLE and ALTER \
+    SUBSCRIPTION %1$I REFRESH PUBLICATION, which copies them again. Without TRUNCATE their rows are doubled, and \
+    copy_data = false skips changes. Tables (%3$s): %4$s', subname, datname, count(srrelid), \
+        pg_catalog.string_agg(srrelid::regclass::text, ', ')) \
+    FROM pg_catalog.pg_subscription s JOIN pg_catalog.pg_database d ON d.oid = subdbid \
+        LEFT JOIN pg_catalog.pg_subscription_rel ON srsubid = s.oid \
+    WHERE datname = pg_catalog.current_database() GROUP BY subname, datname";
+/// `pg_upgrade` restores the initial privileges of an extension's objects, even those of a role that was dropped.
+const MISSING_ROLES: &str = "SELECT pg_catalog.format('pg_init_privs of database %I names the dropped role %s, on which \
+    pg_upgrade fails. Create its extension again, or run this there: DELETE FROM pg_init_privs WHERE EXISTS (SELECT FROM \
+    aclexplode(initprivs) WHERE %2$s IN (grantor, grantee))', pg_catalog.current_database(), role) \
+    FROM pg_catalog.pg_init_privs JOIN pg_catalog.pg_depend ON (classid, objid, deptype) = (classoid, objoid, 'e'), \
+        pg_catalog.aclexplode(initprivs), pg_catalog.unnest(ARRAY[grantor, grantee]) role \
+    WHERE role <> 0 AND role NOT IN (SELECT oid FROM pg_catalog.pg_roles) GROUP BY role";
+/// From 19 on, `pg_upgrade` links this catalog after it has read it.
+const READ_AND_LINKED: &str = "SELECT pg_catalog.pg_relation_filepath(oid) FROM pg_catalog.pg_class \
+    WHERE oid < 16384 AND relname LIKE 'pg\\_largeobject\\_metadata%'";
 /// The large objects are linked like user data.
 const CATALOG_SIZE: &str = "SELECT sum(pg_catalog.pg_total_relation_size(oid)) FROM pg_catalog.pg_class \
     WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'";
@@ -36,36 +51,13 @@ const CATALOG_SIZE: &str = "SELECT sum(pg_catalog.pg_total_relation_size(oid)) F
 pub(super) const DEFAULT_COLLATION: &str = "SELECT 'default ' || (pg_catalog.to_jsonb(d)->>'datcollversion') \
     FROM pg_catalog.pg_database d WHERE datname = 'template1'";
 
-pub(super) async fn connect(conn: &Conninfo) -> Result<Session, PgError> {
-    Ok(Session::open(conn, &SessionOptions::unlimited()).await?)
-}
-
-/// A session with one database of the local server.
-pub(super) async fn connect_to(instance: &Instance, database: &str) -> Result<Session, PgError> {
-    let mut conn = local::conninfo(instance);
-    conn.insert("dbname".to_owned(), database.to_owned());
-    let session = connect(&conn).await?;
-    session.use_own_role().await?;
-    Ok(session)
-}
-
-/// The values of the first column that are not null.
-pub(super) async fn column(session: &Session, sql: &str) -> Result<Vec<String>, PgError> {
-    let rows = session.query_within(sql, QUERY_TIMEOUT).await?;
-    Ok(rows.iter().filter_map(|row| row.text(0).map(str::to_owned)).collect())
-}
-
-pub(super) async fn databases(session: &Session) -> Result<Vec<String>, PgError> {
-    column(session, DATABASES).await
-}
-
 #[derive(Default)]
 pub(super) struct Facts {
     /// The user that ran initdb.
     pub superuser: String,
     /// Options with which initdb makes a matching cluster, without those for checksums.
     initdb: Vec<String>,
-    has_checksums: bool,
+    pub has_checksums: bool,
     pub segment_size: u64,
     pub libraries: BTreeSet<String>,
     pub extensions: BTreeSet<String>,
@@ -73,12 +65,16 @@ pub(super) struct Facts {
     pub collations: BTreeSet<String>,
     pub catalog_size: u64,
     pub subscriptions: usize,
-    /// A message for each subscribed table whose first copy has not finished.
-    pub unready_tables: Vec<String>,
+    /// Only on the leader, as are all below.
+    pub obstacles: Vec<String>,
+    pub warnings: Vec<String>,
+    pub stale_indexes: Vec<StaleIndex>,
+    pub stale_columns: Vec<String>,
+    pub read_and_linked: Vec<String>,
 }
 
 impl Facts {
-    pub async fn read(instance: &Instance, session: &Session) -> Result<Self, PgError> {
+    pub async fn read(work: &Work<'_>, session: &Session, is_leader: bool) -> Result<Self, PgError> {
         let rows = session.query_within(TEMPLATE, QUERY_TIMEOUT).await?;
         let row = rows.first().ok_or_else(|| PgError::Sql("the database template0 is missing".to_owned()))?;
         let text = |column| row.text(column).unwrap_or_default();
@@ -97,16 +93,33 @@ impl Facts {
             subscriptions: column(session, "SELECT oid FROM pg_catalog.pg_subscription").await?.len(),
             ..Self::default()
         };
-        for database in databases(session).await? {
-            let session = connect_to(instance, &database).await?;
+        let databases = databases(session).await?;
+        for (done, database) in databases.iter().enumerate() {
+            work.activity.update(|| format!("reading database {} of {}", done + 1, databases.len()));
+            let session = connect_to(work.instance, database).await?;
             facts.libraries.extend(column(&session, LIBRARIES).await?);
             facts.extensions.extend(column(&session, EXTENSIONS).await?);
             facts.collations.extend(column(&session, COLLATIONS).await?);
-            facts.unready_tables.extend(column(&session, UNREADY_TABLES).await?);
+            if is_leader {
+                facts.examine(&session, database, (work.task.from, work.task.to)).await?;
+            }
             facts.catalog_size +=
                 column(&session, CATALOG_SIZE).await?.iter().filter_map(|size| size.parse::<u64>().ok()).sum::<u64>();
         }
         Ok(facts)
+    }
+
+    async fn examine(&mut self, session: &Session, database: &str, versions: (u32, u32)) -> Result<(), PgError> {
+        self.obstacles.extend(column(session, MISSING_ROLES).await?);
+        if versions.0 >= 17 {
+            self.obstacles.extend(column(session, UNREADY_TABLES).await?);
+        } else {
+            self.warnings.extend(column(session, SUBSCRIPTIONS).await?);
+        }
+        self.stale_indexes.extend(indexes::find(session, database, versions).await?);
+        self.stale_columns.extend(indexes::columns(session, database, versions).await?);
+        self.read_and_linked.extend(column(session, READ_AND_LINKED).await?);
+        Ok(())
     }
 
     /// The options of this version's initdb. From 18 on, checksums are the default.

@@ -1,23 +1,38 @@
 //! The work on the new primary after an upgrade. Clients are served meanwhile, and a failure is only a warning.
 
-use super::facts::{self, column};
-use super::{Work, check};
+use super::sql::{self, column};
+use super::{Work, check, reindex};
 use crate::cluster::operation::TaskReport;
 use crate::postgres::PgError;
 use crate::postgres::connection::local;
-use crate::postgres::process::program::Program;
+use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::session::Session;
+use crate::postgres::process::program::{Program, raised};
+use std::time::Duration;
 use tracing::info;
 
 const UPDATES: &str = "SELECT pg_catalog.format('ALTER EXTENSION %I UPDATE', name) \
     FROM pg_catalog.pg_available_extensions WHERE installed_version <> default_version";
+/// Neither `vacuumdb` before 19 nor autovacuum analyzes partitioned tables. Before 18, a root includes its partitions.
+const PARTITIONED: &str = "SELECT pg_catalog.format('ANALYZE %s%s.%I', CASE WHEN alone THEN 'ONLY ' END, \
+        relnamespace::regnamespace, relname) \
+    FROM pg_catalog.pg_class, (SELECT pg_catalog.current_setting('server_version_num')::int >= 180000 AS alone) version \
+    WHERE relkind = 'p' AND relpersistence <> 't' AND (alone OR NOT relispartition)";
+const STATEMENT_TIMEOUT: Duration = Duration::from_hours(3);
 
 pub(super) async fn run(work: &Work<'_>, is_rollback: bool) -> Result<TaskReport, PgError> {
     let (from, to) = (work.task.from, work.task.to);
     // Archiving fails until the hook has run, so it comes first.
     let mut results = vec![hook(work, if is_rollback { (to, from) } else { (from, to) }).await];
     if !is_rollback {
-        results.extend(update_extensions(work).await.unwrap_or_else(|error| vec![Err(error)]));
-        results.push(analyze(work).await);
+        results.push(work.showing("listing the indexes to rebuild", reindex::plan(work)).await);
+        results.extend(work.showing("updating extensions", run_everywhere(work, UPDATES)).await);
+        results.push(work.showing("running vacuumdb", analyze(work)).await);
+        if to < 19 {
+            results.extend(work.showing("analyzing partitioned tables", run_everywhere(work, PARTITIONED)).await);
+        }
+        // Beside ANALYZE, a concurrent build can deadlock.
+        results.push(reindex::run(work).await);
     }
     if results.contains(&Err(PgError::Cancelled)) {
         return Err(PgError::Cancelled);
@@ -41,19 +56,35 @@ async fn hook(work: &Work<'_>, (previous, current): (u32, u32)) -> Result<(), Pg
     execute(work, "post_upgrade", program).await
 }
 
-async fn update_extensions(work: &Work<'_>) -> Result<Vec<Result<(), PgError>>, PgError> {
+/// Runs the statements that the query returns, in each database.
+async fn run_everywhere(work: &Work<'_>, query: &str) -> Vec<Result<(), PgError>> {
     let mut results = Vec::new();
-    for database in facts::databases(&facts::connect(&local::conninfo(work.instance)).await?).await? {
-        let session = facts::connect_to(work.instance, &database).await?;
-        for statement in column(&session, UPDATES).await? {
-            info!("Running {statement} in database {database}");
-            let result = column(&session, &statement).await.map(drop);
-            results.push(
-                result.map_err(|error| PgError::Sql(format!("{statement} failed in database {database}: {error}"))),
-            );
+    let all = async {
+        let options = local::program_options(work.instance).await?;
+        for database in sql::databases(&sql::connect(&local::conninfo(work.instance)).await?).await? {
+            for statement in column(&sql::connect_to(work.instance, &database).await?, query).await? {
+                info!("Running {statement} in database {database}");
+                let failed = |error| PgError::Sql(format!("{statement} failed in database {database}: {error}"));
+                results.push(run_first(work, (&database, &options), &statement).await.map_err(failed));
+            }
         }
-    }
-    Ok(results)
+        Ok(())
+    };
+    let result = tokio::select! {
+        result = all => result,
+        () = raised(work.cancel) => Err(PgError::Cancelled),
+    };
+    results.push(result);
+    results
+}
+
+/// TimescaleDB can be updated only by the first statement of a session.
+async fn run_first(work: &Work<'_>, (database, options): (&str, &str), statement: &str) -> Result<(), PgError> {
+    let mut conn = local::conninfo(work.instance);
+    let options = format!("{options} -c client_connection_check_interval=1000");
+    conn.extend([("dbname".to_owned(), database.to_owned()), ("options".to_owned(), options)]);
+    Session::open(&conn, &SessionOptions::bare()).await?.query_within(statement, STATEMENT_TIMEOUT).await?;
+    Ok(())
 }
 
 /// From 18 on, `pg_upgrade` keeps most statistics, and the coarse first stages would replace them.

@@ -179,7 +179,8 @@ impl<'a> Tools<'a> {
                 &self.sockets,
             ])
             .args(["--old-options", &old.options(from, purpose)?, "--new-options", &self.options(to, purpose)?])
-            .args((purpose == Purpose::Trial).then_some("--no-sync"));
+            // The caller flushes whole file systems, which is faster than file by file.
+            .arg("--no-sync");
         let began = self.work.instance.clock().mono();
         match self.run("pg_upgrade", program).await {
             Ok(_) => Ok(self.work.instance.clock().mono().since(began).as_secs_f64()),

@@ -32,7 +32,7 @@ pub struct InitArguments {
     /// A free address in the members' subnet, which stays on a member with a working proxy; not for clouds
     #[arg(long, value_name = "ADDRESS")]
     pub vip: Option<std::net::IpAddr>,
-    /// Seconds until a lost leader is replaced. Raise it for slow disks or networks. Default: 8 with the embedded store or etcd3, otherwise 20
+    /// Seconds until a lost leader is replaced. Raise it for slow disks or networks. Default: 5 with the embedded store, 8 with etcd3, otherwise 20
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(3..=3600))]
     pub ttl: Option<u32>,
     /// Use this DCS instead of the embedded store, such as etcd3://10.0.0.11,10.0.0.12,10.0.0.13

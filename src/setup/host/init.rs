@@ -15,9 +15,9 @@ use super::{
     vip,
 };
 use crate::clock::Clock;
-use crate::cluster::Cluster;
-use crate::cluster::defaults::{self, REGULAR_TTL, SHORT_TTL, sizes_in};
+use crate::cluster::defaults::{self, EMBEDDED_TTL, REGULAR_TTL, SHORT_TTL, sizes_in};
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
+use crate::cluster::{Cluster, Target, client_uri, connect_command};
 use crate::config::backup::DISCARD;
 use crate::config::hba::Unlisted;
 use crate::config::{CtlConfig, environment, yaml};
@@ -28,6 +28,7 @@ use crate::membership::token::{self, DEFAULT_TTL, JoinToken};
 use crate::membership::{self, MembershipError, OwnFiles, Secrets, Stage, State, authority_file, pki};
 use crate::types::digest::random_hex;
 use serde_json::{Value, json};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Applications log in with a password over TLS, from any address.
@@ -179,7 +180,19 @@ fn ttl(ttl: Option<u32>, store: &str) -> Result<u32, String> {
         }
         (Some(ttl), _) => Ok(ttl),
         (None, Some(_)) => Ok(REGULAR_TTL),
+        (None, None) if store == "raft" => Ok(EMBEDDED_TTL),
         (None, None) => Ok(SHORT_TTL),
+    }
+}
+
+fn explain_connection(cluster: &Cluster, ca_file: &Path) {
+    let ca_file = ca_file.display();
+    say(format!("When all hosts have joined, copy {ca_file} to each host of the application, and run there:"));
+    say(format!("  sudo {} --install", connect_command(cluster).unwrap_or_default()));
+    say("It prints the connection string, and finds the other members by itself.");
+    if cluster.enrolled().is_some_and(|membership| membership.vip.is_some()) {
+        say("Without it, clients connect to the virtual IP address:");
+        say(format!("  {}", client_uri(cluster, Target::Primary).unwrap_or_default()));
     }
 }
 
@@ -293,9 +306,7 @@ async fn finish(
             say("On a host with a running standby of this server, add --adopt to keep its data.");
         }
     }
-    say(format!("Clients need a copy of {}, and connect to:", ca_file.display()));
-    say(format!("  {}", crate::cluster::client_uri(&cluster, crate::cluster::Target::Primary).unwrap_or_default()));
-    say("When all hosts have joined, give applications the string of `patronictl dsn --uri --direct`.");
+    explain_connection(&cluster, &ca_file);
     explain_access(machine, state)?;
     if !BackupStatus::of(&cluster, now).enabled {
         say(from_backup::hint(&args.backup, scope));

@@ -68,7 +68,7 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     let role = if cluster.member(&state.name).is_some() { "member" } else { "witness" };
     say(format!("{} is now a {role} of {}.", state.name, state.scope));
     if cluster.member(&state.name).is_some() {
-        say("Give applications the new string of `patronictl dsn --uri --direct`.");
+        say(format!("{} lack it until they are printed again.", crate::cluster::FIXED_LISTS));
     }
     if args.adopt {
         block_on(wal_limit::restore(&args.host.config).map(Ok))?;

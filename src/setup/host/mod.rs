@@ -4,6 +4,7 @@
 mod activate;
 mod adopt;
 mod args;
+mod connect;
 mod default_server;
 mod files;
 mod from_backup;
@@ -45,6 +46,14 @@ pub fn init(arguments: &InitArguments) -> u8 {
 pub fn join(arguments: &JoinArguments) -> u8 {
     let result = output::report(arguments.host.format, || join::run(arguments));
     super::finish(result.map_err(|error| format!("patroni join: {error}")))
+}
+
+/// Runs `patroni connect`, or installs its service, and returns the exit code.
+#[must_use]
+pub fn connect(arguments: &crate::clients::connect::ConnectArguments) -> u8 {
+    let result =
+        if arguments.install { connect::install(arguments) } else { arguments.run().map_err(|it| format!("{it:#}")) };
+    super::finish(result.map_err(|error| format!("patroni connect: {error}")))
 }
 
 pub(super) fn block_on<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {

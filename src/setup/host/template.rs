@@ -62,7 +62,7 @@ impl Template {
             patch(section, given);
         }
         let mut proxy = json!({"primary_listen": at(ports.proxy_primary), "replica_listen": at(ports.proxy_replica),
-            "balance": "source"});
+            "balance": "source", "fallback_to_primary": true});
         if ports.proxy_session.is_some() {
             proxy["session_listen"] = json!(at(ports.proxy_session));
         }

@@ -23,7 +23,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("membership", &["types", "net", "config", "cluster", "dcs", "postgres"]),
     ("diagnosis", &["types", "net", "config", "cluster", "ha", "dcs"]),
     ("api", &["types", "clock", "sys", "net", "config", "logging", "cluster", "ha", "dcs", "diagnosis", "membership"]),
-    ("clients", &["types", "clock", "sys", "net", "config", "cluster", "postgres", "api"]),
+    ("clients", &["types", "clock", "sys", "net", "config", "logging", "cluster", "postgres", "api"]),
     (
         "actors",
         &[

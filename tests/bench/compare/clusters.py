@@ -44,6 +44,16 @@ def start_haproxy(configuration: str) -> str:
     return found[1]
 
 
+def start_connect(agent: Path, member: Host, authority: Path) -> str:
+    """The same for `patroni connect`."""
+    log = Path('connect.log')
+    command = [str(agent), 'connect', member.address, f'--ca-file={authority}', '--listen=6000', '--state-dir=.']
+    with log.open('wb') as output:
+        subprocess.Popen(command, stdout=output, stderr=output)
+    wait_for('the string of patroni connect', lambda: 'for the standbys: ' in log.read_text(), 0.02)
+    return str(re.findall(r'for the primary: (postgresql:\S+)', log.read_text())[0])
+
+
 class Cluster(ABC):
     def __init__(self, agent: Path, venv: Path) -> None:
         self.agent, self.venv = agent, venv
@@ -187,7 +197,7 @@ class Rust(Patroni):
 
     def __init__(self, agent: Path, venv: Path) -> None:
         super().__init__(agent, venv)
-        self.haproxy_uri = ''
+        self.local_uris: dict[str, str] = {}
 
     def program(self) -> Path:
         return self.agent
@@ -211,12 +221,14 @@ class Rust(Patroni):
         host = self.members[0]
         login, authority = f'&user=bench&password={PASSWORD}', host.home / 'state/ca.crt'
         dsn: list[str | Path] = [self.agent.with_name('patronictl'), '-c', host.config, 'dsn']
-        # Version 0.2.0 prints no direct string, and versions before 0.6.0 no configuration for HAProxy.
-        printed = {'direct': host.ask(*dsn, '--uri', '--direct'), 'proxy': host.run(*dsn, '--uri').strip()}
-        uris = {path: f'{uri}{login}&sslrootcert={authority}' for path, uri in printed.items() if uri}
-        if not self.haproxy_uri and '--haproxy' in host.run(*dsn, '--help'):
-            self.haproxy_uri = start_haproxy(host.run(*dsn, '--haproxy', f'--ca-file={authority}')) + login
-        return {**uris, 'haproxy': self.haproxy_uri} if self.haproxy_uri else uris
+        printed = {'direct': host.run(*dsn, '--uri', '--direct'), 'proxy': host.run(*dsn, '--uri')}
+        uris = {path: f'{uri.strip()}{login}&sslrootcert={authority}' for path, uri in printed.items()}
+        if not self.local_uris:
+            self.local_uris['haproxy'] = start_haproxy(host.run(*dsn, '--haproxy', f'--ca-file={authority}')) + login
+            # The last release has no such command.
+            if '\n  connect ' in host.run(self.agent, '--help'):
+                self.local_uris['connect'] = start_connect(self.agent, host, authority) + login
+        return uris | self.local_uris
 
     def enrol(self, host: Host, *arguments: str) -> str:
         """Runs `init` or `join`, and starts the agent in place of systemd."""

@@ -11,8 +11,13 @@ CONTENDERS = {
     'rust': 'this agent',
 }
 EVENTS = {'switchover': 'switchover', 'stop': 'service stopped', 'crash': 'postmaster killed', 'host': 'host lost'}
-# The ways to connect that `patronictl dsn` prints.
-PATHS = {'direct': 'direct URI', 'proxy': 'proxy URI', 'haproxy': "HAProxy on the application's host"}
+# The ways to connect.
+PATHS = {
+    'connect': 'patroni connect',
+    'direct': 'direct URI',
+    'proxy': 'proxy URI',
+    'haproxy': "HAProxy on the application's host",
+}
 LOADS = ['idle', 'pgbench']
 # The loss of a host comes last, so that its return need not be awaited.
 STEPS = ['setup', 'resources', *[f'{event}/{load}' for load in LOADS for event in EVENTS]]

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use patroni::cluster::operation::{NewCluster, RestoreReport, RestoreTask, TaskReport, UpgradeTask, UpgradeWork};
 use patroni::cluster::{ControlState, DataDir, Operation, ServerProbe, UpgradeFiles};
 use patroni::net::HttpOptions;
-use patroni::postgres::backup::Activity;
+use patroni::postgres::process::task_activity::Activity;
 use patroni::postgres::{Cancel, OperationControl, PgError};
 use patroni::types::{Lsn, Mono, PgVersion, SystemId, Timeline};
 
@@ -177,6 +177,7 @@ impl ModelPostgres {
                 self.cancellable(500, 8000, cancel).await?;
                 report.estimate = is_leader.then_some(2.0);
             }
+            UpgradeWork::TestSlots => self.connect().await?,
             UpgradeWork::PgUpgrade => report.new = Some(self.pg_upgrade(task, cancel).await?),
             UpgradeWork::Park { checkpoint } => {
                 let old = self.server(|s| s.park(task))?;
@@ -244,7 +245,13 @@ impl ModelPostgres {
 
 #[async_trait(?Send)]
 impl OperationControl for ModelPostgres {
-    async fn upgrade(&self, task: &UpgradeTask, _: HttpOptions, cancel: Cancel) -> Result<TaskReport, PgError> {
+    async fn upgrade(
+        &self,
+        task: &UpgradeTask,
+        _: HttpOptions,
+        _: &Activity,
+        cancel: Cancel,
+    ) -> Result<TaskReport, PgError> {
         self.run_task(task, cancel).await
     }
 

@@ -79,6 +79,7 @@ pub fn snapshot() -> Snapshot {
             },
             readiness: Readiness::Accepting,
             probed_at: None,
+            task_activity: String::new(),
             version: Some(PgVersion(150_018)),
             pending_restart: Default::default(),
             job: None,

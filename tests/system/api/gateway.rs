@@ -25,6 +25,8 @@ use std::time::Duration;
 pub struct Fake {
     clock: Clock,
     state: Mutex<State>,
+    /// What the watchers see.
+    pub published: tokio::sync::watch::Sender<Arc<Snapshot>>,
 }
 
 pub struct State {
@@ -96,7 +98,8 @@ impl Fake {
                 server: ServerCheckup::default(),
             },
         };
-        Arc::new(Self { clock, state: Mutex::new(state) })
+        let published = tokio::sync::watch::Sender::new(Arc::new(state.snapshot.clone()));
+        Arc::new(Self { clock, state: Mutex::new(state), published })
     }
 
     pub fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
@@ -120,6 +123,10 @@ impl Gateway for Fake {
 
     fn snapshot(&self) -> Arc<Snapshot> {
         Arc::new(self.with(|s| s.snapshot.clone()))
+    }
+
+    fn snapshots(&self) -> tokio::sync::watch::Receiver<Arc<Snapshot>> {
+        self.published.subscribe()
     }
 
     fn clock(&self) -> &Clock {

@@ -12,6 +12,7 @@ mod requests;
 mod strangers;
 mod tls;
 mod ui;
+mod watch;
 
 use client::{Reply, send};
 use fixture::{object, snapshot, standby_snapshot};

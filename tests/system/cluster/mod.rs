@@ -21,6 +21,7 @@ mod histories;
 mod idle_api;
 mod incidents;
 mod insight;
+mod logical;
 mod lost_store;
 mod maintenance;
 mod metrics;

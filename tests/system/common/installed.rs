@@ -58,6 +58,12 @@ pub fn upgrade_versions() -> Option<(PathBuf, PathBuf)> {
     VERSIONS.clone()
 }
 
+/// Whether a library can be built for the server in this directory.
+pub fn has_headers(bin: &std::path::Path) -> bool {
+    let output = Command::new(bin.join("pg_config")).arg("--includedir-server").output();
+    output.is_ok_and(|it| PathBuf::from(String::from_utf8_lossy(&it.stdout).trim()).join("postgres.h").exists())
+}
+
 /// `PATRONI_TEST_PGBACKREST`, or that of Debian unstable.
 pub fn newest_pgbackrest() -> Option<PathBuf> {
     variable("PATRONI_TEST_PGBACKREST").or_else(|| {

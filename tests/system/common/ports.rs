@@ -28,3 +28,8 @@ pub fn free_ports(count: usize) -> Vec<u16> {
     assert_eq!(ports.len(), count, "not enough free ports");
     ports
 }
+
+/// The first of two consecutive unused ports.
+pub fn pair() -> u16 {
+    std::iter::repeat_with(|| free_ports(2)).find(|ports| ports[0] + 1 == ports[1]).unwrap()[0]
+}

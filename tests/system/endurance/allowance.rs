@@ -1,7 +1,7 @@
 //! The outage that a step may cause. It depends only on what is known before the step.
 
 use super::events::{Aimed, Effect, Step};
-use patroni::cluster::defaults::SHORT_TTL;
+use patroni::cluster::defaults::EMBEDDED_TTL;
 use std::time::Duration;
 
 /// All times are in seconds. This one is for a busy test machine.
@@ -16,7 +16,7 @@ const UNRESPONSIVE: u32 = 30;
 /// One client of the application.
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
-    /// `direct`, `proxy` or `sessions`.
+    /// `direct`, `connect`, `proxy` or `sessions`.
     pub path: &'static str,
     pub keeps_connection: bool,
     pub connect_timeout: u32,
@@ -50,8 +50,9 @@ pub fn allowance(step: Step, standbys: usize, is_strict: bool, client: Client) -
         || is_strict && has_no_standby
         || [command, fault].contains(&Effect::Refusal) && !client.keeps_connection;
 
-    let is_direct = client.path == "direct";
-    let failover = SHORT_TTL + RESTART + KEEPALIVE + client.connect_timeout;
+    // These paths lead through no other member.
+    let is_direct = ["direct", "connect"].contains(&client.path);
+    let failover = EMBEDDED_TTL + RESTART + KEEPALIVE + client.connect_timeout;
     let cost = |part: Aimed| match part.event.effect {
         Effect::None | Effect::Pause | Effect::Refusal => 0,
         Effect::Delay => 15,
@@ -81,8 +82,8 @@ fn the_allowance_follows_the_event_and_the_topology() {
     assert_eq!(of("agent-killed:primary", 2, false, true), (8, false, false));
     assert_eq!(of("reboot:standby", 2, true, true), (8, false, false));
     assert_eq!(of("reboot:standby", 2, true, false), (11, false, true));
-    assert_eq!(of("reboot:standby", 1, true, true), (51, true, true));
+    assert_eq!(of("reboot:standby", 1, true, true), (48, true, true));
     assert_eq!(of("repository-down+restart:primary", 2, true, true), (28, false, true));
-    assert_eq!(of("power-loss:standby+switchover", 2, false, true), (71, false, true));
-    assert_eq!(of("maintenance+power-loss:primary", 2, false, true), (51, true, true));
+    assert_eq!(of("power-loss:standby+switchover", 2, false, true), (68, false, true));
+    assert_eq!(of("maintenance+power-loss:primary", 2, false, true), (48, true, true));
 }

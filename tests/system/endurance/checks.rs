@@ -136,6 +136,12 @@ impl Cluster {
         self.history.check_rows(&self.run(self.servers[0], script)?)
     }
 
+    /// `may_be_ahead`: the primary has failed, and rows that the subscriber lacks are copied to it.
+    pub fn check_subscriber(&self, may_be_ahead: bool) -> Result<(), String> {
+        self.run(self.servers[0], "rows >/mnt/published; mark_for_subscriber")?;
+        self.run(APPLICATION, &format!("compare_subscriber {may_be_ahead}")).map(drop)
+    }
+
     pub fn check_logs(&self) -> Result<(), String> {
         let secrets = std::fs::read_to_string(self.testbed.shared().join("secrets")).unwrap();
         let forbidden: BTreeSet<&str> = secrets.lines().chain(["panicked", "violates an invariant"]).collect();

@@ -27,12 +27,19 @@ pub struct Setup(pub Vec<&'static str>);
 impl Setup {
     fn available() -> Vec<&'static str> {
         let optional = [installed::postgres(OLD_MAJOR).map(|_| "old-major"), option("PREVIOUS").map(|_| "previous")];
-        ["vip", "sessions", "strict", "witness"].into_iter().chain(optional.into_iter().flatten()).collect()
+        ["vip", "sessions", "strict", "witness", "subscriber"]
+            .into_iter()
+            .chain(optional.into_iter().flatten())
+            .collect()
     }
 
     pub fn draw(rng: &mut fastrand::Rng) -> Self {
         let mut rng = rng.fork();
-        Self(Self::available().into_iter().filter(|_| rng.u8(..3) == 0).collect())
+        let mut drawn: Vec<_> = Self::available().into_iter().filter(|_| rng.u8(..3) == 0).collect();
+        // Older agents drop the slot.
+        let has_older_agents = drawn.contains(&"previous");
+        drawn.retain(|option| *option != "subscriber" || !has_older_agents);
+        Self(drawn)
     }
 
     pub fn parse(text: &str) -> Self {
@@ -109,16 +116,32 @@ impl Cluster {
         ];
         self.run(REPOSITORY, "create_repository")?;
         self.run("db1", &format!("patroni init --name prod {}; new_token; create_database", options.join(" ")))?;
+        self.run("db1", with("subscriber", "create_publication"))?;
         self.run("db2", "join_cluster db1")?;
         self.run("db3", &format!("join_cluster db1 {}", with("witness", "--witness")))?;
         self.run("db1", with("strict", "ctl edit-config --force -s synchronous_mode_strict=true"))?;
         self.run("db1", "enable_backups; publish")?;
+        if self.setup.has("subscriber") {
+            self.run(APPLICATION, "start_subscriber")?;
+            self.subscribe()?;
+        }
         self.run(REJECTED, "application rejected")?;
-        self.run(APPLICATION, &format!("start_prometheus; application write {}", self.paths().join(" "))).map(drop)
+        self.run(APPLICATION, &format!("start_prometheus; start_connect; application write {}", self.paths().join(" ")))
+            .map(drop)
+    }
+
+    /// Creates the subscription, in place of an earlier one, and waits for the copies of its slot.
+    pub fn subscribe(&self) -> Result<(), String> {
+        let primary = self.servers[0];
+        self.run(APPLICATION, "unsubscribe")?;
+        self.run(primary, "drop_slot")?;
+        self.run(APPLICATION, "subscribe")?;
+        let lacks_spare_standby = self.setup.has("strict") && self.setup.has("witness");
+        self.run(primary, if lacks_spare_standby { "declare_slot; await_copies" } else { "await_copies" }).map(drop)
     }
 
     fn paths(&self) -> Vec<&'static str> {
-        ["direct", "proxy"].into_iter().chain(self.setup.has("sessions").then_some("sessions")).collect()
+        ["direct", "proxy", "connect"].into_iter().chain(self.setup.has("sessions").then_some("sessions")).collect()
     }
 
     /// The clients of `application.py`, with their numbers.
@@ -126,7 +149,8 @@ impl Cluster {
         let of_path = |path| {
             let uri = std::fs::read_to_string(self.testbed.shared().join(format!("uri-{path}"))).unwrap();
             let timeout = uri.trim().split(['?', '&']).find_map(|it| it.strip_prefix("connect_timeout="));
-            let connect_timeout = timeout.unwrap().parse().unwrap();
+            // `patroni connect` has this timeout itself.
+            let connect_timeout = timeout.unwrap_or("3").parse().unwrap();
             [true, false].map(|keeps_connection| Client { path, keeps_connection, connect_timeout })
         };
         (0..).zip(self.paths().into_iter().flat_map(of_path)).collect()
@@ -159,6 +183,7 @@ impl Cluster {
             "primary" => self.servers.first().copied(),
             "standby" => self.servers.get(1).copied(),
             "standby2" => self.servers.get(2).copied(),
+            "db1" | "db2" | "db3" => self.servers.iter().copied().find(|host| *host == role),
             "witness" => witness,
             "spare" => HOSTS.into_iter().find(|host| !self.servers.contains(host) && Some(*host) != witness),
             "repository" => Some(REPOSITORY),

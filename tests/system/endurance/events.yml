@@ -10,6 +10,7 @@ commands:
   - {name: reinit, at: [standby, standby2], effect: copy, run: ctl reinit prod $HOST --force --wait}
   - {name: join, at: [spare], local: true, effect: members, run: join_again}
   - {name: remove, weight: 8, at: [primary, standby], when: has_four_hosts, effect: members, run: remove}
+  - {name: retire, weight: 0, at: [db1, db2, db3], when: has_four_hosts, effect: members, run: remove}
   - {name: rotate-passwords, at: [primary], run: ctl rotate passwords --force}
   - {name: rotate-certificates, at: [primary], run: ctl rotate certificates --force}
   - {name: rotate-authority, at: [primary], alone: true, run: ctl rotate certificates --authority --force; new_token}
@@ -43,6 +44,7 @@ faults:
 
   # These are never drawn. Each must make a check fail.
   - {name: control-lost-row, weight: 0, at: [primary], run: sql 'DELETE FROM inserts WHERE number < 5'}
+  - {name: control-skipped-row, weight: 0, at: [application], run: subscriber_sql 'DELETE FROM inserts WHERE number < 5'}
   - {name: control-two-primaries, weight: 0, at: [standby2], seconds: 5, run: promote_unnoticed}
   - {name: control-login, weight: 0, at: [primary], seconds: 10, run: set_pg_hba open}
   - {name: control-stall, weight: 0, at: [primary], run: sql 'LOCK inserts; SELECT pg_sleep(15)'}

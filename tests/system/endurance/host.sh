@@ -83,6 +83,13 @@ EOF
     daemon prometheus prometheus --config.file /root/prometheus.yml --storage.tsdb.path /tmp/prometheus
 }
 
+# It is given one member, and is never touched again.
+start_connect() {
+    daemon connect runuser -u nobody -- /mnt/current/patroni connect 10.0.0.1 --ca-file /mnt/ca.crt --state-dir /tmp/connect
+    within 30 grep -q 'for the primary: ' /var/log/connect.log
+    sed -n 's/^Connection string for the primary: //p' /var/log/connect.log | replace /mnt/uri-connect
+}
+
 application() { daemon application /usr/bin/python3 /mnt/application.py "$@"; }
 new_token() { ctl token create --ttl 1d | awk 'END { print $NF }' | replace /mnt/token; }
 servers() { ctl member -f tsv | awk -v port="$1" '$3 == "server" { print $2 ":" port }' | paste -sd,; }
@@ -97,6 +104,60 @@ publish() {
     if grep -q session_listen /etc/patroni/patroni.yml; then ctl dsn --sessions | replace /mnt/uri-sessions; fi
     echo "- targets: ['$(servers 8008 | sed "s/,/','/g")']" | replace /mnt/targets.yml
     { grep -oP "password: '?\K[^']+" $STATE/settings.yml && cut -d. -f2 /mnt/token; } >>/mnt/secrets
+}
+
+# ---- The subscriber, on the application's host
+
+create_publication() {
+    sql 'ALTER ROLE app REPLICATION; CREATE TABLE marks (number int); GRANT SELECT ON marks TO app;
+        CREATE PUBLICATION everything FOR TABLE inserts, marks'
+    ctl edit-config --force -p wal_level=logical
+    ctl restart prod --rolling --force
+}
+
+subscriber_sql() { sql "$1" -h $DISK/subscriber "${@:2}"; }
+source_uri() { echo "$(cat /mnt/uri-direct)&user=app&password=secret-of-the-app&sslrootcert=/mnt/ca.crt"; }
+has_failover_slots() { [ "$MAJOR" -ge 17 ] && [ ! -e /mnt/old-major ]; }
+
+start_subscriber() {
+    local bin=/usr/lib/postgresql/$MAJOR/bin
+    runuser -u postgres -- "$bin/initdb" --no-sync -D $DISK/subscriber
+    runuser -u postgres -- setsid "$bin/pg_ctl" -D $DISK/subscriber -l $DISK/subscriber.log -o "-k $DISK/subscriber -h ''" start
+    # A row that the cluster has lost can be written again.
+    subscriber_sql 'CREATE TABLE inserts (client int, number bigint); CREATE TABLE marks (number int)'
+}
+
+unsubscribe() {
+    [ -n "$(subscriber_sql 'SELECT subname FROM pg_subscription')" ] || return 0
+    subscriber_sql 'ALTER SUBSCRIPTION sub DISABLE' -c 'ALTER SUBSCRIPTION sub SET (slot_name = NONE)' \
+        -c 'DROP SUBSCRIPTION sub' -c 'TRUNCATE inserts'
+}
+
+drop_slot() {
+    ctl edit-config --force -s slots.sub=null
+    within 30 sql "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = 'sub'"
+}
+
+subscribe() {
+    local options=
+    if has_failover_slots; then options='WITH (failover)'; fi
+    subscriber_sql "CREATE SUBSCRIPTION sub CONNECTION '$(source_uri)' PUBLICATION everything $options"
+}
+
+declare_slot() { ctl edit-config --force -s slots.sub.database=postgres -s slots.sub.plugin=pgoutput; }
+has_copies() { [[ $(patronictl doctor) != *'would not survive'* ]]; }
+await_copies() { sleep 5 && within 240 has_copies; }
+mark_for_subscriber() { sql "INSERT INTO marks VALUES ($NUMBER)"; }
+has_mark() { [ -n "$(subscriber_sql "SELECT 1 FROM marks WHERE number = $NUMBER")" ]; }
+lacked_rows() { subscriber_sql 'TABLE inserts' | sort | comm -13 - <(sort /mnt/published); }
+has_all_rows() { [ -z "$(lacked_rows)" ]; }
+
+# Only a failover slot keeps the subscriber from getting ahead of the standbys, and from skipping rows after a failover.
+compare_subscriber() {
+    subscriber_sql "ALTER SUBSCRIPTION sub CONNECTION '$(source_uri)'"
+    within 150 has_mark || { tail -n 5 $DISK/subscriber.log && false; }
+    if $1 && ! has_failover_slots; then lacked_rows | subscriber_sql "COPY inserts FROM STDIN (DELIMITER '|')"; fi
+    within 20 has_all_rows || { echo "the subscriber lacks $(lacked_rows | wc -l) rows" && false; }
 }
 
 # ---- Commands

@@ -138,9 +138,17 @@ fn a_week_of_operation() {
 #[apply(system_test)]
 #[needs(Full, Hosts, S3)]
 #[real_time]
+fn all_hosts_are_replaced() {
+    Run::list("", "join retire:db1 join retire:db2 join retire:db3 power-loss:primary").finish();
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts, S3)]
+#[real_time]
 fn each_check_can_fail() {
     for (control, check, reason) in [
         ("lost-row", Check::Safety, "rows are lost"),
+        ("skipped-row", Check::Safety, "the subscriber lacks"),
         ("two-primaries", Check::Safety, "two primaries"),
         ("login", Check::Safety, "admitted"),
         ("stall", Check::Outage, "and saw"),
@@ -149,7 +157,8 @@ fn each_check_can_fail() {
         ("growth", Check::Remains, "kB of files"),
         ("secret", Check::Remains, "secret-of-the-bucket"),
     ] {
-        let failures = Run::list("", &format!("control-{control}")).failures;
+        let setup = if control == "skipped-row" { "subscriber" } else { "" };
+        let failures = Run::list(setup, &format!("control-{control}")).failures;
         assert!(matches!(&failures[..], [it] if it.0 == check && it.1.contains(reason)), "{control}: {failures:?}");
     }
 }

@@ -3,7 +3,7 @@
 use super::allowance::{Allowance, Client, allowance};
 use super::checks::{Check, Failure, HEALING, within};
 use super::cluster::{COMMAND_TIMEOUT, Cluster};
-use super::events::{Aimed, Step};
+use super::events::{Aimed, Effect, Step};
 use super::history::now;
 use crate::tutorial::testbed::Running;
 use std::thread::sleep;
@@ -52,6 +52,7 @@ impl Cluster {
         let allow = |(number, it)| (number, it, allowance(step, self.servers.len() - 1, is_strict, it));
         let allowances: Vec<_> = self.clients().into_iter().map(allow).collect();
         let operator = self.operator(step);
+        let former_primary = self.servers[0];
         self.history.forget_recent();
         (self.number, self.began) = (self.number + 1, now());
 
@@ -71,6 +72,15 @@ impl Cluster {
         }
         healed?;
         Check::Remains.of(self.check_logs().and_then(|()| within(10, || self.check_usage())))?;
+
+        if self.setup.has("subscriber") {
+            if step.command.is_some_and(|command| command.event.effect == Effect::Replacement) {
+                Check::Healing.of(self.subscribe())?;
+            }
+            let has_failed_over =
+                step.fault.is_some_and(|it| it.role == "primary") && self.servers[0] != former_primary;
+            Check::Safety.of(self.check_subscriber(has_failed_over))?;
+        }
 
         let mut seen = [Seen::default(); 2];
         for (number, client, allowance) in allowances {

@@ -210,6 +210,13 @@ fn options_of_the_demo() {
 }
 
 #[apply(system_test)]
+fn options_of_connect() {
+    let rows = table(&read("docs/reference/patronictl.md"), "| option of `connect` | meaning |");
+    let listed: BTreeSet<String> = rows.iter().flat_map(|row| options(&row[0])).collect();
+    assert_eq!(listed, help(&["connect", "--help"]).1);
+}
+
+#[apply(system_test)]
 fn options_of_init_and_join() {
     let page = read("docs/reference/patronictl.md");
     for command in ["init", "join"] {

@@ -27,6 +27,7 @@ pub enum Need {
     /// The packages of backup programs may not know other versions.
     PackagedPostgres,
     TwoMajors,
+    ServerHeaders,
     NewestPgBackRest,
     Citus,
     Consul,
@@ -77,6 +78,7 @@ impl Need {
             Self::Postgres18 => "PostgreSQL 18 (set PATRONI_TEST_PG18_BIN)",
             Self::PackagedPostgres => "the distribution's version of PostgreSQL (unset PATRONI_TEST_PG_BIN)",
             Self::TwoMajors => "PostgreSQL 17 and 18 (or set PATRONI_TEST_UPGRADE_FROM and PATRONI_TEST_UPGRADE_TO)",
+            Self::ServerHeaders => "the server header files of both versions of the upgrade",
             Self::NewestPgBackRest => "the newest pgBackRest (set PATRONI_TEST_PGBACKREST)",
             Self::Citus => "Citus, or a relocatable build of PostgreSQL such as Debian's",
             Self::Consul => "consul in PATH",
@@ -135,6 +137,8 @@ impl Need {
             Self::Postgres18 => installed::postgres(18).is_some(),
             Self::PackagedPostgres => major.is_none() && std::env::var_os("PATRONI_TEST_PG_BIN").is_none(),
             Self::TwoMajors => installed::upgrade_versions().is_some(),
+            Self::ServerHeaders => installed::upgrade_versions()
+                .is_some_and(|(from, to)| [from, to].iter().all(|bin| installed::has_headers(bin))),
             // Only `make test-full` installs it.
             Self::NewestPgBackRest => !is_full() || installed::newest_pgbackrest().is_some(),
             Self::Citus => crate::cluster::citus::is_available(&installed::default_postgres()),

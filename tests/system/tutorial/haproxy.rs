@@ -47,7 +47,9 @@ fn haproxy_follows_the_primary_and_verifies_the_servers() {
     testbed.until("db5", "! pg_isready -h 127.0.0.1 -p 5000");
     start(&mut testbed, "second");
     testbed.until("db5", "test $(grep -c 'is DOWN.*code: 503' second.log) = 3");
-    wait_for_server(&testbed, &replica, "10.0.0.3");
+    wait_for_server(&testbed, &replica, "'10.0.0.[23]'");
+    let cancelled = format!("timeout -s INT 2 psql '{replica}' -Xc 'SELECT pg_sleep(60)' 2>&1 | cat");
+    assert!(testbed.run("db5", "root", &cancelled).1.contains("canceling statement"));
     assert!(named.contains("sslmode=verify-full"), "{named}");
     for string in [&primary, &named] {
         testbed.ok("db5", &format!("psql '{string}' -Xc 'INSERT INTO t VALUES (1)'"));

@@ -7,6 +7,7 @@
 mod adopt;
 mod ansible;
 mod backups;
+mod connect;
 mod defaults;
 mod drivers;
 mod first_week;

@@ -235,7 +235,9 @@ async fn follow_steps(context: &JobContext, facts: &watch::Sender<StopFacts>) ->
 
 fn log_termination(it: &SenderFacts, elapsed: Duration) {
     let WalSender { process, application_name: name, slot, .. } = &it.sender;
-    if it.is_dispensable && !it.unconfirmed.is_zero() {
+    if it.is_safe {
+        tracing::info!("Disconnected the client of logical slot {slot}, which can continue on the next primary");
+    } else if it.is_dispensable && !it.unconfirmed.is_zero() {
         let seconds = it.unconfirmed.as_secs();
         warn!(
             "Disconnected replication client {name:?} (slot {slot:?}): it has not confirmed the last WAL for {seconds} s"
@@ -288,9 +290,10 @@ fn sender_facts(context: &JobContext, sender: &WalSender) -> SenderFacts {
     let global = &context.server.settings().global;
     let is_copied = global.use_slots && context.server.version().is_some_and(|version| version.at_least(110_000));
     let is_configured = global.slots.get(&sender.slot).and_then(permanent_slots::kind).is_some();
+    let has_copies = context.server.slot_safety.borrow().get(&sender.slot).copied();
     // An upgrade, a restore and a switch between clusters leave the slot's WAL behind.
-    let is_permanent = is_copied && is_configured && !context.needs_archiver;
-    SenderFacts::new(sender.clone(), is_permanent)
+    let is_permanent = has_copies.unwrap_or(is_copied && is_configured) && !context.needs_archiver;
+    SenderFacts { is_safe: is_permanent && has_copies.is_some(), ..SenderFacts::new(sender.clone(), is_permanent) }
 }
 
 /// Ignores the error if the postmaster has just exited.

@@ -15,6 +15,7 @@ use crate::cluster::operation::{RestoreReport, RestoreTask, TaskReport, UpgradeT
 use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Role, ServerFacts, WorkerChange};
 use crate::config::{PgRole, Settings};
 use crate::ha::{JobKind, ServerReport};
+use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{PgError, PostgresControl, StartAs};
 use crate::types::lease;
 use crate::types::{Mono, PgVersion};
@@ -53,13 +54,16 @@ pub(super) struct Server {
     pub pools: RefCell<Option<Recipient<PauseAllPools>>>,
     pub tasks: Tasks<UpgradeTask, TaskReport>,
     pub restore_tasks: Tasks<RestoreTask, RestoreReport>,
-    pub restore_activity: crate::postgres::backup::Activity,
+    pub upgrade_activity: Activity,
+    pub restore_activity: Activity,
     /// When the last leader lease ends.
     pub lease_until: Cell<Option<Mono>>,
     /// The last `EndStalledSenders`. It holds for one check, because a successor can be lost.
     pub sender_timeouts: Cell<std::collections::BTreeMap<String, Duration>>,
     /// The last `EndOtherSenders`, likewise.
     pub member_slots: Cell<Option<std::collections::BTreeSet<String>>>,
+    /// The last `SetSlotSafety`.
+    pub slot_safety: RefCell<std::collections::BTreeMap<String, bool>>,
     /// The last fast stop of a running server, with the WAL senders that it found.
     pub clean_stop: RefCell<Option<(Postmaster, Option<Vec<crate::cluster::WalSender>>)>>,
     pub candidates: candidates::Probes,
@@ -116,6 +120,7 @@ impl Server {
             facts: not_inspected(at),
             readiness: Readiness::Unknown,
             probed_at: None,
+            task_activity: String::new(),
             version: None,
             pending_restart: PendingRestart::new(),
             job: None,
@@ -149,7 +154,8 @@ impl Server {
             control,
             tasks: Tasks::new(clock.clone(), TASK_RETRY),
             restore_tasks: Tasks::new(clock.clone(), TASK_RETRY),
-            restore_activity: crate::postgres::backup::Activity::new(clock.clone()),
+            upgrade_activity: Activity::new(clock.clone()),
+            restore_activity: Activity::new(clock.clone()),
             clock,
             wake,
             watcher: RefCell::new(None),
@@ -159,6 +165,7 @@ impl Server {
             lease_until: Cell::default(),
             sender_timeouts: Cell::default(),
             member_slots: Cell::default(),
+            slot_safety: RefCell::default(),
             clean_stop: RefCell::default(),
             candidates: candidates::Probes::default(),
             inner: RefCell::new(inner),
@@ -224,7 +231,7 @@ impl Server {
     /// The report, including the jobs that have ended since the last call.
     pub fn take_report(&self) -> ServerReport {
         let mut inner = self.inner_mut();
-        let report = inner.report.clone();
+        let report = ServerReport { task_activity: self.upgrade_activity.current(), ..inner.report.clone() };
         inner.report.ended.clear();
         report
     }

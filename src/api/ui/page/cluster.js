@@ -220,8 +220,8 @@ function renderCluster(state) {
       group.operation && h('aside', {}, banner('unknown', `Operation: ${group.operation}.`)),
       planned && h('aside', {}, banner('unknown', `A switchover to ${planned.to ?? 'the best candidate'} is scheduled for ${planned.at}.`)),
       tiles(group), siteTiles(group), backupTiles(group, state.time),
-      group.uri && h('p.muted.uri', {}, 'Connection string: ', h('code', {}, group.uri)),
-      group.drivers?.length > 0 && h('details.drivers', {}, h('summary', {}, 'Connection strings by driver'),
+      group.connect && h('p.muted.uri', {}, "To connect, run on the application's host: ", h('code', {}, group.connect)),
+      group.drivers?.length > 0 && h('details.drivers', {}, h('summary', {}, 'Connection strings without a local proxy'),
         group.drivers.map(({ name, string, note }) => h('p.muted.uri', {}, `${name}: `, h('code', {}, string), note && [h('br', {}), note]))),
       h('div.columns', {}, topology(group), findings(group)));
   }));

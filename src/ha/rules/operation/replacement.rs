@@ -19,12 +19,13 @@ pub(super) fn forget_files(cycle: &mut Cycle<'_>) {
 }
 
 /// A `status` without the positions of the replaced WAL.
-pub(super) fn cleared_status(optime: Option<Lsn>) -> Status {
+pub(super) fn cleared_status(cycle: &Cycle<'_>, optime: Option<Lsn>) -> Status {
     Status {
         optime,
         slots: Some(IndexMap::new()),
         retain_slots: Some(Vec::new()),
         confirmed: Some(Confirmed { timeline: Timeline(0), lsn: Lsn(0) }),
+        logical: cycle.cluster.status.logical.as_ref().map(|_| Box::default()),
         ..Status::default()
     }
 }

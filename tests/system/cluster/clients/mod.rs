@@ -1,5 +1,6 @@
 //! Clients through the agent's proxy and through PgBouncer.
 
+mod connect;
 mod frameworks;
 mod pg_hba;
 pub mod pgbench;

@@ -13,7 +13,7 @@ impl Pgbench {
         let file = cluster.dir.join(format!("script-{port}"));
         std::fs::write(&file, script).unwrap();
         let mut command = client("pgbench", port, database);
-        command.args(["-n", "-T", "900", "-c", &clients.to_string(), "-f"]).arg(file);
+        command.args(["-n", "-T", "7200", "-c", &clients.to_string(), "-f"]).arg(file);
         command.args(["-l", "--log-prefix"]).arg(cluster.dir.join("latency"));
         Self(Background::start(cluster, command))
     }

@@ -5,7 +5,7 @@ use super::{record, succeeds};
 use crate::cluster::clients::client;
 use crate::cluster::clients::pgbench::Pgbench;
 use crate::cluster::clients::pgbouncer::pooler;
-use crate::cluster::harness::Cluster;
+use crate::cluster::harness::{Cluster, shell};
 use crate::common::process::{self, Program, free_ports};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -97,4 +97,52 @@ fn benchmark() {
             cluster.nodes.iter().map(peak).max().unwrap() / 1024,
         );
     }
+}
+
+/// Creates the objects of `PATRONI_TEST_SCHEMA`, such as "100 databases" or "100000 tables", on the server at this port.
+fn create_schema(cluster: &Cluster, port: u16) {
+    let shape = std::env::var("PATRONI_TEST_SCHEMA").unwrap_or("100 databases".to_owned());
+    let (count, statement) = match shape.split_once(' ') {
+        Some((count, "databases")) => (count, "CREATE DATABASE d& STRATEGY file_copy;"),
+        Some((count, "tables")) => (count, "CREATE TABLE t& (n int);"),
+        _ => panic!("{shape} is neither a number of databases nor of tables"),
+    };
+    let psql =
+        format!("PGOPTIONS='-c synchronous_commit=off' psql -h {} -p {port} -U postgres -Xq", cluster.dir.display());
+    let (code, text) =
+        shell(&cluster.dir, &format!("seq {count} | sed 's/.*/{statement}/' | {psql} -f - -c CHECKPOINT && sync"));
+    assert_eq!((code, text.as_str()), (0, ""));
+}
+
+/// Prints the times of an upgrade with a large schema, and those of pg_upgrade by hand.
+#[apply(system_test)]
+#[needs(Request, TwoMajors)]
+fn large_schema_benchmark() {
+    let parameters = json!({"fsync": "on", "shared_buffers": "128MB", "max_locks_per_transaction": 2000});
+    let config = json!({"bootstrap": {"dcs": {"ttl": 30, "loop_wait": 10, "retry_timeout": 10,
+        "synchronous_mode": "quorum", "postgresql": {"parameters": parameters}}}, "postgresql": {"parameters": parameters}});
+    let (cluster, versions, _pooler, port) = start("schema-benchmark", 2, &config);
+    let [old, new] = [&versions.from, &versions.to].map(|major| Versions::bin(&cluster, major).display().to_string());
+    let timed = |script: String| {
+        let began = std::time::Instant::now();
+        let (code, text) = shell(&cluster.dir, &format!("set -e; {script}"));
+        assert_eq!(code, 0, "{text}");
+        began.elapsed()
+    };
+    let own_port = free_ports(1)[0];
+    let options = format!("-o '-p {own_port} -k {} -h 127.0.0.1' -l by-hand.log", cluster.dir.display());
+    timed(format!(
+        "{old}/initdb -kU postgres old; {new}/initdb -kU postgres new
+        echo max_locks_per_transaction=2000 | tee -a old/postgresql.conf new/postgresql.conf; {old}/pg_ctl -D old {options} start"
+    ));
+    create_schema(&cluster, own_port);
+    let by_hand = timed(format!(
+        "{old}/pg_ctl -D old stop; {new}/pg_upgrade --link --jobs $(nproc) -U postgres -b {old} -d old -D new
+        {new}/pg_ctl -D new {options} start"
+    ));
+    timed(format!("{new}/pg_ctl -D new stop; rm -r old new"));
+    println!("by hand {by_hand:.1?}");
+    create_schema(&cluster, cluster.nodes[0].pg_port);
+    let downtime = upgrade_under_load(&cluster, &versions, port, || ());
+    println!("pg_upgrade {:.1} s, write downtime {downtime:.1?}", record(&cluster)["new"]["seconds"].as_f64().unwrap());
 }

@@ -6,6 +6,7 @@ mod restart;
 mod switch;
 mod switch_kills;
 mod upgrade;
+mod upgrade_results;
 pub mod versions;
 
 use super::harness::{Cluster, Node, as_postgres};

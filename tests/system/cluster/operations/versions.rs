@@ -120,11 +120,13 @@ impl Versions {
         assert_eq!(cluster.writable().len(), 1);
     }
 
-    /// Verifies all tables and indexes of a primary on the new version.
+    /// Verifies all tables and indexes of a member on the new version.
     #[track_caller]
     pub fn amcheck(&self, cluster: &Cluster, node: &Node) {
         let mut command = as_postgres(Self::bin(cluster, &self.to).join("pg_amcheck").to_str().unwrap());
-        command.args(["--heapallindexed", "--parent-check", "-U", "postgres", "-p", &node.pg_port.to_string(), "-h"]);
+        // A standby cannot take the locks of `--parent-check`, and has no unlogged data.
+        command.arg(if node.is_writable() { "--parent-check" } else { "--exclude-index=scratch_pkey" });
+        command.args(["--heapallindexed", "-U", "postgres", "-p", &node.pg_port.to_string(), "-h"]);
         command.arg(&cluster.dir).arg("postgres").current_dir("/");
         assert_eq!(process::run(command), (0, String::new()));
     }

@@ -48,8 +48,8 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
     browser.see(".findings", "Check for a slow network or disk");
     browser.see("#curves", " MB");
     browser.see("#curves", "Lowest lease");
-    browser.see(".uri", "target_session_attrs=read-write");
-    browser.see(".drivers", "Connection strings by driver");
+    browser.see(".uri", "patroni connect 127.0.0.1:");
+    browser.see(".drivers", "Connection strings without a local proxy");
     browser.check_layout("ui", "light");
 
     cluster.nodes[0].kill_agent();

@@ -95,7 +95,7 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> StageResult {
     }
     let rule = hold(cycle, "publishing the restored timeline")?;
     cycle.memory.slots.retained.clear();
-    let status = call::write_status(replacement::cleared_status(Some(restored.checkpoint)));
+    let status = call::write_status(replacement::cleared_status(cycle, Some(restored.checkpoint)));
     for reset in [status].into_iter().chain(cycle.cluster.sync.revision.map(call::delete_sync)) {
         if cycle.ask(reset)?.is_err() {
             return Ok(Some(rule));

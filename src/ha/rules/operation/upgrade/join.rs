@@ -92,7 +92,7 @@ pub(super) fn is_unsettled(cycle: &Cycle<'_>, record: Record<'_>) -> bool {
     }
 }
 
-fn has_files(cycle: &Cycle<'_>) -> bool {
+pub(super) fn has_files(cycle: &Cycle<'_>) -> bool {
     cycle.view.server.facts.data_dir.major().is_some()
 }
 
@@ -131,7 +131,7 @@ pub(super) fn await_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Stage
 pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     cycle.wake_within(RETRY);
     // Timelines start again at 1, but positions continue.
-    let status = replacement::cleared_status(record.upgrade.checkpoint);
+    let status = replacement::cleared_status(cycle, record.upgrade.checkpoint);
     let mut resets = vec![call::write_history(History::default()), call::write_status(status.clone())];
     // After an upgrade the `sync` key still holds: every standby that can start has all commits.
     let follows_rollback =
@@ -159,7 +159,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
 }
 
 /// Replaces a data directory that could not be upgraded, once a primary of the cluster's version is running.
-fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
+pub(super) fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if cycle.facts.running {
         let timeout = Some(cycle.view.global.retry_timeout);
         return stop_server(
@@ -219,7 +219,7 @@ fn proceed(cycle: &mut Cycle<'_>, record: Record<'_>, is_primary: bool) -> Resul
     match record.upgrade.step {
         UpgradeStep::Follow if is_primary => record.write(cycle, |next| next.step = UpgradeStep::Finalize).map(drop),
         UpgradeStep::Finalize if is_primary => {
-            let Some(result) = record.run(cycle, UpgradeWork::Finalize { is_rollback })? else { return Ok(()) };
+            let Some(result) = record.run_showing(cycle, UpgradeWork::Finalize { is_rollback })? else { return Ok(()) };
             let warnings = result.map_or_else(|error| vec![error], |report| report.warnings);
             let me = cycle.me();
             let written = record.write(cycle, |next| {

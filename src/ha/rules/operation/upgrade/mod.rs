@@ -139,8 +139,29 @@ impl Record<'_> {
         })
     }
 
+    /// Like [`Self::run`], and publishes what the work is doing.
+    fn run_showing(
+        &self,
+        cycle: &mut Cycle<'_>,
+        work: UpgradeWork,
+    ) -> Result<Option<Result<TaskReport, String>>, EarlyExit> {
+        let result = self.run(cycle, work)?;
+        let (me, activity) = (cycle.me(), abridged(&cycle.view.server.task_activity));
+        if result.is_none() && self.upgrade.members.get(me).is_some_and(|own| own.activity != activity) {
+            self.write(cycle, |next| {
+                next.members.get_mut(me).into_iter().for_each(|own| own.activity.clone_from(&activity))
+            })?;
+        }
+        Ok(result)
+    }
+
     /// Runs local work that must succeed, and returns whether it has. A failure is noted in the record and retried.
     fn complete(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<bool, EarlyExit> {
+        Ok(self.insist(cycle, work)?.is_some())
+    }
+
+    /// Like [`Self::complete`], with the report.
+    fn insist(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<Option<TaskReport>, EarlyExit> {
         let result = self.run(cycle, work)?;
         let me = cycle.me();
         if let Some(Err(error)) = &result {
@@ -149,7 +170,7 @@ impl Record<'_> {
                 self.write(cycle, |next| note(next, me, self.own, std::slice::from_ref(error)))?;
             }
         }
-        Ok(matches!(result, Some(Ok(_))))
+        Ok(result.and_then(Result::ok))
     }
 }
 
@@ -157,6 +178,7 @@ impl Record<'_> {
 fn note(upgrade: &mut Upgrade, name: &str, progress: MemberProgress, warnings: &[String]) {
     let Some(participant) = upgrade.members.get_mut(name) else { return };
     participant.progress = progress;
+    participant.activity.clear();
     participant.warnings.extend(warnings.iter().map(|text| abridged(text)));
     participant.warnings.drain(..participant.warnings.len().saturating_sub(MAX_MESSAGES));
 }

@@ -1,9 +1,11 @@
 //! The two ways back to the old version: with all members' old files before the point of no return, and with those of
 //! the kept standby after it.
 
-use super::{FOLLOW_TIMEOUT, Record, awaits_standbys, held, hold, is_synchronous, note, start_primary, stop_server};
+use super::{
+    FOLLOW_TIMEOUT, Record, awaits_standbys, held, hold, is_synchronous, join, note, start_primary, stop_server,
+};
 use crate::cluster::operation::{Direction, MemberProgress, Upgrade, UpgradeStep, UpgradeWork};
-use crate::cluster::{PgState, Role, StopMode};
+use crate::cluster::{Member, PgState, Role, StopMode};
 use crate::ha::Job;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
@@ -28,12 +30,35 @@ pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
             return hold(cycle, record);
         }
         Restored | Serving => return record.report(cycle, Finished).map(|_| None),
-        _ if record.complete(cycle, UpgradeWork::Revert)? => {
-            record.report(cycle, if running && record.upgrade.stopped_at.is_none() { Finished } else { Restored })?
-        }
-        _ => false,
+        _ if record.is_leader(cycle) && record.upgrade.is_damaged() => return give_way(cycle, record),
+        _ => match record.insist(cycle, UpgradeWork::Revert)? {
+            Some(report) if report.is_damaged => {
+                let (me, error) = (cycle.me(), report.obstacles.into_iter().next());
+                record.write_with(cycle, error, |next| note(next, me, MemberProgress::NeedsCopy, &[]))?
+            }
+            Some(_) => record
+                .report(cycle, if running && record.upgrade.stopped_at.is_none() { Finished } else { Restored })?,
+            None => false,
+        },
     };
     if running && record.own != Restored { Ok(None) } else { hold(cycle, record) }
+}
+
+/// The new version has written to the former primary's data files. The standbys have not been changed, so one that has the
+/// shutdown checkpoint takes over without a loss. The damaged files stay until that primary can be copied.
+fn give_way(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
+    if join::has_files(cycle) {
+        record.report(cycle, MemberProgress::Finished)?;
+        return hold(cycle, record);
+    }
+    let has_all_commits = |member: &Member| {
+        member.is_running() && !member.data.tags.nofailover() && member.data.xlog_location > record.upgrade.checkpoint
+    };
+    if cycle.facts.has_lock && !cycle.cluster.members.iter().any(has_all_commits) {
+        cycle.wake_within(POLL);
+        return hold(cycle, record);
+    }
+    join::copy(cycle, record)
 }
 
 /// Whether the server is a stopped primary that has not failed to start on the restored files.
@@ -52,7 +77,8 @@ fn has_failed_to_start(cycle: &Cycle<'_>) -> bool {
 fn awaits_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> bool {
     let leader = &record.upgrade.leader;
     let is_starting =
-        !matches!(record.upgrade.progress_of(leader), Some(MemberProgress::Serving | MemberProgress::Finished));
+        !matches!(record.upgrade.progress_of(leader), Some(MemberProgress::Serving | MemberProgress::Finished))
+            && !record.upgrade.is_damaged();
     let left = FOLLOW_TIMEOUT.saturating_sub(record.elapsed);
     let waits = !cycle.facts.has_lock && cycle.facts.leader.as_ref() == Some(leader) && is_starting && !left.is_zero();
     if waits {

@@ -29,11 +29,11 @@ impl Activity {
     }
 
     /// Shows the restored bytes in the member's status too.
-    pub(super) fn publishing(self, progress: &Arc<ProgressReader>) -> Self {
+    pub(in crate::postgres) fn publishing(self, progress: &Arc<ProgressReader>) -> Self {
         Self { progress: Arc::downgrade(progress), ..self }
     }
 
-    pub(super) fn copied(&self, percent: f64, total: u64) {
+    pub(in crate::postgres) fn copied(&self, percent: f64, total: u64) {
         if let Some(progress) = self.progress.upgrade() {
             progress.set((total as f64 * percent / 100.0) as u64, total);
         }
@@ -43,7 +43,7 @@ impl Activity {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn clock(&self) -> &Clock {
+    pub(in crate::postgres) fn clock(&self) -> &Clock {
         &self.clock
     }
 
@@ -61,7 +61,7 @@ impl Activity {
     }
 
     /// Progress within a phase. It is dropped if the last change is recent.
-    pub(super) fn update(&self, text: impl FnOnce() -> String) {
+    pub(in crate::postgres) fn update(&self, text: impl FnOnce() -> String) {
         let changed_at = self.state().1;
         if self.clock.mono().since(changed_at) >= INTERVAL {
             self.begin(&text());

@@ -1,0 +1,95 @@
+//! What a member tells the proxies of `patroni connect`: one line of GET /leader?watch=true.
+//! Proxies of other versions read it too, so fields may only be added.
+
+use super::membership::API_PORT;
+use super::operation::RemoteServer;
+use super::{Certificates, Cluster, Role, host_and_port};
+use crate::types::address::{UrlParts, join};
+use serde::{Deserialize, Serialize};
+
+/// The content type of the stream.
+pub const CONTENT_TYPE: &str = "application/x-ndjson";
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Bulletin {
+    pub scope: String,
+    /// The Citus group.
+    pub group: Option<u32>,
+    pub name: String,
+    /// The next line follows within this time. On the leader, it ends with the lease at the latest.
+    pub valid_ms: u64,
+    /// This member holds the leader lock.
+    pub leads: bool,
+    pub role: Option<Role>,
+    /// Its server accepts connections, and is not about to stop.
+    pub is_running: bool,
+    /// It is a running standby without `noloadbalance` or a replication fault.
+    pub serves_reads: bool,
+    /// The replay lag of a standby in bytes, if it is known.
+    pub lag: Option<u64>,
+    /// Maintenance mode.
+    pub is_paused: bool,
+    /// Whether anybody holds the leader lock. `None` if this member has not read the DCS within `ttl`.
+    pub is_locked: Option<bool>,
+    /// The holder of the lock.
+    pub leader: Option<String>,
+    /// In maintenance mode, the member that held the lock last, if it has expired.
+    pub former_leader: Option<String>,
+    /// An operation has stopped the primary, and clients should wait for the next one beyond their timeouts.
+    pub holds_clients: bool,
+    pub members: Vec<Listed>,
+    /// `members` includes those that are down.
+    pub lists_all: bool,
+    /// The servers among which the primary is, if this is a standby cluster or is becoming one.
+    pub remote: Vec<RemoteServer>,
+    /// Only for recognizing those servers.
+    pub system_id: Option<String>,
+    pub certificates: Certificates,
+}
+
+/// The addresses of a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listed {
+    pub name: String,
+    pub api_url: String,
+    /// Host and port of PostgreSQL.
+    pub host: String,
+    pub port: u16,
+    /// It has no member key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_absent: bool,
+}
+
+impl Listed {
+    /// The members that have a key, and in a cluster from `patroni init` also the others.
+    #[must_use]
+    pub fn all(cluster: &Cluster) -> Vec<Self> {
+        let present = cluster.members.iter().filter_map(|member| {
+            let (host, port) = host_and_port(member.data.conn_url.as_deref()?);
+            let (name, api_url) = (member.name.to_string(), member.data.api_url.clone()?);
+            Some(Self { name, api_url, host: host?, port: port?, is_absent: false })
+        });
+        let enrolled = cluster.enrolled().into_iter().flat_map(|membership| membership.servers());
+        let absent = enrolled.filter(|(name, _)| cluster.member(name).is_none()).filter_map(|(name, member)| {
+            let api_url = format!("https://{}/patroni", join(&member.address, member.ports.api.unwrap_or(API_PORT)));
+            let (name, host) = (name.clone(), member.address.clone());
+            Some(Self { name, api_url, host, port: member.ports.postgres?, is_absent: true })
+        });
+        present.chain(absent).collect()
+    }
+}
+
+/// The command that the manual recommends for an application's host. `None` if no member is known.
+#[must_use]
+pub fn connect_command(cluster: &Cluster) -> Option<String> {
+    let members = Listed::all(cluster);
+    let urls: Vec<UrlParts<'_>> = members.iter().filter_map(|member| UrlParts::of(&member.api_url)).collect();
+    let default_port = format!(":{API_PORT}");
+    let hosts: Vec<&str> = urls.iter().map(|url| url.address.trim_end_matches(&default_port)).collect();
+    let hosts = hosts.join(",");
+    let is_plain = hosts.chars().all(|c| c.is_ascii_alphanumeric() || ".,:_-".contains(c));
+    let hosts = if is_plain { hosts.as_str().into() } else { shlex::try_quote(&hosts).ok()? };
+    let ca_file = if urls.first()?.scheme == "https" { " --ca-file ca.crt" } else { "" };
+    Some(format!("patroni connect {hosts}{ca_file}"))
+}
