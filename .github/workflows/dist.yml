@@ -16,7 +16,7 @@ jobs:
       - name: Install Rust
         shell: bash
         run: |
-          curl -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
+          curl -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.100
           echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
       - run: make dist
       - uses: actions/upload-artifact@v4

@@ -46,7 +46,7 @@ impl ScheduleTime {
         if self.offset.is_some() {
             return Some(*self);
         }
-        let offset = zone.to_ambiguous_zoned(self.civil).compatible().ok()?.offset();
+        let offset = zone.to_ambiguous_zoned_datetime(self.civil).compatible().ok()?.offset();
         Some(Self { civil: self.civil, offset: Some(offset) })
     }
 

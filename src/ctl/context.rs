@@ -235,8 +235,8 @@ impl<'a> Context<'a> {
 
     /// The wall clock in the local time zone.
     #[must_use]
-    pub fn local_now(&self) -> jiff::Zoned {
-        self.clock.wall().to_zoned(TimeZone::system())
+    pub fn local_now(&self) -> jiff::ZonedDateTime {
+        self.clock.wall().to_zoned_datetime(TimeZone::system())
     }
 
     /// The timestamp that precedes results: with five decimals if `fine`, otherwise in whole seconds.

@@ -44,7 +44,7 @@ impl<S: Subscriber> Layer<S> for Lines {
             Level::INFO => "INFO",
             _ => "DEBUG",
         };
-        let now = crate::clock::Clock::system().wall().to_zoned(jiff::tz::TimeZone::system());
+        let now = crate::clock::Clock::system().wall().to_zoned_datetime(jiff::tz::TimeZone::system());
         let time = now.strftime("%Y-%m-%d %H:%M:%S");
         let millis = now.subsec_nanosecond() / 1_000_000;
         // A failure to write to standard error cannot be reported.

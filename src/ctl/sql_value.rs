@@ -314,7 +314,7 @@ impl<'a> Reader<'a> {
                 Some(_) => {
                     let (text, quoted) = self.word(&[',', '}']);
                     let null = !quoted && text == "NULL";
-                    values.push(SqlValue::read(element, Some(text.as_str()).filter(|_| !null))?);
+                    values.push(SqlValue::read(element, (!null).then_some(text.as_str()))?);
                 }
             }
         }

@@ -7,7 +7,7 @@ use crate::ha::explanation::Explanation;
 use crate::ha::forecast::{Candidate, Standstill, Succession};
 use crate::ha::site_loss::SiteLoss;
 use crate::types::Wall;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub struct ClusterExplanation<'a> {
     pub succession: Succession,
     /// What the loss of each site would do.
     pub sites: Vec<SiteLoss>,
-    pub now: Zoned,
+    pub now: ZonedDateTime,
 }
 
 impl ClusterExplanation<'_> {
@@ -181,7 +181,7 @@ impl ClusterExplanation<'_> {
     }
 
     fn moment(&self, at: Wall) -> String {
-        at.to_zoned(self.now.time_zone().clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
+        at.to_zoned_datetime(self.now.time_zone().clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
 }
 

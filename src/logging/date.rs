@@ -25,13 +25,14 @@ impl DateFormat {
 
     pub fn in_zone(format: Option<&str>, zone: TimeZone) -> Result<Self, String> {
         if let Some(format) = format {
-            strtime::format(format, &Wall::UNIX_EPOCH.to_zoned(zone.clone())).map_err(|error| error.to_string())?;
+            strtime::format(format, &Wall::UNIX_EPOCH.to_zoned_datetime(zone.clone()))
+                .map_err(|error| error.to_string())?;
         }
         Ok(Self { format: format.map(str::to_owned), zone })
     }
 
     pub fn write(&self, time: Wall) -> String {
-        let local = time.to_zoned(self.zone.clone());
+        let local = time.to_zoned_datetime(self.zone.clone());
         match &self.format {
             Some(format) => strtime::format(format, &local).unwrap_or_else(|_| time.to_string()),
             None => format!(

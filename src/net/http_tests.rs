@@ -159,7 +159,7 @@ async fn servers_are_verified_as_configured() {
 async fn a_proxy_gets_plain_requests_and_only_the_address_of_encrypted_ones() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = format!("http://u:sesame@{}", listener.local_addr().unwrap());
-    let matcher = hyper_util::client::proxy::matcher::Matcher::builder().all(proxy).build();
+    let matcher = hyper_util::client::proxy::matcher::Matcher::builder().all(proxy).build_lossy();
     for (url, start) in [
         ("http://127.0.0.1:1/token", "get http://127.0.0.1:1/token http/1.1\r\n"),
         ("https://127.0.0.1:1/token", "connect 127.0.0.1:1 http/1.1\r\n"),

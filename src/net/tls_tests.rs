@@ -132,7 +132,7 @@ fn the_expiry_of_a_certificate_is_read_from_its_file() {
     let parsed = X509::from_pem(&pem).unwrap();
     let end = expiry(&cert.cert, Holds::Chain).unwrap();
     // OpenSSL's format: "May  1 12:00:00 2036 GMT".
-    let words = end.to_zoned(jiff::tz::TimeZone::UTC).strftime("%b %e %H:%M:%S %Y GMT").to_string();
+    let words = end.to_zoned_datetime(jiff::tz::TimeZone::UTC).strftime("%b %e %H:%M:%S %Y GMT").to_string();
     assert_eq!(parsed.not_after().to_string(), words);
     assert!(expiry(Path::new("/nowhere.pem"), Holds::Chain).unwrap_err().to_string().contains("/nowhere.pem"));
     assert!(expiry(&cert.key, Holds::Chain).is_err(), "a key is not a certificate");

@@ -32,7 +32,8 @@ pub fn noted<T>(result: io::Result<T>) -> io::Result<T> {
 /// `None` if a [`noted`] read lacked a descriptor or memory, so that a file or a process may only seem to be missing.
 pub fn complete<T>(inspect: impl FnOnce() -> T) -> Option<T> {
     let before = SHORTAGES.get();
-    Some(inspect()).filter(|_| SHORTAGES.get() == before)
+    let result = inspect();
+    (SHORTAGES.get() == before).then_some(result)
 }
 
 /// Makes the heap grow 16 MiB ahead of its use, because a refused allocation aborts the process. The reserve is not

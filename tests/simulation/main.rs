@@ -3,8 +3,6 @@
 //! The tests use fixed seeds, and `make search` new ones. `PATRONI_SIM_SEED=n` gives a test another seed, and
 //! `PATRONI_SIM_LOG=1` prints its event log.
 
-#![expect(clippy::unwrap_used)]
-
 mod archive;
 mod availability;
 mod broken_rules;

@@ -1,11 +1,6 @@
 //! The tests that use real processes, sockets or files, in one program. `runner` describes how to declare one.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::disallowed_methods,
-    reason = "a test may fail and may wait"
-)]
+#![expect(clippy::disallowed_methods, reason = "a test may wait")]
 
 #[macro_use]
 extern crate macro_rules_attribute;

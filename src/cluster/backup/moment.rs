@@ -3,12 +3,12 @@
 use super::target::Target;
 use crate::cluster::ScheduleTime;
 use jiff::tz::TimeZone;
-use jiff::{Span, Zoned};
+use jiff::{Span, ZonedDateTime};
 
 impl Target {
     /// Parses `latest`, `now`, `10 minutes ago`, `14:02`, `yesterday 14:02`, and a date with a time. The zone of `now`
     /// applies unless the text ends with an offset or the name of a zone.
-    pub fn parse_time(text: &str, now: &Zoned) -> Result<Self, String> {
+    pub fn parse_time(text: &str, now: &ZonedDateTime) -> Result<Self, String> {
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
         if text == "latest" {
             return Ok(Self::Latest);
@@ -34,10 +34,10 @@ impl Target {
             }
         };
         if time > now.timestamp() {
-            let shown = |time: &Zoned| time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string();
+            let shown = |time: &ZonedDateTime| time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string();
             return Err(format!(
                 "{} is in the future; it is {}",
-                shown(&time.to_zoned(now.time_zone().clone())),
+                shown(&time.to_zoned_datetime(now.time_zone().clone())),
                 shown(now)
             ));
         }
@@ -45,7 +45,7 @@ impl Target {
     }
 }
 
-fn with_date(text: &str, now: &Zoned) -> Option<(ScheduleTime, TimeZone)> {
+fn with_date(text: &str, now: &ZonedDateTime) -> Option<(ScheduleTime, TimeZone)> {
     let named = text.rsplit_once(' ').and_then(|(start, name)| match name {
         // PostgreSQL's log has the abbreviation.
         _ if name.eq_ignore_ascii_case(&now.strftime("%Z").to_string()) => Some((start, TimeZone::fixed(now.offset()))),
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn times_are_read_as_people_write_them() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2027-01-05T14:00:00Z".parse::<jiff::Timestamp>().unwrap().to_zoned(zone);
+        let now = "2027-01-05T14:00:00Z".parse::<jiff::Timestamp>().unwrap().to_zoned_datetime(zone);
         for (text, expected) in [
             ("2027-01-05 14:02", "05T13:02:00"),
             ("2027-01-05 13:02:03.5+00", "05T13:02:03.5"),

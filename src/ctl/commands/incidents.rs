@@ -34,7 +34,7 @@ pub async fn run(context: &mut Context<'_>, args: &Incidents) -> Result<(), CtlE
 }
 
 fn local(at: Wall, pattern: &str) -> String {
-    at.to_zoned(TimeZone::system()).strftime(pattern).to_string()
+    at.to_zoned_datetime(TimeZone::system()).strftime(pattern).to_string()
 }
 
 fn downtime(incident: &Incident) -> String {

@@ -6,10 +6,11 @@ use super::options::NodeOptions;
 use super::protocol::{Envelope, LogEnd, NodeId, NodeStatus, Request, StoreMember};
 use super::storage::Storage;
 use super::touch::Touch;
-use super::types::Types;
+use super::types::{LogId, StoredMembership, Types};
 use super::{Transport, protocol::Response};
 use crate::clock::Clock;
-use openraft::{BasicNode, Config, LogId, Raft, ServerState, SnapshotPolicy, StoredMembership};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(super) struct Core {
     pub transport: Arc<dyn Transport>,
     pub network: Network,
     pub node: NodeId,
-    pub raft: Raft<Types>,
+    pub raft: Raft<Types, Machine>,
     pub replica: Arc<Replica>,
     pub touch: Touch,
     /// Serializes membership changes.
@@ -71,9 +72,9 @@ impl Core {
 
     /// Waits until openraft stops, and returns the reason.
     pub async fn end(&self) -> String {
-        // This channel closes when openraft stops. The channel that has the reason would wake us with every heartbeat.
-        drop(self.raft.server_metrics().wait_for(|_| false).await);
-        match &self.raft.metrics().borrow().running_state {
+        // This channel closes when openraft stops. It changes less often than the one that has the reason.
+        drop(self.raft.server_metrics().wait_until(|_| false).await);
+        match &self.raft.metrics().borrow_watched().running_state {
             Err(reason) => reason.to_string(),
             Ok(()) => "it stopped unexpectedly".to_owned(),
         }
@@ -88,7 +89,7 @@ impl Core {
     }
 
     async fn until(&self, is_wanted: fn(ServerState) -> bool) {
-        if self.raft.server_metrics().wait_for(|metrics| is_wanted(metrics.state)).await.is_err() {
+        if self.raft.server_metrics().wait_until(|metrics| is_wanted(metrics.state)).await.is_err() {
             // openraft has stopped, which `Self::end` detects.
             std::future::pending::<()>().await;
         }
@@ -105,8 +106,8 @@ impl Core {
     }
 
     /// The members as of the last entry in the log.
-    pub fn membership(&self) -> Arc<StoredMembership<NodeId, BasicNode>> {
-        Arc::clone(&self.raft.server_metrics().borrow().membership_config)
+    pub fn membership(&self) -> Arc<StoredMembership> {
+        Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config)
     }
 
     pub fn address_of(&self, node: NodeId) -> Option<String> {
@@ -134,16 +135,16 @@ impl Core {
     }
 
     pub fn is_leader(&self) -> bool {
-        self.raft.server_metrics().borrow().state == ServerState::Leader
+        self.raft.server_metrics().borrow_watched().state == ServerState::Leader
     }
 
     /// Whether the log has entries, which means that the node belongs to a store.
     pub fn is_initialized(&self) -> bool {
-        self.raft.metrics().borrow().last_log_index.is_some()
+        self.raft.metrics().borrow_watched().last_log_index.is_some()
     }
 
     pub fn status(&self) -> NodeStatus {
-        let metrics = self.raft.metrics().borrow().clone();
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = self.membership();
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let members = membership.nodes().map(|(id, node)| StoreMember {
@@ -164,8 +165,8 @@ impl Core {
         }
     }
 
-    pub fn last_entry(&self) -> Option<LogId<NodeId>> {
-        self.raft.data_metrics().borrow().last_log
+    pub fn last_entry(&self) -> Option<LogId> {
+        self.raft.data_metrics().borrow_watched().last_log
     }
 
     /// The entry that a candidate must have to get the vote of this node, whose log ends with `last`.
@@ -173,7 +174,7 @@ impl Core {
     /// A leader that removes itself may be the only node with the final entry of that change. It can then no longer be
     /// a candidate, while the others still need its vote. Its copies of that entry and of its later ones never counted
     /// toward a commit, so it votes as if it had not stored them.
-    pub fn required_entry(&self, last: Option<LogId<NodeId>>) -> Option<LogId<NodeId>> {
+    pub fn required_entry(&self, last: Option<LogId>) -> Option<LogId> {
         let membership = self.membership();
         let (Some(end), Some(change)) = (last, *membership.log_id()) else { return last };
         let is_removed = membership.voter_ids().all(|id| id != self.node);
@@ -212,7 +213,9 @@ fn config(options: &NodeOptions) -> Result<Config, String> {
     let config = Config {
         cluster_name: "patroni".to_owned(),
         enable_elect: false,
-        // `work.rs` sends the heartbeats. openraft still ticks at this interval, so use the longest one that it allows.
+        // `work.rs` sends the heartbeats. The interval is now only openraft's timeout for one, so it is the longest
+        // that openraft allows.
+        enable_tick: false,
         enable_heartbeat: false,
         heartbeat_interval: lease.saturating_sub(2),
         election_timeout_min: lease.saturating_sub(1),
@@ -221,6 +224,9 @@ fn config(options: &NodeOptions) -> Result<Config, String> {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every),
         max_in_snapshot_log_to_keep: options.snapshot_every / 2,
         replication_lag_threshold: options.snapshot_every * 2,
+        // A node that was restored from an older image catches up from a snapshot.
+        allow_log_reversion: Some(true),
+        removed_leader_step_down: StepDownPolicy::After(0),
         ..Config::default()
     };
     config.validate().map_err(|error| error.to_string())

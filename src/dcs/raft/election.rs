@@ -13,6 +13,7 @@ use super::core::Core;
 use super::protocol::NodeId;
 use crate::sys::Alarm;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -27,7 +28,7 @@ pub(super) async fn elections(core: &Core) -> Infallible {
     let mut since = core.clock.mono();
     let mut ends = core.touch.ends();
     let mut soon = 0_u32;
-    let vote = || core.raft.server_metrics().borrow().vote;
+    let vote = || core.raft.server_metrics().borrow_watched().vote;
     let heartbeat = || core.touch.paced(core.options.heartbeat);
     let alarm = Alarm::new(core.clock.clone());
     loop {
@@ -57,7 +58,7 @@ pub(super) async fn elections(core: &Core) -> Infallible {
         if core.is_voter() && !core.is_leader() && is_wanted(core, is_end).await && !is_settled() {
             since = core.clock.mono();
             // This fails only when openraft has stopped, which `Core::end` detects.
-            if let Err(error) = core.raft.trigger().elect().await {
+            if let Err(error) = core.raft.trigger().elect(false).await {
                 tracing::debug!("No election: {error}");
             }
         }

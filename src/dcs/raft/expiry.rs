@@ -3,6 +3,7 @@
 
 use super::core::Core;
 use super::protocol::{Action, Command};
+use openraft::async_runtime::WatchReceiver;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -14,7 +15,7 @@ pub(super) async fn expiries(core: &Core) -> Infallible {
     loop {
         core.until_leader().await;
         applied.mark_unchanged();
-        leadership.mark_unchanged();
+        drop(leadership.borrow_and_update());
         majority.mark_unchanged();
         let overdue = core.replica.overdue();
         let mut wait = Duration::MAX;

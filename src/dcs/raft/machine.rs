@@ -1,18 +1,16 @@
 //! This node's state machine: the applied state, the session deadlines by the local clock, and change notifications.
 
-use super::protocol::{Applied, NodeId};
 use super::state::State;
-use super::storage::{Storage, failure};
-use super::types::{Snapshot, Types};
+use super::storage::Storage;
+use super::types::{LogId, RaftSnapshot, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    BasicNode, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogId, RaftSnapshotBuilder, SnapshotMeta, StorageError,
-    StoredMembership,
-};
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -27,8 +25,8 @@ pub struct Replica {
 #[derive(Default)]
 struct Held {
     state: State,
-    applied: Option<LogId<NodeId>>,
-    membership: StoredMembership<NodeId, BasicNode>,
+    applied: Option<LogId>,
+    membership: StoredMembership,
     /// When each session expires unless it is renewed.
     deadlines: BTreeMap<u64, Deadline>,
 }
@@ -103,10 +101,8 @@ impl Replica {
 
     fn snapshot(&self) -> Snapshot {
         let held = locked(&self.held);
-        // A log position determines the state, so it serves as the ID.
-        let snapshot_id = held.applied.map(|id| id.to_string()).unwrap_or_default();
         let last_membership = held.membership.clone();
-        let meta = SnapshotMeta { last_log_id: held.applied, last_membership, snapshot_id };
+        let meta = SnapshotMeta { last_log_id: held.applied, last_membership };
         Snapshot { meta, state: held.state.clone() }
     }
 }
@@ -138,70 +134,65 @@ impl Machine {
 }
 
 impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = State;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId<NodeId>>, StoredMembership<NodeId, BasicNode>), StorageError<NodeId>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         let held = locked(&self.replica.held);
         Ok((held.applied, held.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError<NodeId>>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + Send,
-        I::IntoIter: Send,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
+        let entries: Vec<_> = entries.try_collect().await?;
         let mut held = locked(&self.replica.held);
-        let mut outcomes = Vec::new();
-        for entry in entries {
+        let mut responses = Vec::new();
+        for (entry, responder) in entries {
             held.applied = Some(entry.log_id);
-            outcomes.push(match entry.payload {
+            let outcome = match entry.payload {
                 EntryPayload::Blank => Ok(held.state.revision()),
                 EntryPayload::Normal(command) => held.state.apply(entry.log_id.index, &command),
                 EntryPayload::Membership(membership) => {
                     held.membership = StoredMembership::new(Some(entry.log_id), membership);
                     Ok(held.state.revision())
                 }
-            });
+            };
+            responses.extend(responder.map(|responder| (responder, outcome)));
         }
         held.note_deadlines(self.replica.clock.mono());
         drop(held);
         self.replica.bell.send_replace(());
-        Ok(outcomes)
+        responses.into_iter().for_each(|(responder, outcome)| responder.send(outcome));
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<State>, StorageError<NodeId>> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta<NodeId, BasicNode>,
-        state: Box<State>,
-    ) -> Result<(), StorageError<NodeId>> {
-        let snapshot = Snapshot { meta: meta.clone(), state: *state };
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: State) -> io::Result<()> {
+        let snapshot = Snapshot { meta: meta.clone(), state };
         let kept = self.storage.keep_snapshot(&snapshot);
-        kept.map_err(failure(ErrorSubject::Snapshot(None), ErrorVerb::Write))?;
+        kept.map_err(io::Error::other)?;
         self.replica.adopt(&snapshot);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<openraft::Snapshot<Types>>, StorageError<NodeId>> {
-        let snapshot = self.storage.snapshot().map_err(failure(ErrorSubject::Snapshot(None), ErrorVerb::Read))?;
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
+        let snapshot = self.storage.snapshot().map_err(io::Error::other)?;
         Ok(snapshot.map(Into::into))
     }
 }
 
 impl RaftSnapshotBuilder<Types> for Machine {
-    async fn build_snapshot(&mut self) -> Result<openraft::Snapshot<Types>, StorageError<NodeId>> {
+    type SnapshotData = State;
+
+    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
         let snapshot = self.replica.snapshot();
         let kept = self.storage.keep_snapshot(&snapshot);
-        kept.map_err(failure(ErrorSubject::Snapshot(None), ErrorVerb::Write))?;
+        kept.map_err(io::Error::other)?;
         Ok(snapshot.into())
     }
 }

@@ -2,7 +2,9 @@
 
 use super::core::Core;
 use super::protocol::{Failure, NodeId, Response};
-use openraft::error::{ClientWriteError, RaftError};
+use super::types::Types;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -15,7 +17,7 @@ const NEARLY: u64 = 10;
 /// An unfinished change is retried after this time.
 const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 
-type ChangeError = RaftError<NodeId, ClientWriteError<NodeId, BasicNode>>;
+type ChangeError = RaftError<Types, ClientWriteError<Types>>;
 
 fn unclear(error: ChangeError) -> Failure {
     match error {
@@ -88,7 +90,7 @@ impl Core {
     /// Waits until a node has nearly caught up with the log, or this node is no longer the leader.
     async fn caught_up(&self, node: NodeId) {
         let mut metrics = self.raft.metrics();
-        let done = metrics.wait_for(|metrics| {
+        let done = metrics.wait_until(|metrics| {
             let Some(replication) = &metrics.replication else { return true };
             let place = replication.get(&node).and_then(|id| id.as_ref()).map(|id| id.index);
             place.is_some_and(|place| place + NEARLY >= metrics.last_log_index.unwrap_or(0))
@@ -104,7 +106,7 @@ pub(super) async fn membership_changes(core: &Core) -> Infallible {
     let mut updates = core.raft.server_metrics();
     let is_half = |core: &Core| core.is_leader() && core.membership().membership().get_joint_config().len() > 1;
     loop {
-        updates.mark_unchanged();
+        drop(updates.borrow_and_update());
         if is_half(core) {
             let _turn = core.membership_turn.lock().await;
             let voters = core.membership().membership().get_joint_config().last().cloned();

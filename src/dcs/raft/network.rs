@@ -1,15 +1,19 @@
 //! Sends openraft's RPCs over the [`Transport`].
 
 use super::protocol::{Envelope, NodeId, Request, Response};
-use super::types::{Snapshot, Types};
+use super::state::State;
+use super::types::{LogId, RaftSnapshot, Snapshot, Types, Vote};
 use super::{Transport, TransportError};
 use crate::clock::Clock;
 use crate::dcs::locked;
 use crate::types::Mono;
-use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::{BasicNode, Vote};
+use openraft::BasicNode;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,6 +28,8 @@ pub(super) const APPEND: &str = "append";
 pub(super) const VOTE: &str = "vote";
 /// [`Request::Raft::call`]: the entire state, for a node that is too far behind.
 pub(super) const SNAPSHOT: &str = "snapshot";
+/// [`Request::Raft::call`]: the leader names its successor, which then needs no timeout to start an election.
+pub(super) const TRANSFER: &str = "transfer";
 
 /// A partner is reported after this many consecutive failures, so that one lost message is not logged.
 const MAX_TIMEOUTS: u32 = 3;
@@ -40,8 +46,39 @@ struct Move {
 /// The content of [`SNAPSHOT`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct SentSnapshot {
-    pub vote: Vote<NodeId>,
+    pub vote: Vote,
     pub snapshot: Snapshot,
+}
+
+/// The response to [`APPEND`]. A node accepts all entries of a request or none.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Appended {
+    Success,
+    /// The node lacks the entry before them.
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<Types>> for Appended {
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
+
+impl Appended {
+    /// The result of a request with the entries after `before`, up to `last`.
+    fn into_result(self, before: Option<LogId>, last: Option<LogId>) -> Result<AppendResult<Types>, RpcError> {
+        Ok(match (self, before) {
+            (Self::Success, _) => Ok(last),
+            (Self::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
+            (Self::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            (Self::Conflict, None) => return Err(Unreachable::from_string("a conflict at the start of the log").into()),
+        })
+    }
 }
 
 #[derive(Clone)]
@@ -146,7 +183,7 @@ impl Line {
         call: &str,
         content: &(impl Serialize + Sync),
         time_limit: Duration,
-    ) -> Result<T, Unreachable> {
+    ) -> Result<T, Unreachable<Types>> {
         let response = self.call(call, content, time_limit).await;
         self.network.note(&self.address, response.as_ref().map(|_| ()));
         // openraft handles all failures alike: it retries after a pause.
@@ -171,32 +208,42 @@ impl Line {
     }
 }
 
-type RpcError = RPCError<NodeId, BasicNode, RaftError<NodeId>>;
+type RpcError = RPCError<Types>;
 
-impl RaftNetwork<Types> for Line {
+impl RaftNetworkV2<Types> for Line {
+    type SnapshotData = State;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
+    ) -> Result<AppendResult<Types>, RpcError> {
         let (network, sent) = (&self.network, self.network.clock.mono());
-        let response = self.ask(APPEND, &rpc, network.append_timeout(&self.address)).await?;
+        let response: Appended = self.ask(APPEND, &rpc, network.append_timeout(&self.address)).await?;
         locked(&network.delays).insert(self.address.clone(), network.clock.mono().since(sent));
-        Ok(response)
+        response.into_result(rpc.prev_log_id, rpc.last_log_id())
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<NodeId>, option: RPCOption) -> Result<VoteResponse<NodeId>, RpcError> {
+    async fn vote(&mut self, rpc: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
         Ok(self.ask(VOTE, &rpc, option.hard_ttl()).await?)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RpcError> {
+        Ok(self.ask(TRANSFER, &rpc, option.hard_ttl()).await?)
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<NodeId>,
-        snapshot: openraft::Snapshot<Types>,
+        vote: Vote,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<NodeId>, StreamingError<Types, Fatal<NodeId>>> {
-        let snapshot = Snapshot { meta: snapshot.meta, state: *snapshot.snapshot };
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let snapshot = Snapshot { meta: snapshot.meta, state: snapshot.snapshot };
         let content = SentSnapshot { vote, snapshot };
         tokio::select! {
             closed = cancel => Err(closed.into()),
@@ -204,7 +251,7 @@ impl RaftNetwork<Types> for Line {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.network.heartbeat))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(self.network.heartbeat)))
     }
 }

@@ -182,7 +182,7 @@ pub enum Request {
     /// [`Response::Raft`].
     Raft {
         target: NodeId,
-        /// `append`, `vote` or `snapshot`.
+        /// `append`, `vote`, `snapshot` or `transfer`.
         call: String,
         content: Box<RawValue>,
     },

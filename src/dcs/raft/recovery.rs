@@ -5,9 +5,10 @@ use super::security::Security;
 use super::settings::RaftSettings;
 use super::state::State;
 use super::storage::Storage;
-use super::types::Snapshot;
+use super::types::{LogId, Snapshot, SnapshotMeta, StoredMembership};
 use crate::sys::durable;
-use openraft::{BasicNode, CommittedLeaderId, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership};
+use openraft::impls::leader_id_adv::LeaderId;
+use openraft::{BasicNode, EntryPayload, Membership};
 use redb::StorageBackend as _;
 use redb::backends::InMemoryBackend;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,10 +58,10 @@ pub fn replace(file: &Path, address: &str, keys: BTreeMap<String, String>) -> an
     durable::remove_file(&draft)?;
     let storage = Storage::open(&draft)?;
     let node = storage.node();
-    let last = LogId::new(CommittedLeaderId::new(1, node), 1);
-    let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, BasicNode::new(address))]));
+    let last = LogId::new(LeaderId { term: 1, node_id: node }, 1);
+    let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, BasicNode::new(address))]))?;
     let last_membership = StoredMembership::new(Some(last), alone);
-    let meta = SnapshotMeta { last_log_id: Some(last), last_membership, snapshot_id: last.to_string() };
+    let meta = SnapshotMeta { last_log_id: Some(last), last_membership };
     storage.begin_with(&Snapshot { meta, state }, last)?;
     storage.close()?;
     Ok(durable::rename(&draft, file)?)

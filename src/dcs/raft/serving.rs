@@ -3,12 +3,14 @@
 use super::TransportError;
 use super::core::Core;
 use super::join_or_create::{NOT_JOINED, is_deferred};
-use super::network::{APPEND, SNAPSHOT, SentSnapshot, VOTE};
+use super::network::{APPEND, Appended, SNAPSHOT, SentSnapshot, TRANSFER, VOTE};
 use super::protocol::{Applied, Command, Envelope, Failure, NodeId, Request, Response};
 use super::types::Types;
 use crate::dcs::locked;
 use crate::types::Mono;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::ReadPolicy;
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,14 +60,14 @@ impl Core {
                 {
                     return Err(Failure::Refused(format!("{call}: the entries are not consecutive")));
                 }
-                let response = self.raft.append_entries(request).await;
-                if matches!(&response, Ok(response) if !matches!(response, AppendEntriesResponse::HigherVote(_))) {
+                let response = self.raft.append_entries(request).await.map(Appended::from);
+                if matches!(response, Ok(Appended::Success | Appended::Conflict)) {
                     self.touch.felt(self.clock.mono());
                 }
                 raft_response(response)
             }
             VOTE => {
-                let mut request: VoteRequest<NodeId> = serde_json::from_str(content).map_err(unfit)?;
+                let mut request: VoteRequest<Types> = serde_json::from_str(content).map_err(unfit)?;
                 // openraft would compare the candidate's log with all of ours.
                 let last = self.last_entry();
                 if request.last_log_id >= self.required_entry(last) {
@@ -77,6 +79,9 @@ impl Core {
                 let SentSnapshot { vote, snapshot } = serde_json::from_str(content).map_err(unfit)?;
                 self.storage.expect_snapshot(&snapshot).map_err(|error| Failure::NotDone(error.to_string()))?;
                 raft_response(self.raft.install_full_snapshot(vote, snapshot.into()).await)
+            }
+            TRANSFER => {
+                raft_response(self.raft.handle_transfer_leader(serde_json::from_str(content).map_err(unfit)?).await)
             }
             _ => Err(Failure::Refused(format!("{call}: no such call"))),
         }
@@ -132,7 +137,7 @@ impl Core {
                 response => return response,
             }
             tokio::select! {
-                Ok(()) = updates.changed() => {}
+                Ok(_) = updates.wait_until(|metrics| metrics.current_leader != leader) => {}
                 () = sleep(PAUSE.min(self.left(deadline))) => {}
             }
         }
@@ -147,7 +152,7 @@ impl Core {
         let mut updates = self.raft.server_metrics();
         let response = tokio::select! {
             response = self.transport.ask(&address, &envelope) => response,
-            _ = updates.wait_for(|metrics| metrics.current_leader != Some(leader)) => {
+            _ = updates.wait_until(|metrics| metrics.current_leader != Some(leader)) => {
                 Err(TransportError::Lost(format!("{address} is no longer the Raft leader")))
             }
         };
@@ -164,7 +169,7 @@ impl Core {
         let left = self.left(deadline);
         let no_majority = || "the majority of the Raft nodes does not respond".to_owned();
         if let Request::Read { prefix } = request {
-            return match timeout(left, self.raft.ensure_linearizable()).await {
+            return match timeout(left, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
                 Ok(Ok(_)) => Ok(self
                     .replica
                     .look(|state| Response::Items { revision: state.revision(), items: state.items(prefix) })),

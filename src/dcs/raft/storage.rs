@@ -4,18 +4,16 @@
 //! stored: a node learns it from the leader.
 
 use super::protocol::NodeId;
-use super::types::{Snapshot, Types};
+use super::types::{Entry, LogId, Snapshot, Types, Vote};
 use crate::dcs::locked;
 use crate::sys::durable;
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{
-    AnyError, Entry, ErrorSubject, ErrorVerb, LogId, LogState, RaftLogId, RaftLogReader, StorageError, StorageIOError,
-    Vote,
-};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, RaftLogReader};
 use redb::{Database, Error, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -50,7 +48,7 @@ pub struct Storage {
     database: Arc<Mutex<Option<Database>>>,
     /// The entries of the last append, which are already on disk. openraft reads each one back for every follower, and
     /// to apply it.
-    appended: Arc<Mutex<Vec<Entry<Types>>>>,
+    appended: Arc<Mutex<Vec<Entry>>>,
 }
 
 impl Storage {
@@ -106,7 +104,7 @@ impl Storage {
     /// # Errors
     /// The disk fails.
     pub fn forget_leader(&self) -> Result<(), Error> {
-        match self.fact::<Vote<NodeId>>(VOTE)? {
+        match self.fact::<Vote>(VOTE)? {
             Some(vote) if vote.committed => self.store(VOTE, &Vote { committed: false, ..vote }),
             _ => Ok(()),
         }
@@ -119,7 +117,7 @@ impl Storage {
     pub fn snapshot(&self) -> Result<Option<Snapshot>, Error> {
         let place = |snapshot: &Option<Snapshot>| snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
         let kept: Option<Snapshot> = self.fact(SNAPSHOT)?;
-        let purged: Option<LogId<NodeId>> = self.fact(PURGED)?;
+        let purged: Option<LogId> = self.fact(PURGED)?;
         if purged <= place(&kept) {
             return Ok(kept);
         }
@@ -145,7 +143,7 @@ impl Storage {
     }
 
     /// Gives a new file the state of a node whose log ends with this snapshot.
-    pub(super) fn begin_with(&self, snapshot: &Snapshot, last: LogId<NodeId>) -> Result<(), Error> {
+    pub(super) fn begin_with(&self, snapshot: &Snapshot, last: LogId) -> Result<(), Error> {
         self.change(|transaction| {
             write(transaction, SNAPSHOT, snapshot)?;
             write(transaction, PURGED, &last)?;
@@ -183,7 +181,7 @@ impl Storage {
         self.change(|transaction| write(transaction, name, value))
     }
 
-    pub(super) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry<Types>>, Error> {
+    pub(super) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>, Error> {
         if let Some(entries) = self.among_appended(&range) {
             return Ok(entries);
         }
@@ -213,7 +211,7 @@ impl Storage {
     }
 
     /// The entries of a range, if it is within the last append.
-    fn among_appended(&self, range: &impl RangeBounds<u64>) -> Option<Vec<Entry<Types>>> {
+    fn among_appended(&self, range: &impl RangeBounds<u64>) -> Option<Vec<Entry>> {
         let appended = locked(&self.appended);
         let (Bound::Included(start), Bound::Excluded(end)) = (range.start_bound(), range.end_bound()) else {
             return None;
@@ -224,10 +222,10 @@ impl Storage {
     }
 
     fn log_state(&self) -> Result<LogState<Types>, Error> {
-        let last_purged_log_id: Option<LogId<NodeId>> = self.fact(PURGED)?;
+        let last_purged_log_id: Option<LogId> = self.fact(PURGED)?;
         let last = self.read(|transaction| {
             let log = transaction.open_table(LOG)?;
-            log.last()?.map(|(_, text)| parse::<Entry<Types>>("log", text.value())).transpose()
+            log.last()?.map(|(_, text)| parse::<Entry>("log", text.value())).transpose()
         })?;
         Ok(LogState { last_purged_log_id, last_log_id: last.map(|entry| entry.log_id).or(last_purged_log_id) })
     }
@@ -264,54 +262,45 @@ fn parse<T: DeserializeOwned>(what: &str, text: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(text).map_err(|error| Error::Corrupted(format!("{what}: {error}")))
 }
 
-/// Converts an error for openraft.
-pub(super) fn failure(subject: ErrorSubject<NodeId>, verb: ErrorVerb) -> impl FnOnce(Error) -> StorageError<NodeId> {
-    move |error| StorageIOError::new(subject, verb, AnyError::new(&error)).into()
-}
-
 impl RaftLogReader<Types> for Storage {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        self.fact(VOTE).map_err(io::Error::other)
+    }
+
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry<Types>>, StorageError<NodeId>> {
-        self.entries(range).map_err(failure(ErrorSubject::Logs, ErrorVerb::Read))
+    ) -> io::Result<Vec<Entry>> {
+        self.entries(range).map_err(io::Error::other)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry<Types>>, StorageError<NodeId>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let batch = self.batch_end(start, end).and_then(|end| self.entries(start..end));
-        batch.map_err(failure(ErrorSubject::Logs, ErrorVerb::Read))
+        batch.map_err(io::Error::other)
     }
 }
 
 impl RaftLogStorage<Types> for Storage {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<NodeId>> {
-        self.log_state().map_err(failure(ErrorSubject::Logs, ErrorVerb::Read))
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        self.log_state().map_err(io::Error::other)
     }
 
     async fn get_log_reader(&mut self) -> Self {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<NodeId>) -> Result<(), StorageError<NodeId>> {
-        self.store(VOTE, vote).map_err(failure(ErrorSubject::Vote, ErrorVerb::Write))
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.store(VOTE, vote).map_err(io::Error::other)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<NodeId>>, StorageError<NodeId>> {
-        self.fact(VOTE).map_err(failure(ErrorSubject::Vote, ErrorVerb::Read))
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<NodeId>>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + Send,
+        I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        let entries: Vec<Entry<Types>> = entries.into_iter().collect();
+        let entries: Vec<Entry> = entries.into_iter().collect();
         let done = self.change(|transaction| {
             let mut log = transaction.open_table(LOG)?;
             for entry in &entries {
@@ -319,24 +308,24 @@ impl RaftLogStorage<Types> for Storage {
             }
             Ok(())
         });
-        done.map_err(failure(ErrorSubject::Logs, ErrorVerb::Write))?;
+        done.map_err(io::Error::other)?;
         *locked(&self.appended) = entries;
-        callback.log_io_completed(Ok(()));
+        callback.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, since: LogId<NodeId>) -> Result<(), StorageError<NodeId>> {
-        let done =
-            self.change(|transaction| Ok(transaction.open_table(LOG)?.retain_in(since.index.., |_, _| false)?));
-        done.map_err(failure(ErrorSubject::Log(since), ErrorVerb::Delete))
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let since = last.map_or(0, |id| id.index + 1);
+        let done = self.change(|transaction| Ok(transaction.open_table(LOG)?.retain_in(since.., |_, _| false)?));
+        done.map_err(io::Error::other)
     }
 
-    async fn purge(&mut self, upto: LogId<NodeId>) -> Result<(), StorageError<NodeId>> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let done = self.change(|transaction| {
-            transaction.open_table(LOG)?.retain_in(..=upto.get_log_id().index, |_, _| false)?;
+            transaction.open_table(LOG)?.retain_in(..=upto.index, |_, _| false)?;
             write(transaction, PURGED, &upto)
         });
-        done.map_err(failure(ErrorSubject::Log(upto), ErrorVerb::Delete))
+        done.map_err(io::Error::other)
     }
 }
 

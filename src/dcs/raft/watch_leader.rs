@@ -5,6 +5,7 @@
 
 use super::core::Core;
 use super::protocol::{Envelope, Request, Response};
+use openraft::async_runtime::WatchReceiver;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -21,7 +22,7 @@ pub(super) async fn watch_leader(core: &Core) -> Infallible {
         };
         let address = leader.and_then(|leader| core.address_of(leader));
         let next = async {
-            if updates.wait_for(|metrics| metrics.vote != vote).await.is_err() {
+            if updates.wait_until(|metrics| metrics.vote != vote).await.is_err() {
                 // openraft has stopped, which `Core::end` detects.
                 std::future::pending::<()>().await;
             }

@@ -9,8 +9,9 @@ use super::watch_leader::watch_leader;
 use crate::sys::Alarm;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use openraft::Instant;
+use openraft::async_runtime::WatchReceiver;
 use std::convert::Infallible;
-use std::time::Duration;
 
 /// Runs until openraft stops, and returns the reason.
 pub(super) async fn work(core: &Core) -> String {
@@ -55,7 +56,7 @@ async fn feel_majority(core: &Core) -> Infallible {
     let mut metrics = core.raft.metrics();
     loop {
         core.until_leader().await;
-        let since_contact = metrics.borrow_and_update().millis_since_quorum_ack.map(Duration::from_millis);
+        let since_contact = metrics.borrow_and_update().last_quorum_acked.map(|at| at.elapsed());
         if let Some(since_contact) = since_contact {
             core.touch.felt(core.clock.mono() - since_contact);
         }

@@ -32,8 +32,8 @@ impl Order {
         let numbers =
             [self.sequence, armed, self.deadline, self.lease_end, self.grace, pid, self.start_ticks, self.key];
         let mut bytes = [0; ORDER_SIZE];
-        for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-            place.copy_from_slice(&number.to_ne_bytes());
+        for (place, number) in bytes.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *place = number.to_ne_bytes();
         }
         bytes
     }
@@ -41,7 +41,7 @@ impl Order {
     /// `None` if the bytes are not a valid order.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; ORDER_SIZE] = bytes.try_into().ok()?;
-        let mut numbers = bytes.chunks_exact(8).filter_map(|part| Some(u64::from_ne_bytes(part.try_into().ok()?)));
+        let mut numbers = bytes.as_chunks().0.iter().copied().map(u64::from_ne_bytes);
         Some(Self {
             sequence: numbers.next()?,
             armed: numbers.next()? != 0,

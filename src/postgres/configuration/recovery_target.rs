@@ -25,7 +25,7 @@ pub fn pending(configuration: &Configuration) -> Option<String> {
 }
 
 fn target(lines: &[(String, String)]) -> Option<String> {
-    let recovery = Some(Recovery::of_file(lines, false)).filter(|_| !is_standby_mode(lines))?;
+    let recovery = (!is_standby_mode(lines)).then(|| Recovery::of_file(lines, false))?;
     let is_set = |name: &str| Some((name.to_owned(), recovery.settings.get(name).filter(|value| !value.is_empty())?));
     TARGETS.into_iter().find_map(is_set).map(|(name, value)| format!("{name} = {}", conf_file::quoted(value)))
 }

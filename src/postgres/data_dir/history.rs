@@ -127,7 +127,7 @@ pub fn parse(text: &str) -> Vec<HistoryLine> {
 /// Formats a local time as ISO 8601 with a time zone, and with microseconds unless they are zero.
 fn local_time(seconds: i64, nanoseconds: i64) -> Option<String> {
     let moment = jiff::Timestamp::new(seconds, i32::try_from(nanoseconds).ok()?).ok()?;
-    let zoned = moment.to_zoned(TimeZone::system());
+    let zoned = moment.to_zoned_datetime(TimeZone::system());
     let format = if nanoseconds < 1000 { "%Y-%m-%dT%H:%M:%S%:z" } else { "%Y-%m-%dT%H:%M:%S.%6f%:z" };
     Some(zoned.strftime(format).to_string())
 }

@@ -145,6 +145,6 @@ pub(super) fn file_part(path: &str, offset: u64, length: u64) -> String {
 }
 
 pub(super) fn from_hex(text: Option<&str>) -> Vec<u8> {
-    let pairs = text.unwrap_or_default().as_bytes().chunks_exact(2);
+    let pairs = text.unwrap_or_default().as_bytes().as_chunks::<2>().0.iter();
     pairs.map_while(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()).collect()
 }

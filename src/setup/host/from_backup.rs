@@ -36,7 +36,7 @@ impl Source {
     /// Reads the repository. `None` without `--from-backup`.
     pub fn examine(args: &BackupArguments, machine: &Machine<'_>) -> Result<Option<Self>, String> {
         let Some(repo) = &args.from_backup else { return Ok(None) };
-        let now = Clock::system().wall().to_zoned(jiff::tz::TimeZone::system());
+        let now = Clock::system().wall().to_zoned_datetime(jiff::tz::TimeZone::system());
         let target = Target::parse_time(args.to.as_deref().unwrap_or("latest"), &now)?;
         let secrets = Secrets::collect(args.secrets_file.as_deref())?;
         let section =

@@ -4,7 +4,8 @@ mod frames;
 mod neighbours;
 
 use futures_util::TryStreamExt as _;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, CacheInfo};
+use rtnetlink::AddressMessageBuilder;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType};
 use rustix::thread::CapabilitySet;
 use std::io;
@@ -105,7 +106,7 @@ impl Network {
 
     /// Finds the Ethernet interface in whose subnet the address is.
     pub async fn link(&self, address: IpAddr, interface: Option<&str>) -> Result<Link, String> {
-        let all: Vec<AddressMessage> = request(self.0.address().get().execute().try_collect()).await?;
+        let all: Vec<AddressMessage> = request(self.0.address().dump().execute().try_collect()).await?;
         let same = || all.iter().filter(|it| subnet(it).is_some_and(|(own, _)| own == address));
         if !same().all(is_short_lived) {
             return Err(format!(
@@ -114,12 +115,12 @@ impl Network {
         }
         let fitting = all.iter().filter(|it| subnet(it).is_some_and(|subnet| is_in_subnet(address, subnet)));
         for index in fitting.map(|it| it.header.index) {
-            let links: Vec<_> = request(self.0.link().get().match_index(index).execute().try_collect()).await?;
+            let links: Vec<_> = request(self.0.link().dump().match_ifindex(index).execute().try_collect()).await?;
             let usable = links.into_iter().filter(|link| {
                 let flags = link.header.flags;
                 link.header.link_layer_type == LinkLayerType::Ether
                     && flags.contains(LinkFlags::Up | LinkFlags::LowerUp)
-                    && !flags.contains(LinkFlags::Noarp)
+                    && !flags.contains(LinkFlags::NoArp)
             });
             let (mut name, mut mac) = (String::new(), None);
             for attribute in usable.flat_map(|link| link.attributes) {
@@ -151,14 +152,12 @@ impl Link {
     /// Adds or renews the address. The kernel removes it after this many seconds at the latest.
     pub async fn assign(&self, seconds: u32) -> Result<(), String> {
         let prefix = if self.address.is_ipv4() { 32 } else { 128 };
-        let mut add = self.network.0.address().add(self.index, self.address, prefix).replace();
+        let flags = if self.address.is_ipv6() { AddressFlags::NoDad } else { AddressFlags::empty() };
+        let builder = AddressMessageBuilder::<IpAddr>::new().address(self.address, prefix).ifindex(self.index);
         // Without a preferred lifetime, IPv6 does not choose it as the source of the host's own connections.
-        let mut lifetime = CacheInfo::default();
-        lifetime.ifa_valid = seconds.min(MAX_LIFETIME);
-        let message = add.message_mut();
+        let mut message = builder.lifetimes(0, seconds.min(MAX_LIFETIME)).flags(flags).build();
         message.attributes.retain(|it| !matches!(it, AddressAttribute::Broadcast(_)));
-        message.attributes.push(AddressAttribute::CacheInfo(lifetime));
-        message.header.flags.set(AddressHeaderFlags::Nodad, self.address.is_ipv6());
+        let add = self.network.0.address().replace(message);
         request(add.execute()).await.map_err(|error| format!("cannot add {} to {}: {error}", self.address, self.name))
     }
 

@@ -3,11 +3,11 @@
 use super::client::Client;
 use super::runs::run;
 use super::world::{World, address};
+use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;
-use openraft::{Entry, EntryPayload, Vote};
 use patroni::dcs::raft::protocol::{Action, Envelope, Expect, Failure, Request, Response};
-use patroni::dcs::raft::types::Types;
+use patroni::dcs::raft::types::{Entry, Types, Vote};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -177,8 +177,8 @@ fn no_hole_gets_into_a_log() {
     run(13, async |world| {
         let all = formed(&world, 1).await;
         let status = world.status(&all[0]).await.unwrap();
-        let entry = |index| Entry::<Types> { log_id: log_id(99, 1, index), payload: EntryPayload::Blank };
-        for (before, entries) in [(None, vec![entry(7)]), (Some(log_id(1, 1, 3)), vec![entry(4), entry(6)])] {
+        let entry = |index| Entry { log_id: log_id::<Types>(99, 1, index), payload: EntryPayload::Blank };
+        for (before, entries) in [(None, vec![entry(7)]), (Some(log_id::<Types>(1, 1, 3)), vec![entry(4), entry(6)])] {
             let vote = Vote::new_committed(99, 1);
             let request = AppendEntriesRequest::<Types> { vote, prev_log_id: before, entries, leader_commit: None };
             let content = serde_json::value::to_raw_value(&request).unwrap();

@@ -2,36 +2,37 @@
 
 use super::disk::Disk;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
-use openraft::testing::{StoreBuilder, Suite, log_id};
-use openraft::{Entry, EntryPayload, LogId, RaftLogReader, StorageError, Vote};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::testing::log_id;
+use openraft::{EntryPayload, RaftLogReader, StorageError};
 use patroni::clock::Clock;
 use patroni::dcs::raft::machine::Machine;
-use patroni::dcs::raft::protocol::{Action, Command, NodeId};
+use patroni::dcs::raft::protocol::{Action, Command};
 use patroni::dcs::raft::storage::Storage;
-use patroni::dcs::raft::types::Types;
+use patroni::dcs::raft::types::{Entry, LogId, Types, Vote};
 use std::ops::Range;
 
 struct Build;
 
 impl StoreBuilder<Types, Storage, Machine, ()> for Build {
-    async fn build(&self) -> Result<((), Storage, Machine), StorageError<NodeId>> {
+    async fn build(&self) -> Result<((), Storage, Machine), StorageError<Types>> {
         let storage = Storage::on(Disk::default().open()).unwrap();
         let machine = Machine::new(storage.clone(), Clock::system()).unwrap();
         Ok(((), storage, machine))
     }
 }
 
-#[test]
-fn openraft_finds_nothing_wrong() {
-    Suite::test_all(Build).unwrap();
+#[tokio::test]
+async fn openraft_finds_nothing_wrong() {
+    Suite::test_all(Build).await.unwrap();
 }
 
 /// What the file should hold.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Content {
-    vote: Option<Vote<NodeId>>,
-    purged: Option<LogId<NodeId>>,
-    log: Vec<Entry<Types>>,
+    vote: Option<Vote>,
+    purged: Option<LogId>,
+    log: Vec<Entry>,
 }
 
 impl Content {
@@ -49,18 +50,18 @@ impl Content {
 
 #[derive(Debug)]
 enum Change {
-    Vote(Vote<NodeId>),
-    Append(Vec<Entry<Types>>),
-    Truncate(LogId<NodeId>),
-    Purge(LogId<NodeId>),
+    Vote(Vote),
+    Append(Vec<Entry>),
+    Truncate(LogId),
+    Purge(LogId),
 }
 
-fn entries(chance: &mut fastrand::Rng, term: u64, indices: Range<u64>) -> Vec<Entry<Types>> {
+fn entries(chance: &mut fastrand::Rng, term: u64, indices: Range<u64>) -> Vec<Entry> {
     let entry = |index| {
         let key = "x".repeat(chance.usize(..3000));
         let action = Action::Delete { key, value: None, version: None };
         let command = Command { id: index, writer: 0, session: None, action };
-        Entry { log_id: log_id(term, 1, index), payload: EntryPayload::Normal(command) }
+        Entry { log_id: log_id::<Types>(term, 1, index), payload: EntryPayload::Normal(command) }
     };
     indices.map(entry).collect()
 }
@@ -83,7 +84,7 @@ impl Change {
         match self {
             Self::Vote(vote) => content.vote = Some(*vote),
             Self::Append(entries) => content.log.extend(entries.clone()),
-            Self::Truncate(id) => content.log.retain(|entry| entry.log_id.index < id.index),
+            Self::Truncate(id) => content.log.retain(|entry| entry.log_id.index <= id.index),
             Self::Purge(id) => {
                 content.purged = Some(*id);
                 content.log.retain(|entry| entry.log_id.index > id.index);
@@ -91,11 +92,11 @@ impl Change {
         }
     }
 
-    async fn carry_out(&self, storage: &mut Storage) -> Result<(), StorageError<NodeId>> {
+    async fn carry_out(&self, storage: &mut Storage) -> std::io::Result<()> {
         match self {
             Self::Vote(vote) => storage.save_vote(vote).await,
-            Self::Append(entries) => storage.blocking_append(entries.clone()).await,
-            Self::Truncate(id) => storage.truncate(*id).await,
+            Self::Append(entries) => Ok(storage.blocking_append(entries.clone()).await?),
+            Self::Truncate(id) => storage.truncate_after(Some(*id)).await,
             Self::Purge(id) => storage.purge(*id).await,
         }
     }

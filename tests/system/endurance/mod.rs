@@ -94,7 +94,7 @@ impl Run {
 }
 
 fn progress(text: &str) {
-    println!("{} {text}", jiff::Zoned::now().strftime("%T"));
+    println!("{} {text}", jiff::ZonedDateTime::now().strftime("%T"));
 }
 
 #[apply(system_test)]

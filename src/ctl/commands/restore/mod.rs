@@ -33,7 +33,7 @@ pub async fn run(context: &mut Context<'_>, args: &backup_args::Restore) -> Resu
     match (targets.as_slice(), args.confirm, args.finish, args.rollback) {
         ([target], false, false, false) if args.copy.is_none() || !is_in_place => {
             if let Target::Time(time) = target {
-                let local = time.to_zoned(context.local_now().time_zone().clone());
+                let local = time.to_zoned_datetime(context.local_now().time_zone().clone());
                 context.console.line(&format!("The target is {}.", local.strftime("%Y-%m-%d %H:%M:%S%.f %Z (%:z)")));
             }
             if *target == Target::Latest {

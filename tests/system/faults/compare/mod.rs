@@ -73,7 +73,7 @@ impl Agent {
             // This panics if the agent has logged a violated invariant.
             drop(trial);
         }
-        println!("{} {}, {}: {outcome}", jiff::Zoned::now().strftime("%T"), row.name, self.version);
+        println!("{} {}, {}: {outcome}", jiff::ZonedDateTime::now().strftime("%T"), row.name, self.version);
         fs::write(self.outcome_file(row), serde_json::to_vec(&(row.definition(), outcome)).unwrap()).unwrap();
     }
 }
