@@ -186,6 +186,24 @@ paths:
             application/json:
               schema: {type: array, items: {type: array, items: {}}}
         '503': {$ref: '#/components/responses/NoStore'}
+  /targets:
+    get:
+      tags: [status]
+      summary: The members for the HTTP service discovery of Prometheus
+      responses:
+        '200':
+          description: One group for each member. A cluster from `patroni init` also lists the servers that are off
+          content:
+            application/json:
+              schema:
+                type: array
+                items:
+                  type: object
+                  required: [targets, labels]
+                  properties:
+                    targets: {type: array, items: {type: string}}
+                    labels: {type: object, description: '`__scheme__`, and `scope`, `name` and `role` with the prefix `__meta_patroni_`'}
+        '503': {$ref: '#/components/responses/NoStore'}
   /incidents:
     get:
       tags: [status]
@@ -702,7 +720,7 @@ paths:
         '503': {description: The DCS is unreachable}
     post:
       tags: [operations]
-      summary: Begins a rolling restart, a major upgrade, a restore, a rotation, the removal of a member, or one side of a switch
+      summary: Begins a rolling restart, a major upgrade, a restore, a rotation, the change or removal of a member, or one side of a switch
       requestBody:
         required: true
         content:
@@ -711,7 +729,7 @@ paths:
               type: object
               required: [kind]
               properties:
-                kind: {type: string, enum: [restart, upgrade, rotate, remove, switch, restore]}
+                kind: {type: string, enum: [restart, upgrade, rotate, remove, set, switch, restore]}
                 requested_by: {type: string}
                 pending: {type: boolean, description: 'restart: only members with a pending restart'}
                 timeout: {description: 'restart: how long a member may take to stream again, such as 60 or 2min'}
@@ -728,7 +746,10 @@ paths:
                 check: {type: boolean, description: 'upgrade, switch: only look for obstacles'}
                 keep: {type: string, description: 'upgrade: the standby that stays on the old version'}
                 what: {type: string, enum: [passwords, certificates, authority], description: 'rotate: the secrets to replace'}
-                member: {type: string, description: 'remove: the member or witness. restore: the member that recovers and becomes the primary'}
+                member: {type: string, description: 'remove: the member or witness. set: the member. restore: the member that recovers and becomes the primary'}
+                role: {type: string, enum: [standby, reporting], description: 'set: the new role'}
+                delay: {description: 'set: the replay delay of a reporting member, such as 3600 or 1h'}
+                parameters: {type: object, description: 'set: PostgreSQL parameters of this member; null removes one'}
                 side: {type: string, enum: [source, target], description: 'switch: the part of this cluster. Send the request to its leader, and to the target first'}
                 other: {type: object, description: 'switch: the other cluster: `name`, and `servers`, a list of `host`, `port` and `api_url`'}
                 slot: {type: string, description: 'switch: the permanent slot on the target that the source will stream from'}

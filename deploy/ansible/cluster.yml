@@ -12,6 +12,8 @@
     members: "{{ configurations.results | selectattr('stat.exists') | map(attribute='item') | list }}"
     first_host: "{{ (members + ansible_play_hosts) | first }}"
     cluster: "{{ hostvars[first_host].init.stdout | from_json }}"
+    role_options: >-
+      {{ '--role %s --delay %s' % (patroni_role | quote, patroni_delay | default(0) | quote) if patroni_role is defined else '' }}
   tasks:
     - name: Find the existing members
       ansible.builtin.stat:
@@ -106,8 +108,10 @@
 
     - name: Join the other hosts
       ansible.builtin.command:
-        cmd: patroni join {{ cluster.peer }} - --wait 120 --format json {{ patroni_join_options | default('') }}
+        cmd: patroni join {{ cluster.peer }} - --wait 120 --format json {{ patroni_join_options | default('') }} {{ role }}
         stdin: "{{ cluster.token }}"
+      vars:
+        role: "{{ '' if inventory_hostname in members else role_options }}"
       when: inventory_hostname != first_host
       throttle: 1
       register: join
@@ -124,6 +128,22 @@
       ansible.builtin.fail:
         msg: "{{ join.stderr or join.msg }}"
       when: join.rc | default(0) != 0
+
+    - name: Set the role of an existing member
+      ansible.builtin.command: patronictl member set {{ member }} {{ role_options }} --force
+      vars:
+        member: "{{ ((init if inventory_hostname == first_host else join).stdout | from_json).member }}"
+      when: patroni_role is defined
+      throttle: 1
+      register: role_change
+      changed_when: role_change.stdout != 'Not changed'
+
+    - name: Remove the webhook that join has copied
+      ansible.builtin.replace:
+        path: /etc/patroni/patroni.yml
+        regexp: '^# Copied by `patroni join`.*\nwebhook:\n( .*\n)*'
+      when: patroni_webhook is defined
+      no_log: true
 
     - name: Configure the webhook
       ansible.builtin.blockinfile:

@@ -11,6 +11,16 @@
       register: before
       changed_when: false
       check_mode: false
+      ignore_unreachable: true
+
+    - name: Require all hosts but the reporting ones
+      when: before is unreachable and patroni_role | default('') != 'reporting'
+      ansible.builtin.fail:
+        msg: "{{ before.msg }}"
+
+    - name: Leave out a reporting host that is off
+      when: before is unreachable
+      ansible.builtin.meta: end_host
 
     - name: Check that a standby can take over
       when: before.stdout_lines[-2] == 'leader'

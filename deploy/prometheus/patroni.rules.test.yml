@@ -303,3 +303,28 @@ tests:
             exp_annotations:
               summary: The major upgrade of a is not finished
               description: The old files take disk space, and a kept standby cannot take over. Run `patronictl upgrade --finish`.
+  # A delayed reporting member is on schedule, then stuck, and then stopped.
+  - interval: 30s
+    input_series:
+      - {series: 'patroni_reporting{scope="a",name="four"}', values: '1x60'}
+      - {series: 'patroni_replica{scope="a",name="four"}', values: '1x60'}
+      - {series: 'patroni_postgres_streaming{scope="a",name="four"}', values: '0x60'}
+      - {series: 'patroni_replay_awaits_delay{scope="a",name="four"}', values: '1x20 0x40'}
+      - {series: 'patroni_postgres_running{scope="a",name="four"}', values: '1x45 0x15'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: PatroniReplicaNotStreaming}
+      - eval_time: 20m
+        alertname: PatroniReplicaNotStreaming
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: a, name: four}
+            exp_annotations:
+              summary: four (a) is not streaming
+              description: The PostgreSQL log shows why the WAL receiver does not connect.
+      - {eval_time: 28m, alertname: PatroniPostgresDown}
+      - eval_time: 28m
+        alertname: PatroniReportingDown
+        exp_alerts:
+          - exp_labels: {severity: warning, scope: a, name: four}
+            exp_annotations:
+              summary: PostgreSQL of the reporting member four (a) is not running
+              description: The other members do not depend on it. See `patroni_postgres_state` and the member's log.

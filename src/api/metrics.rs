@@ -146,6 +146,11 @@ fn own(page: &mut Page, facts: &Facts) {
     page.gauge("patroni_replication_diverged", help, fault(ReplicationFault::Diverged));
     let help = "1 if WAL that this standby needs has been removed, else 0.";
     page.gauge("patroni_replication_missing_wal", help, fault(ReplicationFault::MissingWal));
+    let help = "1 if this member has the role reporting, else 0.";
+    page.gauge("patroni_reporting", help, u8::from(facts.snapshot.settings.membership.is_reporting));
+    let own = facts.cluster.as_ref().and_then(|cluster| cluster.member(&facts.snapshot.settings.name));
+    let help = "1 if replay on this standby waits for recovery_min_apply_delay, else 0.";
+    page.gauge("patroni_replay_awaits_delay", help, u8::from(own.is_some_and(|member| member.awaits_delay())));
     let upgrade = facts.cluster.as_ref().and_then(|cluster| cluster.running_operation()?.upgrade());
     let help = "1 if a major upgrade waits for patronictl upgrade --finish, else 0.";
     page.gauge("patroni_upgrade_awaits_finish", help, u8::from(upgrade.is_some_and(|it| it.step == UpgradeStep::Wait)));

@@ -1,6 +1,6 @@
 //! Connection strings for applications.
 
-use super::{Cluster, host_and_port};
+use super::{Cluster, Member, host_and_port};
 use crate::types::address::join;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value, json};
@@ -125,14 +125,33 @@ impl Application<'_> {
     /// [`Self::string`] with the seconds after which libpq gives up a lost host.
     #[must_use]
     pub fn string_with_timeout(self, cluster: &Cluster, timeout: Option<u32>) -> Option<String> {
-        let hosts = hosts(cluster, self);
+        self.for_hosts(cluster, &hosts(cluster, self), timeout)
+    }
+
+    /// The string for the server of one member, whatever its role. An enrolled member need not be running.
+    #[must_use]
+    pub fn string_for_member(self, cluster: &Cluster, name: &str, timeout: Option<u32>) -> Option<String> {
+        let host = match cluster.enrolled().and_then(|membership| membership.members.get(name)) {
+            Some(it) => {
+                let by_name = it.names.last().filter(|_| self.driver == Driver::NodePg);
+                (by_name.unwrap_or(&it.address).clone(), it.ports.postgres?)
+            }
+            None => {
+                let (host, port) = host_and_port(cluster.member(name)?.data.conn_url.as_deref()?);
+                (host?, port?)
+            }
+        };
+        Self { target: Target::Any, via: Via::Direct, ..self }.for_hosts(cluster, &[host], timeout)
+    }
+
+    fn for_hosts(self, cluster: &Cluster, hosts: &[(String, u16)], timeout: Option<u32>) -> Option<String> {
         if hosts.is_empty() {
             return None;
         }
         let mut parameters =
             Vec::from_iter(self.parameters(cluster, hosts.len(), timeout.unwrap_or(LOST_HOST_TIMEOUT)));
         parameters.extend(cluster.enrolled().map(|_| "sslmode=verify-full".to_owned()));
-        Some(self.render(&hosts, parameters))
+        Some(self.render(hosts, parameters))
     }
 
     fn uses_proxy(self, cluster: &Cluster) -> bool {
@@ -205,9 +224,18 @@ fn hosts(cluster: &Cluster, application: Application<'_>) -> Vec<(String, u16)> 
     let (target, uses_proxy) = (application.target, application.uses_proxy(cluster));
     let is_single = application.driver == Driver::NodePg;
     let count = if is_single { 1 } else { usize::MAX };
+    // Without a proxy, the driver would send readers to any host of the string. The leader is their last resort.
+    let picks_readers = matches!(target, Target::Standby | Target::Any) && !uses_proxy;
+    let refuses_readers = |member: &Member| member.data.tags.noloadbalance();
+    let has_other = !cluster.members.iter().all(refuses_readers);
+    let is_listed = |name: &str| {
+        let is_last_resort = !has_other && cluster.leader_name().is_some_and(|leader| *leader == name);
+        !picks_readers || is_last_resort || !cluster.member(name).is_some_and(refuses_readers)
+    };
     if let Some(membership) = cluster.enrolled() {
         let vip = membership.vip.filter(|_| !is_single && uses_proxy).map(|address| address.to_string());
-        let servers = membership.servers().filter(|(name, _)| !is_single || cluster.member(name).is_some());
+        let servers = membership.regular_servers().filter(|(name, _)| is_listed(name));
+        let servers = servers.filter(|(name, _)| !is_single || cluster.member(name).is_some());
         let hosts = servers.filter_map(|(_, member)| {
             let proxy = match target {
                 Target::Standby => member.ports.proxy_replica,
@@ -224,7 +252,7 @@ fn hosts(cluster: &Cluster, application: Application<'_>) -> Vec<(String, u16)> 
     }
     let members = cluster.members.iter().filter(|member| {
         let leads = cluster.leader_name() == Some(&member.name);
-        !is_single || target == Target::Any || leads == (target == Target::Primary)
+        is_listed(member.name.as_str()) && (!is_single || target == Target::Any || leads == (target == Target::Primary))
     });
     let places = members.filter_map(|member| member.data.conn_url.as_deref()).map(host_and_port);
     places.filter_map(|(host, port)| Some((host?, port.unwrap_or(5432)))).take(count).collect()

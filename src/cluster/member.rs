@@ -249,6 +249,12 @@ pub struct MemberData {
     /// With `keep_logical_slots`, a standby's copies of the primary's logical slots. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "SlotCopies::is_empty")]
     pub logical_slots: SlotCopies,
+    /// `Some(true)` on a standby with `recovery_min_apply_delay`. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delayed: Option<bool>,
+    /// `Some(true)` while its replay is held back by that delay. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaits_delay: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -262,6 +268,18 @@ pub struct Member {
 }
 
 impl Member {
+    #[must_use]
+    pub fn is_delayed(&self) -> bool {
+        self.data.delayed == Some(true)
+    }
+
+    /// Whether its replay is on schedule. Such a standby need not be streaming: after a restart or a failover,
+    /// PostgreSQL connects to the primary only when it has replayed all WAL that it has, which takes up to the delay.
+    #[must_use]
+    pub fn awaits_delay(&self) -> bool {
+        self.data.awaits_delay == Some(true)
+    }
+
     /// Whether a consumer could continue on this logical slot if the member were promoted.
     #[must_use]
     pub fn has_copy_of(&self, slot: &str) -> bool {

@@ -59,6 +59,8 @@ impl MemberData {
             ballot: typed(get("ballot")),
             archive: typed(get("archive")),
             logical_slots: typed(get("logical_slots")).unwrap_or_default(),
+            delayed: get("delayed").is_some_and(truth).then_some(true),
+            awaits_delay: get("awaits_delay").is_some_and(truth).then_some(true),
         }
     }
 

@@ -49,6 +49,8 @@ fn full() -> MemberData {
         site: None,
         raft_address: None,
         reserves_timelines: None,
+        delayed: None,
+        awaits_delay: None,
     }
 }
 

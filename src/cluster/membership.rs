@@ -2,6 +2,7 @@
 //! the join tokens. It holds no secret in clear text, and is changed by compare-and-swap only. Patroni ignores the key.
 
 use super::Revision;
+use super::purpose::{MemberRole, Purpose};
 use crate::types::Wall;
 use crate::types::address::join;
 use serde::{Deserialize, Serialize};
@@ -76,6 +77,8 @@ pub struct Enrolled {
     /// The site that it joined with. A witness has no member key to publish it in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
+    #[serde(default, skip_serializing_if = "Purpose::is_default")]
+    pub purpose: Purpose,
     pub certificate: Certificate,
     /// During a rotation: its new public key, and the certificate for it.
     pub next_key: Option<String>,
@@ -185,6 +188,11 @@ impl Enrolled {
     }
 
     #[must_use]
+    pub fn is_reporting(&self) -> bool {
+        self.purpose.role == MemberRole::Reporting
+    }
+
+    #[must_use]
     pub fn raft_address(&self) -> Option<String> {
         self.ports.raft.map(|port| join(&self.address, port))
     }
@@ -227,6 +235,11 @@ impl Membership {
         self.members.iter().filter(|(_, member)| !member.is_witness())
     }
 
+    /// The servers that the cluster depends on: all but the reporting ones.
+    pub fn regular_servers(&self) -> impl Iterator<Item = (&String, &Enrolled)> {
+        self.servers().filter(|(_, server)| !server.is_reporting())
+    }
+
     /// The names for a member's certificate. A server needs those of all servers, because TLS passes through the proxy.
     #[must_use]
     pub fn names_for(&self, member: &Enrolled) -> BTreeSet<String> {
@@ -263,7 +276,9 @@ impl Membership {
     #[must_use]
     pub fn witness_advice(&self, voters: Option<usize>) -> Option<&'static str> {
         let hosts = self.members.values().filter(|member| member.ports.raft.is_some()).count();
-        (voters.unwrap_or(hosts) == 2).then_some(
+        // A reporting member is either the third voter or none.
+        let has_spare = self.members.values().any(Enrolled::is_reporting);
+        (voters.unwrap_or(hosts) == 2 && !has_spare).then_some(
             "With two members there is no automatic failover: while either host is down, even for a reboot, the other \
              has no majority and accepts no writes. Add a third member, or a witness: run `patronictl token create`, \
              and on another host the `patroni join` command that it prints, with --witness.",

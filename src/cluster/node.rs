@@ -20,6 +20,9 @@ pub struct NodeStatus {
     pub receive_lsn: Option<Lsn>,
     /// Replay is paused, manually or because a parameter is lower than on the primary.
     pub replay_paused: bool,
+    /// Replay waits for `recovery_min_apply_delay` at this moment (10+).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_delay: bool,
     /// The timeline in the control file, read through SQL (9.6+).
     pub control_timeline: Option<Timeline>,
     /// The WAL receiver (9.6+), when there is one.

@@ -27,7 +27,7 @@ impl Cluster {
         let Some((membership, generation)) = self.enrolled().and_then(|it| Some((it, self.generation()?))) else {
             return Vec::new();
         };
-        let servers = membership.servers().filter(|(_, server)| server.confirms.as_ref() == Some(&generation));
+        let servers = membership.regular_servers().filter(|(_, server)| server.confirms.as_ref() == Some(&generation));
         servers.map(|(name, _)| name.as_str()).collect()
     }
 

@@ -35,14 +35,7 @@ pub(super) fn settings(
     let problems = Problems::default();
     let root = Section::root(&merged.root, local, &problems).with_written(&written.root);
     let store = store::read(&root, stores);
-    for key in ["scope", "name"] {
-        if root.text(key).is_none() {
-            root.missing(key);
-        }
-    }
-    if root.text("name").is_some_and(|name| name.eq_ignore_ascii_case(STRICT_PLACEHOLDER_NAME)) {
-        root.problem("name", &format!("'{STRICT_PLACEHOLDER_NAME}' is a reserved name"));
-    }
+    check_names(&root);
     protection::check(&root);
     let scope = root.text("scope").unwrap_or_default();
     let pg = root.section("postgresql");
@@ -89,6 +82,7 @@ pub(super) fn settings(
         let dcs = &mut settings.bootstrap.get_or_insert_default().dcs;
         dcs.entry("synchronous_mode").or_insert_with(|| "quorum".into());
     }
+    let reporting_delay = membership::reporting_delay(&root.section("membership"));
     let mut errors = problems.errors.into_inner();
     errors.extend(protection::misspelt(&local.tree).iter().map(protection::refusal));
     if !errors.is_empty() {
@@ -98,9 +92,23 @@ pub(super) fn settings(
     }
     warnings.extend(problems.warnings.into_inner());
     warnings.extend(contradictory_tags(&settings.tags));
+    if let Some(delay) = reporting_delay {
+        membership::make_reporting(&mut settings, delay);
+    }
     warnings.extend(unsupported::warnings(&local.tree));
     warnings.extend(known::near_misses(&local.tree, dynamic));
     Ok((settings, warnings))
+}
+
+fn check_names(root: &Section<'_>) {
+    for key in ["scope", "name"] {
+        if root.text(key).is_none() {
+            root.missing(key);
+        }
+    }
+    if root.text("name").is_some_and(|name| name.eq_ignore_ascii_case(STRICT_PLACEHOLDER_NAME)) {
+        root.problem("name", &format!("'{STRICT_PLACEHOLDER_NAME}' is a reserved name"));
+    }
 }
 
 /// The warnings that members will log for this dynamic configuration: invalid values and likely misspellings. Those

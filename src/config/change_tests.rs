@@ -69,7 +69,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
             let (store, new_store) = (&RaftSettings::of(&before.store), &RaftSettings::of(&after.store));
             differing!(words, store, new_store, RaftSettings {
                 "agent": self_addr bind_addr password data_dir pace;
-                "reload": partner_addrs cacert cert key revoked_keys;
+                "reload": partner_addrs cacert cert key revoked_keys spare_voters;
             });
         }
         ("zookeeper", "zookeeper") | ("exhibitor", "exhibitor") => {

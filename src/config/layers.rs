@@ -59,7 +59,15 @@ impl Local {
     pub fn with_path(self, path: &Path, settings: &[Setting]) -> Result<Self, ConfigError> {
         let mut local = self.clone().with_files(path)?;
         if let Some(dir) = local.membership_dir() {
-            local = self.with_files(&dir.join(LAYER_FILE))?.with_files(path)?;
+            let file = dir.join(LAYER_FILE);
+            let of_agent = self.with_files(&file)?;
+            // The member's own file cannot lift its role.
+            let mut role = of_agent.tree.get("membership").and_then(Value::as_object).cloned().unwrap_or_default();
+            role.retain(|key, _| key == "role" || key == "delay");
+            let role = Map::from_iter([("membership".to_owned(), role.into())]);
+            local = of_agent.with_files(path)?;
+            patch::patch(&mut local.written, &role);
+            local.add(role, file.display().to_string());
         }
         Ok(local.with_environment(settings))
     }

@@ -5,11 +5,15 @@ pub use super::layers::LAYER_FILE;
 use super::layers::Local;
 use super::loose::Lines;
 use super::reader::Section;
-use super::settings::{MembershipSettings, Postgresql};
+use super::settings::{MembershipSettings, Postgresql, Settings};
+use crate::types::quantity::parse_int;
+use indexmap::IndexMap;
 use std::path::{Path, PathBuf};
 
 /// Where `init` and `join` write the configuration by default, and `patronictl` finds it.
 pub const CONFIG_FILE: &str = "/etc/patroni/patroni.yml";
+
+const DELAY: &str = "recovery_min_apply_delay";
 
 /// `membership.dir` of a configuration file or directory, if that is readable and has one.
 #[must_use]
@@ -47,7 +51,41 @@ pub(super) fn read(section: &Section<'_>, postgresql: &mut Postgresql) -> Member
         }
     }
     let version = section.number("version").and_then(|version| u64::try_from(version).ok());
-    MembershipSettings { dir: section.path("dir"), version: version.unwrap_or_default() }
+    MembershipSettings { dir: section.path("dir"), version: version.unwrap_or_default(), is_reporting: false }
+}
+
+/// The replay delay in seconds, if the member has the role `reporting`.
+pub fn reporting_delay(section: &Section<'_>) -> Option<u64> {
+    let delay = section.number("delay").and_then(|seconds| u64::try_from(seconds).ok());
+    section.text("role").is_some_and(|role| role == "reporting").then(|| delay.unwrap_or_default())
+}
+
+/// Gives a member the tags and the delay of the role `reporting`. Its own file can only make the delay longer.
+pub fn make_reporting(settings: &mut Settings, delay_seconds: u64) {
+    settings.membership.is_reporting = true;
+    for tag in ["nofailover", "nosync", "noloadbalance"] {
+        settings.tags.insert(tag.to_owned(), true.into());
+    }
+    let Postgresql { recovery_conf, by_role, .. } = &mut settings.postgresql;
+    for recovery in std::iter::once(recovery_conf).chain(by_role.replica.as_mut().map(|own| &mut own.recovery_conf)) {
+        if delay_ms(recovery) < delay_seconds.saturating_mul(1000) {
+            recovery.retain(|name, _| !name.eq_ignore_ascii_case(DELAY));
+            recovery.insert(DELAY.to_owned(), format!("{delay_seconds}s"));
+        }
+    }
+}
+
+fn delay_ms(recovery: &IndexMap<String, String>) -> u64 {
+    let (_, text) = recovery.iter().find(|(name, _)| name.eq_ignore_ascii_case(DELAY)).unzip();
+    text.and_then(|text| u64::try_from(parse_int(text, Some("ms"))?).ok()).unwrap_or_default()
+}
+
+impl Postgresql {
+    /// Whether the server has `recovery_min_apply_delay` as a standby.
+    #[must_use]
+    pub fn is_delayed(&self) -> bool {
+        delay_ms(self.by_role.replica.as_ref().map_or(&self.recovery_conf, |own| &own.recovery_conf)) > 0
+    }
 }
 
 /// Adds the rule for the agent's own login. It comes as late as possible, so the operator's methods keep their effect.

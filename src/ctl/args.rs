@@ -4,9 +4,11 @@ use super::backup_args::{Backup, Restore};
 use super::complete::Completion;
 use super::member_args::{Member, Rotate, Token};
 use super::operation_args::{Operation, SwitchCluster, Upgrade};
-use super::output::Format;
+use super::output::{Format, ReportFormat};
 use super::query_args::Query;
-use super::report_args::{Doctor, Dsn, Explain, History, Incidents, List, Sessions, ShowConfig, Topology, Version};
+use super::report_args::{
+    Doctor, Dsn, Explain, History, Incidents, List, Sessions, ShowConfig, Topology, Version, Wait,
+};
 use super::select::RoleChoice;
 use super::usage;
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
@@ -121,9 +123,9 @@ pub enum Command {
     Incidents(Incidents),
     /// Show each member's role, state, timeline and lag
     List(List),
-    /// List the members of a cluster that `patroni init` created, or remove one completely
+    /// List the members of a cluster that `patroni init` created, set the role of one, or remove one
     Member(Member),
-    /// Show, wait for or abort the current rolling restart, upgrade, switch, rotation or removal
+    /// Show, wait for or abort the current rolling restart, upgrade, switch, rotation or change of members
     Operation(Operation),
     /// Enter maintenance mode, in which there is no automatic failover
     Pause(Pause),
@@ -165,6 +167,8 @@ pub enum Command {
     Upgrade(Upgrade),
     /// Print the version of patronictl and, given a cluster, the versions of its members
     Version(Version),
+    /// Wait until all members but the reporting ones are in service and a failover is possible
+    Wait(Wait),
     /// Print a shell completion script
     Completion(Completion),
 }
@@ -267,6 +271,9 @@ pub struct Switchover {
     /// Only show who would take over and what would be lost; exits with 1 if no member would
     #[arg(long)]
     pub dry_run: bool,
+    /// Output format. With json, all other text goes to standard error
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
     /// Skip all prompts
     #[arg(long)]
     pub force: bool,

@@ -25,7 +25,7 @@ pub struct Backup {
     /// For now: take a full backup instead of a differential one
     #[arg(long)]
     pub full: bool,
-    /// For list: output format
+    /// For list, now and verify: output format
     #[arg(short, long, default_value = "pretty")]
     pub format: ReportFormat,
     /// For disable: skip the confirmation prompt

@@ -138,7 +138,7 @@ fn of_slot_fields(path: &str, slot: &Value, known: [&str; 4]) -> Vec<String> {
 }
 
 /// Without a version, a name or a value that any version takes is accepted.
-fn of_parameter(name: &str, value: &Value, version: Option<PgVersion>) -> Option<String> {
+pub fn of_parameter(name: &str, value: &Value, version: Option<PgVersion>) -> Option<String> {
     let text = parameters::spelled(value)?;
     if parameters::is_controlled(name) {
         return parameters::complaint(name, value);

@@ -1,6 +1,7 @@
 //! Output and prompts.
 
 use super::CtlError;
+use super::output::ReportFormat;
 use crate::config::{decode, read_text};
 use crate::sys::terminal::hidden_answer;
 use std::io::{BufRead, IsTerminal, Write};
@@ -13,6 +14,8 @@ pub struct Console {
     terminal: bool,
     /// `--strict`.
     pub is_strict: bool,
+    /// Standard output is reserved for [`Self::result`].
+    is_json: bool,
     has_failed: bool,
     is_closed: bool,
 }
@@ -27,6 +30,7 @@ impl Console {
             error: Box::new(std::io::stderr()),
             terminal: std::io::stdout().is_terminal(),
             is_strict: false,
+            is_json: false,
             has_failed: false,
             is_closed: false,
         }
@@ -41,6 +45,7 @@ impl Console {
             error: Box::new(error),
             terminal: false,
             is_strict: false,
+            is_json: false,
             has_failed: false,
             is_closed: false,
         }
@@ -53,6 +58,24 @@ impl Console {
 
     pub fn line(&mut self, text: &str) {
         self.write(&format!("{text}\n"));
+    }
+
+    /// With JSON, all text and prompts go to standard error from here on.
+    pub fn set_format(&mut self, format: ReportFormat) {
+        self.is_json = format == ReportFormat::Json;
+    }
+
+    /// Prints the command's result if its format is JSON.
+    pub fn result(&mut self, result: &serde_json::Value) {
+        if std::mem::take(&mut self.is_json) {
+            self.line(&crate::cluster::json_text(result));
+            self.is_json = true;
+        }
+    }
+
+    /// Prints the command's result in its format.
+    pub fn report(&mut self, text: &str, result: &serde_json::Value) {
+        if self.is_json { self.result(result) } else { self.write(text) }
     }
 
     /// Prints why an action was refused or has failed.
@@ -74,7 +97,8 @@ impl Console {
 
     /// Prints without adding a newline. A closed pipe (`patronictl list | head`) is not an error.
     pub fn write(&mut self, text: &str) {
-        let written = self.output.write_all(text.as_bytes()).and_then(|()| self.output.flush());
+        let output = if self.is_json { &mut self.error } else { &mut self.output };
+        let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         if let Err(error) = written {
             self.is_closed |= error.kind() == std::io::ErrorKind::BrokenPipe;
             tracing::debug!("output: {error}");

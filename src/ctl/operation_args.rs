@@ -37,6 +37,9 @@ pub struct Upgrade {
     /// Return to the kept standby, which loses all commits since the upgrade
     #[arg(long)]
     pub rollback: bool,
+    /// With --to: output format. With json, all other text goes to standard error
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
     /// Skip the confirmation prompt
     #[arg(long)]
     pub force: bool,

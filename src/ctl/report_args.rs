@@ -42,7 +42,7 @@ pub struct Dsn {
     /// Use the first member that has this role
     #[arg(short, long)]
     pub role: Option<RoleChoice>,
-    /// Use this member
+    /// Use this member. With --uri or --driver, the string names only its server
     #[arg(short, long)]
     pub member: Option<String>,
     /// Print a URI for applications instead. It names all members, and leads to the primary or to --role
@@ -61,13 +61,16 @@ pub struct Dsn {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(2..=3600))]
     pub timeout: Option<u32>,
     /// Print a configuration for HAProxy on the application's host, and on standard error the string for it
-    #[arg(long, conflicts_with_all = ["member", "sessions", "direct", "timeout"])]
+    #[arg(long, group = "program", conflicts_with_all = ["member", "sessions", "direct", "timeout"])]
     pub haproxy: bool,
+    /// Print a scrape configuration with which Prometheus finds all members
+    #[arg(long, group = "program", conflicts_with_all = ["role", "member", "uri", "driver", "sessions", "direct", "timeout"])]
+    pub prometheus: bool,
     /// HAProxy's port for the primary. The next one is for the standbys. Default: 5000
     #[arg(long, value_name = "PORT", requires = "haproxy")]
     pub listen_port: Option<u16>,
-    /// The CA certificate on the application's host. Default: /etc/haproxy/patroni-ca.crt
-    #[arg(long, value_name = "FILE", requires = "haproxy")]
+    /// The CA certificate on the host of HAProxy or Prometheus. Default: patroni-ca.crt in /etc/haproxy or /etc/prometheus
+    #[arg(long, value_name = "FILE", requires = "program")]
     pub ca_file: Option<String>,
     /// The client certificate and key for HAProxy's checks, if the REST API requires one
     #[arg(long, value_name = "FILE", requires = "haproxy")]
@@ -81,6 +84,9 @@ pub struct Dsn {
     /// The user in the string
     #[arg(short = 'U', long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub username: Option<String>,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
 }
 
 #[derive(Debug, Args)]
@@ -152,4 +158,16 @@ pub struct Version {
     pub cluster_name: Option<String>,
     /// Member names. Default: all
     pub member_names: Vec<String>,
+    /// Output format
+    #[arg(short, long, default_value = "pretty")]
+    pub format: ReportFormat,
+}
+
+#[derive(Debug, Args)]
+pub struct Wait {
+    /// Cluster name. Default: the configured scope
+    pub cluster_name: Option<String>,
+    /// After this time, say what is missing and exit with 1. 0 checks once
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    pub timeout: u32,
 }

@@ -96,7 +96,7 @@ fn blocking_operation(cluster: &Cluster) -> Option<String> {
         OperationKind::Upgrade(upgrade) => !upgrade.has_started() || upgrade.step == UpgradeStep::Rollback,
         OperationKind::Restore(restore) => restore.step != RestoreStep::Wait,
         OperationKind::Restart(_) | OperationKind::Switch(_) => true,
-        OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Unknown => false,
+        OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Set(_) | OperationKind::Unknown => false,
     };
     blocks.then(|| format!("an operation is under way ({}); try again when it has ended", operation.summary()))
 }

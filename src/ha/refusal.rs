@@ -58,6 +58,8 @@ pub enum UpgradeRefusal {
     NotStandby(String),
     #[error("{0} cannot stay on the old version, because commits need it as a synchronous standby")]
     NeededForCommits(String),
+    #[error("{0} cannot stay on the old version: it is delayed or reporting, and a rollback would make it the primary")]
+    UnfitToKeep(String),
     #[error("the new version has been started; use patronictl upgrade --finish or --rollback")]
     Started,
     #[error(
@@ -141,6 +143,12 @@ pub enum MembershipRefusal {
          synchronous_mode_strict off"
     )]
     NeededForCommits(String),
+    #[error("without {0}, no member could take over from the leader; add or repair one first")]
+    LastSuccessor(String),
+    #[error("{0} is a witness, which has no PostgreSQL")]
+    Witness(String),
+    #[error("{0}")]
+    Purpose(String),
     #[error("the removal can no longer be undone; wait for it, and let the host join again")]
     Irreversible,
 }

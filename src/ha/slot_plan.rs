@@ -83,7 +83,14 @@ fn add_members(node: Node<'_>, wanted: &mut Wanted) {
         let sharing = owners.entry(name.clone()).or_default();
         sharing.push(member.name.as_str());
         if sharing.len() == 1 {
-            let lsn = if active { None } else { member_position(node, member, &name) };
+            // A delayed standby finds each segment in the archive by the time it needs it, so it does not connect again.
+            let restores =
+                member.awaits_delay() && member.data.replication_state.as_deref() == Some("in archive recovery");
+            let lsn = match active {
+                true => member.data.xlog_location.filter(|_| restores),
+                false => member_position(node, member, &name),
+            };
+            let active = active && !restores;
             wanted.slots.push(WantedSlot { expected_active: Some(active), ..WantedSlot::physical(&name, lsn) });
         }
     }

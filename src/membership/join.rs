@@ -2,6 +2,7 @@
 
 use super::{Secrets, State, pki};
 use crate::cluster::membership::{Certificate, Enrolled, Membership, Ports};
+use crate::cluster::purpose::Purpose;
 use crate::cluster::{Cluster, slot_name};
 use crate::config::DynamicConfig;
 use crate::types::Wall;
@@ -45,6 +46,8 @@ pub struct Applicant {
     pub ports: Ports,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
+    #[serde(default, skip_serializing_if = "Purpose::is_default")]
+    pub purpose: Purpose,
     /// The major version of its PostgreSQL.
     pub major: Option<u32>,
     pub time: Wall,
@@ -80,6 +83,9 @@ pub struct Description {
     /// Versions before 0.5.0 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<Adoption>,
+    /// An agent without this would admit a reporting host as an ordinary standby.
+    #[serde(default)]
+    pub knows_roles: bool,
 }
 
 /// What `join --adopt` compares a standby with.
@@ -99,7 +105,11 @@ impl Adoption {
         Self {
             system_id: cluster.initialize.clone(),
             leader: cluster.leader_name().map(ToString::to_string),
-            voters: membership.members.values().filter(|it| it.ports.raft.is_some() && it.applied > 0).count(),
+            voters: membership
+                .members
+                .values()
+                .filter(|it| it.ports.raft.is_some() && it.applied > 0 && !it.is_reporting())
+                .count(),
             dynamic: cluster.config.as_ref().map(|config| Map::clone(&config.data)).into(),
         }
     }
@@ -109,6 +119,17 @@ impl Adoption {
 pub struct Welcome {
     pub membership: Membership,
     pub secrets: Secrets,
+    /// The webhook of the member that has admitted a server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook: Option<Webhook>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Webhook {
+    /// The section of the configuration, without `cacert`.
+    pub section: Value,
+    /// The contents of the file that `cacert` names.
+    pub authorities: Option<String>,
 }
 
 /// Whether the string can be the name of a cluster or a member.
@@ -160,12 +181,19 @@ impl Reception<'_> {
         let key = pki::digest_of(&host.key).map_err(|_| "the request has no valid public key")?;
         self.check_unique(host, &key)?;
         let (address, names) = (host.address.clone(), host.names.clone());
-        let mut entry = Enrolled { address, names, ports: host.ports, site: host.site.clone(), ..Enrolled::default() };
+        let mut entry = Enrolled {
+            address,
+            names,
+            ports: host.ports,
+            site: host.site.clone(),
+            purpose: host.purpose.clone(),
+            ..Enrolled::default()
+        };
         entry.certificate = self.certificate(host, &entry).map_err(|error| format!("the certificate: {error}"))?;
         let secrets = if entry.is_witness() { self.state.secrets.for_witness() } else { self.state.secrets.clone() };
         let mut membership = self.membership.next_version();
         membership.members.insert(host.name.clone(), entry);
-        Ok(Welcome { membership, secrets })
+        Ok(Welcome { membership, secrets, webhook: None })
     }
 
     fn certificate(&self, host: &Applicant, entry: &Enrolled) -> Result<Certificate, super::MembershipError> {
@@ -197,6 +225,10 @@ impl Reception<'_> {
         let has_hosts = host.names.len() <= MAX_NAMES && host.names.iter().chain([&host.address]).all(|n| is_host(n));
         if !is_name(&host.name) || !host.site.as_deref().is_none_or(is_name) || !has_hosts {
             return Err("the request has an invalid name or address".to_owned());
+        }
+        host.purpose.check()?;
+        if host.ports.postgres.is_none() && !host.purpose.is_default() {
+            return Err("a witness has no role".to_owned());
         }
         let is_embedded = self.membership.members.values().any(|member| member.ports.raft.is_some());
         if host.ports.raft.is_some() != is_embedded || host.ports.internal().next().is_none() {

@@ -83,7 +83,11 @@ pub(super) fn files(state: &State, dir: &Path) -> Result<Vec<(&'static str, Stri
         add(raft(state, &tls));
     }
     if !entry.is_witness() {
+        add(json!({"postgresql": {"parameters": entry.purpose.parameters}}));
         add(server(state, &tls));
+        if entry.is_reporting() {
+            add(json!({"membership": {"role": entry.purpose.role, "delay": entry.purpose.delay}}));
+        }
         add(json!({"membership": {"pg_hba": pg_hba(), "pg_ident": pg_ident(membership)}}));
     }
     files.push((LAYER_FILE, format!("{HEADER}{}", yaml::dump(&without_nulls(Value::Object(tree)), false))));
@@ -106,7 +110,10 @@ fn phase(membership: &Membership) -> Option<Phase> {
 fn raft(state: &State, tls: &OwnFiles) -> Value {
     let partners: Vec<String> = state.membership.members.values().filter_map(|member| member.raft_address()).collect();
     let revoked: Vec<&String> = state.membership.revoked.keys().collect();
-    json!({"raft": {"partner_addrs": partners, "password": state.secrets.raft_password,
+    let reporting = state.membership.members.values().filter(|member| member.is_reporting());
+    let spares: Vec<String> = reporting.filter_map(|member| member.raft_address()).collect();
+    let spares = (!spares.is_empty()).then_some(spares);
+    json!({"raft": {"partner_addrs": partners, "spare_voters": spares, "password": state.secrets.raft_password,
         "cacert": tls.ca, "cert": tls.cert, "key": tls.key, "revoked_keys": revoked}})
 }
 

@@ -2,6 +2,7 @@
 
 use super::{MembershipError, Secrets, Stage, State};
 use crate::cluster::membership::Membership;
+use crate::cluster::purpose::{MemberRole, PurposeChange};
 use crate::types::Wall;
 
 impl State {
@@ -57,6 +58,10 @@ impl State {
             others.for_each(|(name, other)| membership.expel(name, other, now));
         }
         membership.tokens.clear();
+        // This host must lead now.
+        if let Some(own) = membership.members.get_mut(&self.name) {
+            own.purpose = own.purpose.with(&PurposeChange { role: Some(MemberRole::Standby), ..Default::default() });
+        }
         // This also shuts out the hosts that joined while this one was cut off, whose keys it does not know.
         state.secrets.raft_password = Some(Secrets::password()?);
         if let Some(next) = &mut state.next {

@@ -27,7 +27,17 @@ const SERVER: Ports = Ports {
 fn applicant(number: usize, key: &str, now: Wall) -> Applicant {
     let (name, address) = (format!("db{number}"), format!("10.0.0.{number}"));
     let key = pki::public_key(key).unwrap();
-    Applicant { names: vec![name.clone()], name, address, ports: SERVER, site: None, major: Some(15), time: now, key }
+    Applicant {
+        names: vec![name.clone()],
+        name,
+        address,
+        ports: SERVER,
+        site: None,
+        major: Some(15),
+        time: now,
+        key,
+        purpose: Default::default(),
+    }
 }
 
 struct World {
@@ -58,7 +68,7 @@ impl World {
         world.lead(0);
         for (number, ports) in [(2, SERVER), (3, Ports { raft: Some(2222), ..Ports::default() })] {
             let key = pki::new_key().unwrap();
-            let join::Welcome { membership, secrets } =
+            let join::Welcome { membership, secrets, .. } =
                 world.admit(&Applicant { ports, ..applicant(number, &key, now) }).unwrap();
             world.cluster.membership = Some(Arc::new(membership.clone()));
             world.states.push(State {

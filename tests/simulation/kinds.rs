@@ -15,7 +15,7 @@ pub struct Kind {
     pub minutes: u64,
 }
 
-pub const KINDS: [Kind; 12] = [
+pub const KINDS: [Kind; 13] = [
     Kind { name: "random", options: drawn, minutes: 120 },
     Kind { name: "init", options: initialized, minutes: 120 },
     Kind { name: "witness", options: with_witness, minutes: 30 },
@@ -30,6 +30,7 @@ pub const KINDS: [Kind; 12] = [
     Kind { name: "operations", options: operating, minutes: 120 },
     Kind { name: "restores", options: restoring, minutes: 120 },
     Kind { name: "operations-init", options: operating_after_init, minutes: 30 },
+    Kind { name: "reporting", options: reporting, minutes: 30 },
     Kind { name: "planned", options: super::planned_at_random, minutes: 0 },
     Kind { name: "embedded", options: on_real_store, minutes: 15 },
 ];
@@ -102,6 +103,10 @@ pub fn operating(seed: u64, length: Duration) -> Options {
 
 pub fn restoring(seed: u64, length: Duration) -> Options {
     Options { operations: Some(Layout::Backups), ..operating(seed, length) }
+}
+
+pub fn reporting(seed: u64, length: Duration) -> Options {
+    Options { operations: Some(Layout::Reporting), store: StoreSetup::OnMembers, ..operating_after_init(seed, length) }
 }
 
 /// Two voters would not survive the loss of one, so a pair of clusters keeps its external DCS.

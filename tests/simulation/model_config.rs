@@ -191,6 +191,9 @@ pub fn settings(world: &Inner, node: usize, dynamic: Map<String, Value>) -> Arc<
         {
             s.tags.insert(tag.to_owned(), value);
         }
+        if world.is_reporting(node) {
+            patroni::config::membership::make_reporting(s, crate::operations::DELAY.as_secs());
+        }
         s.scope = "sim".to_owned();
         s.site = world.sites.get(node).copied().flatten().map(str::to_owned);
         s.global = global(&dynamic);

@@ -23,6 +23,7 @@ impl ModelPostgres {
         let start = if is_held { start + super::run::STEP } else { start };
         let replay = if inner.rng.u32(0..3) == 0 { inner.span(100, 8000) } else { Duration::ZERO };
         let left = if replay.is_zero() { 0 } else { inner.rng.u64(0..300) * 1024 };
+        let replay = replay + crate::operations::DELAY * u32::from(inner.is_reporting(self.node));
         let name = inner.name(self.node);
         // The consent of all members in failsafe mode is the same right as the lease.
         let leased = inner.may_lead(self.node, now) || inner.is_promised(self.node, now);

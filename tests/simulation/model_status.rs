@@ -30,6 +30,7 @@ impl Inner {
             receive_lsn: server.received().filter(|_| process.in_recovery && !replays),
             wal_flush: if server.delays.wal_disk_stalls { WalFlush::Awaited } else { WalFlush::Done },
             replay_paused: false,
+            awaits_delay: replays && self.is_reporting(node),
             control_timeline: Some(data.checkpoint_timeline),
             receiver,
             restore_command: None,

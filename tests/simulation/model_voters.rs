@@ -22,7 +22,9 @@ impl Inner {
     }
 
     fn is_voter(&self, node: usize) -> bool {
-        node == self.members() || self.voters.joined[node] && !self.is_removed(node)
+        let has_joined = |node: &usize| self.voters.joined[*node] && !self.is_removed(*node);
+        let is_needed = !self.is_reporting(node) || (0..3).filter(has_joined).count() == 2;
+        node == self.members() || has_joined(&node) && is_needed
     }
 
     /// A member that is cut off from the DCS does not reach the witness.

@@ -78,14 +78,25 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The agent at {{ $labels.instance }} does not respond"
-          description: The member does not take part in the cluster, and no other alert covers its PostgreSQL.
+          description: >-
+            The member does not take part in the cluster, and no other alert covers its PostgreSQL.{{ if $labels.member_role }}
+            It is a reporting member, so the others do not depend on it.{{ end }}
       - alert: PatroniPostgresDown
-        expr: patroni_postgres_running == 0 unless on (scope, name) patroni_upgrade_kept == 1
+        expr: >-
+          patroni_postgres_running == 0 unless on (scope, name) patroni_upgrade_kept == 1
+          unless on (scope, name) patroni_reporting == 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "PostgreSQL of {{ $labels.name }} ({{ $labels.scope }}) is not running"
           description: See `patroni_postgres_state` and the member's log.
+      - alert: PatroniReportingDown
+        expr: patroni_postgres_running == 0 and on (scope, name) patroni_reporting == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "PostgreSQL of the reporting member {{ $labels.name }} ({{ $labels.scope }}) is not running"
+          description: The other members do not depend on it. See `patroni_postgres_state` and the member's log.
       - alert: PatroniDcsSilent
         expr: time() - patroni_dcs_last_seen > 60
         for: 1m
@@ -98,13 +109,16 @@ groups:
           max by (scope) ({__name__=~"patroni_xlog_location|patroni_xlog_received_location"})
           - on (scope) group_right () (patroni_xlog_replayed_location and on (scope, name) patroni_replica == 1)
           > 100 * 1024 * 1024 unless on (scope, name) patroni_upgrade_kept == 1
+          unless on (scope, name) max_over_time(patroni_replay_awaits_delay[2m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) is {{ $value | humanize1024 }}B behind"
           description: A replica that lags more than `maximum_lag_on_failover` cannot take over.
       - alert: PatroniReplicaNotStreaming
-        expr: patroni_postgres_streaming == 0 and on (scope, name) patroni_replica == 1
+        expr: >-
+          patroni_postgres_streaming == 0 and on (scope, name) patroni_replica == 1
+          unless on (scope, name) max_over_time(patroni_replay_awaits_delay[2m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -128,6 +142,7 @@ groups:
         expr: >-
           max by (scope) (patroni_postgres_timeline)
           - on (scope) group_right () (patroni_postgres_timeline and on (scope, name) patroni_postgres_running == 1) > 0
+          unless on (scope, name) max_over_time(patroni_replay_awaits_delay[2m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

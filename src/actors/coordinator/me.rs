@@ -8,10 +8,9 @@ use crate::config::python::truth;
 use crate::config::settings::Postgresql;
 use crate::dcs::raft::RaftSettings;
 use crate::ha::Me;
-use crate::postgres::configuration::{parameters, restore_gate};
+use crate::postgres::configuration::restore_gate;
 use crate::postgres::connection::listening::Listening;
 use crate::types::address::{netloc, split_host_port};
-use crate::types::quantity::parse_int;
 use serde_json::{Map, Value};
 
 /// `dynamic` is `bootstrap.dcs` or the last dynamic configuration seen.
@@ -30,7 +29,7 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         dynamic_config: dynamic.clone().into(),
         replica_method_without_leader: methods.iter().any(|m| m.options.get("no_leader").is_some_and(truth)),
         has_replica_scripts: methods.iter().any(|method| method.name != "basebackup"),
-        is_delayed: is_delayed(postgresql),
+        is_delayed: postgresql.is_delayed(),
         has_pre_promote: postgresql.pre_promote.is_some(),
         has_restore_command: restore_gate::configured(settings).is_some(),
         store: settings.store.name().to_owned(),
@@ -39,12 +38,6 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         raft_address: (settings.store.name() == "raft").then(|| RaftSettings::of(&settings.store).self_addr).flatten(),
         reserves_timelines: Some(true),
     }
-}
-
-fn is_delayed(postgresql: &Postgresql) -> bool {
-    let recovery = postgresql.by_role.replica.as_ref().map_or(&postgresql.recovery_conf, |own| &own.recovery_conf);
-    let delay = parameters::get(recovery, "recovery_min_apply_delay");
-    delay.and_then(|text| parse_int(text, Some("ms"))).is_some_and(|delay| delay > 0)
 }
 
 /// Adds the configured ports to the membership actor's report.

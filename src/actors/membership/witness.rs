@@ -80,7 +80,9 @@ pub fn run(path: &Path, dir: &Path, scope: &str, log: &Logging) -> anyhow::Resul
 impl Witness {
     async fn reread(&self) -> anyhow::Result<ControllerConfig> {
         let config = ControllerConfig::load(Some(&self.path), text_variables(), &raft::KIND)?;
-        self.node.security().adopt(&RaftSettings::of(&config.store))?;
+        let settings = RaftSettings::of(&config.store);
+        self.node.security().adopt(&settings)?;
+        raft::Service::adopt(&*self.node, &settings);
         self.dcs.adopt(&config.store);
         self.dcs.confirm_adopted(&config.store).await?;
         Ok(config)

@@ -140,6 +140,10 @@ impl Holder {
         let Known { settings, transport, cluster } = self.known.borrow().clone();
         let link = self.link().await?;
         let Some((cluster, ttl)) = cluster else { return Ok(State::AwaitingLease) };
+        // The applications must not depend on a reporting host.
+        if settings.membership.is_reporting {
+            return self.give_up(&link).await.map(|()| State::AwaitingLease);
+        }
         if !link.is_assigned()
             && let Some(mac) = link.other_user().await?
         {

@@ -1,4 +1,4 @@
-//! Read-only endpoints: /cluster, /history, /explain, /doctor and /metrics.
+//! Read-only endpoints: /cluster, /history, /targets, /explain, /doctor and /metrics.
 
 use super::{Call, Refusal};
 use crate::api::{Facts, Reply, metrics, own_metrics};
@@ -56,6 +56,11 @@ pub async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
     let cluster = latest(call).await?;
     let lines = cluster.history.as_ref().map(|h| h.lines.as_slice()).unwrap_or_default();
     Ok(Reply::json(200, &lines.iter().map(line).collect::<Vec<_>>()))
+}
+
+/// GET /targets. After an error, Prometheus keeps the targets that it has.
+pub async fn targets(call: &Call<'_>) -> Result<Reply, Refusal> {
+    Ok(Reply::json(200, &crate::cluster::targets::targets(&*latest(call).await?, &call.snapshot.settings.scope)))
 }
 
 /// GET /metrics.

@@ -1,20 +1,23 @@
 //! GET and POST /join, for `patroni join`. They exist only in a cluster that `patroni init` created. The token replaces
 //! the API's login.
 
+use super::operation::can_take_part;
 use super::{Call, Refusal, info, refusal};
 use crate::api::Reply;
 use crate::api::call::Body;
 use crate::cluster::Cluster;
 use crate::cluster::defaults::sizes_in;
 use crate::cluster::membership::{Membership, WAL_LIMIT};
+use crate::config::settings::WebhookFormat;
 use crate::dcs::DcsError;
 use crate::membership::join::{self, Applicant, Description, Reception, Request, Step};
 use crate::membership::token::JoinToken;
 use crate::membership::{self, MembershipError, State, pki};
 use crate::types::Mono;
 use actix_web::web::Payload;
+use futures_util::future::join_all;
 use serde_json::json;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -121,6 +124,7 @@ fn describe(call: &Call<'_>, cluster: &Cluster, membership: &Membership, major: 
         session_port: settings.proxy.session_listen.as_ref().map(|(_, port)| *port),
         unlisted_clients: Some(settings.proxy.unlisted_clients),
         vip: membership.vip,
+        knows_roles: true,
         scope: settings.scope.clone(),
         namespace: settings.namespace.clone(),
         major,
@@ -130,6 +134,29 @@ fn describe(call: &Call<'_>, cluster: &Cluster, membership: &Membership, major: 
         dcs: (settings.store.name() != "raft").then(|| (settings.store.name().to_owned(), settings.store.as_written())),
         members: running.map(|(name, member)| (name.clone(), member.address.clone(), member.ports)).collect(),
     }
+}
+
+/// Any server may become the leader, and must then post the incidents.
+async fn webhook(call: &Call<'_>) -> Option<join::Webhook> {
+    let own = &call.snapshot.settings.webhook;
+    let format = match own.format {
+        WebhookFormat::Json => "json",
+        WebhookFormat::Slack => "slack",
+        WebhookFormat::Alertmanager => "alertmanager",
+    };
+    let headers = own.headers.iter().map(|(name, value)| (name.as_str(), String::from_utf8_lossy(value.as_bytes())));
+    let headers: BTreeMap<_, _> = headers.collect();
+    let section =
+        json!({"url": own.url.as_ref()?.reveal(), "format": format, "headers": headers, "use_proxy": own.use_proxy});
+    let authorities = match &own.cacert {
+        Some(file) => {
+            let text = tokio::time::timeout(DISK_TIMEOUT, tokio::fs::read_to_string(file)).await.ok()?.ok()?;
+            // The file can have a private key too.
+            Some(pki::certificates(&text).ok()?)
+        }
+        None => None,
+    };
+    Some(join::Webhook { section, authorities })
 }
 
 async fn admit(call: &Call<'_>, request: &Request, host: &Applicant, major: u32) -> Result<Reply, Refusal> {
@@ -142,6 +169,13 @@ async fn admit(call: &Call<'_>, request: &Request, host: &Applicant, major: u32)
         let reception =
             Reception { cluster: &cluster, membership, state: &state, authorities: &authorities, major, now };
         let mut welcome = reception.admit(host).map_err(|reason| refusal(412, reason))?;
+        if !host.purpose.is_default() {
+            // An older agent would drop the role from the key.
+            let others = cluster.members.iter().filter(|member| member.name != state.name.as_str());
+            let asked = others
+                .map(|it| can_take_part(call, it.name.as_str(), it.data.api_url.as_deref().unwrap_or_default(), "set"));
+            join_all(asked).await.into_iter().collect::<Result<(), _>>().map_err(|reason| refusal(412, reason))?;
+        }
         if matches!(request.step, Step::Check { .. }) {
             let closed = |reason| refusal(412, format!("{} {reason}; open that port in the firewall", state.name));
             return join::reach(&host.address, &host.ports)
@@ -160,6 +194,7 @@ async fn admit(call: &Call<'_>, request: &Request, host: &Applicant, major: u32)
                 );
                 call.wake();
                 welcome.membership.tokens.clear();
+                welcome.webhook = if host.ports.postgres.is_some() { webhook(call).await } else { None };
                 return Ok(Reply::json(200, &welcome));
             }
             Err(DcsError::Conflict(_)) => {}

@@ -188,6 +188,7 @@ impl Call<'_> {
             Route::Config => config::get(self).await,
             Route::Metrics => Ok(info::metrics(self, &self.facts(HEALTH_CHECK).await)),
             Route::FailsafeMembers => Ok(failsafe::get(self)),
+            Route::Targets => info::targets(self).await,
             Route::Doctor => Ok(info::doctor(self).await),
             Route::Explain => Ok(info::explain(self).await),
             Route::PatchConfig => config::patch(self, payload).await,

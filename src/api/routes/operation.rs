@@ -5,9 +5,12 @@ use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
 use crate::api::{MemberRequest, Reply};
-use crate::cluster::operation::{OPERATION_KINDS, UpgradeStep, abridged, token_digest};
-use crate::cluster::{Member, Operation};
+use crate::cluster::operation::{Assignment, OPERATION_KINDS, OperationKind, UpgradeStep, abridged, token_digest};
+use crate::cluster::purpose::{MemberRole, PurposeChange, parse_delay};
+use crate::cluster::{Cluster, Member, Operation};
 use crate::config::loose::{parse_bool, parse_int};
+use crate::config::parameters::spelled;
+use crate::config::python;
 use crate::dcs::DcsError;
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::ha::operation::{self, Action, OperationRequest, Situation};
@@ -87,18 +90,40 @@ pub fn requested(body: &Map<String, Value>) -> Result<OperationRequest, String> 
             let member = given("member").and_then(Value::as_str).ok_or("member must be a member's name")?;
             (OperationRequest::Remove { member: abridged(member) }, ["member"].as_slice())
         }
+        Some("set") => {
+            let member = given("member").and_then(Value::as_str).ok_or("member must be a member's name")?;
+            let requested = OperationRequest::Set { member: abridged(member), change: purpose_change(body)? };
+            (requested, ["member", "role", "delay", "parameters"].as_slice())
+        }
         Some("switch") => (OperationRequest::Switch(switch::requested(body, flag("check")?)?), switch::KEYS.as_slice()),
         Some("restore") => {
             let requested = backup::restore_request(body, flag("confirmed")?, flag("no_rollback")?)?;
             (OperationRequest::Restore(Box::new(requested)), backup::RESTORE_KEYS.as_slice())
         }
-        _ => return Err("kind must be restart, upgrade, rotate, remove, switch or restore".to_owned()),
+        _ => return Err("kind must be restart, upgrade, rotate, remove, set, switch or restore".to_owned()),
     };
     // A misspelt `check` must not start an upgrade.
     match body.keys().find(|key| !keys.contains(&key.as_str()) && !["kind", "requested_by"].contains(&key.as_str())) {
         Some(key) => Err(format!("{} is not a parameter of this kind; use {}", abridged(key), keys.join(", "))),
         None => Ok(requested),
     }
+}
+
+fn purpose_change(body: &Map<String, Value>) -> Result<PurposeChange, &'static str> {
+    let given = |key: &str| body.get(key).filter(|value| !value.is_null());
+    let role =
+        given("role").map(|role| serde_json::from_value(role.clone()).or(Err("role must be standby or reporting")));
+    let parameters =
+        given("parameters").map(|all| all.as_object().ok_or("parameters must be an object")).transpose()?;
+    let parameter = |(name, value): (&String, &Value)| match spelled(value) {
+        None if !value.is_null() => Err("the value of a parameter must be a string, a number, a boolean or null"),
+        text => Ok((name.clone(), text)),
+    };
+    Ok(PurposeChange {
+        role: role.transpose()?,
+        delay: given("delay").map(|delay| parse_delay(&python::text(delay))).transpose()?,
+        parameters: parameters.into_iter().flatten().map(parameter).collect::<Result<_, _>>()?,
+    })
 }
 
 async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refusal> {
@@ -130,6 +155,10 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
     // A removal must work while members are unreachable.
     // A restore needs only the member that recovers, and those whose agents could ignore it.
     let is_needed = |member: &Member| {
+        // A reporting host may just have been switched off. Its agent knows this kind, since it knows its role.
+        if matches!(operation.kind, OperationKind::Restart(_) | OperationKind::Set(_)) {
+            return !cluster.is_reporting(member.name.as_str());
+        }
         let knows_backups = cluster.backup.as_ref().is_some_and(|state| state.ready.contains(member.name.as_str()));
         operation.restore().is_none_or(|restore| member.name == restore.member.as_str() || !knows_backups)
     };
@@ -146,6 +175,9 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
     responses.into_iter().collect::<Result<(), String>>().map_err(|reason| refusal(412, reason))?;
     if matches!(requested, OperationRequest::Rotate(_)) {
         all_voters_respond(call).await.map_err(|reason| refusal(412, reason))?;
+    }
+    if let OperationKind::Set(assignment) = &operation.kind {
+        keeps_majority(call, &cluster, assignment).await.map_err(|reason| refusal(412, reason))?;
     }
     if let Some(requested) = of_switch {
         let lost_slots = switch::check(call, &cluster, requested).await?;
@@ -173,7 +205,20 @@ async fn all_voters_respond(call: &Call<'_>) -> Result<(), String> {
     }
 }
 
-async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, kind: &str) -> Result<(), String> {
+/// A member that becomes reporting loses its vote, unless it is the third voter.
+async fn keeps_majority(call: &Call<'_>, cluster: &Cluster, wanted: &Assignment) -> Result<(), String> {
+    let hosts = cluster.enrolled().into_iter().flat_map(|membership| &membership.members);
+    let (own, others): (Vec<_>, Vec<_>) =
+        hosts.filter(|(_, host)| !host.is_reporting()).partition(|(name, _)| **name == wanted.member);
+    let loses_vote = wanted.purpose.role == MemberRole::Reporting && others.len() != 2;
+    let Some(address) = own.first().and_then(|(_, host)| host.raft_address()).filter(|_| loses_vote) else {
+        return Ok(());
+    };
+    let nodes = Nodes::new(&RaftSettings::of(&call.snapshot.settings.store), call.app.gateway.clock());
+    nodes.map_err(|error| error.to_string())?.check_removal(&address, MEMBER_TIMEOUT).await
+}
+
+pub(super) async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, kind: &str) -> Result<(), String> {
     let url = format!("{}/operation", origin::of_api_url(api_url).unwrap_or_default());
     let request = MemberRequest { method: "GET", url, timeout: MEMBER_TIMEOUT, ..MemberRequest::default() };
     let response = call.app.gateway.ask_member(request).await.map_err(|error| {

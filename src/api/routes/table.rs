@@ -16,6 +16,8 @@ pub enum Route {
     Cluster,
     /// GET /history
     History,
+    /// GET /targets
+    Targets,
     /// GET /config
     Config,
     /// GET /metrics
@@ -92,12 +94,13 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the entire path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 45] = [
+pub const ROUTES: [(&str, &str, Route); 46] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
     ("GET", "cluster", Route::Cluster),
     ("GET", "history", Route::History),
+    ("GET", "targets", Route::Targets),
     ("GET", "config", Route::Config),
     ("GET", "metrics", Route::Metrics),
     ("GET", "failsafe", Route::FailsafeMembers),

@@ -92,9 +92,16 @@ pub fn group(
         "loss": loss(&report.succession, leader),
         "members": view.members.iter().map(shown).collect::<Vec<_>>(),
         "witnesses": witnesses(cluster, voters),
+        "reporting": reporting(cluster),
         "sites": report.sites.iter().map(|site| site_loss(site, cluster, leader)).collect::<Vec<_>>(),
         "findings": findings,
     })
+}
+
+/// The delay in seconds of each reporting member, also of those that are off.
+fn reporting(cluster: &Cluster) -> BTreeMap<&String, u64> {
+    let all = cluster.enrolled().into_iter().flat_map(|membership| &membership.members);
+    all.filter(|(_, entry)| entry.is_reporting()).map(|(name, entry)| (name, entry.purpose.delay)).collect()
 }
 
 /// `running` is null until this member has checked the voters.
@@ -162,6 +169,7 @@ fn member(
         "scheduled_restart": view.scheduled_restart.as_ref().map(|restart| &restart.schedule),
         "progress": status.progress,
         "tags": view.tags,
+        "awaits_delay": cluster.member(&view.name).is_some_and(|member| member.awaits_delay()),
         "lease": status.ui.as_ref().and_then(|ui| ui.lease?),
         "latest": status.ui.as_ref().map(|ui| &ui.latest),
     })

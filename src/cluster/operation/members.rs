@@ -1,6 +1,7 @@
 //! The state of the operations that change the `membership` key.
 
 use crate::cluster::membership::{Phase, Rotated};
+use crate::cluster::purpose::Purpose;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -8,6 +9,13 @@ pub struct Rotate {
     pub what: Rotated,
     /// A copy of the phase in the `membership` key.
     pub phase: Phase,
+}
+
+/// A change of a member's purpose. It has no steps: the members act until the cluster agrees with it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Assignment {
+    pub member: String,
+    pub purpose: Purpose,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

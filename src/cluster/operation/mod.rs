@@ -11,7 +11,7 @@ mod task;
 mod upgrade;
 
 pub use generation::EarlierUpgrade;
-pub use members::{Removal, RemovalStep, Rotate};
+pub use members::{Assignment, Removal, RemovalStep, Rotate};
 pub use restart::{RollingRestart, Turn};
 pub use restore::{Restore, RestoreStep, Restored};
 pub use restore_task::{RestoreReport, RestoreTask, RestoreWork};
@@ -24,7 +24,7 @@ use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 
 /// The kinds that this agent can take part in.
-pub const OPERATION_KINDS: [&str; 6] = ["restart", "upgrade", "rotate", "remove", "switch", "restore"];
+pub const OPERATION_KINDS: [&str; 7] = ["restart", "upgrade", "rotate", "remove", "set", "switch", "restore"];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -67,6 +67,7 @@ pub enum OperationKind {
     Upgrade(Box<Upgrade>),
     Rotate(Rotate),
     Remove(Removal),
+    Set(Assignment),
     Switch(Box<Switch>),
     Restore(Box<Restore>),
     /// Written by a newer agent. This one does not change it.
@@ -248,6 +249,7 @@ impl Operation {
             OperationKind::Upgrade(upgrade) => upgrade.title(),
             OperationKind::Rotate(rotate) => rotate.title().to_owned(),
             OperationKind::Remove(removal) => format!("removal of {}", removal.member),
+            OperationKind::Set(assignment) => format!("change of {}", assignment.member),
             OperationKind::Switch(switch) => switch.title(),
             OperationKind::Restore(restore) => restore.title(),
             OperationKind::Unknown => "operation of an unknown kind".to_owned(),
@@ -269,6 +271,7 @@ impl Operation {
             (OperationState::Running, OperationKind::Upgrade(upgrade)) => upgrade.progress(),
             (OperationState::Running, OperationKind::Rotate(rotate)) => rotate.progress().to_owned(),
             (OperationState::Running, OperationKind::Remove(removal)) => removal.progress().to_owned(),
+            (OperationState::Running, OperationKind::Set(_)) => "applying it on all members".to_owned(),
             (OperationState::Running, OperationKind::Switch(switch)) => switch.progress(),
             (OperationState::Running, OperationKind::Restore(restore)) => restore.progress(),
             (OperationState::Running, OperationKind::Unknown) => "running".to_owned(),

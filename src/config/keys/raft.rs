@@ -51,6 +51,8 @@ pub const KEYS: &[Key] = &[
     key("revoked_keys", TEXTS, "SHA-256 digests of public keys (DER) that this node rejects, also on open connections")
         .protects()
         .values("a list of hexadecimal strings"),
+    key("spare_voters", TEXTS, "nodes that vote only while exactly two other nodes do; the same on all nodes")
+        .values("a list of HOST:PORT"),
     key(
         "append_entries_period",
         Rule::Time,

@@ -71,6 +71,8 @@ pub struct MembershipSettings {
     pub dir: Option<PathBuf>,
     /// The version of the `membership` key that these settings reflect.
     pub version: u64,
+    /// This member has the role `reporting`.
+    pub is_reporting: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

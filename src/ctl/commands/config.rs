@@ -52,6 +52,12 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     if !args.quiet {
         show_diff(context, &before, &after)?;
     }
+    if stored.data.contains_key("backup") && !data.contains_key("backup") {
+        context.console.complain(
+            "WARNING: this removes the section backup, which stops the backups and the WAL archiving. Keep the section, \
+             or run patronictl backup disable",
+        );
+    }
     let concerns_server =
         !config_check::changed_parameters(&stored.data, &data).is_empty() || Change::is_in(&stored.data, &data);
     let version = if concerns_server { server_version(context, &cluster).await } else { None };
@@ -92,7 +98,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     Ok(())
 }
 
-async fn server_version(context: &Context<'_>, cluster: &Cluster) -> Option<PgVersion> {
+pub(super) async fn server_version(context: &Context<'_>, cluster: &Cluster) -> Option<PgVersion> {
     let status =
         ask::all(context, &[cluster.leader_member()?], "patroni", ask::TIMEOUT).await.first()?.read::<Value>()?;
     u32::try_from(status.get("server_version")?.as_u64()?).ok().map(PgVersion)

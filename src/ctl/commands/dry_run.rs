@@ -11,6 +11,7 @@ use crate::diagnosis::succession::verdict;
 use crate::diagnosis::units::bytes;
 use crate::ha::election::Request;
 use crate::types::Lsn;
+use serde_json::json;
 
 /// Exits with 1 if the request would not be carried out.
 pub(super) async fn run(
@@ -28,7 +29,10 @@ pub(super) async fn run(
     let (lines, has_winner) = forecast(cluster, &responses, request, leader.first().and_then(|(_, it)| it.location()));
     context.console.line(&lines.join("\n"));
     let leader = leader.iter().find(|(_, response)| response.result.is_ok()).map(|(member, _)| **member);
-    if let Ok(winners) = handover::successors(cluster, &responses, request) {
+    let winners = handover::successors(cluster, &responses, request).ok();
+    let (candidates, message) = (winners.clone().unwrap_or_default(), lines.join("\n"));
+    context.console.result(&json!({"result": "dry_run", "candidates": candidates, "message": message}));
+    if let Some(winners) = winners {
         for line in responses.iter().filter(|peer| winners.contains(&peer.name)).filter_map(candidate::backlog_warning)
         {
             context.console.line(&line);

@@ -1,10 +1,12 @@
 //! `patronictl dsn`.
 
+use crate::cluster::targets::scrape_config;
 use crate::cluster::{Application, Driver, Haproxy, Target, Via, host_and_port};
 use crate::ctl::CtlError;
 use crate::ctl::context::Context;
 use crate::ctl::report_args::Dsn;
 use crate::ctl::select::{self, RoleChoice};
+use serde_json::json;
 use std::net::ToSocketAddrs;
 
 const ONE_SERVER: &str = "WARNING: this string names one PostgreSQL server, and does not follow a switchover or a \
@@ -15,6 +17,13 @@ const UNKNOWN_PROXY: &str = "WARNING: this string bypasses the configured proxy,
 /// Prints host and port of a member.
 pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
+    context.console.set_format(args.format);
+    if args.prometheus {
+        let ca_file = args.ca_file.as_deref().unwrap_or("/etc/prometheus/patroni-ca.crt");
+        let config = scrape_config(&context.load(&name).await?, ca_file);
+        context.console.report(&config, &json!({"config": config}));
+        return Ok(());
+    }
     if args.haproxy {
         return haproxy(context, args, &name).await;
     }
@@ -33,7 +42,8 @@ pub async fn run(context: &mut Context<'_>, args: &Dsn) -> Result<(), CtlError> 
             line += &format!(" {keyword}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'"));
         }
     }
-    context.console.line(&line);
+    let result = json!({"dsn": line, "member": member.map(|it| &it.name), "host": host, "port": port});
+    context.console.report(&format!("{line}\n"), &result);
     Ok(())
 }
 
@@ -57,7 +67,7 @@ async fn haproxy(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<()
         resolve: |host| (host, 0).to_socket_addrs().ok()?.map(|it| it.ip()).find(|ip| !ip.is_loopback()),
     };
     let config = haproxy.config(&context.load(name).await?).map_err(CtlError::message)?;
-    context.console.write(&config.file);
+    context.console.report(&config.file, &json!({"dsn": config.connection_string, "config": config.file}));
     for line in config.notes.iter().chain([&config.connection_string]) {
         context.console.complain(line);
     }
@@ -65,8 +75,8 @@ async fn haproxy(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<()
 }
 
 async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), CtlError> {
-    if args.member.is_some() {
-        return Err(CtlError::Usage("--uri and --driver name all members; omit --member".to_owned()));
+    if args.member.is_some() && (args.role.is_some() || args.sessions) {
+        return Err(CtlError::Usage("--member names one server; omit --role and --sessions".to_owned()));
     }
     let target = match args.role {
         None if args.sessions => Target::Sessions,
@@ -75,7 +85,7 @@ async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), Ct
         Some(RoleChoice::Any) => Target::Any,
     };
     let driver = args.driver.unwrap_or(Driver::Libpq);
-    if args.direct && driver == Driver::NodePg {
+    if args.direct && args.member.is_none() && driver == Driver::NodePg {
         return Err(CtlError::Usage("node-pg takes one host, so it needs the proxy; omit --direct".to_owned()));
     }
     if args.timeout.is_some() && !driver.uses_libpq() {
@@ -83,17 +93,22 @@ async fn uri(context: &mut Context<'_>, args: &Dsn, name: &str) -> Result<(), Ct
             "this driver takes no keepalive settings from the string; omit --timeout".to_owned(),
         ));
     }
-    let via = if args.direct { Via::Direct } else { Via::Proxy };
+    let via = if args.direct || args.member.is_some() { Via::Direct } else { Via::Proxy };
     let (database, user) = (args.dbname.as_deref(), args.username.as_deref());
     let cluster = context.load(name).await?;
-    let uri = Application { target, driver, via, database, user }.string_with_timeout(&cluster, args.timeout);
+    let application = Application { target, driver, via, database, user };
+    let uri = match &args.member {
+        Some(member) => application.string_for_member(&cluster, member, args.timeout),
+        None => application.string_with_timeout(&cluster, args.timeout),
+    };
     let missing = match target {
         Target::Sessions => {
             "No session port is known. In a cluster from `patroni init`, run `patroni set-session-port`"
         }
         _ => "Can not find a suitable member",
     };
-    context.console.line(&uri.ok_or_else(|| CtlError::message(missing))?);
+    let uri = uri.ok_or_else(|| CtlError::message(missing))?;
+    context.console.report(&format!("{uri}\n"), &json!({"dsn": uri}));
     if let Some(note) = driver.note() {
         context.console.complain(note);
     }

@@ -34,6 +34,7 @@ async fn repeat(context: &mut Context<'_>, show: &Show<'_>) -> Result<(), CtlErr
         if show.names.is_empty() { context.scope().cloned().into_iter().collect() } else { show.names.to_vec() };
     if names.is_empty() {
         tracing::warn!("Listing members: No cluster names were provided{}", sudo_hint());
+        context.console.fail();
         return Ok(());
     }
     let mut rounds = Repeat::new(show.watch)?;

@@ -3,15 +3,21 @@
 use super::operation;
 use crate::cluster::Cluster;
 use crate::cluster::membership::{Membership, Rotated};
+use crate::cluster::purpose::Purpose;
 use crate::ctl::CtlError;
 use crate::ctl::ask::TIMEOUT;
 use crate::ctl::context::Context;
 use crate::ctl::member_args::{Member, MemberAction, Rotate, Secrets};
 use crate::ctl::output::Rows;
 use crate::dcs::raft::Found;
+use crate::diagnosis::units::span;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlError> {
+    if args.action != MemberAction::Set && (args.role.is_some() || args.delay.is_some() || !args.pg.is_empty()) {
+        return Err(CtlError::Usage("--role, --delay and --pg belong to patronictl member set".to_owned()));
+    }
     let scope = context.cluster_name(None)?;
     let cluster = context.load(&scope).await?;
     let membership = cluster.require_enrolled().map_err(CtlError::message)?;
@@ -23,12 +29,14 @@ pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlErro
             Ok(())
         }
         (MemberAction::List, Some(_)) => Err(CtlError::Usage("'list' takes no member".to_owned())),
-        (MemberAction::Remove, None) => Err(CtlError::Usage("Missing argument 'NAME'.".to_owned())),
+        (MemberAction::Set, Some(name)) => super::member_set::run(context, &scope, &cluster, name, args).await,
+        (MemberAction::Set | MemberAction::Remove, None) => Err(CtlError::Usage("Missing argument 'NAME'.".to_owned())),
         (MemberAction::Remove, Some(name)) => remove(context, &scope, membership, name, args.force).await,
     }
 }
 
 fn rows(cluster: &Cluster, membership: &Membership, nodes: &[Found]) -> Rows {
+    let has_purposes = membership.members.values().any(|member| !member.purpose.is_default());
     let rows = membership.members.iter().map(|(name, member)| {
         let responds = |node: &Found| node.status.is_ok() && member.raft_address().as_ref() == Some(&node.address);
         let (kind, agent) = match (member.is_witness(), cluster.member(name)) {
@@ -38,15 +46,19 @@ fn rows(cluster: &Cluster, membership: &Membership, nodes: &[Found]) -> Rows {
             (false, None) => ("server", "not running"),
         };
         let expires = member.certificate.expires_at.strftime("%Y-%m-%d").to_string();
-        vec![json!(name), json!(member.address), json!(kind), json!(agent), json!(expires)]
+        let mut row = vec![json!(name), json!(member.address), json!(kind), json!(agent), json!(expires)];
+        if has_purposes {
+            let Purpose { role, delay, parameters } = &member.purpose;
+            let role = if member.is_witness() { "" } else { role.name() };
+            let delay = if *delay > 0 { span(Duration::from_secs(*delay)) } else { String::new() };
+            let parameters: Vec<String> = parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            row.extend([json!(role), json!(delay), json!(parameters.join(", "))]);
+        }
+        row
     });
-    let columns = vec!["Member", "Address", "Type", "Agent", "Certificate expires"];
+    let mut columns = vec!["Member", "Address", "Type", "Agent", "Certificate expires"];
+    columns.extend(["Role", "Delay", "Parameters"].into_iter().filter(|_| has_purposes));
     Rows { columns, rows: rows.collect(), ..Rows::default() }
-}
-
-async fn complete(context: &mut Context<'_>, scope: &str, request: Value) -> Result<(), CtlError> {
-    let begun = operation::begin(context, scope, request).await?;
-    operation::verdict(&operation::watch(context, scope, begun).await?)
 }
 
 async fn remove(
@@ -68,10 +80,12 @@ async fn remove(
     }
     let prompt = format!("Remove {name} from {scope}? Its agent and PostgreSQL are stopped; its data stays.");
     operation::confirm(context, force || entry.is_none(), &prompt)?;
-    complete(context, scope, json!({"kind": "remove", "member": name})).await?;
+    operation::complete(context, scope, json!({"kind": "remove", "member": name})).await?;
     context.console.line(&format!("{name} was removed."));
-    if entry.is_some_and(|entry| !entry.is_witness()) {
-        context.console.line(&format!("{} that name it must be printed again.", crate::cluster::FIXED_LISTS));
+    if let Some(entry) = entry.filter(|entry| !entry.is_witness()) {
+        if !entry.is_reporting() {
+            context.console.line(&format!("{} that name it must be printed again.", crate::cluster::FIXED_LISTS));
+        }
         let cluster = context.load(scope).await?;
         let authority = if rest.authority.is_some() { " and `patronictl rotate certificates --authority`" } else { "" };
         context.console.line(&match cluster.enrolled().is_some_and(|it| !it.exposed_passwords.contains(name)) {
@@ -110,7 +124,7 @@ pub async fn rotate(context: &mut Context<'_>, args: &Rotate) -> Result<(), CtlE
         context.console.line(effect);
     }
     operation::confirm(context, args.force, &format!("Rotate the secrets of {scope} now?"))?;
-    complete(context, &scope, json!({"kind": "rotate", "what": what})).await?;
+    operation::complete(context, &scope, json!({"kind": "rotate", "what": what})).await?;
     context.console.line(effect);
     Ok(())
 }

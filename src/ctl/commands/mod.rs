@@ -12,6 +12,7 @@ mod flush;
 mod incidents;
 mod list;
 mod member;
+mod member_set;
 mod operation;
 mod pause;
 mod probe;
@@ -29,6 +30,7 @@ mod switchover_result;
 mod token;
 mod upgrade;
 mod version;
+mod wait;
 
 use super::args::Command;
 use super::context::Context;
@@ -80,6 +82,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Topology(args) => list::topology(context, args).await,
         Command::Upgrade(args) => upgrade::run(context, args).await,
         Command::Version(args) => version::run(context, args).await,
+        Command::Wait(args) => wait::run(context, args).await,
     }
 }
 

@@ -195,3 +195,9 @@ pub(super) fn verdict(operation: &Operation) -> Result<(), CtlError> {
         OperationState::Failed | OperationState::Aborted => Err(CtlError::message(operation.summary())),
     }
 }
+
+/// Begins an operation and waits for its end.
+pub(super) async fn complete(context: &mut Context<'_>, name: &str, request: Value) -> Result<(), CtlError> {
+    let begun = begin(context, name, request).await?;
+    verdict(&watch(context, name, begun).await?)
+}

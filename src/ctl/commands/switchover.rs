@@ -35,6 +35,7 @@ impl SwitchoverRequest<'_> {
 
 pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<(), CtlError> {
     let cluster = &context.cluster_name(args.cluster_name.as_ref())?;
+    context.console.set_format(args.format);
     let (leader, candidate) = (args.leader.as_deref(), args.candidate.as_deref());
     let (site, scheduled) = (args.site.as_deref(), args.scheduled.as_deref());
     let (dry_run, force) = (args.dry_run, args.force || args.dry_run);
@@ -98,13 +99,9 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
     }
     let behind =
         if requested.switchover { candidate::warn(context, &clusters.main, &request).await } else { Vec::new() };
+    let former = clusters.main.leader_name().map(ToString::to_string);
     if !requested.force {
-        confirm(
-            context,
-            requested,
-            clusters.main.leader_name().map(|it| it.as_str()),
-            request.scheduled_at.as_deref(),
-        )?;
+        confirm(context, requested, former.as_deref(), request.scheduled_at.as_deref())?;
     }
     if request.scheduled_at.is_none() {
         candidate::await_replay(context, &behind, requested.force.then_some(candidate::FORCED_WAIT)).await;
@@ -122,12 +119,17 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
             if !matches!(status, 200 | 202) {
                 let title = if requested.switchover { "Switchover" } else { "Failover" };
                 context.console.failure(&format!("{title} failed, details: {status}, {text}"));
+                context.console.result(&result("failed", former.as_deref(), None, &text));
                 return Ok(());
             }
             // Print the result first, in case the DCS does not respond now.
             let now = context.timestamp(true);
             context.console.line(&format!("{now} {text}"));
-            context.load_all(name).await?
+            let after = context.load_all(name).await?;
+            let leader = after.main.leader_name().map(|it| it.as_str());
+            let outcome = if status == 200 { "done" } else { "scheduled" };
+            context.console.result(&result(outcome, former.as_deref(), leader, &text));
+            after
         }
         Err(reason) => {
             tracing::error!("{reason}");
@@ -141,11 +143,16 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
                 store.write_failsafe(&map, context.time_limit()).await.map_err(store_error)?;
             }
             store.write_failover(&request, None, context.time_limit()).await.map_err(store_error)?;
+            context.console.result(&result("requested", former.as_deref(), None, &reason));
             clusters
         }
     };
     context.console.write(&rows::members(&clusters, name, false, Format::Pretty));
     Ok(())
+}
+
+fn result(result: &str, former_leader: Option<&str>, leader: Option<&str>, message: &str) -> Value {
+    json!({"result": result, "former_leader": former_leader, "leader": leader, "message": message})
 }
 
 /// Validates the request and prompts for missing values.

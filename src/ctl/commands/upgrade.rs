@@ -1,36 +1,55 @@
 //! `patronictl upgrade`.
 
 use super::operation::{self, confirm};
-use crate::cluster::operation::{Direction, Upgrade, UpgradeStep};
+use crate::cluster::operation::{Direction, Participant, Upgrade, UpgradeStep};
 use crate::cluster::{Checkup, Cluster, Operation};
 use crate::ctl::context::Context;
+use crate::ctl::output::ReportFormat;
 use crate::ctl::{CtlError, ask, operation_args};
 use crate::diagnosis::doctor::stale_indexes;
 use crate::diagnosis::units::bytes;
 use crate::ha::permanent_slots;
 use hyper::Method;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 /// Seconds for the stop and the start.
 const OVERHEAD: f64 = 2.0;
 
 pub async fn run(context: &mut Context<'_>, args: &operation_args::Upgrade) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    let has_options = args.check || args.keep.is_some();
+    let has_options = args.check || args.keep.is_some() || args.format == ReportFormat::Json;
+    context.console.set_format(args.format);
     match (args.to, args.finish, args.rollback) {
         (Some(to), false, false) => upgrade(context, &name, to, args).await,
         (None, true, false) if !has_options => finish(context, &name, args.force).await,
         (None, false, true) if !has_options => rollback(context, &name, args.force).await,
         _ => Err(CtlError::Usage(
-            "Give one of --to VERSION, --finish and --rollback. --check and --keep need --to".to_owned(),
+            "Give one of --to VERSION, --finish and --rollback. --check, --keep and --format need --to".to_owned(),
         )),
     }
 }
 
 async fn complete(context: &mut Context<'_>, name: &str, begun: Operation) -> Result<Upgrade, CtlError> {
     let ended = operation::watch(context, name, begun).await?;
-    operation::verdict(&ended)?;
-    ended.upgrade().cloned().ok_or_else(|| CtlError::message("this patronictl is older than the agents; upgrade it"))
+    let (verdict, upgrade) = (operation::verdict(&ended), ended.upgrade());
+    if let (Err(error), Some(upgrade)) = (&verdict, upgrade) {
+        context.console.result(&result("failed", upgrade, Some(error)));
+    }
+    verdict?;
+    upgrade.cloned().ok_or_else(|| CtlError::message("this patronictl is older than the agents; upgrade it"))
+}
+
+fn result(result: &str, upgrade: &Upgrade, error: Option<&CtlError>) -> Value {
+    let findings = |it: &Participant| json!({"obstacles": it.obstacles, "warnings": it.warnings});
+    let members: Map<_, _> = upgrade.members.iter().map(|(name, it)| (name.clone(), findings(it))).collect();
+    json!({"result": result, "from": upgrade.from, "to": upgrade.to, "leader": upgrade.leader, "kept": upgrade.kept,
+        "estimated_downtime_seconds": error.is_none().then(|| downtime(upgrade)), "members": members,
+        "error": error.map(ToString::to_string)})
+}
+
+/// The major version that the leader runs.
+async fn major(context: &Context<'_>, cluster: &Cluster) -> Option<u32> {
+    Some(super::config::server_version(context, cluster).await?.number())
 }
 
 async fn upgrade(
@@ -40,17 +59,31 @@ async fn upgrade(
     args: &operation_args::Upgrade,
 ) -> Result<(), CtlError> {
     let request = |check: bool| json!({"kind": "upgrade", "to": to, "check": check, "keep": args.keep});
-    if args.check || !args.force {
+    let cluster = context.load(name).await?;
+    let is_wanted = |it: &Upgrade| it.to == u32::from(to) && it.direction == Direction::Forward && !it.check_only;
+    // A repeated command follows the upgrade that is under way.
+    let under_way = cluster.running_operation().filter(|it| it.upgrade().is_some_and(is_wanted)).cloned();
+    if under_way.is_none() && major(context, &cluster).await == Some(to.into()) {
+        context.console.line(&format!("{name} runs PostgreSQL {to} already."));
+        context.console.result(&json!({"result": "unchanged", "to": to}));
+        return Ok(());
+    }
+    if args.check || !args.force && under_way.is_none() {
         let begun = operation::begin(context, name, request(true)).await?;
         let checked = complete(context, name, begun).await?;
-        context.console.write(&plan(&checked));
+        context.console.write(&plan(&cluster, &checked));
         if args.check {
+            context.console.result(&result("checked", &checked, None));
             return Ok(());
         }
         confirm(context, false, &format!("Upgrade {name} now?"))?;
     }
-    let begun = operation::begin(context, name, request(false)).await?;
+    let begun = match under_way {
+        Some(begun) => begun,
+        None => operation::begin(context, name, request(false)).await?,
+    };
     let upgrade = complete(context, name, begun).await?;
+    context.console.result(&result("upgraded", &upgrade, None));
     if upgrade.step == UpgradeStep::Wait {
         let seconds = upgrade.new.as_ref().map_or(0.0, |new| new.seconds);
         context.console.line(&format!("{name} runs PostgreSQL {to}. pg_upgrade took {seconds:.1} s."));
@@ -65,7 +98,7 @@ async fn upgrade(
     Ok(())
 }
 
-fn plan(upgrade: &Upgrade) -> String {
+fn plan(cluster: &Cluster, upgrade: &Upgrade) -> String {
     let (from, to) = (upgrade.from, upgrade.to);
     let mut lines = vec![format!("No obstacles were found. The upgrade from PostgreSQL {from} to {to} would do this:")];
     for name in upgrade.members.keys() {
@@ -74,22 +107,33 @@ fn plan(upgrade: &Upgrade) -> String {
             _ if Some(name) == upgrade.kept.as_ref() => {
                 format!("  {name}: stay stopped on {from} until --finish, for a rollback")
             }
+            _ if cluster.member(name).is_some_and(|member| member.is_delayed()) => {
+                format!("  {name}: be copied again from the new primary, because its replay is delayed")
+            }
             _ => format!("  {name}: stop, link its data files to the new catalog, start as a standby"),
         });
     }
     if upgrade.kept.is_none() {
         lines.push(format!("No standby stays on {from}: once {to} has started, only a backup leads back."));
     }
-    let receivers = upgrade.members.len().saturating_sub(1 + usize::from(upgrade.kept.is_some()));
-    let transfer = upgrade.transfer_estimate().as_secs_f64() * receivers as f64;
+    let transfer = transfer(upgrade);
     if let Some(size) = upgrade.parcel_estimate.filter(|_| transfer > 0.0).map(bytes) {
         lines.push(format!(
             "The downtime includes a transfer of {size} to each upgraded standby: {transfer:.0} s at 1 Gbit/s."
         ));
     }
-    let downtime = upgrade.estimate.unwrap_or_default() + transfer + OVERHEAD;
-    lines.push(format!("Estimated write downtime: {:.0} s", downtime.ceil()));
+    lines.push(format!("Estimated write downtime: {:.0} s", downtime(upgrade)));
     lines.join("\n") + "\n"
+}
+
+/// The seconds for sending the new catalog to all standbys.
+fn transfer(upgrade: &Upgrade) -> f64 {
+    let receivers = upgrade.members.len().saturating_sub(1 + usize::from(upgrade.kept.is_some()));
+    upgrade.transfer_estimate().as_secs_f64() * receivers as f64
+}
+
+fn downtime(upgrade: &Upgrade) -> f64 {
+    (upgrade.estimate.unwrap_or_default() + transfer(upgrade) + OVERHEAD).ceil()
 }
 
 fn under_way(cluster: &Cluster) -> Result<&Upgrade, CtlError> {
@@ -103,7 +147,18 @@ async fn act(context: &mut Context<'_>, name: &str, action: &str) -> Result<Oper
 
 async fn finish(context: &mut Context<'_>, name: &str, force: bool) -> Result<(), CtlError> {
     let cluster = context.load(name).await?;
-    let from = under_way(&cluster)?.from;
+    let last = cluster.operation.as_deref().and_then(|operation| operation.upgrades().last());
+    if under_way(&cluster).is_err()
+        && let Some(last) = last
+        && major(context, &cluster).await == Some(last.to)
+    {
+        context.console.line(&format!("The upgrade to PostgreSQL {} is finished already.", last.to));
+        return Ok(());
+    }
+    let Upgrade { from, step, .. } = under_way(&cluster)?;
+    if let Some(begun) = cluster.running_operation().filter(|_| *step == UpgradeStep::Finish) {
+        return operation::verdict(&operation::watch(context, name, begun.clone()).await?);
+    }
     let responses = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
     let checkups = responses.iter().filter_map(|response| response.read::<Checkup>());
     if let Some(stale) = checkups.map(|checkup| checkup.server.stale_indexes).find(|stale| !stale.is_empty()) {

@@ -88,6 +88,7 @@ impl Client {
 
     /// Replaces the partners after a reload. Without a local node, `self_addr` is one of them.
     pub(super) fn adopt(&self, raft: &RaftSettings) {
+        self.own.iter().for_each(|own| own.adopt(raft));
         let own = raft.self_addr.iter().filter(|_| self.own.is_none());
         *locked(&self.partners) = raft.partner_addrs.iter().chain(own).cloned().collect();
     }

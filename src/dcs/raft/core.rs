@@ -129,6 +129,18 @@ impl Core {
         self.membership().voter_ids().any(|id| id == self.node)
     }
 
+    /// A leader that is the only voter is its own majority, and gets no acknowledgments.
+    pub fn feel_self(&self) {
+        if self.is_leader() && self.membership().voter_ids().eq([self.node]) {
+            self.touch.felt(self.clock.mono());
+        }
+    }
+
+    /// Whether the node at this address is one of [`NodeOptions::spares`].
+    pub fn is_spare(&self, address: &str) -> bool {
+        self.options.spares.borrow().iter().any(|spare| spare == address)
+    }
+
     /// Whether the membership lists this node with its current address.
     pub fn is_found(&self) -> bool {
         self.address_of(self.node).is_some_and(|known| known == self.options.address)

@@ -45,6 +45,7 @@ pub struct Host {
     security: Arc<Security>,
     clock: Clock,
     stand: watch::Receiver<Stand>,
+    spares: watch::Sender<Vec<String>>,
     stop: watch::Sender<bool>,
     ended: Mutex<Receiver<()>>,
 }
@@ -57,6 +58,7 @@ struct Work {
     security: Arc<Security>,
     clock: Clock,
     stand: watch::Sender<Stand>,
+    spares: watch::Receiver<Vec<String>>,
     stop: watch::Receiver<bool>,
     /// Dropped when the thread exits.
     _ended: Sender<()>,
@@ -75,6 +77,7 @@ pub(super) fn host(
 ) -> Result<Arc<Host>, ConnectError> {
     let mut hosts = locked(&HOSTS);
     if let Some(host) = hosts.iter().find(|host| host.address == address) {
+        host.adopt(raft);
         return Ok(Arc::clone(host));
     }
     let host = Arc::new(Host::spawn(raft, address, vote_after, clock)?);
@@ -110,6 +113,7 @@ impl Host {
         let (sender, stand) = watch::channel(Stand::Opening);
         let (stop, stopped) = watch::channel(false);
         let (ending, ended) = channel();
+        let spares = watch::Sender::new(raft.spare_voters.clone());
         let work = Work {
             address: address.to_owned(),
             raft: raft.clone(),
@@ -117,13 +121,14 @@ impl Host {
             security: Arc::clone(&security),
             clock: clock.clone(),
             stand: sender,
+            spares: spares.subscribe(),
             stop: stopped,
             _ended: ending,
         };
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || work.run());
         thread.map_err(|error| ConnectError::Invalid(format!("raft: cannot create a thread: {error}")))?;
         let (address, clock, ended) = (address.to_owned(), clock.clone(), Mutex::new(ended));
-        Ok(Self { address, security, clock, stand, stop, ended })
+        Ok(Self { address, security, clock, stand, spares, stop, ended })
     }
 
     #[must_use]
@@ -155,6 +160,10 @@ impl Service for Host {
             Ok(Stand::Closed(reason)) => Response::Failed(Failure::NotDone(reason)),
             Ok(Stand::Opening) | Err(_) => Response::Failed(Failure::NotDone("the node is closed".to_owned())),
         }
+    }
+
+    fn adopt(&self, raft: &RaftSettings) {
+        self.spares.send_replace(raft.spare_voters.clone());
     }
 }
 
@@ -226,6 +235,7 @@ impl Work {
             election: (pace.min_timeout, pace.max_timeout),
             slack: pace.slack,
             vote_after: self.vote_after.clone(),
+            spares: self.spares.clone(),
             ..NodeOptions::new(self.address.clone(), partner_addrs.clone(), data_dir.clone())
         };
         match Node::open(options, self.clock.clone(), transport).await {

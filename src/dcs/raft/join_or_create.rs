@@ -4,6 +4,7 @@ use super::core::Core;
 use super::protocol::{Envelope, NodeStatus, Request, Response, StoreMember};
 use futures_util::future::join_all;
 use openraft::BasicNode;
+use openraft::async_runtime::WatchReceiver as _;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -41,14 +42,39 @@ fn needs_new_voter(responses: &[bool]) -> bool {
     responses.iter().filter(|responds| **responds).count() * 2 <= responses.len() + 1
 }
 
-/// Ensures once, at startup, that this node belongs to a store under its current address. A node that is removed while
-/// it runs does not rejoin.
+/// Whether this node has all that it asks for by joining: its address is known, and it votes unless it is a spare.
+fn has_its_place(core: &Core) -> bool {
+    core.is_found() && (core.is_voter() || core.is_spare(&core.options.address))
+}
+
+/// Ensures at startup that this node belongs to a store under its current address, and asks for a vote when it is no
+/// longer a spare. A node that is removed while it runs does not rejoin.
 pub(super) async fn join_or_create(core: &Core) -> Infallible {
+    let mut spares = core.options.spares.clone();
+    loop {
+        get_place(core).await;
+        let lacks_vote = || core.is_found() && !has_its_place(core);
+        // A leader with an outdated list can take the vote later too.
+        let mut updates = core.raft.server_metrics();
+        while !lacks_vote() {
+            tokio::select! {
+                Ok(()) = spares.changed() => {}
+                Ok(()) = updates.changed() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+}
+
+async fn get_place(core: &Core) {
     let start = core.clock.mono();
     let mut logged = String::new();
-    while !(core.is_voter() && core.is_found() && core.touch.is_held()) {
-        // A node that is already a voter first gives the others time to elect a leader.
-        let is_early = core.is_voter() && core.clock.mono().since(start) < core.options.election.1 * 2;
+    let is_settled = || has_its_place(core) && core.touch.is_held();
+    let (mut updates, mut contacts) = (core.raft.server_metrics(), core.touch.times());
+    while !is_settled() {
+        // A node that is already a member first gives the others time to elect a leader.
+        let is_member = core.is_voter() || has_its_place(core);
+        let is_early = is_member && core.clock.mono().since(start) < core.options.election.1 * 2;
         if !is_early
             && let Some(obstacle) = step(core).await
             && obstacle != logged
@@ -56,9 +82,16 @@ pub(super) async fn join_or_create(core: &Core) -> Infallible {
             tracing::info!("{obstacle}");
             logged = obstacle;
         }
-        sleep(ROUND.min(core.options.heartbeat)).await;
+        // A removal right after the node has got its place must not look like a failure to join.
+        let mut pause = std::pin::pin!(sleep(ROUND.min(core.options.heartbeat)));
+        while !is_settled() {
+            tokio::select! {
+                () = &mut pause => break,
+                Ok(()) = updates.changed() => {}
+                Ok(()) = contacts.changed() => {}
+            }
+        }
     }
-    std::future::pending().await
 }
 
 /// Polls the partners and acts on the result. Returns the obstacle to log, if any.
@@ -107,14 +140,16 @@ async fn step(core: &Core) -> Option<String> {
 }
 
 fn joining(core: &Core) -> Envelope {
-    Envelope::new(JOIN_TIMEOUT, Request::Join { node: core.node, address: core.options.address.clone() })
+    let (address, is_spare) = (core.options.address.clone(), core.is_spare(&core.options.address));
+    Envelope::new(JOIN_TIMEOUT, Request::Join { node: core.node, address, is_spare })
 }
 
 /// Requests to join, through any node that responds.
 async fn join(core: &Core, stores: impl Iterator<Item = (&String, &NodeStatus)>) -> Option<String> {
     let mut obstacle = None;
     for (address, status) in stores {
-        let own = status.members.iter().find(|member| member.node == core.node && member.voter);
+        let is_spare = core.is_spare(&core.options.address);
+        let own = status.members.iter().find(|member| member.node == core.node && (member.voter || is_spare));
         if own.is_some_and(|own| own.address == core.options.address) {
             if status.leader.is_some() {
                 // The leader will contact this node.
@@ -123,7 +158,7 @@ async fn join(core: &Core, stores: impl Iterator<Item = (&String, &NodeStatus)>)
             // A partner without a leader may have an outdated membership.
             continue;
         }
-        if awaits_copy(core, status).await {
+        if !is_spare && awaits_copy(core, status).await {
             return Some("This host gets its vote in the store after the first copy of the data".to_owned());
         }
         let reason = match core.transport.ask(address, &joining(core)).await {

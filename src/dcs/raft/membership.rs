@@ -5,7 +5,7 @@ use super::protocol::{Failure, NodeId, Response};
 use super::types::Types;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::{BasicNode, ChangeMembers};
+use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -26,6 +26,12 @@ fn unclear(error: ChangeError) -> Failure {
     }
 }
 
+/// Whether a node has nearly all of this leader's log.
+pub(super) fn has_caught_up(metrics: &RaftMetrics<Types>, node: NodeId) -> bool {
+    let matched = metrics.replication.as_ref().and_then(|replication| *replication.get(&node)?);
+    matched.is_some_and(|id| id.index + NEARLY >= metrics.last_log_index.unwrap_or(0))
+}
+
 impl Core {
     /// Waits for earlier changes. If one has removed this leader, its successor makes the next.
     async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Failure> {
@@ -37,7 +43,7 @@ impl Core {
     }
 
     /// Adds a node, replacing any others with its address. It is safe to repeat after an interruption.
-    pub async fn join(&self, node: NodeId, address: &str) -> Result<Response, Failure> {
+    pub async fn join(&self, node: NodeId, address: &str, is_spare: bool) -> Result<Response, Failure> {
         let _turn = self.begin_change().await?;
         let known = self.membership().nodes().find(|(id, _)| **id == node).map(|(_, known)| known.addr.clone());
         if known.as_deref() != Some(address) {
@@ -51,7 +57,8 @@ impl Core {
         let others: BTreeSet<NodeId> =
             membership.nodes().filter(|(id, known)| **id != node && known.addr == address).map(|(id, _)| *id).collect();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        if !voters.contains(&node) || !voters.is_disjoint(&others) {
+        let lacks_vote = !voters.contains(&node) && !is_spare && !self.is_spare(address);
+        if lacks_vote || !voters.is_disjoint(&others) {
             let voters: BTreeSet<NodeId> = voters.difference(&others).copied().chain([node]).collect();
             self.raft.change_membership(voters, false).await.map_err(unclear)?;
             tracing::info!("{address} was added to the store");
@@ -90,11 +97,7 @@ impl Core {
     /// Waits until a node has nearly caught up with the log, or this node is no longer the leader.
     async fn caught_up(&self, node: NodeId) {
         let mut metrics = self.raft.metrics();
-        let done = metrics.wait_until(|metrics| {
-            let Some(replication) = &metrics.replication else { return true };
-            let place = replication.get(&node).and_then(|id| id.as_ref()).map(|id| id.index);
-            place.is_some_and(|place| place + NEARLY >= metrics.last_log_index.unwrap_or(0))
-        });
+        let done = metrics.wait_until(|metrics| metrics.replication.is_none() || has_caught_up(metrics, node));
         // An error means that openraft has stopped, which the next step reports.
         drop(done.await);
     }

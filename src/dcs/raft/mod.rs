@@ -19,6 +19,7 @@ pub mod recovery;
 mod security;
 mod serving;
 mod settings;
+mod spares;
 pub mod state;
 pub mod storage;
 mod store;
@@ -56,6 +57,9 @@ use store::RaftStore;
 pub trait Service: Send + Sync {
     /// Responds within the request's timeout. May be called from any runtime.
     async fn serve(&self, envelope: Envelope) -> Response;
+
+    /// Takes over the settings that a reload can change.
+    fn adopt(&self, _raft: &RaftSettings) {}
 }
 
 /// Why a request got no response.

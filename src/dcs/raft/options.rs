@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::time::Duration;
+use tokio::sync::watch;
 
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -22,6 +23,8 @@ pub struct NodeOptions {
     /// A file that exists once this host's server has its data. Until then, a new node does not become a voter whose
     /// loss would cost the majority.
     pub vote_after: Option<PathBuf>,
+    /// The addresses of the spare voters, which `spares.rs` describes.
+    pub spares: watch::Receiver<Vec<String>>,
 }
 
 impl NodeOptions {
@@ -37,6 +40,7 @@ impl NodeOptions {
             slack: Duration::from_millis(500),
             snapshot_every: 1000,
             vote_after: None,
+            spares: watch::channel(Vec::new()).1,
         }
     }
 

@@ -171,6 +171,9 @@ pub enum Request {
         node: NodeId,
         /// The node's `self_addr`.
         address: String,
+        /// The node knows that it is a spare voter, so it gets no vote by joining.
+        #[serde(default)]
+        is_spare: bool,
     },
     /// Removes the node with this address. If it is restarted, it joins again like any configured node. The response is
     /// [`Response::Done`].
@@ -264,6 +267,6 @@ pub struct StoreMember {
     pub node: NodeId,
     /// The node's `self_addr`.
     pub address: String,
-    /// A joining node does not vote yet.
+    /// A joining node does not vote yet, and a spare voter may not.
     pub voter: bool,
 }

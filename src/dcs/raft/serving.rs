@@ -27,7 +27,7 @@ impl Core {
     pub async fn respond(&self, envelope: Envelope) -> Response {
         let time_limit = envelope.time_limit();
         let deadline = self.clock.mono() + time_limit.saturating_sub(WAY.min(time_limit / WAY_PART));
-        if let Request::Join { node, address } = &envelope.request {
+        if let Request::Join { node, address, .. } = &envelope.request {
             self.note_address(*node, address);
         }
         match envelope.request {
@@ -184,7 +184,7 @@ impl Core {
         let work = async {
             match request {
                 Request::Write(command) => self.write_once(command).await.map(Response::Applied),
-                Request::Join { node, address } => self.join(*node, address).await,
+                Request::Join { node, address, is_spare } => self.join(*node, address, *is_spare).await,
                 Request::Remove { address } => self.remove(address).await,
                 _ => Err(Failure::Refused("this request cannot be forwarded".to_owned())),
             }

@@ -28,6 +28,8 @@ pub struct RaftSettings {
     pub key: Option<PathBuf>,
     /// The digests of public keys that are rejected although the CA has certified them.
     pub revoked_keys: Vec<String>,
+    /// `host:port` of the nodes that vote only as the third voter.
+    pub spare_voters: Vec<String>,
     pub pace: RaftPace,
 }
 
@@ -85,6 +87,7 @@ impl RaftSettings {
             (Some(_), None) => section.problem("cacert", "requires raft.cert"),
             _ => {}
         }
+        let spares = section.get::<Words>("spare_voters").map(|words| words.0).unwrap_or_default();
         let raft = Self {
             self_addr,
             bind_addr,
@@ -95,6 +98,7 @@ impl RaftSettings {
             cert,
             key: section.path("key"),
             revoked_keys: section.get::<Words>("revoked_keys").map(|words| words.0).unwrap_or_default(),
+            spare_voters: spares.iter().filter_map(|text| node_address(section, "spare_voters", text)).collect(),
             pace: pace(section),
         };
         if raft.password.is_none() && section.is_blank("password") {

@@ -56,6 +56,7 @@ fn member(ttl: u64) -> (Arc<Slow>, KeyValueDcs) {
         cert: None,
         key: None,
         revoked_keys: Vec::new(),
+        spare_voters: Vec::new(),
         pace: RaftPace::default(),
     };
     let security = Arc::new(Security::new(&raft).unwrap());

@@ -5,7 +5,9 @@
 
 use super::core::Core;
 use super::protocol::{Envelope, Request, Response};
+use super::types::Types;
 use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -16,13 +18,12 @@ const WATCH: Duration = Duration::from_secs(30);
 pub(super) async fn watch_leader(core: &Core) -> Infallible {
     let mut updates = core.raft.server_metrics();
     loop {
-        let (leader, vote) = {
-            let metrics = updates.borrow_and_update();
-            (metrics.current_leader.filter(|leader| *leader != core.node), metrics.vote)
-        };
-        let address = leader.and_then(|leader| core.address_of(leader));
+        // A new node hears from its leader before it has the membership with that leader's address.
+        let identity = |it: &RaftServerMetrics<Types>| (it.current_leader, it.vote, *it.membership_config.log_id());
+        let known = identity(&updates.borrow_and_update());
+        let address = known.0.filter(|leader| *leader != core.node).and_then(|leader| core.address_of(leader));
         let next = async {
-            if updates.wait_until(|metrics| metrics.vote != vote).await.is_err() {
+            if updates.wait_until(|metrics| identity(metrics) != known).await.is_err() {
                 // openraft has stopped, which `Core::end` detects.
                 std::future::pending::<()>().await;
             }

@@ -68,6 +68,7 @@ fn raft(password: Option<&str>, certificates: Option<(&TestCert, &TestCert)>) ->
         cert: certificates.map(|(_, own)| own.cert.clone()),
         key: certificates.map(|(_, own)| own.key.clone()),
         revoked_keys: Vec::new(),
+        spare_voters: Vec::new(),
         pace: RaftPace::default(),
     }
 }

@@ -5,6 +5,7 @@ use super::election::elections;
 use super::expiry::expiries;
 use super::join_or_create::join_or_create;
 use super::membership::membership_changes;
+use super::spares::spare_votes;
 use super::watch_leader::watch_leader;
 use crate::sys::Alarm;
 use futures_util::stream::FuturesUnordered;
@@ -23,6 +24,7 @@ pub(super) async fn work(core: &Core) -> String {
         watch_leader(core).boxed(),
         expiries(core).boxed(),
         membership_changes(core).boxed(),
+        spare_votes(core).boxed(),
         join_or_create(core).boxed(),
     ]);
     tokio::select! {
@@ -35,19 +37,25 @@ pub(super) async fn work(core: &Core) -> String {
 async fn heartbeats(core: &Core) -> Infallible {
     let alarm = Alarm::new(core.clock.clone());
     let mut applied = core.replica.bell();
+    let mut has_failed = false;
     loop {
         core.until_leader().await;
         applied.mark_unchanged();
-        let due = core.clock.mono() + core.touch.paced(core.options.heartbeat);
-        tokio::select! {
-            () = alarm.until(due + core.touch.slack()) => {}
-            // A follower that missed a heartbeat needs the next one without the slack.
-            () = core.network.fault() => alarm.until(due).await,
+        let (now, interval) = (core.clock.mono(), core.touch.paced(core.options.heartbeat));
+        has_failed = tokio::select! {
+            () = alarm.until(now + interval + core.touch.slack()) => false,
+            // A follower that missed a heartbeat needs the next one without the slack. After the second miss, a whole
+            // interval would reach its election timeout.
+            () = core.network.fault() => {
+                alarm.until(now + if has_failed { interval * 2 / 3 } else { interval }).await;
+                true
+            }
             // openraft has just sent the commit to every follower, which counts as a heartbeat.
             Ok(()) = applied.changed() => continue,
-        }
+        };
         // This fails only when openraft has stopped, which `Core::end` detects.
         drop(core.raft.trigger().heartbeat().await);
+        core.feel_self();
     }
 }
 
@@ -60,6 +68,7 @@ async fn feel_majority(core: &Core) -> Infallible {
         if let Some(since_contact) = since_contact {
             core.touch.felt(core.clock.mono() - since_contact);
         }
+        core.feel_self();
         if metrics.changed().await.is_err() {
             std::future::pending::<()>().await;
         }

@@ -79,7 +79,10 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
             );
             out.add(severity, Check::Member, name, "pg_rewind was interrupted, so PostgreSQL cannot start", &advice);
         }
-        Some("running") => out.ok(Check::Member, name, "the agent responds and PostgreSQL is running"),
+        Some("running") => {
+            let role = if report.cluster.is_reporting(member_report.name()) { " as a reporting member" } else { "" };
+            out.ok(Check::Member, name, format!("the agent responds and PostgreSQL is running{role}"));
+        }
         Some("creating replica") => {
             let advice = "Wait until the clone has finished.";
             out.warning(Check::Member, name, "its data directory is being cloned", advice);
@@ -116,13 +119,23 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
     }
     // Servers before 9.6 do not report it.
     let reports_state = status.server_version.flatten().is_none_or(|version| version.at_least(90_600));
+    let xlog = status.xlog.clone().unwrap_or_default();
+    if xlog.paused == Some(true) && member_report.member.is_delayed() {
+        let advice = "Resume it with `SELECT pg_wal_replay_resume()` when you have read what you need.";
+        return out.warning(Check::Replication, name, "WAL replay is paused", advice);
+    }
+    let awaits_delay = member_report.member.awaits_delay();
+    if awaits_delay && state != Some("streaming") {
+        let text = "replay waits for its delay; it connects again when it has replayed the WAL that it can reach";
+        return out.ok(Check::Replication, name, text);
+    }
     if state.is_none() && reports_state {
         let text = "the standby is running but receives no WAL";
         let advice = "Check its PostgreSQL log for the cause. Its slot may be missing, or it may have diverged.";
         return out.critical(Check::Replication, name, text, advice);
     }
-    let xlog = status.xlog.clone().unwrap_or_default();
-    for (what, position) in [("received", xlog.received_location), ("replayed", xlog.replayed_location)] {
+    let replayed = xlog.replayed_location.filter(|_| !awaits_delay);
+    for (what, position) in [("received", xlog.received_location), ("replayed", replayed)] {
         let Some(position) = position else { continue };
         let behind = report.cluster.last_lsn().ahead_of(position);
         if behind > report.global.maximum_lag_on_failover {
@@ -135,7 +148,8 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         let advice = "Resume it with `SELECT pg_wal_replay_resume()`, or raise the parameters that its log names.";
         return out.warning(Check::Replication, name, "WAL replay is paused", advice);
     }
-    out.ok(Check::Replication, name, format!("{}, no significant lag", state.unwrap_or_default()));
+    let lag = if awaits_delay { "and replay waits for its delay" } else { "no significant lag" };
+    out.ok(Check::Replication, name, format!("{}, {lag}", state.unwrap_or_default()));
 }
 
 fn predates_replication_state(status: &MemberStatus) -> bool {
@@ -221,6 +235,10 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
                 found.candidates.iter().filter(|c| c.obstacle.is_none() || wins(&c.name)).map(|c| c.name.as_str());
             out.ok(Check::Failover, None, format!("eligible candidates: {}", fit.collect::<Vec<_>>().join(", ")));
         }
+        Some(Standstill::NobodyFit) if found.candidates.iter().all(|it| report.cluster.is_reporting(&it.name)) => {
+            let text = "the other running members are reporting ones: a failure of the leader causes an outage";
+            out.warning(Check::Failover, None, text, "Add or start a member with the role standby.");
+        }
         Some(Standstill::Alone) => {
             let text = "there is no other member: a failure of the leader causes an outage";
             out.warning(Check::Failover, None, text, "Add a member.");
@@ -263,7 +281,8 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
 /// Whether the cluster has a leader, and is no worse off than with that member alone.
 fn are_all_being_cloned(report: &ClusterReport<'_>) -> bool {
     let Some(leader) = report.cluster.leader_name() else { return false };
-    let mut others = report.members.iter().filter(|it| it.member.name != *leader).peekable();
+    let is_other = |it: &&MemberReport<'_>| it.member.name != *leader && !report.cluster.is_reporting(it.name());
+    let mut others = report.members.iter().filter(is_other).peekable();
     others.peek().is_some() && others.all(|it| it.state() == Some("creating replica"))
 }
 

@@ -17,7 +17,11 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     exposed_secrets(membership, out);
     for (name, _) in membership.servers().filter(|(name, _)| report.cluster.member(name).is_none()) {
         let advice = format!("Start its agent. If the host is lost, run `patronictl member remove {name}`.");
-        out.warning(Check::Membership, Some(name), "it has joined, but its agent is not running", &advice);
+        let text = match report.cluster.is_reporting(name) {
+            true => "the agent of this reporting member is not running",
+            false => "it has joined, but its agent is not running",
+        };
+        out.warning(Check::Membership, Some(name), text, &advice);
     }
 }
 

@@ -89,6 +89,8 @@ impl Election<'_> {
         let peer = entry.peer;
         let has_tag = self.cluster.member(&peer.name).is_some_and(|member| member.data.tags.nofailover());
         responds(entry)?;
+        // A member that was away when it became reporting has its former tags for a moment.
+        refuse(self.cluster.is_reporting(&peer.name), Obstacle::NoFailover)?;
         refuse(has_tag || peer.tags.nofailover(), Obstacle::NoFailover)?;
         refuse(peer.watchdog_failed, Obstacle::NoWatchdog)?;
         refuse(entry.is_primary(), Obstacle::NotStandby)

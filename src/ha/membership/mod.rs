@@ -1,6 +1,7 @@
 //! The rules for the `membership` key: what a member or a witness does next. Each task can be repeated. The cycle carries
 //! them out in `rules::operation::members`.
 
+mod assignment;
 mod removal;
 mod rotation;
 #[cfg(test)]
@@ -14,6 +15,7 @@ use crate::config::DynamicConfig;
 use crate::types::Wall;
 use std::time::Duration;
 
+pub(super) use assignment::plan as plan_assignment;
 pub(super) use removal::plan as plan_removal;
 pub(super) use rotation::plan as plan_rotation;
 
@@ -49,8 +51,9 @@ pub enum Task {
 /// The running operation, if it belongs to these rules and is not suspended by maintenance mode.
 #[must_use]
 pub fn operation(cluster: &Cluster) -> Option<&Operation> {
-    let is_ours =
-        |operation: &&Operation| matches!(operation.kind, OperationKind::Rotate(_) | OperationKind::Remove(_));
+    let is_ours = |operation: &&Operation| {
+        matches!(operation.kind, OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Set(_))
+    };
     let running = cluster.running_operation().filter(is_ours)?;
     (!global(cluster).pause).then_some(running)
 }
@@ -80,6 +83,7 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     let step = operation(cluster).and_then(|operation| match &operation.kind {
         OperationKind::Rotate(rotate) => Some((operation, rotation::step(membership, operation, rotate, me))),
         OperationKind::Remove(removal) => Some((operation, removal::step(cluster, membership, operation, removal, me))),
+        OperationKind::Set(wanted) => Some((operation, assignment::step(cluster, membership, operation, wanted, me))),
         _ => None,
     });
     // This comes first, because the tasks below may be the ones that keep failing.

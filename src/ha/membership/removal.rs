@@ -5,7 +5,7 @@ use super::{Me, NO_LEADER, Step, Task, global, lagging};
 use crate::cluster::host::HostWork;
 use crate::cluster::membership::{Enrolled, Membership};
 use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalStep};
-use crate::cluster::{Cluster, Operation, PgState, STRICT_FROM, slot_name};
+use crate::cluster::{Cluster, Member, Operation, PgState, STRICT_FROM, slot_name};
 use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::refusal::MembershipRefusal;
@@ -25,22 +25,11 @@ pub(in crate::ha) fn plan(
             _ => Err(MembershipRefusal::NotMember(name.to_owned())),
         };
     };
-    let running =
-        membership.servers().filter(|(other, _)| *other != name).filter_map(|(other, _)| cluster.member(other));
-    let running: Vec<_> = running.filter(|other| other.is_running()).collect();
     let leads = cluster.leader_name().is_some_and(|leader| *leader == name);
-    if leads && running.iter().all(|other| other.data.tags.nofailover()) {
+    if leads && others(cluster, membership, name).all(|other| other.data.tags.nofailover()) {
         return Err(MembershipRefusal::NoSuccessor(name.to_owned()));
     }
-    let is_strict = global.synchronous_mode_strict && global.synchronous_mode != SynchronousMode::Off;
-    let would_block = match global.strict_is_unset {
-        // The default ends with the removal, unless enough servers remain. One standby satisfies it.
-        true => {
-            running.len() <= 1 && cluster.confirming_servers().iter().filter(|it| **it != name).count() >= STRICT_FROM
-        }
-        false => running.len() <= global.synchronous_node_count as usize,
-    };
-    if is_strict && cluster.member(name).is_some() && would_block {
+    if !member.is_reporting() && would_block_commits(cluster, global, membership, name) {
         return Err(MembershipRefusal::NeededForCommits(name.to_owned()));
     }
     let step = if leads { RemovalStep::Switchover } else { RemovalStep::Vote };
@@ -50,6 +39,38 @@ pub(in crate::ha) fn plan(
         key: Some(member.certificate.key.clone()),
         step,
     })
+}
+
+/// The running servers besides this one, without the reporting ones.
+fn others<'c>(cluster: &'c Cluster, membership: &'c Membership, name: &'c str) -> impl Iterator<Item = &'c Member> {
+    let others = membership.regular_servers().filter(move |(other, _)| *other != name);
+    others.filter_map(|(other, _)| cluster.member(other)).filter(|other| other.is_running())
+}
+
+/// Whether strict mode would block commits if this member stopped confirming them for good.
+pub(super) fn would_block_commits(
+    cluster: &Cluster,
+    global: &DynamicConfig,
+    membership: &Membership,
+    name: &str,
+) -> bool {
+    let running = others(cluster, membership, name).count();
+    let is_strict = global.synchronous_mode_strict && global.synchronous_mode != SynchronousMode::Off;
+    let would_block = match global.strict_is_unset {
+        // The default ends with this member, unless enough servers remain. One standby satisfies it.
+        true => running <= 1 && cluster.confirming_servers().iter().filter(|it| **it != name).count() >= STRICT_FROM,
+        false => running <= global.synchronous_node_count as usize,
+    };
+    is_strict && cluster.member(name).is_some() && would_block
+}
+
+/// The step while the member `name` is the leader and must not remain so.
+pub(super) fn hand_over(cluster: &Cluster, name: &str, me: &Me) -> Step {
+    let is_requested = cluster.failover.as_ref().is_some_and(|key| !key.is_empty());
+    match me.leads && !is_requested {
+        true => Ok(Task::Switchover),
+        false => Err(format!("no other member has taken over from {name}; see patronictl explain")),
+    }
 }
 
 /// Ends a removal that a restored DCS has brought back, if its name has another key by now.
@@ -94,11 +115,7 @@ pub(super) fn step(
 ) -> Step {
     let name = removal.member.as_str();
     if cluster.leader_name().is_some_and(|leader| *leader == name) {
-        let is_requested = cluster.failover.as_ref().is_some_and(|key| !key.is_empty());
-        return match me.leads && !is_requested {
-            true => Ok(Task::Switchover),
-            false => Err(format!("no other member has taken over from {name}; see patronictl explain")),
-        };
+        return hand_over(cluster, name, me);
     }
     if !me.leads {
         return Err(NO_LEADER.to_owned());

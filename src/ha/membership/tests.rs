@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::operation::{Removal, RemovalStep};
+use crate::cluster::purpose::{MemberRole, PurposeChange};
 use crate::cluster::{Keys, RawKey, Revision};
 use crate::ha::operation::{Action, OperationRequest, Situation, act, begin};
 use serde_json::{Value, json};
@@ -213,4 +214,55 @@ fn a_server_counts_for_strict_mode_from_its_first_copy_until_its_settings_exclud
     // The removal itself ends the default.
     cluster.members.retain(|member| member.name != "c");
     assert!(request(&cluster, "b").is_ok());
+}
+
+fn assign(cluster: &Cluster, member: &str, role: MemberRole) -> Result<Operation, String> {
+    let situation = Situation {
+        cluster,
+        global: &global(cluster),
+        major: None,
+        is_citus: false,
+        standby_names: "",
+        now: Wall::UNIX_EPOCH,
+    };
+    let change = PurposeChange { role: Some(role), ..PurposeChange::default() };
+    begin(&situation, &OperationRequest::Set { member: member.to_owned(), change }, "1".to_owned(), String::new())
+        .map_err(|refusal| refusal.to_string())
+}
+
+#[test]
+fn a_member_does_not_become_reporting_if_the_cluster_needs_it() {
+    let two = json!({"synchronous_mode": true, "synchronous_mode_strict": true, "synchronous_node_count": 2});
+    let tagged = json!({"state": "running", "tags": {"nofailover": true}});
+    for (keys, member, reason) in [
+        (json!({}), "a", None),
+        (json!({"members/c": null}), "c", None),
+        (json!({"members/c": null}), "b", Some("no member could take over")),
+        (json!({"members/c": tagged}), "a", Some("no member could take over")),
+        (json!({"members/b": tagged, "members/c": tagged}), "c", None),
+        (json!({"config": two}), "c", Some("commits would wait")),
+        (json!({}), "d", Some("not a member")),
+    ] {
+        let refusal = assign(&cluster(&keys), member, MemberRole::Reporting).err();
+        assert!(
+            refusal.as_ref().map_or(reason.is_none(), |text| reason.is_some_and(|it| text.contains(it))),
+            "{keys} {member}: {refusal:?}"
+        );
+    }
+}
+
+#[test]
+fn a_change_of_role_continues_from_the_keys_alone() {
+    let during = |member: &str, keys: &Value| {
+        let operation = assign(&cluster(&json!({})), member, MemberRole::Reporting).unwrap();
+        Cluster { operation: Some(Arc::new(operation)), ..cluster(keys) }
+    };
+    assert_eq!(next_task(&during("a", &json!({})), &me("a")), Some(Task::Switchover));
+    assert_eq!(next_task(&during("c", &json!({})), &me("b")), None);
+    let Some(Task::Write(mut next)) = next_task(&during("c", &json!({})), &me("a")) else { panic!("no write") };
+    assert!(next.version == 2 && next.members["c"].is_reporting());
+    let leader = with_host("a", |host| host.applied = 2);
+    next.members.values_mut().take(2).for_each(|member| member.applied = 2);
+    assert_eq!(next_task(&during("c", &json!({"membership": next})), &leader), None);
+    assert_eq!(shown(next_task(&during("c", &json!({"membership": next, "members/c": null})), &leader)), "done");
 }

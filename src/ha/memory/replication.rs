@@ -15,6 +15,9 @@ pub struct RepairMemory {
     /// The local standby is not streaming although its upstream is ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall: Option<Stall>,
+    /// When replay was last seen waiting for `recovery_min_apply_delay`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_delay_at: Option<Mono>,
     /// The cluster's timeline for which the standby was restarted to leave an abandoned one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted_for: Option<Timeline>,

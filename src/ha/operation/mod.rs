@@ -11,10 +11,11 @@ mod upgrade;
 pub use restart::turns;
 pub use restore::RestoreRequest;
 
-use super::membership::{plan_removal, plan_rotation};
+use super::membership::{plan_assignment, plan_removal, plan_rotation};
 use super::refusal::{MembershipRefusal, Refusal, SwitchRefusal};
 use crate::cluster::membership::Rotated;
 use crate::cluster::operation::{OperationKind, OperationState, RemovalStep, Upgrade};
+use crate::cluster::purpose::PurposeChange;
 use crate::cluster::{Cluster, Member, Operation};
 use crate::config::DynamicConfig;
 use crate::types::Wall;
@@ -31,6 +32,7 @@ pub enum OperationRequest {
     Upgrade { to: u32, check_only: bool, keep: Option<String> },
     Rotate(Rotated),
     Remove { member: String },
+    Set { member: String, change: PurposeChange },
     Switch(SwitchRequest),
     Restore(Box<RestoreRequest>),
 }
@@ -44,6 +46,7 @@ impl OperationRequest {
             Self::Upgrade { .. } => "upgrade",
             Self::Rotate(_) => "rotate",
             Self::Remove { .. } => "remove",
+            Self::Set { .. } => "set",
             Self::Switch(_) => "switch",
             Self::Restore(_) => "restore",
         }
@@ -109,7 +112,7 @@ fn plan(situation: &Situation<'_>, requested: &OperationRequest) -> Result<Opera
     if leader.is_err() && !matches!(requested, OperationRequest::Restore(_)) {
         return Err(Refusal::NoLeader);
     }
-    // A rotation and a removal restart no server, and are needed when a member is broken.
+    // A rotation, a removal and a change of role restart no server, and are needed when a member is broken.
     if let OperationRequest::Restart { .. } | OperationRequest::Upgrade { .. } | OperationRequest::Switch(_) = requested
     {
         for member in &cluster.members {
@@ -133,6 +136,9 @@ fn plan(situation: &Situation<'_>, requested: &OperationRequest) -> Result<Opera
         }
         OperationRequest::Rotate(what) => OperationKind::Rotate(plan_rotation(cluster, global, enrolled?, *what)?),
         OperationRequest::Remove { member } => OperationKind::Remove(plan_removal(cluster, global, enrolled?, member)?),
+        OperationRequest::Set { member, change } => {
+            OperationKind::Set(plan_assignment(cluster, global, enrolled?, member, change)?)
+        }
         OperationRequest::Switch(_) if situation.is_citus => {
             return Err(SwitchRefusal::Citus.into());
         }
@@ -146,7 +152,8 @@ fn plan(situation: &Situation<'_>, requested: &OperationRequest) -> Result<Opera
 #[must_use]
 pub fn is_in_service(cluster: &Cluster, member: &Member) -> bool {
     let streams = member.data.replication_state.as_deref() == Some("streaming");
-    let is_current = streams || member.data.tags.nostream() || cluster.leader_name() == Some(&member.name);
+    let is_current =
+        streams || member.data.tags.nostream() || member.awaits_delay() || cluster.leader_name() == Some(&member.name);
     member.is_running() && is_current
 }
 
@@ -178,9 +185,10 @@ pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, Refusal> {
         (OperationKind::Remove(removal), Action::Abort) if removal.step != RemovalStep::Switchover => {
             return Err(MembershipRefusal::Irreversible.into());
         }
-        (OperationKind::Restart(_) | OperationKind::Rotate(_) | OperationKind::Remove(_), Action::Abort) => {
-            next.state = OperationState::Aborted
-        }
+        (
+            OperationKind::Restart(_) | OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Set(_),
+            Action::Abort,
+        ) => next.state = OperationState::Aborted,
         (OperationKind::Upgrade(upgrade), _) => next.state = upgrade::act(cluster, upgrade, action)?,
         (OperationKind::Switch(switch), Action::Abort) => next.state = switch::abort(cluster, switch)?,
         (OperationKind::Unknown, _) => return Err(Refusal::UnknownKind),

@@ -68,13 +68,15 @@ pub(super) fn plan(
 fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Result<Option<String>, UpgradeRefusal> {
     let cluster = situation.cluster;
     let all: Vec<&Member> = standbys(cluster, leader).collect();
+    let is_fit = |member: &Member| !member.is_delayed() && !cluster.is_reporting(member.name.as_str());
     if let Some(name) = wanted {
-        return match all.iter().any(|member| member.name == name) {
-            false => Err(UpgradeRefusal::NotStandby(name.to_owned())),
-            true if !can_commit_without(situation, &all, name) => {
+        return match all.iter().find(|member| member.name == name) {
+            None => Err(UpgradeRefusal::NotStandby(name.to_owned())),
+            Some(member) if !is_fit(member) => Err(UpgradeRefusal::UnfitToKeep(name.to_owned())),
+            Some(_) if !can_commit_without(situation, &all, name) => {
                 Err(UpgradeRefusal::NeededForCommits(name.to_owned()))
             }
-            true => Ok(Some(name.to_owned())),
+            Some(_) => Ok(Some(name.to_owned())),
         };
     }
     let drawbacks = |member: &Member| {
@@ -85,8 +87,9 @@ fn kept(situation: &Situation<'_>, leader: &Member, wanted: Option<&str>) -> Res
         let is_behind = positions.is_some_and(|(received, replayed)| received.ahead_of(replayed) > NORMAL_BACKLOG);
         (is_upstream, member.data.tags.nofailover(), cluster.sync.matches(name, false), is_behind)
     };
-    let possible = all.iter().rev().filter(|member| can_commit_without(situation, &all, member.name.as_str()));
-    let best = if all.len() >= 2 { possible.min_by_key(|member| drawbacks(member)) } else { None };
+    let fit = || all.iter().rev().filter(|member| is_fit(member));
+    let possible = fit().filter(|member| can_commit_without(situation, &all, member.name.as_str()));
+    let best = if fit().count() >= 2 { possible.min_by_key(|member| drawbacks(member)) } else { None };
     Ok(best.map(|member| member.name.to_string()))
 }
 

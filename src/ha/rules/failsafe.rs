@@ -44,6 +44,8 @@ pub(super) fn publish(cycle: &mut Cycle<'_>) {
         map.insert(cycle.me().to_owned(), cycle.view.me.api_url.clone());
     }
     keep_streaming_members(cycle, &mut map);
+    // A reporting member never takes over, so its consent is not needed.
+    map.retain(|name, _| name == cycle.me() || !cycle.cluster.is_reporting(name));
     let has_changed = cycle.cluster.failsafe.as_ref() != Some(&map);
     if has_changed {
         cycle.memory.failsafe.resolved_at = None;

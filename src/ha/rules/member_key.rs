@@ -43,6 +43,8 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         reserves_timelines: view.me.reserves_timelines,
         ballot: cycle.memory.takeover.as_ref().and_then(|takeover| takeover.ballot),
         logical_slots: cycle.memory.slots.logical.copies.clone(),
+        delayed: (view.me.is_delayed && cycle.role == Role::Replica).then_some(true),
+        awaits_delay: awaits_delay(cycle).then_some(true),
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {
@@ -61,6 +63,18 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         positions(cycle, status, &mut data);
     }
     data
+}
+
+/// Replay is seen at work between two waits, so a wait counts for a while.
+fn awaits_delay(cycle: &mut Cycle<'_>) -> bool {
+    let (view, seen_at) = (cycle.view, &mut cycle.memory.repair.awaited_delay_at);
+    match &view.status {
+        Some(status) if status.awaits_delay => *seen_at = Some(view.now),
+        Some(status) if status.in_recovery && view.me.is_delayed => {}
+        _ => *seen_at = None,
+    }
+    seen_at.take_if(|at| view.now.since(*at) > view.global.regular_ttl());
+    seen_at.is_some()
 }
 
 fn positions(cycle: &mut Cycle<'_>, status: &NodeStatus, data: &mut MemberData) {

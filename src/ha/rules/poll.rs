@@ -57,7 +57,10 @@ fn to_ask(cycle: &Cycle<'_>, all: impl Iterator<Item = Member>) -> Vec<Member> {
     let is_asked = |member: &Member| {
         let has_api = member.data.api_url.as_deref().is_some_and(|url| !url.is_empty());
         let is_needed = needs_all || !member.data.tags.nofailover();
-        member.name != cycle.me() && has_api && is_needed
+        // An election does not wait for a reporting host that is off.
+        let name = member.name.as_str();
+        let is_off = cycle.cluster.is_reporting(name) && cycle.cluster.member(name).is_none();
+        member.name != cycle.me() && has_api && is_needed && (!is_off || cycle.cluster.sync.matches(name, true))
     };
     known.into_values().filter(is_asked).collect()
 }

@@ -223,7 +223,7 @@ fn servers_without_agent(cycle: &Cycle<'_>, responses: &[PeerStatus]) -> Vec<Ups
         let is_suspect = former.data.guard.is_some() && is_unreachable;
         return if is_suspect { Vec::from_iter(upstream::to_member(former, cycle.view)) } else { Vec::new() };
     }
-    let servers = cycle.cluster.enrolled().into_iter().flat_map(Membership::servers);
+    let servers = cycle.cluster.enrolled().into_iter().flat_map(Membership::regular_servers);
     let is_silent = |name: &str| !responses.iter().any(|peer| peer.name == name && peer.answered);
     servers.filter(|(name, _)| is_silent(name)).filter_map(|(name, host)| upstream::to_enrolled(name, host)).collect()
 }

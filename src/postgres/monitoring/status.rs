@@ -53,6 +53,9 @@ const UNFLUSHED_10: &str = ", CASE WHEN s.standby THEN NULL WHEN (SELECT i > f A
             pg_catalog.pg_current_wal_flush_lsn() - '0/0' AS f OFFSET 0) p) \
     THEN EXISTS (SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) a WHERE pg_catalog.lower(a.wait_event) IN \
         ('walwrite', 'walsync', 'walinitwrite', 'walinitsync', 'walwritelock', 'walbufmapping', 'walbufmappinglock')) END";
+/// 10 and later.
+const AWAITS_DELAY: &str =
+    "SELECT 1 FROM pg_catalog.pg_stat_get_activity(NULL) WHERE wait_event = 'RecoveryApplyDelay'";
 /// The first version with replication slots, which are the last column.
 const SLOTS_SINCE: u32 = 90_400;
 /// The second-to-last column: when the server last loaded its configuration.
@@ -149,6 +152,9 @@ impl StatusQuery {
             (status.timeline_start, status.switch_points) = (found.start, found.ancestors);
             status.complete_lsn = last_record::end(session, &status).await?;
             self.outages.complete(session, &mut status).await;
+            if status.in_recovery && self.connection.instance().settings().postgresql.is_delayed() {
+                status.awaits_delay = !session.query(AWAITS_DELAY).await?.is_empty();
+            }
             status.archive = self.connection.instance().archive_report.borrow().clone().map(Box::new);
         }
         Ok(status)

@@ -2,6 +2,7 @@
 
 use super::output::Format;
 use crate::cluster::membership::API_PORT;
+use crate::cluster::purpose::{MemberRole, PurposeChange, parse_delay};
 use crate::config::membership::CONFIG_FILE;
 use crate::membership::join::{is_host, is_name};
 use clap::{Args, Parser, value_parser};
@@ -89,6 +90,12 @@ pub struct JoinArguments {
     /// Join as a voter of the embedded store without PostgreSQL
     #[arg(long, conflicts_with_all = ["port", "api_port", "proxy_port", "session_port", "unlisted_clients", "data_dir", "bin_dir"])]
     pub witness: bool,
+    /// What this member is for. Default: standby
+    #[arg(long, conflicts_with = "witness")]
+    pub role: Option<MemberRole>,
+    /// With --role reporting: replay each commit this much later, such as 1h
+    #[arg(long, value_name = "DURATION", requires = "role", value_parser = parse_delay)]
+    pub delay: Option<u64>,
     /// Take over the standby that is running on this host, on --port or 5432, without a copy
     #[arg(long, conflicts_with_all = ["witness", "data_dir", "bin_dir"])]
     pub adopt: bool,
@@ -100,6 +107,12 @@ pub struct JoinArguments {
     pub wait: Option<u32>,
     #[command(flatten)]
     pub host: HostArguments,
+}
+
+impl JoinArguments {
+    pub(super) fn purpose(&self) -> PurposeChange {
+        PurposeChange { role: self.role, delay: self.delay, ..PurposeChange::default() }
+    }
 }
 
 #[derive(Args, Default)]

@@ -14,6 +14,7 @@ use super::{repeat, say, stream, text, vip, wal_limit};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
+use crate::cluster::purpose::{MemberRole, Purpose};
 use crate::config::hba::Unlisted;
 use crate::diagnosis::doctor::takeover_warnings;
 use crate::membership::join::{self, Applicant, Description, Request, Step, Welcome};
@@ -33,6 +34,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
+    Purpose::default().with(&args.purpose()).check()?;
     let token = read_token(args.token.as_deref())?;
     let mut machine = Machine::new(&args.host)?;
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
@@ -49,7 +51,7 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
             if super::repair::is_revoked(&args.host.config)? {
                 return Err(format!("this host was removed from {}; run `patroni leave` first", state.scope));
             }
-            repeat::check_host(&args.host, args.witness, &state)?;
+            repeat::check_join(args, &state)?;
             say(format!("This host is the member {} of {} already", state.name, state.scope));
             Some(state)
         }
@@ -65,9 +67,13 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     let cluster = block_on(async { Observer::new(&args.host.config)?.until_ready(&state.name, service.log()).await })?;
     // Only the copy shows the tablespaces.
     outcome.changed |= mounts::require(&machine, &service)?;
-    let role = if cluster.member(&state.name).is_some() { "member" } else { "witness" };
+    let role = match cluster.member(&state.name) {
+        Some(_) if cluster.is_reporting(&state.name) => "reporting member",
+        Some(_) => "member",
+        None => "witness",
+    };
     say(format!("{} is now a {role} of {}.", state.name, state.scope));
-    if cluster.member(&state.name).is_some() {
+    if role == "member" {
         say(format!("{} lack it until they are printed again.", crate::cluster::FIXED_LISTS));
     }
     if args.adopt {
@@ -200,6 +206,9 @@ fn check_fit(args: &JoinArguments, machine: &Machine<'_>, cluster: &Description)
         }
         _ => {}
     }
+    if args.role == Some(MemberRole::Reporting) && !cluster.knows_roles {
+        return Err(format!("{} runs an agent without roles; upgrade the agents on all hosts first", args.peer));
+    }
     if !args.adopt && stream::has_begun(machine) {
         return Err(format!(
             "`patroni join --adopt` was interrupted on this host; run it again. To get a new copy instead, stop and \
@@ -254,7 +263,8 @@ fn enroll(
     let (name, names, ports) = (machine.name.clone(), machine.host_names(), reserved.ports);
     let major = (!args.witness).then_some(cluster.major);
     let (site, time) = (machine.args.site.clone(), Clock::system().wall());
-    let host = Applicant { name, address: address.clone(), names, ports, site, major, time, key: public };
+    let purpose = Purpose::default().with(&args.purpose());
+    let host = Applicant { name, address: address.clone(), names, ports, site, purpose, major, time, key: public };
     peer.ask::<Value>(Step::Check { host: host.clone() })?;
     let mut template = Template::new(machine, &cluster.scope, &address, &reserved.release(), dcs.as_ref());
     if let Some(postgresql) = &mut postgresql {
@@ -281,7 +291,7 @@ fn enroll(
     if let Some(key) = key.as_ref().filter(|_| !key_file.exists()) {
         machine.as_user(|| files::create(&key_file, key.as_bytes(), 0o600, None))?;
     }
-    let Welcome { membership, secrets } =
+    let Welcome { membership, secrets, webhook } =
         peer.ask(Step::Join { host: Applicant { time: Clock::system().wall(), ..host } })?;
     let (scope, name, own_files) = (cluster.scope, machine.name.clone(), own.map(|(files, ..)| files));
     let state = State { scope, name, stage: Stage::Prepared, own_files, key, secrets, next: None, membership };
@@ -291,10 +301,22 @@ fn enroll(
         stream::switch(machine, &state, &standby.adopted, &standby.leader)?;
         template.set_config_dir(standby.adopted.prepare(machine)?);
     }
-    files::save_config(machine, &template)?;
+    files::save_config(machine, &with_webhook(machine, template, webhook)?)?;
     // The state has the key now.
     machine.as_user(|| crate::postgres::files::remove(&key_file).map_err(text))?;
     Ok(Some(state))
+}
+
+fn with_webhook(machine: &Machine<'_>, template: Template, webhook: Option<join::Webhook>) -> Result<Template, String> {
+    let Some(join::Webhook { mut section, authorities }) = webhook else { return Ok(template) };
+    if let (Some(authorities), Some(section)) = (authorities, section.as_object_mut()) {
+        let file = machine.dir.join("webhook-ca.crt");
+        machine
+            .as_user(|| crate::postgres::files::write_changed(&file, authorities.as_bytes(), 0o600).map_err(text))?;
+        section.insert("cacert".to_owned(), json!(file));
+    }
+    say("This host posts to the same webhook as the member that has admitted it.");
+    Ok(template.with_webhook(&section))
 }
 
 /// The section `postgresql` of a server that the agent copies.

@@ -1,6 +1,6 @@
 //! `init` and `join` on a host that is a member already. An option that asks for something else is refused.
 
-use super::args::{DEFAULT_LOCALE, HostArguments, InitArguments, PROXY_PORT, RAFT_PORT};
+use super::args::{DEFAULT_LOCALE, HostArguments, InitArguments, JoinArguments, PROXY_PORT, RAFT_PORT};
 use super::machine::Machine;
 use super::wait::{Observer, TIME_LIMIT};
 use super::{block_on, text, vip};
@@ -36,7 +36,7 @@ fn configuration(args: &HostArguments) -> Result<Value, String> {
     Ok(Value::Object(CtlConfig::load(Some(&args.config), [], None, crate::dcs::STORES).map_err(text)?.tree))
 }
 
-pub fn check_host(args: &HostArguments, is_witness: bool, state: &State) -> Result<(), String> {
+fn check_host(args: &HostArguments, is_witness: bool, state: &State) -> Result<(), String> {
     let (entry, config) = (state.entry().map_err(text)?, configuration(args)?);
     let (ports, own) = (entry.ports, state.own_files.as_ref());
     let path = |key: &str| config["postgresql"][key].as_str().map(PathBuf::from);
@@ -66,6 +66,12 @@ pub fn check_host(args: &HostArguments, is_witness: bool, state: &State) -> Resu
         ("--ca-file", MOVE, differs(args.ca_file.as_ref(), own.map(|own| &own.ca))),
     ];
     refuse(state, &options)
+}
+
+pub fn check_join(args: &JoinArguments, state: &State) -> Result<(), String> {
+    check_host(&args.host, args.witness, state)?;
+    let present = &state.entry().map_err(text)?.purpose;
+    refuse(state, &[("--role, --delay", "use `patronictl member set`", present.with(&args.purpose()) != *present)])
 }
 
 /// `dcs` is the configuration that `--dcs-url` asks for.

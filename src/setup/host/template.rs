@@ -89,6 +89,12 @@ impl Template {
         self
     }
 
+    /// deploy/ansible/cluster.yml finds the section by this comment.
+    pub fn with_webhook(mut self, section: &Value) -> Self {
+        self.0.push(("Copied by `patroni join`. Change it on all members.", json!({"webhook": section})));
+        self
+    }
+
     pub fn with_bootstrap(mut self, bootstrap: &Value) -> Self {
         self.0.push(("Read only when the cluster is created.", json!({"bootstrap": bootstrap})));
         self

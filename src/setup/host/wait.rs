@@ -4,6 +4,7 @@ use super::{say, text};
 use crate::clock::Clock;
 use crate::cluster::{Checkup, Cluster, Member, PgState, Progress, Role, ServerCheckup, Work};
 use crate::config::{CtlConfig, Store};
+use crate::dcs::raft::protocol::StoreMember;
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::dcs::{self, Dcs};
 use crate::diagnosis::units;
@@ -165,7 +166,8 @@ impl Observer {
         if let Some(address) = entry.raft_address() {
             let nodes = Nodes::new(&RaftSettings::of(&self.store), &self.clock).map_err(text)?;
             let found = nodes.list(Duration::from_secs(1)).await.into_iter().find(|node| node.address == address);
-            if !found.is_some_and(|node| node.status.is_ok() && node.member.is_some_and(|member| member.voter)) {
+            let has_place = |member: StoreMember| member.voter || entry.is_reporting();
+            if !found.is_some_and(|node| node.status.is_ok() && node.member.is_some_and(has_place)) {
                 return waiting("this host's vote in the embedded store");
             }
         }

@@ -1,7 +1,7 @@
 //! One operation with one kind of trouble. Afterwards the operation must end, and all members must be in service.
 
 use super::checker::Accepted;
-use super::{Layout, Run};
+use super::{DELAY, Layout, Run};
 use crate::faults::Fault;
 use patroni::cluster::membership::Rotated;
 use patroni::cluster::operation::{OperationState, RestoreStep, Upgrade, UpgradeStep};
@@ -125,8 +125,10 @@ impl Run {
             (_, 0) => OperationRequest::Restart { pending_only: false, timeout: None },
             (Layout::Pair, _) => return self.begin_switch(cluster).await,
             (Layout::Backups, 2..) => return self.restore().await,
-            (Layout::Enrolled, 1 | 2) => {
-                let node = self.draw_below(3);
+            (Layout::Reporting, 1 | 2) => OperationRequest::Restart { pending_only: false, timeout: Some(DELAY / 2) },
+            (Layout::Reporting, 3) => OperationRequest::Rotate(Rotated::Certificates),
+            (Layout::Enrolled, 1 | 2) | (Layout::Reporting, 4) => {
+                let node = self.draw_below(self.nodes());
                 self.world.lock().keeps_majority_without(node).then_some(())?;
                 OperationRequest::Remove { member: super::NAMES[node].to_owned() }
             }

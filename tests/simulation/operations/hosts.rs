@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use patroni::actors::coordinator::StopAgent;
 use patroni::actors::membership::{Host, HostError, StateWork};
 use patroni::cluster::membership::{Enrolled, Membership, Phase, Ports};
+use patroni::cluster::purpose::{MemberRole, Purpose};
 use patroni::membership::join::{Applicant, Reception, Welcome};
 use patroni::membership::{Secrets, Stage, State, pki};
 use patroni::postgres::provision::password::Commit;
@@ -151,12 +152,16 @@ impl Cluster {
             names: Vec::new(),
             ports: PORTS,
             site: None,
+            purpose: match self.world.lock().is_reporting(node) {
+                true => Purpose { role: MemberRole::Reporting, delay: super::DELAY.as_secs(), ..Purpose::default() },
+                false => Purpose::default(),
+            },
             major: Some(15),
             time: now,
             key: pki::public_key(&key).unwrap(),
         };
         let reception = Reception { cluster: &cluster, membership, state: &state, authorities: "", major: 15, now };
-        let Welcome { membership, secrets } = reception.admit(&applicant).ok()?;
+        let Welcome { membership, secrets, .. } = reception.admit(&applicant).ok()?;
         self.operator.write_membership(&membership, TIME_LIMIT).await.ok()?;
         self.world.lock().operations.hosts.insert(node, State { name, key: Some(key), secrets, membership, ..state });
         Fault::DiskReplaced(node).begin(self);

@@ -29,6 +29,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+/// The delay of the reporting member. After each start, it replays its own WAL for this long before it connects.
+pub const DELAY: Duration = Duration::from_secs(100);
 const SCOPES: [&str; 2] = ["sim", "other"];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -38,6 +40,8 @@ pub enum Layout {
     Four,
     /// Three members from `patroni init`.
     Enrolled,
+    /// Those and `d`, a delayed reporting member.
+    Reporting,
     /// `a` and `b`, and their standby cluster `c` and `d`.
     Pair,
     /// Three members with a backup repository.
@@ -65,6 +69,10 @@ pub struct Model {
 impl Inner {
     pub fn cluster_of(&self, node: usize) -> usize {
         if self.operations.layout == Layout::Pair { node / 2 } else { 0 }
+    }
+
+    pub fn is_reporting(&self, node: usize) -> bool {
+        self.operations.layout == Layout::Reporting && node == 3
     }
 
     /// The server that this node reaches under an upstream's name. With several hosts, libpq chooses the primary.
@@ -113,7 +121,8 @@ fn keys(cluster: usize) -> Keys {
 /// Runs on its own paused clock, and blocks the thread.
 pub fn run(options: Options, layout: Layout) -> Outcome {
     on_paused_clock(async |clock| {
-        let names = if matches!(layout, Layout::Four | Layout::Pair) { &NAMES[..] } else { &NAMES[..3] };
+        let names =
+            if matches!(layout, Layout::Four | Layout::Pair | Layout::Reporting) { &NAMES[..] } else { &NAMES[..3] };
         let (store, world) = (MemoryStore::new(clock.clone()), World::new(clock, options.seed, names));
         world.lock().operations.layout = layout;
         let shared = store.clone();

@@ -148,7 +148,8 @@ impl Run {
     /// The running standby with the most WAL.
     fn best_standby(&self) -> Option<usize> {
         let (world, now) = (self.world.lock(), self.world.now());
-        let standbys = (0..world.nodes.len()).filter(|node| world.nodes[*node].server.is_standby(now));
+        let standbys = (0..world.nodes.len())
+            .filter(|node| world.nodes[*node].server.is_standby(now) && !world.is_reporting(*node));
         standbys.max_by_key(|node| world.nodes[*node].server.end().map(|end| (end.branch.0, end.lsn)))
     }
 

@@ -1,7 +1,7 @@
 //! The tests of operations, and rules with deliberate defects that they must detect.
 
 use super::Layout;
-use crate::kinds::{operating, operating_after_init, restoring};
+use crate::kinds::{operating, operating_after_init, reporting, restoring};
 use crate::run::Options;
 use crate::stories::Story;
 use crate::{RUN_LENGTH, caught_from, simulate, survive};
@@ -16,6 +16,11 @@ fn clusters_survive_operations() {
 #[test]
 fn clusters_with_the_settings_of_init_survive_operations() {
     assert!(survive(1, 10, operating_after_init).promotions > 0, "hardly anything happened");
+}
+
+#[test]
+fn clusters_with_a_delayed_reporting_member_survive_operations() {
+    assert!(survive(0, 3, reporting).promotions > 0, "hardly anything happened");
 }
 
 #[test]

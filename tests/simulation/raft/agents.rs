@@ -45,6 +45,7 @@ fn without_tls() -> Security {
         cert: None,
         key: None,
         revoked_keys: Vec::new(),
+        spare_voters: Vec::new(),
         pace: RaftPace::default(),
     };
     Security::new(&settings).unwrap()

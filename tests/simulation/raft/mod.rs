@@ -15,6 +15,7 @@ mod membership;
 mod removal;
 mod runs;
 mod sessions;
+mod spares;
 mod storage;
 mod thread;
 mod world;

@@ -43,6 +43,7 @@ struct Parts {
     cut: BTreeSet<(String, String)>,
     weather: Weather,
     snapshot_every: u64,
+    spares: watch::Sender<Vec<String>>,
     raft_calls: u64,
     /// The number of openraft calls that are still delivered.
     raft_calls_left: u64,
@@ -64,6 +65,7 @@ impl World {
             cut: BTreeSet::new(),
             weather: Weather { loss: 0.0, delay: Duration::from_millis(5) },
             snapshot_every: 40,
+            spares: watch::Sender::default(),
             raft_calls: 0,
             raft_calls_left: u64::MAX,
         };
@@ -83,7 +85,9 @@ impl World {
             (parts.disks.entry(address.to_owned()).or_default().clone(), parts.snapshot_every, generation)
         };
         let partners = all.iter().filter(|other| *other != address).cloned().collect();
-        let options = NodeOptions { snapshot_every, ..NodeOptions::new(address.to_owned(), partners, "".into()) };
+        let spares = self.parts().spares.subscribe();
+        let options =
+            NodeOptions { snapshot_every, spares, ..NodeOptions::new(address.to_owned(), partners, "".into()) };
         let wire = Arc::new(Wire { world: self.clone(), from: address.to_owned(), generation });
         let is_unfit = disk.is_unfit();
         match Node::open_on(options, self.clock.clone(), wire, move || Storage::on(disk.open())).await {
@@ -116,6 +120,11 @@ impl World {
         if let Some(disk) = parts.disks.get(address) {
             disk.crash(&mut parts.chance);
         }
+    }
+
+    /// Changes `raft.spare_voters` on all nodes.
+    pub fn set_spares(&self, spares: &[String]) {
+        self.parts().spares.send_replace(spares.to_vec());
     }
 
     pub fn lose_disk(&self, address: &str) {

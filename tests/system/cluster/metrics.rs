@@ -191,6 +191,7 @@ fn prometheus_takes_the_pages_and_deploy_names_what_is_there() {
         &["check", "rules", "patroni.rules.yml"],
         &["test", "rules", "patroni.rules.test.yml"],
         &["check", "config", "--syntax-only", "scrape.yml"],
+        &["check", "config", "--syntax-only", "scrape-init.yml"],
     ] {
         let (code, output) = promtool(arguments, "");
         assert_eq!(code, 0, "{arguments:?}: {output}");

@@ -76,6 +76,7 @@ fn raft(own: Option<String>, all: &[String], directory: &tempfile::TempDir) -> R
         key: None,
         // A node closes its watches if its leader is unreachable this long. The default is short for a busy machine.
         revoked_keys: Vec::new(),
+        spare_voters: Vec::new(),
         pace: RaftPace {
             min_timeout: Duration::from_secs(4),
             max_timeout: Duration::from_secs(5),

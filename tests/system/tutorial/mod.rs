@@ -16,6 +16,7 @@ mod lease;
 mod membership;
 mod page;
 mod red_hat;
+mod replicas;
 mod sessions;
 mod systemd;
 pub mod testbed;
@@ -87,7 +88,7 @@ fn follow_text(testbed: &mut Testbed, path: &str, page: &str, hosts: &[&str]) {
     let steps = page::steps(&page);
     let prompts = page.lines().filter(|line| line.starts_with("root@") || line.starts_with("postgres@")).count();
     assert!(prompts > 0 && steps.len() == prompts, "{steps:?}");
-    let (mut has_failed_over, mut token) = (false, String::new());
+    let (mut has_failed_over, mut token) = (false, std::mem::take(&mut testbed.token));
     for step in steps.into_iter().filter(|step| !SKIPPED.contains(&step.command.as_str())) {
         let step = &Step { command: page::with_token(&step.command, &token), ..step };
         for host in if step.host == "all" { hosts.to_vec() } else { vec![step.host.as_str()] } {

@@ -82,6 +82,8 @@ pub struct Testbed {
     dir: TempDir,
     /// The major version of the installed PostgreSQL.
     pub major: u32,
+    /// The join token that `patroni init` printed.
+    pub token: String,
 }
 
 impl Testbed {
@@ -92,7 +94,15 @@ impl Testbed {
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", script]).current_dir(dir.path());
         let switch = bridge.namespace.within(|| Holder::start(&mut command)).unwrap();
-        Self { hosts: BTreeMap::new(), etcd: None, switch, bridge, dir, major: newest_debian_major().unwrap() }
+        Self {
+            hosts: BTreeMap::new(),
+            etcd: None,
+            switch,
+            bridge,
+            dir,
+            major: newest_debian_major().unwrap(),
+            token: String::new(),
+        }
     }
 
     /// Hosts that run the real systemd instead of the stand-in for `systemctl`.

@@ -92,8 +92,16 @@ function siteTiles(group) {
 
 function memberTone(group, member) {
   if (!member.reachable || member.replication_fault || /failed|crashed|stopped|unknown/.test(member.state)) return 'critical';
+  if (member.awaits_delay) return 'ok';
   const isFit = member.role === 'leader' ? member.state === 'running' : /streaming|archive/.test(member.state);
   return isFit && !(member.lag > group.maximum_lag) ? 'ok' : 'warning';
+}
+
+// A reporting member is shown with that role, also while its host is off.
+function roleName(group, member) {
+  if (!Object.hasOwn(group.reporting, member.name)) return capital(member.role.replace('_', ' '));
+  const delay = group.reporting[member.name];
+  return delay ? `Reporting, ${duration(delay)} delayed` : 'Reporting';
 }
 
 function memberNotes(group, member) {
@@ -105,6 +113,7 @@ function memberNotes(group, member) {
     member.replication_fault && note('critical', FAULTS[member.replication_fault] ?? member.replication_fault),
     !leads && isUnusual && note('unknown', `It ${decision.what}: ${decision.why}`),
     progress && h('label.muted', {}, `${progress.work}: ${bytes(progress.bytes)}`, h('progress', { max: 100, value: progress.percent })),
+    member.awaits_delay && note('ok', 'Replay waits for its delay'),
     member.pending_restart && note('warning', 'A restart is pending'),
     member.scheduled_restart && note('unknown', `Restart scheduled for ${member.scheduled_restart}`),
     !leads && member.reachable
@@ -119,7 +128,7 @@ function memberCard(group, member, siteTag) {
   const silence = member.role === 'absent' ? 'Its member key is missing' : 'Its agent does not respond';
   const tags = Object.entries(member.tags).filter(([name]) => name !== siteTag);
   return h(`article.member.${leads ? 'leader' : ''}.${tone === 'critical' ? 'down' : ''}`, { 'data-key': member.name },
-    h('header', {}, h('h3', {}, member.name), h('span.badge', {}, capital(member.role.replace('_', ' ')))),
+    h('header', {}, h('h3', {}, member.name), h('span.badge', {}, roleName(group, member))),
     iconed(tone, member.reachable ? capital(member.state) + from : silence, ' ',
       member.host && h('small', {}, `· ${member.host}:${member.port}`)),
     h('dl', {}, member.lag != null && fact('Replay lag', lagText(member)),
@@ -147,7 +156,7 @@ function depth(group, member, limit = MAX_DEPTH) {
 function memberRow(group, member, hasSites) {
   const isUnusual = note => note && note.dataset.key !== 'ok';
   return h('tr', { 'data-key': member.name }, h('th', { scope: 'row' }, member.name),
-    [hasSites && (member.site ?? ''), capital(member.role.replace('_', ' ')),
+    [hasSites && (member.site ?? ''), roleName(group, member),
       iconed(memberTone(group, member), member.reachable ? capital(member.state) : 'No response'),
       member.upstream ?? '', member.lag == null ? '' : lagText(member), member.timeline ?? '',
     ].filter(cell => cell !== false).map(cell => h('td', {}, cell)),

@@ -31,6 +31,9 @@ pub async fn run(context: &mut Context<'_>, args: &Backup) -> Result<(), CtlErro
     if args.action != BackupAction::Now && args.full {
         return Err(CtlError::Usage("--full belongs to patronictl backup now".to_owned()));
     }
+    if matches!(args.action, BackupAction::Now | BackupAction::Verify) {
+        context.console.set_format(args.format);
+    }
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let cluster = context.load(&name).await?;
     let has_stopped = BackupStatus::of(&cluster, context.clock.wall()).stopped;
@@ -177,6 +180,8 @@ async fn watch(context: &mut Context<'_>, name: &str, request: &Request) -> Resu
                 }
             };
             context.console.line(&text);
+            let backup = state.catalog.as_ref().and_then(|it| it.backups.last()).filter(|_| request.job != Job::Verify);
+            context.console.result(&json!({"member": end.member, "seconds": end.seconds, "backup": backup}));
             return Ok(());
         }
         if state.request.as_ref() != Some(request) {

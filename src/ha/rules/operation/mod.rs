@@ -53,7 +53,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         // It has run above.
         OperationKind::Restore(_) => Ok(None),
         // These need no server: see `members`.
-        OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Unknown => Ok(None),
+        OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Set(_) | OperationKind::Unknown => {
+            Ok(None)
+        }
     }
 }
 

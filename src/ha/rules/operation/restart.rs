@@ -24,6 +24,14 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
     }
     let Some(turn) = state.turn() else { return Ok(None) };
     if let Some(error) = failure(cycle, operation, state, turn) {
+        // A reporting member that is off gets the new settings when it starts.
+        if cycle.cluster.is_reporting(&turn.member) && cycle.cluster.member(&turn.member).is_none() {
+            return record(
+                cycle,
+                operation,
+                RollingRestart { done: state.done + 1, postmaster: None, ..state.clone() },
+            );
+        }
         write(cycle, Operation { state: OperationState::Failed, error: Some(error), ..operation.clone() })?;
         return Ok(None);
     }
@@ -50,6 +58,10 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
         Some(_) if is_back(cycle) => next_turn(cycle, state, turn),
         Some(_) => return Ok(None),
     };
+    record(cycle, operation, next)
+}
+
+fn record(cycle: &mut Cycle<'_>, operation: &Operation, next: RollingRestart) -> StageResult {
     let state = if next.turn().is_some() { OperationState::Running } else { OperationState::Done };
     write(cycle, Operation { state, kind: OperationKind::Restart(next), ..operation.clone() })?;
     Ok(None)
@@ -129,8 +141,9 @@ fn may_begin(cycle: &Cycle<'_>, state: &RollingRestart) -> bool {
     let replayed = cycle.view.status.as_ref().filter(|status| status.in_recovery).map(|status| status.replay_lsn);
     is_back(cycle)
         && cycle.facts.leader.as_deref().is_some_and(serves)
-        && state.turns.iter().take(state.done).all(|turn| serves(&turn.member))
-        && replayed.is_none_or(|replayed| replayed >= state.position)
+        && state.turns.iter().take(state.done).all(|turn| serves(&turn.member) || cluster.is_reporting(&turn.member))
+        // A delayed standby keeps a lowered limit until a restart after it has replayed that.
+        && replayed.is_none_or(|replayed| replayed >= state.position || cycle.view.me.is_delayed)
 }
 
 fn is_back(cycle: &Cycle<'_>) -> bool {
@@ -140,7 +153,7 @@ fn is_back(cycle: &Cycle<'_>) -> bool {
     let Some(status) = cycle.view.status.as_ref() else { return false };
     match cycle.facts.has_lock {
         true => !status.in_recovery || cycle.in_standby_cluster(),
-        false => cycle.view.me.tags.nostream() || status.is_streaming(),
+        false => cycle.view.me.tags.nostream() || status.is_streaming() || status.awaits_delay,
     }
 }
 

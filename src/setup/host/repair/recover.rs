@@ -47,10 +47,12 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     let lost = remains.lost.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
     say("WARNING: the other hosts must stay off. One that is only cut off can still be a primary, and several can \
          form a second cluster. Before one returns to the network, run `patroni leave` on it or erase it.");
+    let is_reporting = host.state.entry().is_ok_and(Enrolled::is_reporting);
+    let role = if is_reporting { ". Its role reporting ends, and it replays all WAL without a delay" } else { "" };
     let steps = [
         "stop the agent and PostgreSQL".to_owned(),
         format!("remove the other hosts ({lost}), revoke their keys, and give the embedded store a new password"),
-        format!("start {name} as the only voter and the leader of {scope}, with its data and configuration"),
+        format!("start {name} as the only voter and the leader of {scope}, with its data and configuration{role}"),
     ];
     if !host.options.confirm(&steps)? {
         return Ok(());
@@ -171,7 +173,7 @@ impl Remains {
     /// An open port counts, because a host that rejects this one's certificate can still be a primary.
     fn require_unreachable(&self, own: &str) -> Result<(), String> {
         let mut voters: BTreeSet<String> = self.contents.voters.iter().cloned().collect();
-        voters.extend(self.lost.values().filter_map(Enrolled::raft_address));
+        voters.extend(self.lost.values().filter(|other| !other.is_reporting()).filter_map(Enrolled::raft_address));
         voters.remove(own);
         let mut places = voters.clone();
         for other in self.lost.values() {
@@ -220,7 +222,10 @@ impl Remains {
 
 /// The other kinds have to undo their work on the data.
 fn can_be_dropped(operation: &Operation) -> bool {
-    matches!(operation.kind, OperationKind::Restart(_) | OperationKind::Rotate(_) | OperationKind::Remove(_))
+    matches!(
+        operation.kind,
+        OperationKind::Restart(_) | OperationKind::Rotate(_) | OperationKind::Remove(_) | OperationKind::Set(_)
+    )
 }
 
 fn finish(host: &Host<'_>, before: &Cluster) -> Result<(), String> {

@@ -278,6 +278,7 @@ pub fn guest(nodes: Vec<String>, password: Option<&str>) -> RaftSettings {
         cert: None,
         key: None,
         revoked_keys: Vec::new(),
+        spare_voters: Vec::new(),
         pace: RaftPace::default(),
     }
 }

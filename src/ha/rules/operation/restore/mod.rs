@@ -265,7 +265,7 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let is_awaited = |member: &Member| {
         let is_ready = is_in_service(&cycle.cluster, member) && member.data.timeline >= first;
         let has_time = record.elapsed < FOLLOW_TIMEOUT || member.data.state == Some(PgState::CreatingReplica);
-        !is_ready && has_time
+        !is_ready && has_time && !member.is_delayed() && !cycle.cluster.is_reporting(member.name.as_str())
     };
     if cycle.cluster.members.iter().any(is_awaited) {
         cycle.wake_within(if record.elapsed < FOLLOW_TIMEOUT { POLL } else { RETRY });

@@ -208,7 +208,8 @@ fn has_replayed(cycle: &mut Cycle<'_>, checkpoint: Lsn) -> bool {
     let replay = UnchangedLsn::observe(cycle.memory.operation.replay, replayed, cycle.view.now);
     cycle.memory.operation.replay = Some(replay);
     cycle.wake_within(REPLAY_POLL);
-    replayed > checkpoint || replay.duration(cycle.view.now) >= REPLAY_TIMEOUT
+    let is_held_back = cycle.view.status.as_ref().is_some_and(|status| status.awaits_delay);
+    replayed > checkpoint || is_held_back || replay.duration(cycle.view.now) >= REPLAY_TIMEOUT
 }
 
 /// Decides between the two ways when all standbys have reported, or at the deadline.
@@ -223,8 +224,9 @@ fn await_relinks(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyE
     let late: Vec<&String> =
         standbys().filter(|(name, it)| !has_reported(name, it.progress)).map(|(name, _)| name).collect();
     let unparked = upgrade.kept.as_deref().filter(|kept| upgrade.progress_of(kept) != Some(Parked));
+    let regular = || standbys().filter(|(name, _)| !cycle.cluster.is_reporting(name));
     let lacks_standby =
-        is_synchronous(cycle) && standbys().all(|(_, it)| it.progress != Upgraded) && standbys().next().is_some();
+        is_synchronous(cycle) && regular().all(|(_, it)| it.progress != Upgraded) && regular().next().is_some();
     let limit =
         if lacks_standby && unparked.is_none() { extended_timeout(cycle, record) } else { relink_timeout(record) };
     let left = limit.saturating_sub(record.elapsed);
