@@ -1,7 +1,7 @@
 //! Checks the leader, the members, replication, failover readiness and versions.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
-use crate::cluster::{HistoryLine, MemberStatus, ReplicationFault};
+use crate::cluster::{HistoryLine, MemberStatus, ReplicationFault, slot_name};
 use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::bytes;
 use crate::ha::forecast::Standstill;
@@ -125,6 +125,12 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
         return out.warning(Check::Replication, name, "WAL replay is paused", advice);
     }
     let awaits_delay = member_report.member.awaits_delay();
+    if awaits_delay && state.is_none() && has_lost_its_wal(report, member_report, xlog.replayed_location) {
+        let text = "replay waits for its delay, but the primary no longer retains the WAL that follows its own";
+        let advice = "Read from it what you need, and then run `patronictl reinit` for it. To prevent this, enable \
+                      backups, or raise max_slot_wal_keep_size above the WAL that is written during the delay.";
+        return out.critical(Check::Replication, name, text, advice);
+    }
     if awaits_delay && state != Some("streaming") {
         let text = "replay waits for its delay; it connects again when it has replayed the WAL that it can reach";
         return out.ok(Check::Replication, name, text);
@@ -150,6 +156,22 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
     }
     let lag = if awaits_delay { "and replay waits for its delay" } else { "no significant lag" };
     out.ok(Check::Replication, name, format!("{}, {lag}", state.unwrap_or_default()));
+}
+
+/// A delayed standby without an archive finds out only when it connects again, after its delay. Its WAL cannot reach
+/// further than the size of its `pg_wal` beyond the position of replay.
+fn has_lost_its_wal(report: &ClusterReport<'_>, standby: &MemberReport<'_>, replayed: Option<Lsn>) -> bool {
+    let leader = report.members.iter().find(|it| report.cluster.leader_name() == Some(&it.member.name));
+    let [of_leader, own] = [leader, Some(standby)].map(|it| it?.checkup.as_ref().map(|checkup| &checkup.server));
+    let (Some(of_leader), Some(own_bytes), Some(replayed)) = (of_leader, own.and_then(|it| it.wal_bytes), replayed)
+    else {
+        return false;
+    };
+    let slot = of_leader.slots.iter().find(|slot| slot.name == slot_name(standby.name()));
+    let retained = slot.and_then(|slot| slot.held).or(of_leader.wal_bytes);
+    let is_cascading = standby.member.data.tags.replicatefrom().is_some();
+    !is_cascading
+        && retained.is_some_and(|it| report.cluster.last_lsn().ahead_of(replayed) > it.saturating_add(own_bytes))
 }
 
 fn predates_replication_state(status: &MemberStatus) -> bool {

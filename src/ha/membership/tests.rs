@@ -231,6 +231,24 @@ fn assign(cluster: &Cluster, member: &str, role: MemberRole) -> Result<Operation
 }
 
 #[test]
+fn a_rolling_restart_leaves_out_a_broken_member_only_if_it_is_reporting() {
+    let streaming = json!({"state": "running", "replication_state": "streaming"});
+    let mut cluster = cluster(&json!({"members/b": streaming, "members/c": {"state": "stopped"}}));
+    let turns = |cluster: &Cluster| {
+        let (global, now) = (&global(cluster), Wall::UNIX_EPOCH);
+        let situation = Situation { cluster, global, major: None, is_citus: false, standby_names: "", now };
+        let request = OperationRequest::Restart { pending_only: false, timeout: None };
+        let begun = begin(&situation, &request, "1".to_owned(), String::new()).ok()?;
+        let OperationKind::Restart(restart) = begun.kind else { return None };
+        Some(restart.turns.into_iter().map(|turn| turn.member).collect::<String>())
+    };
+    assert_eq!(turns(&cluster), None);
+    let membership = std::sync::Arc::make_mut(cluster.membership.as_mut().unwrap());
+    membership.members.get_mut("c").unwrap().purpose.role = crate::cluster::purpose::MemberRole::Reporting;
+    assert_eq!(turns(&cluster).as_deref(), Some("ba"));
+}
+
+#[test]
 fn a_member_does_not_become_reporting_if_the_cluster_needs_it() {
     let two = json!({"synchronous_mode": true, "synchronous_mode_strict": true, "synchronous_node_count": 2});
     let tagged = json!({"state": "running", "tags": {"nofailover": true}});

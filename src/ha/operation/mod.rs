@@ -115,7 +115,8 @@ fn plan(situation: &Situation<'_>, requested: &OperationRequest) -> Result<Opera
     // A rotation, a removal and a change of role restart no server, and are needed when a member is broken.
     if let OperationRequest::Restart { .. } | OperationRequest::Upgrade { .. } | OperationRequest::Switch(_) = requested
     {
-        for member in &cluster.members {
+        let is_restart = matches!(requested, OperationRequest::Restart { .. });
+        for member in cluster.members.iter().filter(|member| !(is_restart && restart::leaves_out(cluster, member))) {
             if member.data.scheduled_restart.is_some() {
                 return Err(Refusal::RestartScheduled(member.name.to_string()));
             }

@@ -22,7 +22,8 @@ pub(super) fn plan(
 ) -> RollingRestart {
     let Situation { cluster, global, .. } = *situation;
     let timeout = timeout.unwrap_or(global.primary_start_timeout.max(global.regular_ttl())).as_secs();
-    let names: Vec<&str> = cluster.members.iter().map(|member| member.name.as_str()).collect();
+    let names: Vec<&str> =
+        cluster.members.iter().filter(|it| !leaves_out(cluster, it)).map(|it| it.name.as_str()).collect();
     let turns = turns(cluster, &names, leader, &leader.data.pending_restart_reason.clone().unwrap_or_default());
     RollingRestart {
         pending_only,
@@ -34,6 +35,11 @@ pub(super) fn plan(
         postmaster: None,
         position: None,
     }
+}
+
+/// A broken reporting member must not hold up the others. It gets the new settings at its next start.
+pub(super) fn leaves_out(cluster: &Cluster, member: &Member) -> bool {
+    cluster.is_reporting(member.name.as_str()) && !super::is_in_service(cluster, member)
 }
 
 /// The standbys come first, the synchronous ones last among them. A limit that is lowered takes effect on a standby only

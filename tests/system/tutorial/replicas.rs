@@ -56,9 +56,15 @@ fn restart(testbed: &mut Testbed, connections: u32) {
     assert_eq!(testbed.sql("db1", "SHOW max_connections"), connections.to_string());
 }
 
+fn install(testbed: &mut Testbed) {
+    for host in ["db1", "db2", "db3", "db4"] {
+        testbed.install(host);
+        testbed.ok(host, &format!("pg_dropcluster --stop {} main", testbed.major));
+    }
+}
+
 /// Three members with the table `orders`, and a token for the fourth.
 fn three_members(testbed: &mut Testbed, options: &str) {
-    ["db1", "db2", "db3", "db4"].into_iter().for_each(|host| testbed.install(host));
     let token = token_in(&testbed.ok("db1", &format!("patroni init --name prod --ttl 20 {options}"))).unwrap();
     testbed.ok("db1", "echo 'webhook: {url: \"http://10.0.0.5:9/\", headers: {X-Key: a}}' >>/etc/patroni/patroni.yml; systemctl reload patroni");
     for host in ["db2", "db3"] {
@@ -72,6 +78,7 @@ fn three_members(testbed: &mut Testbed, options: &str) {
 #[needs(Hosts)]
 fn the_page_works_and_roles_change() {
     let testbed = &mut Testbed::new();
+    install(testbed);
     three_members(testbed, "");
     assert_eq!(testbed.ok("db2", "patronictl dsn --prometheus"), SCRAPE);
     super::follow(testbed, PAGE, &[]);
@@ -85,7 +92,7 @@ fn the_page_works_and_roles_change() {
     testbed.ok("db4", &format!("cp /etc/patroni/patroni.yml /root/original; {lift}; systemctl restart patroni"));
     testbed.until(
         "db1",
-        "patronictl doctor | grep 'OK.*db4.*waits for its delay'; patronictl list | grep 'db4.*nofailover: true'",
+        "(patronictl doctor || true) | grep 'OK.*db4.*waits for its delay' && patronictl list -f tsv | grep 'db4.*nofailover: true'",
     );
     testbed.ok("db4", "cat /root/original >/etc/patroni/patroni.yml");
     assert_eq!(testbed.sql("db4", "SHOW recovery_min_apply_delay"), "1h");
@@ -109,7 +116,7 @@ fn the_page_works_and_roles_change() {
 
     testbed.ok("db2", "patronictl member set db3 --role reporting --delay 1h");
     write(testbed, "db2");
-    testbed.until("db3", "patronictl doctor | grep 'OK.*db3.*waits for its delay'");
+    testbed.until("db3", "(patronictl doctor || true) | grep 'OK.*db3.*waits for its delay'");
     ["db1", "db2", "db4"].into_iter().for_each(|host| testbed.power_off(host));
     testbed.ok("db3", "patroni recover --force");
     assert_eq!([testbed.sql("db3", COUNT), testbed.sql("db3", "SELECT pg_is_in_recovery()")], ["101", "f"]);
@@ -120,10 +127,10 @@ fn the_page_works_and_roles_change() {
 #[needs(Hosts, TwoMajors)]
 fn a_delayed_member_goes_through_every_operation_and_is_not_missed_while_it_is_off() {
     let (testbed, (old, new)) = (&mut Testbed::new(), installed::upgrade_versions().unwrap());
+    install(testbed);
     let [from, to] = [&old, &new].map(|bin| {
         let major = installed::major_of(bin);
-        std::fs::create_dir(testbed.shared().join(major.to_string())).unwrap();
-        std::os::unix::fs::symlink(bin, testbed.shared().join(format!("{major}/bin"))).unwrap();
+        testbed.ok("db1", &format!("mkdir /mnt/{major}; ln -s {} /mnt/{major}/bin", bin.display()));
         major
     });
     let options = format!("--bin-dir /mnt/{from}/bin");
@@ -144,7 +151,7 @@ fn a_delayed_member_goes_through_every_operation_and_is_not_missed_while_it_is_o
     fail_over(testbed);
 
     testbed.power_on("db4");
-    testbed.until("db1", "patronictl doctor | grep 'OK.*db4.*waits for its delay'");
+    testbed.until("db1", "(patronictl doctor || true) | grep 'OK.*db4.*waits for its delay'");
     testbed.refused(
         "db1",
         &format!("patronictl upgrade --to {to} --keep db4 --check"),

@@ -23,15 +23,13 @@ pub(super) fn advance(cycle: &mut Cycle<'_>, operation: &Operation, state: &Roll
         return Ok(None);
     }
     let Some(turn) = state.turn() else { return Ok(None) };
+    // A reporting member that is off gets the new settings when it starts.
+    if cycle.facts.has_lock && cycle.cluster.is_reporting(&turn.member) && cycle.cluster.member(&turn.member).is_none()
+    {
+        cycle.info(format!("The rolling restart skips the reporting member {}, which is off", turn.member));
+        return record(cycle, operation, RollingRestart { done: state.done + 1, postmaster: None, ..state.clone() });
+    }
     if let Some(error) = failure(cycle, operation, state, turn) {
-        // A reporting member that is off gets the new settings when it starts.
-        if cycle.cluster.is_reporting(&turn.member) && cycle.cluster.member(&turn.member).is_none() {
-            return record(
-                cycle,
-                operation,
-                RollingRestart { done: state.done + 1, postmaster: None, ..state.clone() },
-            );
-        }
         write(cycle, Operation { state: OperationState::Failed, error: Some(error), ..operation.clone() })?;
         return Ok(None);
     }

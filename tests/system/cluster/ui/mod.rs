@@ -45,7 +45,10 @@ fn the_page_follows_a_failover_away_from_its_own_member() {
 
     cluster.nodes[0].sql("CREATE TABLE t AS SELECT generate_series(1, 50000)").unwrap();
     browser.see("[data-key=postgres-2]", "MB · ");
-    browser.see(".findings", "Check for a slow network or disk");
+    browser.see("[data-key=postgres-2]", "Replay waits for its delay");
+    cluster.nodes[2].sql("SELECT pg_wal_replay_pause()").unwrap();
+    browser.see(".findings", "Resume it with");
+    cluster.nodes[2].sql("SELECT pg_wal_replay_resume()").unwrap();
     browser.see("#curves", " MB");
     browser.see("#curves", "Lowest lease");
     browser.see(".uri", "patroni connect 127.0.0.1:");
