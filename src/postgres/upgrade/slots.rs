@@ -18,9 +18,11 @@ const PROMPT: Duration = Duration::from_secs(12);
 const POLL: Duration = Duration::from_millis(100);
 /// This record is no change that a consumer would have to read.
 const NEW_WAL: &str = "SELECT pg_catalog.pg_log_standby_snapshot()";
-/// The connected consumers that have sent nothing since the new WAL. A stopping server asks them for a reply.
+/// The connected consumers that have sent nothing since the new WAL. A stopping server asks them for a reply. Some send
+/// no time with their replies; they count as asked if the server asks within the test, at half of `wal_sender_timeout`.
 const UNASKED: &str = "SELECT slot_name FROM pg_catalog.pg_replication_slots JOIN pg_catalog.pg_stat_replication \
-    ON pid = active_pid WHERE coalesce(reply_time::text, '') = ";
+    ON pid = active_pid, pg_catalog.pg_settings WHERE name = 'wal_sender_timeout' \
+    AND (reply_time IS NOT NULL OR flush_lsn IS NULL OR setting::int NOT BETWEEN 1 AND 120000) AND coalesce(reply_time::text, '') = ";
 const REPLIES: &str = "SELECT pg_catalog.format('WHEN %s THEN %L', pid, coalesce(reply_time::text, '')) \
     FROM pg_catalog.pg_stat_replication";
 const REMEDY: &str = "Let it confirm keepalives or heartbeats, or drop the slot";
