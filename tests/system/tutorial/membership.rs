@@ -435,10 +435,11 @@ fn an_adopted_server_keeps_running_and_a_witness_allows_a_failover() {
     );
     assert_eq!(testbed.ok("db1", &psql(kept)), before);
 
-    // The witness cannot replace its state file, so the rotation stays in its first phase while the leader changes.
-    testbed.ok("db3", &format!("mount --bind {DIR}/state.json {DIR}/state.json"));
+    // The witness cannot write its state file, so the rotation stays in its first phase while the leader changes.
+    testbed.ok("db3", &format!("mount --bind -o ro {DIR}/state.json {DIR}/state.json"));
     let rotate = "patronictl rotate certificates --authority --force >/dev/null 2>&1 &";
     testbed.until("db2", &format!("{rotate} sleep 3; grep -c BEGIN {DIR}/ca.crt | grep -qx 2"));
+    testbed.until("db3", "grep -i 'read-only file system' /var/log/patroni.log");
     testbed.ok("db2", "patronictl operation --abort");
     testbed.refused(
         "db2",
