@@ -740,7 +740,8 @@ paths:
                 to_name: {type: string, description: 'restore, instead of `to`: a restore point'}
                 before_drop: {type: string, description: 'restore, instead of `to`: stop before DATABASE.SCHEMA.TABLE was last dropped or truncated'}
                 timeline: {type: integer, description: 'restore: the timeline to follow'}
-                backup: {type: string, description: 'restore: the label of the only backup to use. Agents of version 0.2 ignore it'}
+                backup: {type: string, description: 'restore: the label of the only backup to use, or the name of a kept backup'}
+                repository: {type: string, description: 'restore: use only this further repository'}
                 confirmed: {type: boolean, description: 'restore: replace the data without waiting for the action `confirm`'}
                 no_rollback: {type: boolean, description: 'restore: proceed although the present state is not in the repository'}
                 check: {type: boolean, description: 'upgrade, switch: only look for obstacles'}
@@ -828,17 +829,24 @@ paths:
                   archive_lag_seconds: {type: integer, nullable: true, description: The age of the oldest completed segment that the repository lacks; null if unknown}
                   archive_lacks: {type: string, nullable: true, description: That segment at the last measurement}
                   archive_failing: {type: boolean}
-                  running: {type: object, nullable: true, description: '`id`, `job` (`full`, `diff` or `verify`), `member`, `marker` and `activity`'}
+                  running: {type: object, nullable: true, description: '`id`, `job` (`full`, `diff`, `kept` or `verify`), `keep`, `member`, `marker` and `activity`'}
                   problems: {type: object, additionalProperties: {type: string}, description: 'Why a member cannot use the repository, by name'}
+                  repositories: {type: object, additionalProperties: {type: object}, description: 'The same fields for each further repository, by name'}
         '503': {$ref: '#/components/responses/NoStore'}
     post:
       tags: [operations]
-      summary: Lists the repository, or commits a marker on the primary and waits until it is archived
+      summary: Lists a repository, deletes a kept backup, or commits a marker on the primary and waits until it is archived
       requestBody:
         required: true
         content:
           application/json:
-            schema: {type: object, required: [action], properties: {action: {type: string, enum: [list, archive]}}}
+            schema:
+              type: object
+              required: [action]
+              properties:
+                action: {type: string, enum: [list, archive, release]}
+                repository: {type: string, description: 'list, release: a further repository instead of the first'}
+                kept: {type: string, description: 'release: the name of the backup'}
             example: {action: list}
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
@@ -848,13 +856,16 @@ paths:
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
         '200':
-          description: '`archived` for `archive`, and the other fields for `list`'
+          description: '`archived` and `marker` for `archive`, `released` for `release`, and the other fields for `list`'
           content:
             application/json:
               schema:
                 type: object
                 properties:
                   archived: {type: boolean}
+                  marker: {type: object, nullable: true, description: 'The `timeline` and `lsn` of the marker, if it is archived'}
+                  released: {type: string}
+                  kept: {type: array, items: {type: object}, description: 'The kept backups, with `name`, `major`, `backup` and `error`'}
                   checked_at: {type: string, format: date-time}
                   place: {type: string, description: The repository and the stanza}
                   system_id: {type: string}
@@ -863,7 +874,7 @@ paths:
                   windows: {type: array, items: {$ref: '#/components/schemas/Window'}}
                   earlier: {type: array, items: {$ref: '#/components/schemas/Backup'}, description: Those from before the last major upgrade or its rollback}
                   lacks_tablespace: {type: boolean, description: A tablespace was created after the last backup}
-        '412': {description: 'Backups are not enabled, or `archive` was not sent to the leader'}
+        '412': {description: 'That repository is not enabled, the kept backup is in use, or `archive` was not sent to the leader'}
         '503': {description: 'The DCS or the repository is unreachable, or the primary cannot commit'}
   /probe:
     post:

@@ -174,6 +174,7 @@ tests:
       - {series: 'patroni_backup_failed{scope="repaired",name="one"}', values: '1x3 0x7'}
       - {series: 'patroni_backup_overdue{scope="a",name="one"}', values: '1x10'}
       - {series: 'patroni_backup_overdue{scope="repaired",name="one"}', values: '1x3 0x7'}
+      - {series: 'patroni_backup_overdue{scope="repaired",name="one",repository="offsite"}', values: '1x10'}
       - {series: 'patroni_backup_bad_pages{scope="a",name="one"}', values: '1x10'}
       - {series: 'patroni_backup_bad_pages{scope="repaired",name="one"}', values: '1x3 0x7'}
       - {series: 'patroni_backup_verification_failed{scope="a",name="one"}', values: '1x10'}
@@ -241,6 +242,10 @@ tests:
           - exp_labels: {severity: critical, scope: a}
             exp_annotations:
               summary: "A backup of a is overdue"
+              description: Run `patronictl backup now`, and check the log of the leader's agent.
+          - exp_labels: {severity: critical, scope: repaired, repository: offsite}
+            exp_annotations:
+              summary: "A backup of repaired is overdue (repository offsite)"
               description: Run `patronictl backup now`, and check the log of the leader's agent.
       - eval_time: 8m
         alertname: PatroniBackupNoWindow

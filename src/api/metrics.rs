@@ -10,6 +10,7 @@ use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::backups::BackupStatus;
 use crate::ha::site_loss::{Voters, commits_are_protected, dcs_depends_on_one_site};
 use crate::types::Wall;
+use indexmap::IndexMap;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -183,7 +184,7 @@ fn sites(page: &mut Page, facts: &Facts, voters: &Voters) {
     }
 }
 
-/// Renders the series of a cluster that takes backups.
+/// Renders the series of a cluster that takes backups. Those of a further repository have the label `repository`.
 #[must_use]
 pub fn render_backups(facts: &Facts, now: Wall) -> String {
     let cluster = facts.cluster.as_ref().filter(|_| facts.snapshot.settings.global.standby_cluster.is_none());
@@ -191,58 +192,62 @@ pub fn render_backups(facts: &Facts, now: Wall) -> String {
     else {
         return String::new();
     };
-    let mut page = Page::new(facts);
-    let help = "1 if the section backup was removed without patronictl backup disable, else 0.";
-    page.gauge("patroni_backup_stopped", help, u8::from(status.stopped));
-    let help = "Age of the oldest completed WAL segment that the repository lacks; NaN if it is unknown.";
-    page.gauge(
-        "patroni_archive_lag_seconds",
-        help,
-        status.archive_lag_seconds.map_or("NaN".into(), |it| it.to_string()),
-    );
-    if status.stopped {
-        return page.text;
+    let (common, mut families) = (Page::new(facts).labels, IndexMap::<&str, String>::new());
+    for (repository, status) in status.all() {
+        let own = repository.map(|name| format!(",repository=\"{}\"", escape(name))).unwrap_or_default();
+        for (name, help, value) in backup_series(status, &facts.snapshot.settings.name) {
+            let family = families.entry(name).or_insert_with(|| format!("# HELP {name} {help}\n# TYPE {name} gauge\n"));
+            writeln!(family, "{name}{}{own}}} {value}", common.trim_end_matches('}')).ok();
+        }
     }
-    let help = "1 if the repository lacks a segment and the last run of archive_command has failed, else 0.";
-    page.gauge("patroni_archive_failing", help, u8::from(status.archive_failing));
-    let (last, window, verified) =
-        (status.last_backup.as_ref(), status.windows.last(), status.last_verification.as_ref());
-    let unix = |time: Option<Wall>| time.map_or(0, Wall::as_second);
-    let help = "End of the last backup as Unix time; 0 without one.";
-    page.gauge("patroni_backup_last_timestamp_seconds", help, unix(last.map(|it| it.ended_at)));
-    let help = "1 while a backup is running, else 0.";
-    page.gauge(
-        "patroni_backup_running",
-        help,
-        u8::from(status.running.as_ref().is_some_and(|run| run.job != Job::Verify)),
-    );
-    let help = "1 if the last attempt to take a backup has failed, else 0.";
-    page.gauge("patroni_backup_failed", help, u8::from(status.backup_error.is_some()));
-    let help = "1 if the next backup is overdue, else 0.";
-    page.gauge("patroni_backup_overdue", help, u8::from(status.backup_overdue));
-    let help = "1 if the last backup has pages with a wrong checksum, else 0.";
-    page.gauge("patroni_backup_bad_pages", help, u8::from(last.is_some_and(|it| it.has_bad_pages)));
-    let help = "Start of the newest restore window as Unix time; 0 without one.";
-    page.gauge("patroni_backup_window_start_timestamp_seconds", help, unix(window.map(|it| it.from)));
-    let help = "End of the newest restore window at the last check, as Unix time; 0 without one.";
-    page.gauge("patroni_backup_window_end_timestamp_seconds", help, unix(window.map(|it| it.to)));
-    let help = "1 if a backup exists and no segment after it is missing in the archive, else 0.";
-    page.gauge("patroni_backup_window_open", help, u8::from(window.is_some_and(|it| it.missing.is_none())));
-    let help = "End of the last test restore as Unix time; 0 without one.";
-    page.gauge("patroni_backup_verification_timestamp_seconds", help, unix(verified.map(|it| it.at)));
-    let help = "Duration of the last test restore; 0 unless it has succeeded.";
-    page.gauge("patroni_backup_verification_duration_seconds", help, verified.map_or(0.0, |it| it.seconds));
-    let help = "1 if the last test restore has failed, else 0.";
-    page.gauge("patroni_backup_verification_failed", help, u8::from(verified.is_some_and(|it| it.error.is_some())));
-    let help = "1 if the next test restore is overdue, else 0.";
-    page.gauge("patroni_backup_verification_overdue", help, u8::from(status.verification_overdue));
-    let help = "1 if this member cannot use the backup repository, else 0.";
-    page.gauge(
-        "patroni_backup_repository_failed",
-        help,
-        u8::from(status.problems.contains_key(&facts.snapshot.settings.name)),
-    );
-    page.text
+    families.into_values().collect()
+}
+
+/// The name, the help and the value of each series of one repository.
+#[rustfmt::skip]
+fn backup_series(status: &BackupStatus, me: &str) -> Vec<(&'static str, &'static str, String)> {
+    let (last, window, verified) = (status.last_backup.as_ref(), status.windows.last(), status.last_verification.as_ref());
+    let unix = |time: Option<Wall>| time.map_or(0, Wall::as_second).to_string();
+    let flag = |is_set: bool| u8::from(is_set).to_string();
+    let mut series = vec![
+        ("patroni_backup_stopped", "1 if the section backup was removed without patronictl backup disable, else 0.",
+            flag(status.stopped)),
+        ("patroni_archive_lag_seconds", "Age of the oldest completed WAL segment that the repository lacks; NaN if it is unknown.",
+            status.archive_lag_seconds.map_or("NaN".into(), |it| it.to_string())),
+    ];
+    if status.stopped {
+        return series;
+    }
+    series.extend([
+        ("patroni_archive_failing", "1 if the repository lacks a segment and the last run of archive_command has failed, else 0.",
+            flag(status.archive_failing)),
+        ("patroni_backup_last_timestamp_seconds", "End of the last backup as Unix time; 0 without one.",
+            unix(last.map(|it| it.ended_at))),
+        ("patroni_backup_running", "1 while a backup is running, else 0.",
+            flag(status.running.as_ref().is_some_and(|run| run.job != Job::Verify))),
+        ("patroni_backup_failed", "1 if the last attempt to take a backup has failed, else 0.",
+            flag(status.backup_error.is_some())),
+        ("patroni_backup_overdue", "1 if the next backup is overdue, else 0.", flag(status.backup_overdue)),
+        ("patroni_backup_bad_pages", "1 if the last backup has pages with a wrong checksum, else 0.",
+            flag(last.is_some_and(|it| it.has_bad_pages))),
+        ("patroni_backup_window_start_timestamp_seconds", "Start of the newest restore window as Unix time; 0 without one.",
+            unix(window.map(|it| it.from))),
+        ("patroni_backup_window_end_timestamp_seconds",
+            "End of the newest restore window at the last check, as Unix time; 0 without one.", unix(window.map(|it| it.to))),
+        ("patroni_backup_window_open", "1 if a backup exists and no segment after it is missing in the archive, else 0.",
+            flag(window.is_some_and(|it| it.missing.is_none()))),
+        ("patroni_backup_verification_timestamp_seconds", "End of the last test restore as Unix time; 0 without one.",
+            unix(verified.map(|it| it.at))),
+        ("patroni_backup_verification_duration_seconds", "Duration of the last test restore; 0 unless it has succeeded.",
+            verified.map_or(0.0, |it| it.seconds).to_string()),
+        ("patroni_backup_verification_failed", "1 if the last test restore has failed, else 0.",
+            flag(verified.is_some_and(|it| it.error.is_some()))),
+        ("patroni_backup_verification_overdue", "1 if the next test restore is overdue, else 0.",
+            flag(status.verification_overdue)),
+        ("patroni_backup_repository_failed", "1 if this member cannot use the backup repository, else 0.",
+            flag(status.problems.contains_key(me))),
+    ]);
+    series
 }
 
 /// The findings of `doctor`, counted by check, member and severity.

@@ -122,8 +122,11 @@ pub trait Gateway: Send + Sync {
     /// Writes the `backup` key by compare-and-swap.
     async fn write_backup(&self, backup: BackupState) -> Result<(), DcsError>;
 
-    /// Lists what the backup repository can restore on the cluster's history.
-    async fn read_catalog(&self, cluster: Arc<Cluster>) -> Result<Catalog, String>;
+    /// Lists what a backup repository can restore on the cluster's history. `None` names the first.
+    async fn read_catalog(&self, cluster: Arc<Cluster>, repository: Option<String>) -> Result<Catalog, String>;
+
+    /// Deletes a kept backup.
+    async fn release_backup(&self, name: String, repository: Option<String>) -> Result<(), String>;
 
     /// Commits a marker on this primary, and waits until it is archived.
     async fn mark_archive(&self) -> Result<ArchiveMark, String>;

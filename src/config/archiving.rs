@@ -1,19 +1,22 @@
 //! The server parameters that follow from the section `backup`.
 
-use super::backup::{Backup, Policy, command, discards};
+use super::backup::{Backup, Policy, command, discards, names};
 use super::{Section, Settings};
 use indexmap::IndexMap;
 use serde_json::{Map, Value};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// Sets `settings.backup`, and points archiving and recovery at the repository.
 pub(super) fn apply(local: &Section<'_>, dynamic: &Map<String, Value>, settings: &mut Settings) {
     let dir = local.path("dir").unwrap_or_else(|| default_dir(settings));
+    let files = local.section("secrets_files");
     settings.backup = Backup {
         program: local.path("program").unwrap_or_else(|| "pgbackrest".into()),
         dir: std::path::absolute(&dir).unwrap_or(dir),
         secrets_file: local.path("secrets_file"),
-        policy: None,
+        secrets_files: files.entries().filter_map(|(name, _)| Some((name.clone(), files.path(name)?))).collect(),
+        ..Backup::default()
     };
     let Some(mut policy) = Policy::of_dynamic(dynamic, &settings.scope) else { return };
     policy.add_group(settings.citus.as_ref().map(|citus| citus.group));
@@ -46,6 +49,33 @@ pub(super) fn apply(local: &Section<'_>, dynamic: &Map<String, Value>, settings:
         local.warn(format!("No backup can be restored or verified: {problem}"));
     }
     settings.backup.policy = Some(policy);
+    add_repositories(local, dynamic, settings);
+}
+
+fn add_repositories(local: &Section<'_>, dynamic: &Map<String, Value>, settings: &mut Settings) {
+    let written = Policy::section(dynamic, None).and_then(|first| first.get("repositories")?.as_object());
+    for name in written.into_iter().flat_map(Map::keys) {
+        let policy = Policy::of_repository(dynamic, Some(name), &settings.scope);
+        match names::parse(name).and_then(|_| policy.ok_or_else(|| "it needs the key repo".to_owned())) {
+            Ok(mut policy) => {
+                policy.add_group(settings.citus.as_ref().map(|citus| citus.group));
+                policy.problems.iter().for_each(|problem| local.warn(format!("{name} gets no backups: {problem}")));
+                settings.backup.repositories.insert(name.clone(), policy);
+            }
+            Err(reason) => local.warn(format!("backup.repositories.{} is ignored: {reason}", name.escape_debug())),
+        }
+    }
+}
+
+impl Settings {
+    /// These settings with another repository in the place of the first, for the code that works on one repository.
+    #[must_use]
+    pub fn for_repository(self: &Arc<Self>, name: Option<&str>) -> Arc<Self> {
+        match name {
+            None => Arc::clone(self),
+            Some(name) => Arc::new(Self { backup: self.backup.named(name), ..Self::clone(self) }),
+        }
+    }
 }
 
 fn default_dir(settings: &Settings) -> PathBuf {

@@ -148,6 +148,8 @@ fn sample(key: &str, row: &Key) -> Value {
         "backup.repo" => json!("/other"),
         "backup.stanza" => json!("not a name"),
         "backup.encrypt" => json!(false),
+        "backup.repositories" => json!({"other": {"repo": "/other"}}),
+        "membership.role" => json!("reporting"),
         "webhook.url" => json!("https://other/hook"),
         "webhook.format" => json!("slack"),
         "proxy.session_settings" => json!({"shop": ["app.tenant"]}),
@@ -225,6 +227,7 @@ fn beside(key: &str) -> Value {
         key if key.starts_with("kubernetes.") => json!({"etcd3": null, "kubernetes": {"labels": {"a": "b"}}}),
         key if key.starts_with("exhibitor.") => json!({"etcd3": null, "exhibitor": {"hosts": ["a"], "port": 8181}}),
         "membership.pg_hba" => json!({"postgresql": {"pg_hba": ["local all all peer"]}}),
+        "membership.delay" => json!({"membership": {"role": "reporting"}}),
         "bootstrap.method" => json!({"bootstrap": {"own": {"command": "x"}}}),
         "postgresql.create_replica_methods" | "postgresql.create_replica_method" => {
             json!({"postgresql": {"own": {"command": "x"}}})

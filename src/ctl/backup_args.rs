@@ -1,6 +1,7 @@
 //! The options of `backup` and `restore`.
 
 use super::output::ReportFormat;
+use crate::config::backup::names;
 use clap::{Args, ValueEnum, value_parser};
 use std::path::PathBuf;
 
@@ -10,16 +11,24 @@ pub enum BackupAction {
     Enable,
     Now,
     Verify,
+    Release,
     Disable,
 }
 
 #[derive(Debug, Args)]
 pub struct Backup {
-    /// List the backups, enable them, take one now, verify one by a test restore, or disable them
+    /// List the backups, enable them, take one now, verify one by a test restore, delete a kept one, or disable them
     #[arg(default_value = "list")]
     pub action: BackupAction,
-    /// Cluster name. Default: the configured scope
-    pub cluster_name: Option<String>,
+    /// Cluster name. Default: the configured scope. For release, the name of the kept backup follows
+    #[arg(num_args = 0..=2, value_name = "CLUSTER_NAME")]
+    pub words: Vec<String>,
+    /// A further repository. Default: the first one, and all for list
+    #[arg(long, value_name = "REPOSITORY", value_parser = names::parse)]
+    pub name: Option<String>,
+    /// For now: take a full backup that no retention removes, under this name
+    #[arg(long, value_name = "NAME", value_parser = names::parse)]
+    pub keep: Option<String>,
     #[command(flatten)]
     pub enable: Enable,
     /// For now: take a full backup instead of a differential one
@@ -28,7 +37,7 @@ pub struct Backup {
     /// For list, now and verify: output format
     #[arg(short, long, default_value = "pretty")]
     pub format: ReportFormat,
-    /// For disable: skip the confirmation prompt
+    /// For release and disable: skip the confirmation prompt
     #[arg(long)]
     pub force: bool,
 }
@@ -92,9 +101,13 @@ pub struct Restore {
     /// Follow this timeline, for a target in WAL that an earlier restore has discarded
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u32).range(1..))]
     pub timeline: Option<u32>,
-    /// Use only this backup. Default: the newest intact one that leads to the target
-    #[arg(long, value_name = "LABEL")]
+    /// Use only the backup with this label, or this kept backup, which needs no target. Default: the newest intact one
+    /// that leads to the target
+    #[arg(long, value_name = "LABEL|NAME")]
     pub backup: Option<String>,
+    /// Use only this further repository. Default: the first one, or else another that reaches the target
+    #[arg(long, value_name = "REPOSITORY", value_parser = names::parse)]
+    pub name: Option<String>,
     /// Restore into this directory on this member's host, and start a private server there. The cluster is not changed
     #[arg(long, value_name = "DIR")]
     pub copy: Option<PathBuf>,

@@ -20,6 +20,15 @@ pub const STOPPED: &str = "the backups have stopped, because the section backup 
 pub const STOPPED_ADVICE: &str = "Run `patronictl backup enable` to continue them, and add the section to the file that \
     has replaced the configuration. To go without them, run patronictl backup disable.";
 
+/// Makes the commands in an advice apply to a further repository.
+#[must_use]
+pub fn addressed(advice: &str, name: Option<&str>) -> String {
+    let Some(name) = name else { return advice.to_owned() };
+    ["now", "verify", "enable", "disable"].iter().fold(advice.to_owned(), |text, action| {
+        text.replace(&format!("patronictl backup {action}"), &format!("patronictl backup {action} --name {name}"))
+    })
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct BackupStatus {
     pub enabled: bool,
@@ -47,20 +56,38 @@ pub struct BackupStatus {
     /// That segment, according to the last measurement.
     pub archive_lacks: Option<String>,
     pub archive_failing: bool,
+    /// The further repositories. The fields above describe the first.
+    pub repositories: BTreeMap<String, BackupStatus>,
 }
 
 impl BackupStatus {
     #[must_use]
     pub fn of(cluster: &Cluster, now: Wall) -> Self {
-        let Some(policy) = cluster.config.as_ref().and_then(|config| Policy::of_dynamic(&config.data, "")) else {
-            return Self {
-                stopped: cluster.backup.as_ref().is_some_and(|state| state.catalog.is_some()),
-                ..Self::default()
-            };
+        let mut first = Self::of_repository(cluster, None, now);
+        let configured = cluster.config.iter().flat_map(|config| Policy::names(&config.data));
+        let recorded = cluster.backup.iter().flat_map(|state| state.repositories.keys().map(String::as_str));
+        let others =
+            configured.chain(recorded).map(|name| (name.to_owned(), Self::of_repository(cluster, Some(name), now)));
+        let is_enabled = first.enabled;
+        first.repositories = others.filter(|(_, it)| is_enabled && (it.enabled || it.stopped)).collect();
+        first
+    }
+
+    /// This status and those of the further repositories, with their names.
+    pub fn all(&self) -> impl Iterator<Item = (Option<&str>, &Self)> {
+        std::iter::once((None, self)).chain(self.repositories.iter().map(|(name, it)| (Some(name.as_str()), it)))
+    }
+
+    fn of_repository(cluster: &Cluster, name: Option<&str>, now: Wall) -> Self {
+        let mut state = cluster.backup.as_ref().map(|all| all.of(name)).unwrap_or_default();
+        let Some(policy) = cluster.config.as_ref().and_then(|config| Policy::of_repository(&config.data, name, ""))
+        else {
+            return Self { stopped: state.catalog.is_some(), ..Self::default() };
         };
-        let mut state = cluster.backup.as_deref().cloned().unwrap_or_default();
         state.problems.retain(|name, _| cluster.member(name).is_some());
-        let catalog = state.catalog.filter(|catalog| cluster.initialize.as_ref() == Some(&catalog.system_id));
+        let mut catalog = state.catalog.clone();
+        catalog.iter_mut().for_each(|catalog| catalog.date_windows(&state));
+        let catalog = catalog.filter(|catalog| cluster.initialize.as_ref() == Some(&catalog.system_id));
         let last_backup = catalog.as_ref().and_then(|catalog| catalog.backups.last().cloned());
         let is_late = |time: Wall, interval: Duration| age(time, now) > interval + (interval / 2).max(GRACE);
         let verified_at = state.last_verification.as_ref().map(|end| end.at);
@@ -91,6 +118,7 @@ impl BackupStatus {
             last_verification: state.last_verification,
             running: state.run,
             problems: state.problems,
+            repositories: BTreeMap::new(),
         }
     }
 

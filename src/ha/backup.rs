@@ -19,6 +19,8 @@ pub struct Situation<'a> {
     pub cluster: &'a Cluster,
     pub state: &'a BackupState,
     pub policy: &'a Policy,
+    /// The repository with this state and this policy. `None`: the first.
+    pub repository: Option<&'a str>,
     pub me: &'a str,
     /// For how long this member has been a primary with the leader lock.
     pub leads_for: Option<Duration>,
@@ -45,9 +47,9 @@ pub fn next(situation: &Situation<'_>) -> Option<Next> {
     let may_run = |job| job == Job::Verify || leads_for.is_some();
     let is_possible = |run: &Run| run.member == me && may_run(run.job);
     match (situation.running, &state.run) {
-        (Some(id), Some(run)) if run.id == id && is_possible(run) => None,
+        (Some(id), Some(run)) if run.id == id && is_possible(run) && !must_yield(situation, run) => None,
         (Some(_), _) => Some(Next::Cancel),
-        (None, Some(run)) if is_possible(run) => Some(Next::Start(run.clone())),
+        (None, Some(run)) if is_possible(run) => (!must_yield(situation, run)).then(|| Next::Start(run.clone())),
         (None, Some(run)) if run.member == me => Some(Next::Release),
         (None, Some(run)) => {
             // A former leader ends its backup when it loses the lock.
@@ -56,6 +58,20 @@ pub fn next(situation: &Situation<'_>) -> Option<Next> {
         }
         (None, None) => leads_for.and_then(|_| claim(situation)),
     }
+}
+
+/// pgBackRest takes one backup of a server at a time, and each verification needs space for a copy. So a run is
+/// interrupted by one of its kind for an earlier repository, and continues afterwards. A slow repository then never
+/// delays the first.
+fn must_yield(situation: &Situation<'_>, run: &Run) -> bool {
+    let (Some(own), Some(all), Some(config)) =
+        (situation.repository, &situation.cluster.backup, &situation.cluster.config)
+    else {
+        return false;
+    };
+    let earlier = Policy::names(&config.data).into_iter().filter(|name| *name < own);
+    let states = earlier.filter_map(|name| all.repositories.get(name)).chain([&**all]);
+    states.flat_map(|state| &state.run).any(|other| (other.job == Job::Verify) == (run.job == Job::Verify))
 }
 
 fn claim(situation: &Situation<'_>) -> Option<Next> {
@@ -79,7 +95,8 @@ fn claim(situation: &Situation<'_>) -> Option<Next> {
     };
     let standby = if job == Job::Verify { cluster.members.iter().rfind(can_verify) } else { None };
     let member = standby.map_or(me, |member| member.name.as_str()).to_owned();
-    Some(Next::Claim(Run { id, job, member, marker: None, activity: String::new() }))
+    let keep = state.request.as_ref().and_then(|request| request.keep.clone());
+    Some(Next::Claim(Run { id, job, member, marker: None, activity: String::new(), keep }))
 }
 
 /// Whether the catalog describes this repository and this generation of the data.

@@ -24,8 +24,17 @@ fn decide(state: &BackupState, mut section: Value, now: &str, change: impl Fn(&m
     section["repo"] = json!("/r");
     let policy = &Policy::parse(section.as_object().unwrap(), "s");
     let cluster = &Cluster { initialize: Some("7".to_owned()), ..Cluster::default() };
-    let mut situation =
-        Situation { cluster, state, policy, me: "a", leads_for: Some(TTL), ttl: TTL, running: None, now: at(now) };
+    let mut situation = Situation {
+        cluster,
+        state,
+        policy,
+        repository: None,
+        me: "a",
+        leads_for: Some(TTL),
+        ttl: TTL,
+        running: None,
+        now: at(now),
+    };
     change(&mut situation);
     next(&situation)
 }
@@ -62,7 +71,8 @@ fn a_hole_causes_a_backup_and_a_failure_a_pause() {
 
 #[test]
 fn only_the_leader_runs_a_backup_and_its_successor_waits() {
-    let run = Run { id: "x".into(), job: Job::Full, member: "a".into(), marker: None, activity: String::new() };
+    let run =
+        Run { id: "x".into(), job: Job::Full, member: "a".into(), marker: None, activity: String::new(), keep: None };
     let claimed = BackupState { run: Some(run.clone()), ..state() };
     let with = |change: fn(&mut Situation<'_>)| decide(&claimed, json!({}), "09T00:00", change);
     assert_eq!(with(|_| ()), Some(Next::Start(run)));
@@ -86,4 +96,36 @@ fn nothing_expires_unless_the_newest_backups_are_good() {
     assert!(!allows(|it| it.backups[0].has_bad_pages = true));
     assert!(!allows(|it| it.backups[1].has_bad_pages = true));
     assert!(!allows(|it| it.windows[0].missing = Some("segment".to_owned())));
+}
+
+#[test]
+fn a_run_yields_to_one_of_its_kind_for_an_earlier_repository() {
+    let with = |job| {
+        let run = Run { id: "x".into(), job, member: "a".into(), marker: None, activity: String::new(), keep: None };
+        BackupState { run: Some(run), ..state() }
+    };
+    let others = json!({"b": {"repo": "/b"}, "c": {"repo": "/c"}});
+    let data = json!({"backup": {"repo": "/r", "repositories": others}});
+    let config =
+        crate::cluster::ClusterConfig { data: data.as_object().cloned().unwrap().into(), revision: Default::default() };
+    let policy = &Policy::of_dynamic(&config.data, "s").unwrap();
+    for (own, other, job, yields) in [
+        (Some("b"), None, Job::Diff, true),
+        (Some("b"), None, Job::Kept, true),
+        (Some("c"), Some("b"), Job::Full, true),
+        (Some("b"), None, Job::Verify, false),
+        (Some("b"), Some("c"), Job::Full, false),
+        (Some("c"), Some("a-removed-one"), Job::Full, false),
+        (None, Some("b"), Job::Full, false),
+    ] {
+        let all = BackupState::default().changed(other, |it| *it = with(job)).changed(own, |it| *it = with(Job::Full));
+        let state = &all.of(own);
+        let cluster = &Cluster { backup: Some(all.into()), config: Some(config.clone()), ..Cluster::default() };
+        let (leads_for, now) = (Some(TTL), at("01T13:00"));
+        let decided = [None, Some("x")].map(|running| {
+            next(&Situation { cluster, state, policy, repository: own, me: "a", leads_for, ttl: TTL, running, now })
+        });
+        let expected = if yields { [None, Some(Next::Cancel)] } else { [state.run.clone().map(Next::Start), None] };
+        assert_eq!(decided, expected, "{own:?} {other:?}");
+    }
 }

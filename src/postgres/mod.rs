@@ -57,6 +57,9 @@ pub enum PgError {
     /// The step timed out.
     #[error("{0}")]
     TimedOut(String),
+    /// A restore has failed, and must not go on with another repository: its target is ambiguous, or its server fails.
+    #[error("{0}")]
+    Conclusive(String),
     #[error("cancelled")]
     Cancelled,
 }

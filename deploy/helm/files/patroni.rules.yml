@@ -249,14 +249,14 @@ groups:
   - name: patroni-backup
     rules:
       - alert: PatroniArchiveLag
-        expr: max by (scope) (patroni_archive_lag_seconds) >= 60
+        expr: max by (scope, repository) (patroni_archive_lag_seconds) >= 60
         for: 4m
         labels: {severity: critical}
         annotations:
-          summary: "WAL of {{ $labels.scope }} does not reach the backup repository"
+          summary: "WAL of {{ $labels.scope }} does not reach the backup repository{{ with $labels.repository }} {{ . }}{{ end }}"
           description: Recent commits cannot be restored, and WAL may accumulate. See `patronictl doctor`.
       - alert: PatroniArchiveFailing
-        expr: max by (scope) (patroni_archive_failing) == 1
+        expr: max by (scope, repository) (patroni_archive_failing) == 1
         for: 0m
         labels: {severity: warning}
         annotations:
@@ -264,75 +264,75 @@ groups:
           description: The primary's log shows the error.
       - alert: PatroniArchiveLagUnknown
         expr: >-
-          count by (scope) (patroni_archive_lag_seconds) unless count by (scope) (patroni_archive_lag_seconds >= 0)
-          unless max by (scope) (patroni_backup_last_timestamp_seconds) == 0
+          count by (scope, repository) (patroni_archive_lag_seconds) unless count by (scope, repository) (patroni_archive_lag_seconds >= 0)
+          unless max by (scope, repository) (patroni_backup_last_timestamp_seconds) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The archive lag of {{ $labels.scope }} is unknown"
+          summary: "The archive lag of {{ $labels.scope }} is unknown{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: No primary has compared its WAL with the repository. See `patronictl doctor`.
       - alert: PatroniBackupStopped
-        expr: max by (scope) (patroni_backup_stopped) == 1
+        expr: max by (scope, repository) (patroni_backup_stopped) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The backups of {{ $labels.scope }} have stopped"
+          summary: "The backups of {{ $labels.scope }} have stopped{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: The section `backup` was removed from the configuration. Run `patronictl backup enable`.
       - alert: PatroniBackupFailed
-        expr: max by (scope) (patroni_backup_failed) == 1
+        expr: max by (scope, repository) (patroni_backup_failed) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The last backup of {{ $labels.scope }} has failed"
+          summary: "The last backup of {{ $labels.scope }} has failed{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: The leader tries again every 5 minutes. `patronictl doctor` shows the error.
       - alert: PatroniBackupOverdue
-        expr: max by (scope) (patroni_backup_overdue) == 1
+        expr: max by (scope, repository) (patroni_backup_overdue) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "A backup of {{ $labels.scope }} is overdue"
+          summary: "A backup of {{ $labels.scope }} is overdue{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: Run `patronictl backup now`, and check the log of the leader's agent.
       - alert: PatroniBackupNoWindow
         expr: >-
-          min by (scope) (patroni_backup_window_open
+          min by (scope, repository) (patroni_backup_window_open
           unless (patroni_backup_running == 1 and patroni_backup_last_timestamp_seconds == 0)) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The present state of {{ $labels.scope }} cannot be restored"
+          summary: "The present state of {{ $labels.scope }} cannot be restored{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: No backup exists, or the archive lacks a segment. Run `patronictl backup now`.
       - alert: PatroniBackupBadPages
-        expr: max by (scope) (patroni_backup_bad_pages) == 1
+        expr: max by (scope, repository) (patroni_backup_bad_pages) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The last backup of {{ $labels.scope }} has pages with a wrong checksum"
+          summary: "The last backup of {{ $labels.scope }} has pages with a wrong checksum{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: The primary's data is damaged. See `patronictl doctor`.
       - alert: PatroniBackupVerificationFailed
-        expr: max by (scope) (patroni_backup_verification_failed) == 1
+        expr: max by (scope, repository) (patroni_backup_verification_failed) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The last test restore of {{ $labels.scope }} has failed"
+          summary: "The last test restore of {{ $labels.scope }} has failed{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: The backups may be unusable. `patronictl doctor` shows the error.
       - alert: PatroniBackupVerificationOverdue
-        expr: max by (scope) (patroni_backup_verification_overdue) == 1
+        expr: max by (scope, repository) (patroni_backup_verification_overdue) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "A test restore of {{ $labels.scope }} is overdue"
+          summary: "A test restore of {{ $labels.scope }} is overdue{{ with $labels.repository }} (repository {{ . }}){{ end }}"
           description: Run `patronictl backup verify`.
       - alert: PatroniBackupPrimaryLacksRepository
         expr: patroni_backup_repository_failed == 1 and on (scope, name) patroni_primary == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The primary {{ $labels.name }} ({{ $labels.scope }}) cannot use the backup repository"
+          summary: "The primary {{ $labels.name }} ({{ $labels.scope }}) cannot use the backup repository{{ with $labels.repository }} {{ . }}{{ end }}"
           description: No backups are taken, and WAL may accumulate. `patronictl doctor` shows the error.
       - alert: PatroniBackupStandbyLacksRepository
         expr: patroni_backup_repository_failed == 1 and on (scope, name) patroni_primary == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot use the backup repository"
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot use the backup repository{{ with $labels.repository }} {{ . }}{{ end }}"
           description: It would take no backups after a failover. `patronictl doctor` shows the error.

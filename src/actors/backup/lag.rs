@@ -45,9 +45,11 @@ async fn measure(link: &Link, facts: &Facts, timeline: Timeline, meter: &mut Met
     let (size, lsn) = (segment_size(snapshot.server.facts.control.as_ref()?)?, snapshot.status.as_ref()?.0.write_lsn);
     let catalog = facts.state.catalog.as_ref().filter(|catalog| is_current(&facts.cluster, policy, catalog));
     let repository = Repository::of(&facts.settings, &never()).ok()?;
-    let lag = meter
+    let mut lag = meter
         .measure(&link.instance(), &repository, catalog.and_then(|it| it.windows.last()), (timeline, lsn, size))
         .await?;
+    // The state of the first repository reports a failing `archive_command`.
+    lag.is_failing &= !repository.is_relayed();
     // What the repository had earlier proves nothing while it cannot be read.
     (lag.lacking.is_some() || !facts.state.problems.contains_key(&facts.settings.name)).then_some(lag)
 }

@@ -1,7 +1,8 @@
-//! The backup manager. It keeps this member's pgBackRest configuration and the `backup` key up to date, and carries out
+//! The backup manager. For each repository, it keeps this member's pgBackRest configuration and the `backup` key up to date, and carries out
 //! what [`crate::ha::backup`] decides. It only reads snapshots, so no cycle ever waits for it or for the repository.
 
 mod lag;
+mod relay;
 mod repository;
 mod runs;
 mod secrets;
@@ -10,16 +11,18 @@ use crate::api::{Gateway, Snapshot};
 use crate::cluster::Cluster;
 use crate::cluster::backup::BackupState;
 use crate::config::Settings;
-use crate::config::backup::Policy;
+use crate::config::backup::{Policy, names};
 use crate::dcs::DcsError;
 use crate::postgres::instance::Instance;
 use crate::types::Timeline;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, Notify, watch};
 
 /// Several members change the key.
-const TRIES: usize = 10;
+const TRIES: usize = 20;
 /// While the agent has no other reason to publish a snapshot.
 const BUSY_POLL: Duration = Duration::from_secs(1);
 
@@ -33,21 +36,44 @@ pub fn start(gateway: Arc<dyn Gateway>, mut snapshots: watch::Receiver<Arc<Snaps
         if snapshots.wait_for(is_needed).await.is_err() {
             return;
         }
-        let link = || Link { gateway: Arc::clone(&gateway), snapshots: snapshots.clone() };
-        // A repository that does not respond must delay neither the secrets nor the end of a run.
-        actix::spawn(Box::pin(secrets::exchange(link())));
-        actix::spawn(Box::pin(repository::answer_checks(link())));
-        actix::spawn(Box::pin(repository::watch(link())));
-        actix::spawn(Box::pin(lag::watch(link())));
-        actix::spawn(Box::pin(runs::schedule(link())));
+        let mut link = Link { gateway, snapshots, repository: None, turn: Arc::default(), signals: Arc::default() };
+        link.spawn_tasks();
+        let mut served = BTreeSet::new();
+        loop {
+            let snapshot = link.gateway.snapshot();
+            // A repository that is being checked is not configured yet.
+            let states = snapshot.cluster.iter().flat_map(|it| &it.0.backup).flat_map(|it| it.repositories.keys());
+            for name in states.chain(snapshot.settings.backup.repositories.keys()) {
+                if names::is_valid(name) && served.insert(name.clone()) {
+                    Link { repository: Some(name.clone()), signals: Arc::default(), ..link.clone() }.spawn_tasks();
+                }
+            }
+            if !link.changed().await {
+                return;
+            }
+        }
     });
 }
 
-/// A task's access to the agent.
+/// A task's access to the agent, and to the settings and the state of one repository.
 #[derive(Clone)]
 struct Link {
     gateway: Arc<dyn Gateway>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
+    /// `None`: the first repository.
+    repository: Option<String>,
+    /// Held while pgBackRest copies the files for a backup to any repository.
+    turn: Arc<Mutex<()>>,
+    signals: Arc<Signals>,
+}
+
+/// Between the tasks of one repository.
+#[derive(Default)]
+struct Signals {
+    /// A backup needs its WAL.
+    new_backup: Notify,
+    /// The catalog is outdated, or the repository may have failed.
+    must_inspect: AtomicBool,
 }
 
 /// The parts of a snapshot that the tasks read.
@@ -66,6 +92,32 @@ impl Facts {
 }
 
 impl Link {
+    /// A repository that does not respond must delay neither the secrets nor the end of a run.
+    fn spawn_tasks(&self) {
+        actix::spawn(Box::pin(secrets::exchange(self.clone())));
+        actix::spawn(Box::pin(repository::answer_checks(self.clone())));
+        actix::spawn(Box::pin(repository::watch(self.clone())));
+        actix::spawn(Box::pin(lag::watch(self.clone())));
+        actix::spawn(Box::pin(runs::schedule(self.clone())));
+        if self.repository.is_some() {
+            actix::spawn(Box::pin(relay::follow(self.clone())));
+        }
+    }
+
+    fn name(&self) -> Option<&str> {
+        self.repository.as_deref()
+    }
+
+    /// For the log.
+    fn title(&self) -> String {
+        self.name().map_or("the backup repository".to_owned(), |name| format!("the backup repository {name}"))
+    }
+
+    /// For the first repository, from which the others get their WAL.
+    fn of_first(&self) -> Self {
+        Self { repository: None, ..self.clone() }
+    }
+
     fn facts(&self) -> Facts {
         let snapshot = self.gateway.snapshot();
         let cluster = snapshot.cluster.as_ref().map(|(cluster, _)| Arc::clone(cluster)).unwrap_or_default();
@@ -73,8 +125,8 @@ impl Link {
             snapshot.lease_until > Some(self.gateway.clock().mono()) && snapshot.server.facts.postmaster.is_some();
         let status = snapshot.status.as_ref().map(|(status, _)| status).filter(|status| leads && !status.in_recovery);
         Facts {
-            settings: Arc::clone(&snapshot.settings),
-            state: cluster.backup.clone().unwrap_or_default(),
+            settings: snapshot.settings.for_repository(self.name()),
+            state: cluster.backup.as_ref().map(|all| all.of(self.name())).unwrap_or_default().into(),
             leads_on: status.map(|status| status.timeline),
             cluster,
         }
@@ -86,28 +138,31 @@ impl Link {
     }
 
     fn instance(&self) -> Instance {
-        Instance::new(Arc::clone(&self.gateway.snapshot().settings), self.gateway.clock().clone())
+        Instance::new(self.gateway.snapshot().settings.for_repository(self.name()), self.gateway.clock().clone())
     }
 
-    /// Applies a change to the current value of the key. Returns the result, or `None` if the DCS has not confirmed it.
+    /// Applies a change to the current state of this repository. Returns the result, or `None` if the DCS has not confirmed it.
     async fn update(&self, change: impl Fn(&mut BackupState)) -> Option<BackupState> {
         for _ in 0..TRIES {
             let cluster = self.gateway.load_cluster().await.ok()?;
             let before = cluster.backup.clone().unwrap_or_default();
-            let mut next = BackupState::clone(&before);
-            change(&mut next);
-            // A catalog without the section means that nobody has run `backup disable`.
-            if cluster.config.as_ref().is_none_or(|config| Policy::of_dynamic(&config.data, "").is_none()) {
-                next.catalog.clone_from(&before.catalog);
-            }
+            let is_enabled = cluster.config.as_ref().is_some_and(|it| Policy::section(&it.data, self.name()).is_some());
+            let next = before.changed(self.name(), |state| {
+                let catalog = state.catalog.clone();
+                change(state);
+                // A catalog without the section means that nobody has run `backup disable`.
+                if !is_enabled {
+                    state.catalog = catalog;
+                }
+            });
             if next == *before {
-                return Some(next);
+                return Some(next.of(self.name()));
             }
             match self.gateway.write_backup(next.clone()).await {
                 Ok(()) => {
                     // A member's own writes do not wake it on every DCS.
                     self.gateway.request(crate::ha::Request::Wake).await;
-                    return Some(next);
+                    return Some(next.of(self.name()));
                 }
                 Err(DcsError::Conflict(_)) => {}
                 Err(error) => {

@@ -8,6 +8,7 @@ use crate::config::backup::Policy;
 use crate::ha::backup::is_current;
 use crate::postgres::backup::{Repository, check, config_file, jobs};
 use crate::postgres::{Cancel, PgError};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tracing::warn;
 
@@ -70,7 +71,8 @@ pub(super) async fn watch(mut link: Link) {
         if std::mem::replace(&mut led_on, facts.leads_on) != facts.leads_on {
             due_at = due_at.min(clock.mono() + RETRY);
         }
-        if inspected == reasons && clock.mono() < due_at {
+        let is_asked = link.signals.must_inspect.swap(false, Ordering::Relaxed);
+        if !is_asked && inspected == reasons && clock.mono() < due_at {
             continue;
         }
         let is_published = match inspect(&link, &facts, policy, has_catalog).await.transpose() {
@@ -78,6 +80,16 @@ pub(super) async fn watch(mut link: Link) {
             None => false,
         };
         (inspected, due_at) = (reasons, clock.mono() + if is_published { INTERVAL } else { RETRY });
+    }
+}
+
+impl Link {
+    /// Replaces the catalog in the state of this repository.
+    pub(super) fn record(&self, state: &mut BackupState, mut catalog: Catalog) {
+        if self.repository.is_some() {
+            catalog.date_windows(state);
+        }
+        state.catalog = Some(catalog);
     }
 }
 
@@ -101,8 +113,10 @@ async fn inspect(link: &Link, facts: &Facts, policy: &Policy, has_catalog: bool)
         upgrades.filter_map(|it| it.replaced_system_id).chain(known.map(|it| it.system_id.clone())).collect();
     // A stanza that has existed is missing only where the repository is not mounted.
     jobs::register(&instance, &repository, (facts.system_id(), &former), known.is_none()).await?;
-    // A full repository must still get a catalog, so that backups can expire.
-    if let Err(error) = jobs::archive_histories(&instance, &repository, facts.system_id(), timeline).await {
+    // A full repository must still get a catalog, so that backups can expire. The others get the files from the first.
+    if !repository.is_relayed()
+        && let Err(error) = jobs::archive_histories(&instance, &repository, facts.system_id(), timeline).await
+    {
         warn!("Could not archive the history of timeline {timeline}: {error}");
     }
     Ok(Some(Found::Catalog(jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?.abridged())))
@@ -117,9 +131,9 @@ async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> 
     }
     let result = result.map_err(|error| abridged(&error.to_string()));
     if let Some(error) = result.as_ref().err().filter(|error| facts.state.problems.get(me) != Some(error)) {
-        warn!("This member cannot use the backup repository: {error}");
+        warn!("This member cannot use {}: {error}", link.title());
     }
-    let section = facts.cluster.config.as_ref().and_then(|config| config.data.get("backup")?.as_object());
+    let section = facts.cluster.config.as_ref().and_then(|config| Policy::section(&config.data, link.name()));
     let is_other = |name: &String| name != me && now.cluster.member(name).is_some();
     let change = |state: &mut BackupState| {
         state.ready.retain(is_other);
@@ -130,7 +144,7 @@ async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> 
         }
         // A backup that has ended meanwhile has published a newer one.
         if let (Ok(Found::Catalog(catalog)), true) = (&result, state.last_backup == facts.state.last_backup) {
-            state.catalog = Some(catalog.clone());
+            link.record(state, catalog.clone());
             state.disabled = section.cloned().or(state.disabled.take());
         }
     };

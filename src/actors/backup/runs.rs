@@ -3,8 +3,9 @@
 use super::{BUSY_POLL, Facts, Link};
 use crate::cluster::backup::{BackupState, Catalog, Job, Run, RunEnd};
 use crate::cluster::operation::abridged;
+use crate::config::backup::names;
 use crate::ha::backup::{self, Next, Situation};
-use crate::postgres::backup::{Repository, jobs};
+use crate::postgres::backup::{Repository, jobs, kept};
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{Cancel, PgError};
 use crate::types::Mono;
@@ -14,6 +15,8 @@ use tracing::{error, info, warn};
 
 /// A stop of the primary ends a backup before a snapshot shows it.
 const STOP_DELAY: Duration = Duration::from_secs(2);
+/// A cancelled program is killed after 10 s.
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Scheduler {
     link: Link,
@@ -56,12 +59,19 @@ impl Scheduler {
             cluster: &facts.cluster,
             state: &facts.state,
             policy,
+            repository: self.link.name(),
             me: &settings.name,
             leads_for: self.leads_since.map(|since| clock.mono().since(since)),
             ttl: settings.global.ttl,
             running,
             now: clock.wall(),
         })
+    }
+
+    fn title(&self, run: &Run) -> String {
+        let kept = run.keep.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+        let repository = self.link.name().map(|name| format!(" for the repository {name}")).unwrap_or_default();
+        format!("{}{kept}{repository}", run.job.title())
     }
 
     async fn refuse(&self, id: &str, reason: &str) {
@@ -75,7 +85,7 @@ impl Scheduler {
 
     async fn claim(&self, mut run: Run, before: &BackupState) {
         if run.job == Job::Verify {
-            match jobs::mark_after_backlog(&self.link.instance()).await {
+            match jobs::mark_after_backlog(&self.link.of_first().instance()).await {
                 Ok(mark) if mark.is_archived => run.marker = Some(mark.marker),
                 Ok(_) => {
                     return self
@@ -95,7 +105,7 @@ impl Scheduler {
 
     /// Runs a job, publishes its progress, and cancels it when this member has lost its claim.
     async fn supervise(&mut self, run: &Run, facts: &Facts) {
-        info!("Starting a {}", run.job.title());
+        info!("Starting a {}", self.title(run));
         let (link, activity) = (self.link.clone(), Activity::new(self.link.gateway.clock().clone()));
         let (cancel, cancelled) = tokio::sync::watch::channel(false);
         let watch = async {
@@ -129,7 +139,7 @@ impl Scheduler {
         let has_stopped = run.job != Job::Verify && self.link.facts().leads_on != facts.leads_on;
         match result {
             Err(error) if error == PgError::Cancelled || has_stopped => {
-                info!("The {} was interrupted", run.job.title())
+                info!("The {} was interrupted", self.title(run))
             }
             result => self.end(run, result.map_err(|error| error.to_string())).await,
         }
@@ -137,15 +147,15 @@ impl Scheduler {
 
     async fn end(&self, run: &Run, result: Result<(Duration, Option<Catalog>), String>) {
         match &result {
-            Ok((took, _)) => info!("The {} has succeeded after {:.1} s", run.job.title(), took.as_secs_f64()),
-            Err(reason) => error!("The {} has failed: {reason}", run.job.title()),
+            Ok((took, _)) => info!("The {} has succeeded after {:.1} s", self.title(run), took.as_secs_f64()),
+            Err(reason) => error!("The {} has failed: {reason}", self.title(run)),
         }
         let (error, at) = (result.as_ref().err().map(|error| abridged(error)), self.link.gateway.clock().wall());
         let (took, catalog) = result.unwrap_or_default();
         let end = RunEnd { id: run.id.clone(), member: run.member.clone(), at, seconds: took.as_secs_f64(), error };
         let record = |state: &mut BackupState| {
             state.end(run.job, end.clone());
-            state.catalog = catalog.clone().or(state.catalog.take());
+            catalog.iter().for_each(|catalog| self.link.record(state, catalog.clone()));
         };
         // A claim that stays makes this member repeat the run.
         for _ in 0..super::TRIES {
@@ -168,6 +178,12 @@ async fn free_space(link: &Link, facts: &Facts, repository: &Repository, activit
     jobs::expire(repository, &catalog).await.map(|()| true)
 }
 
+/// Lets an interrupted backup to another repository end first. One that hangs must not hold up this one for ever.
+async fn in_turn<T>(link: &Link, backup: impl Future<Output = T>) -> T {
+    let _turn = timeout(TURN_TIMEOUT, link.turn.lock()).await;
+    backup.await
+}
+
 async fn work(
     link: &Link,
     facts: &Facts,
@@ -181,7 +197,14 @@ async fn work(
         return Ok((jobs::verify(&instance, &repository, (facts.system_id(), marker), activity).await?, None));
     }
     let (began, timeline) = (clock.mono(), facts.leads_on.unwrap_or_default());
-    let back_up = || jobs::back_up(&instance, &repository, run.job == Job::Full, activity);
+    if run.job == Job::Kept {
+        let name = names::parse(run.keep.as_deref().unwrap_or_default()).map_err(PgError::Program)?;
+        in_turn(link, kept::copy_files(&instance, &repository, &name, activity)).await?;
+        let (first, own) = (Repository::of(&link.of_first().facts().settings, cancel)?, repository.of_kept(&name));
+        kept::complete(&instance, (&first, &own), facts.system_id(), activity).await?;
+        return Ok((clock.mono().since(began), None));
+    }
+    let back_up = || in_turn(link, jobs::back_up(&instance, &repository, run.job == Job::Full, activity));
     if let Err(error) = back_up().await {
         // The repository may be full.
         match free_space(link, facts, &repository, activity).await {
@@ -192,6 +215,10 @@ async fn work(
             }
             _ => return Err(error),
         }
+    }
+    if repository.is_relayed() {
+        link.signals.new_backup.notify_one();
+        jobs::await_wal_of_backup(&repository, activity).await?;
     }
     let took = clock.mono().since(began);
     let mut catalog = jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?;

@@ -30,7 +30,7 @@ pub(super) async fn exchange(mut link: Link) {
         if let Some(id) = missing {
             let error = request(&link, &facts, id, &mut key).await.err();
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                warn!("Could not get the secrets of the backup repository: {error}");
+                warn!("Could not get the secrets of {}: {error}", link.title());
             }
             last_error = error;
         } else if facts.state.recipients.contains_key(&facts.settings.name) {

@@ -35,10 +35,10 @@ use crate::ha::explanation::Explanation;
 use crate::ha::{Request, Response, ResponseKind};
 use crate::net::HttpResponse;
 use crate::postgres::PgError;
-use crate::postgres::backup::{Repository, jobs};
+use crate::postgres::backup::{Repository, jobs, kept};
 use crate::postgres::instance::Instance;
 use crate::sys::watchdog::Standing;
-use crate::types::{Mono, Timeline};
+use crate::types::Mono;
 use actix::Recipient;
 use async_trait::async_trait;
 use serde_json::{Map, Value};
@@ -398,12 +398,20 @@ impl Gateway for RestGateway {
         self.write(StoreWrite::Backup(Box::new(backup))).await
     }
 
-    async fn read_catalog(&self, cluster: Arc<Cluster>) -> Result<Catalog, String> {
-        let (settings, clock) = (Arc::clone(&self.snapshot().settings), self.clock.clone());
+    async fn read_catalog(&self, cluster: Arc<Cluster>, repository: Option<String>) -> Result<Catalog, String> {
+        let (settings, clock) = (self.snapshot().settings.for_repository(repository.as_deref()), self.clock.clone());
         joined(actix::spawn(async move {
             let repository = Repository::of(&settings, &watch::channel(false).1)?;
-            let (system_id, timeline) = (cluster.initialize.as_deref().unwrap_or_default(), cluster.timeline());
-            jobs::catalog(&Instance::new(settings, clock), &repository, system_id, timeline.max(Timeline(1))).await
+            kept::with_catalog(&Instance::new(settings, clock), &repository, &cluster).await
+        }))
+        .await
+    }
+
+    async fn release_backup(&self, name: String, repository: Option<String>) -> Result<(), String> {
+        let (settings, clock) = (self.snapshot().settings.for_repository(repository.as_deref()), self.clock.clone());
+        joined(actix::spawn(async move {
+            let repository = Repository::of(&settings, &watch::channel(false).1)?;
+            kept::release(&Instance::new(settings, clock), &repository, &name).await
         }))
         .await
     }

@@ -118,7 +118,10 @@ impl Gateway for Nobody {
     async fn write_backup(&self, _: BackupState) -> Result<(), DcsError> {
         unreachable!()
     }
-    async fn read_catalog(&self, _: Arc<Cluster>) -> Result<Catalog, String> {
+    async fn release_backup(&self, _: String, _: Option<String>) -> Result<(), String> {
+        unreachable!()
+    }
+    async fn read_catalog(&self, _: Arc<Cluster>, _: Option<String>) -> Result<Catalog, String> {
         unreachable!()
     }
     async fn mark_archive(&self) -> Result<ArchiveMark, String> {

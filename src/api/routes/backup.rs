@@ -7,6 +7,7 @@ use crate::api::call::Body;
 use crate::cluster::backup::{ArchiveMark, TableName, Target};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ScheduleTime};
+use crate::config::backup::names;
 use crate::diagnosis::backups::BackupStatus;
 use crate::ha::operation::RestoreRequest;
 use crate::types::Timeline;
@@ -14,8 +15,18 @@ use actix_web::web::Payload;
 use serde_json::{Map, Value, json};
 
 const TARGETS: [&str; 4] = ["to", "to_lsn", "to_name", "before_drop"];
-pub(super) const RESTORE_KEYS: [&str; 9] =
-    ["to", "to_lsn", "to_name", "before_drop", "timeline", "backup", "member", "confirmed", "no_rollback"];
+pub(super) const RESTORE_KEYS: [&str; 10] = [
+    "to",
+    "to_lsn",
+    "to_name",
+    "before_drop",
+    "timeline",
+    "backup",
+    "repository",
+    "member",
+    "confirmed",
+    "no_rollback",
+];
 
 pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     if call.request.method().as_str() == "GET" {
@@ -24,20 +35,58 @@ pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal>
     }
     call.authorize(MembersCount::AsConfigured).await?;
     let body = call.json(payload, Body::Required).await?;
-    let action = body.get("action").and_then(Value::as_str).filter(|action| ["list", "archive"].contains(action));
-    let (action, cluster) =
-        (action.ok_or_else(|| refusal(400, "action must be list or archive"))?, info::load(call).await?);
-    if call.snapshot.settings.backup.policy.is_none() {
-        return Err(refusal(412, "this cluster has no backups; see patronictl backup enable"));
+    let action = body.get("action").and_then(Value::as_str).filter(|it| ["list", "archive", "release"].contains(it));
+    let action = action.ok_or_else(|| refusal(400, "action must be list, archive or release"))?;
+    let named = |key| name(&body, key).map_err(|reason| refusal(400, reason));
+    let (repository, kept, cluster) = (named("repository")?, named("kept")?, info::load(call).await?);
+    require_repository(call, repository.as_deref())?;
+    match (action, kept) {
+        ("archive", _) => {
+            let marker = mark(call, &cluster).await?.filter(|it| it.is_archived).map(|it| it.marker);
+            Ok(Reply::json(200, &json!({"archived": marker.is_some(), "marker": marker})))
+        }
+        ("release", None) => Err(refusal(400, "kept must be the name of the backup")),
+        ("release", Some(kept)) => {
+            refuse_while_in_use(&cluster, repository.as_deref(), &kept)?;
+            call.app.gateway.release_backup(kept.clone(), repository).await.map_err(|error| refusal(503, error))?;
+            tracing::info!("The kept backup {kept} is deleted (request from {})", call.address_text());
+            Ok(Reply::json(200, &json!({"released": kept})))
+        }
+        _ => {
+            let catalog =
+                call.app.gateway.read_catalog(cluster, repository).await.map_err(|error| refusal(503, error))?;
+            Ok(Reply::json(200, &json!(catalog)))
+        }
     }
-    if action == "archive" {
-        return Ok(Reply::json(
-            200,
-            &json!({"archived": mark(call, &cluster).await?.is_some_and(|it| it.is_archived)}),
-        ));
+}
+
+fn name(body: &Map<String, Value>, key: &str) -> Result<Option<String>, String> {
+    let given = body.get(key).filter(|value| !value.is_null());
+    given
+        .map(|it| names::parse(it.as_str().unwrap_or_default()).map_err(|reason| format!("{key}: {reason}")))
+        .transpose()
+}
+
+pub(super) fn require_repository(call: &Call<'_>, name: Option<&str>) -> Result<(), Refusal> {
+    let backup = &call.snapshot.settings.backup;
+    match name {
+        _ if backup.policy.is_none() => Err(refusal(412, "this cluster has no backups; see patronictl backup enable")),
+        Some(name) if !backup.repositories.contains_key(name) => {
+            Err(refusal(412, format!("this cluster has no repository {name}; see patronictl backup list")))
+        }
+        _ => Ok(()),
     }
-    let catalog = call.app.gateway.read_catalog(cluster).await.map_err(|error| refusal(503, error))?;
-    Ok(Reply::json(200, &json!(catalog)))
+}
+
+fn refuse_while_in_use(cluster: &Cluster, repository: Option<&str>, kept: &str) -> Result<(), Refusal> {
+    let state = cluster.backup.as_ref().map(|all| all.of(repository)).unwrap_or_default();
+    if state.request.is_some_and(|request| request.keep.as_deref() == Some(kept)) {
+        return Err(refusal(412, format!("the backup {kept} is being taken; release it when it has ended")));
+    }
+    if cluster.running_operation().and_then(|it| it.restore()).is_some_and(|it| it.backup.as_deref() == Some(kept)) {
+        return Err(refusal(412, format!("a restore uses the backup {kept}; release it when that is finished")));
+    }
+    Ok(())
 }
 
 /// `None`: the cluster has no running primary.
@@ -82,5 +131,15 @@ pub(super) fn restore_request(
     let member =
         given("member").map(|it| it.as_str().map(abridged).ok_or("member must be a member's name")).transpose()?;
     let backup = given("backup").map(|it| it.as_str().map(abridged).ok_or("backup must be a label")).transpose()?;
-    Ok(RestoreRequest { target, timeline, backup, member, is_confirmed, needs_way_back: !no_rollback, mark: None })
+    let repository = name(body, "repository")?;
+    Ok(RestoreRequest {
+        target,
+        timeline,
+        backup,
+        repository,
+        member,
+        is_confirmed,
+        needs_way_back: !no_rollback,
+        mark: None,
+    })
 }

@@ -129,6 +129,7 @@ fn purpose_change(body: &Map<String, Value>) -> Result<PurposeChange, &'static s
 async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refusal> {
     let mut requested = requested(body).map_err(|reason| refusal(400, reason))?;
     if let (OperationRequest::Restore(requested), Some(_)) = (&mut requested, &call.snapshot.settings.backup.policy) {
+        backup::require_repository(call, requested.repository.as_deref())?;
         requested.mark = backup::mark(call, &*info::load(call).await?).await?;
     }
     let (cluster, settings) = (info::load(call).await?, &call.snapshot.settings);

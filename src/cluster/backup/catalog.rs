@@ -20,6 +20,26 @@ pub struct Catalog {
     pub lacks_tablespace: bool,
     /// The backups from before the last major upgrade or its rollback, oldest first.
     pub earlier: Vec<Backup>,
+    /// Only in a listing for the operator.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<KeptBackup>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct KeptBackup {
+    pub name: String,
+    /// PostgreSQL's major version.
+    pub major: Option<u32>,
+    pub backup: Option<Backup>,
+    /// Why it cannot be restored.
+    pub error: Option<String>,
+}
+
+/// The end of a segment, and when the first repository got it. The time of its copy can be hours later.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Copied {
+    pub lsn: Lsn,
+    pub at: Wall,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,6 +69,14 @@ pub struct Window {
     pub to_lsn: Lsn,
     /// The next segment, if the archive has later ones.
     pub missing: Option<String>,
+}
+
+impl Backup {
+    /// The last position in the WAL that it needs.
+    #[must_use]
+    pub fn end(&self) -> super::WalPoint {
+        super::WalPoint { timeline: self.timeline, lsn: Lsn(self.stop_lsn.0.saturating_sub(1)) }
+    }
 }
 
 impl Window {
@@ -84,6 +112,17 @@ impl Catalog {
         found
     }
 
+    /// Moves the end of each window of a further repository to the latest time that its WAL is known to reach.
+    pub fn date_windows(&mut self, state: &super::BackupState) {
+        let earlier = state.catalog.iter().filter(|it| it.place == self.place && it.system_id == self.system_id);
+        let ends = earlier.flat_map(|it| &it.windows).map(|it| Copied { lsn: it.to_lsn, at: it.to });
+        let known: Vec<Copied> = ends.chain(state.copied).collect();
+        for window in &mut self.windows {
+            let within = known.iter().filter(|it| (window.from_lsn..=window.to_lsn).contains(&it.lsn));
+            window.to = within.map(|it| it.at).fold(window.to, Wall::max);
+        }
+    }
+
     /// The part that the DCS keeps.
     #[must_use]
     pub fn abridged(mut self) -> Self {
@@ -99,6 +138,28 @@ impl Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn copied_wal_extends_only_the_window_that_has_it() {
+        let at = |second| Wall::from_second(second).unwrap();
+        let window =
+            |(from, to, time)| Window { from_lsn: Lsn(from), to_lsn: Lsn(to), to: at(time), ..Window::default() };
+        let catalog = |windows: &[(u64, u64, i64)]| Catalog {
+            windows: windows.iter().copied().map(window).collect(),
+            ..Catalog::default()
+        };
+        let ends = |lsn| {
+            let (copied, mut new) =
+                (Some(Copied { lsn: Lsn(lsn), at: at(900) }), catalog(&[(10, 20, 100), (30, 70, 300)]));
+            new.date_windows(&super::super::BackupState {
+                catalog: Some(catalog(&[(10, 15, 150)])),
+                copied,
+                ..Default::default()
+            });
+            new.windows.iter().map(|it| it.to.as_second()).collect::<Vec<_>>()
+        };
+        assert_eq!([70, 71, 25].map(ends), [[150, 900], [150, 300], [150, 300]]);
+    }
 
     #[test]
     fn a_backup_with_bad_pages_is_the_last_choice_within_its_window() {

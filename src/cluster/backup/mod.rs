@@ -5,7 +5,7 @@ mod catalog;
 mod moment;
 mod target;
 
-pub use catalog::{Backup, Catalog, Window};
+pub use catalog::{Backup, Catalog, Copied, KeptBackup, Window};
 pub use target::{ArchiveMark, Plan, Point, TableName, Target, WalPoint, utc};
 
 use super::Revision;
@@ -38,8 +38,16 @@ pub struct BackupState {
     pub problems: BTreeMap<String, String>,
     pub last_backup: Option<RunEnd>,
     pub last_verification: Option<RunEnd>,
-    /// Agents of version 0.2 drop this field, and the leader writes it again.
     pub archive: Option<ArchiveLag>,
+    /// The last run for a kept backup. It has no effect on the schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_kept: Option<RunEnd>,
+    /// In a further repository: the newest WAL that the leader has copied from the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copied: Option<Copied>,
+    /// The state of each further repository. The fields above are those of the first.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub repositories: BTreeMap<String, BackupState>,
 }
 
 /// The primary's comparison of its completed segments with the repository.
@@ -62,10 +70,7 @@ pub struct Check {
     pub first: String,
     /// The stanza may exist already.
     pub reuses_stanza: bool,
-    /// No agent has version 0.2, which looks for a file instead of that stanza.
-    #[serde(default)]
-    pub has_only_new_agents: bool,
-    /// The repository may be full, so reading the cluster's stanza is enough. Earlier agents ignore this.
+    /// The repository may be full, so reading the cluster's stanza is enough.
     #[serde(default)]
     pub is_read_only: bool,
     pub results: BTreeMap<String, CheckResult>,
@@ -95,12 +100,17 @@ pub enum Job {
     Full,
     Diff,
     Verify,
+    /// A full backup under a path of its own, which no retention removes.
+    Kept,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Request {
     pub id: String,
     pub job: Job,
+    /// The name of a kept backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<String>,
 }
 
 /// The claim of one member. pgBackRest's own locks work only within a host.
@@ -112,6 +122,8 @@ pub struct Run {
     /// The commit that a verification must reach.
     pub marker: Option<WalPoint>,
     pub activity: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -131,6 +143,7 @@ impl Job {
             Self::Full => "full backup",
             Self::Diff => "differential backup",
             Self::Verify => "verification",
+            Self::Kept => "kept backup",
         }
     }
 }
@@ -149,13 +162,41 @@ impl BackupState {
 
     #[must_use]
     pub fn last(&self, job: Job) -> Option<&RunEnd> {
-        if job == Job::Verify { self.last_verification.as_ref() } else { self.last_backup.as_ref() }
+        match job {
+            Job::Full | Job::Diff => self.last_backup.as_ref(),
+            Job::Verify => self.last_verification.as_ref(),
+            Job::Kept => self.last_kept.as_ref(),
+        }
+    }
+
+    /// The state of one repository. `None` names the first.
+    #[must_use]
+    pub fn of(&self, repository: Option<&str>) -> Self {
+        match repository {
+            None => Self { repositories: BTreeMap::new(), ..self.clone() },
+            Some(name) => self.repositories.get(name).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// This state after a change to that of one repository. The others stay as they are.
+    #[must_use]
+    pub fn changed(&self, repository: Option<&str>, change: impl FnOnce(&mut Self)) -> Self {
+        let (mut own, mut repositories) = (self.of(repository), self.repositories.clone());
+        change(&mut own);
+        let Some(name) = repository else { return Self { revision: self.revision, repositories, ..own } };
+        repositories.insert(name.to_owned(), own);
+        repositories.retain(|_, state| *state != Self::default());
+        Self { repositories, ..self.clone() }
     }
 
     /// Records the result of a run, and removes its claim and its request.
     pub fn end(&mut self, job: Job, end: RunEnd) {
         self.run.take_if(|run| run.id == end.id && run.member == end.member);
         self.request.take_if(|request| request.id == end.id);
-        *(if job == Job::Verify { &mut self.last_verification } else { &mut self.last_backup }) = Some(end);
+        *match job {
+            Job::Full | Job::Diff => &mut self.last_backup,
+            Job::Verify => &mut self.last_verification,
+            Job::Kept => &mut self.last_kept,
+        } = Some(end);
     }
 }

@@ -36,6 +36,14 @@ pub enum Point {
     After(Lsn),
 }
 
+impl Target {
+    /// Whether an archive that ends earlier can give another point instead of an error.
+    #[must_use]
+    pub fn depends_on_end(&self) -> bool {
+        matches!(self, Self::Latest | Self::Name(_) | Self::BeforeDrop(_))
+    }
+}
+
 impl Point {
     #[must_use]
     pub fn lsn(self) -> Lsn {
@@ -53,6 +61,11 @@ pub struct Plan {
     pub point: Point,
     /// The point, for the operator.
     pub description: String,
+    /// The repository, unless it is the first, and the name of a kept backup in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]

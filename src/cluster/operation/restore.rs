@@ -9,9 +9,12 @@ pub struct Restore {
     pub target: Target,
     /// The history on which the operator wants the target.
     pub timeline: Option<Timeline>,
-    /// The label of the backup that the operator wants.
+    /// The backup that the operator wants: a label, or the name of a kept one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
+    /// The repository that the operator wants.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
     /// The member that recovers, and then becomes the primary.
     pub member: String,
     pub step: RestoreStep,

@@ -22,6 +22,8 @@ pub enum RestoreWork {
         timeline: Option<Timeline>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         backup: Option<String>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        repository: Option<String>,
         /// The cluster's timeline.
         current: Timeline,
         /// The archive must be complete up to here.

@@ -1,5 +1,6 @@
 //! The sections `backup` and `pgbackrest`.
 
+pub mod names;
 mod policy;
 mod scratch;
 mod secrets;
@@ -8,6 +9,7 @@ pub use policy::{Location, Policy};
 pub use scratch::ScratchParameters;
 pub use secrets::Secrets;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The `archive_command` of a cluster without backups. It lets `archive_mode` stay on, which needs a restart to change.
@@ -20,12 +22,30 @@ pub struct Backup {
     pub secrets_file: Option<PathBuf>,
     /// `None`: backups are not enabled.
     pub policy: Option<Policy>,
+    /// The repository that the fields above describe. `None`: the first, which `archive_command` writes to.
+    pub name: Option<String>,
+    /// The further repositories, and this member's own secrets for them.
+    pub repositories: BTreeMap<String, Policy>,
+    pub secrets_files: BTreeMap<String, PathBuf>,
 }
 
 impl Backup {
     #[must_use]
     pub fn config_file(&self) -> PathBuf {
         self.dir.join("pgbackrest.conf")
+    }
+
+    /// A further repository shares no configuration, secret or lock with the first. It need not be configured yet.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Self {
+        Self {
+            program: self.program.clone(),
+            dir: self.dir.join("repositories").join(name),
+            secrets_file: self.secrets_files.get(name).cloned(),
+            policy: self.repositories.get(name).cloned(),
+            name: Some(name.to_owned()),
+            ..Self::default()
+        }
     }
 }
 

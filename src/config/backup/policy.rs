@@ -1,10 +1,11 @@
 //! The section `backup` of the dynamic configuration: the repository and the schedule.
 
+use super::names;
 use super::scratch::ScratchParameters;
 use super::secrets::Secrets;
 use crate::config::loose::{parse_bool, parse_int};
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -59,8 +60,42 @@ impl Policy {
     /// `None`: backups are not enabled.
     #[must_use]
     pub fn of_dynamic(dynamic: &Map<String, Value>, scope: &str) -> Option<Self> {
-        let section = dynamic.get("backup")?.as_object()?;
-        section.get("repo").is_some_and(|repo| !repo.is_null()).then(|| Self::parse(section, scope))
+        Self::of_repository(dynamic, None, scope)
+    }
+
+    /// The section of an enabled repository. `None` names the first, without which no other is enabled.
+    #[must_use]
+    pub fn section<'a>(dynamic: &'a Map<String, Value>, name: Option<&str>) -> Option<&'a Map<String, Value>> {
+        let enabled = |it: &'a Value| it.as_object().filter(|it| it.get("repo").is_some_and(|repo| !repo.is_null()));
+        let first = enabled(dynamic.get("backup")?)?;
+        name.map_or(Some(first), |name| enabled(first.get("repositories")?.get(name)?))
+    }
+
+    /// The further repositories that are enabled, sorted by name.
+    #[must_use]
+    pub fn names(dynamic: &Map<String, Value>) -> BTreeSet<&str> {
+        let all = Self::section(dynamic, None).and_then(|first| first.get("repositories")?.as_object());
+        let is_enabled = |name: &&str| names::is_valid(name) && Self::section(dynamic, Some(name)).is_some();
+        all.into_iter().flatten().map(|(name, _)| name.as_str()).filter(is_enabled).collect()
+    }
+
+    #[must_use]
+    pub fn of_repository(dynamic: &Map<String, Value>, name: Option<&str>, scope: &str) -> Option<Self> {
+        let mut policy = Self::parse(Self::section(dynamic, name)?, scope);
+        let Some(name) = name else { return Some(policy) };
+        let own_key = format!("backup.repositories.{name}.");
+        policy.problems.iter_mut().for_each(|problem| *problem = problem.replacen("backup.", &own_key, 1));
+        policy.scratch_parameters = ScratchParameters::of_section(Self::section(dynamic, None)?);
+        let others = Self::names(dynamic).into_iter().filter(|other| *other != name).map(Some).chain([None]);
+        let mut others = others.filter_map(|other| Self::section(dynamic, other)).map(|it| Self::parse(it, scope));
+        if others.any(|other| other.location() == policy.location() && other.stanza == policy.stanza) {
+            policy.problems.push(format!("the repository {name} has the same location and stanza as another one"));
+        }
+        // The agent would copy the expired WAL again.
+        if policy.options.contains_key("repo1-retention-archive") {
+            policy.problems.push("the option repo1-retention-archive works only in the first repository".to_owned());
+        }
+        Some(policy)
     }
 
     #[must_use]
@@ -157,7 +192,10 @@ impl Reader<'_> {
             let problem = match scalar(&value) {
                 _ if Secrets::is_secret(&name) => "is a secret; put it into a secrets file or the environment",
                 _ if RESERVED.contains(&name.as_str()) || name.starts_with("pg") || is_of_other_repo => {
-                    "cannot be used with the agent's backups"
+                    match is_of_other_repo {
+                        true => "cannot be used; add a repository with patronictl backup enable --name NAME",
+                        false => "cannot be used with the agent's backups",
+                    }
                 }
                 Some(value) if name.chars().all(is_in_name) && !name.is_empty() && !value.is_empty() => {
                     options.insert(name, value);
@@ -217,6 +255,20 @@ mod tests {
         assert_eq!((policy.every, policy.retention), (Duration::from_mins(90), DAY * 14));
         assert_eq!((policy.at, policy.stanza.as_str()), (Some(Duration::from_mins(150)), "my_cluster"));
         assert_eq!(json!(policy.options), json!({"repo1-bundle": "n", "repo1-s3-region": "x"}));
+    }
+
+    #[test]
+    fn a_further_repository_needs_the_first_and_a_place_of_its_own() {
+        let others =
+            json!({"b": {"repo": "/b", "every": 5}, "a": {"repo": "file:///r/"}, "../c": {"repo": "/c"}, "d": {}});
+        let mut dynamic = json!({"backup": {"repo": "/r", "repositories": others}});
+        let of = |name| Policy::of_repository(dynamic.as_object().unwrap(), name, "s").unwrap().problems.concat();
+        assert_eq!(Policy::names(dynamic.as_object().unwrap()), ["a", "b"].into());
+        assert_eq!(of(None), "");
+        assert!(of(Some("a")).contains("same location"));
+        assert!(of(Some("b")).starts_with("backup.repositories.b.every must be"));
+        dynamic["backup"]["repo"] = Value::Null;
+        assert!(Policy::names(dynamic.as_object().unwrap()).is_empty());
     }
 
     #[test]

@@ -37,6 +37,12 @@ impl Secrets {
                 secrets.add(name, &value)?;
             }
         }
+        secrets.0.extend(Self::of_file(file)?.0);
+        Ok(secrets)
+    }
+
+    pub fn of_file(file: Option<&Path>) -> Result<Self, String> {
+        let mut secrets = Self::default();
         let Some(file) = file else { return Ok(secrets) };
         let text = match file == Path::new("-") {
             true => read_text(std::io::stdin()),

@@ -38,6 +38,13 @@ pub const DYNAMIC: &[Key] = &[
         .checked()
         .default_is("false"),
     key("secrets_id", TEXT, "identifies the secrets that `patronictl backup enable` has distributed").checked(),
+    key(
+        "repositories",
+        DICTIONARY,
+        "further repositories by name, each with the keys from `repo` to `options`, and `secrets_id`",
+    )
+    .checked()
+    .values("a mapping"),
 ];
 
 pub const LOCAL: &[Key] = &[
@@ -48,4 +55,7 @@ pub const LOCAL: &[Key] = &[
         .values("a path")
         .default_is("in `membership.dir`, or next to the data directory"),
     key("secrets_file", TEXT, "secret pgBackRest options, one `NAME=VALUE` per line").env().checked().values("a path"),
+    key("secrets_files", DICTIONARY, "such a file for each of `backup.repositories`, by name")
+        .checked()
+        .values("a mapping"),
 ];

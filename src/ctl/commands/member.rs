@@ -11,7 +11,7 @@ use crate::ctl::member_args::{Member, MemberAction, Rotate, Secrets};
 use crate::ctl::output::Rows;
 use crate::dcs::raft::Found;
 use crate::diagnosis::units::span;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlError> {

@@ -5,9 +5,13 @@ use super::{Check, ClusterReport, Findings, Severity};
 use crate::cluster::Operation;
 use crate::cluster::backup::{Job, utc};
 use crate::cluster::operation::RestoreStep;
-use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE};
+use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE, addressed};
 
 const CRITICAL_LAG_SECONDS: u64 = 300;
+const ARCHIVER_ADVICE: &str = "Check the primary's log for errors of archive_command. If the repository is full, lower \
+    the retention. If the segment is lost, run `patronictl backup now`.";
+const RELAY_ADVICE: &str = "The leader's agent copies the WAL from the first repository, so check its log, and the lag \
+    of that repository. If the segment is lost, run `patronictl backup now`.";
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     if let Some(operation) = report.cluster.running_operation() {
@@ -16,7 +20,9 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let status = BackupStatus::of(report.cluster, report.now);
     match (status.enabled, report.global.standby_cluster.is_some()) {
         (true, false) => {
-            enabled(&status, report.cluster.leader_name().map(|name| name.as_str()), out);
+            let leader = report.cluster.leader_name().map(|name| name.as_str());
+            enabled(&status, leader, ARCHIVER_ADVICE, out);
+            status.repositories.iter().for_each(|(name, status)| further(name, status, leader, out));
             overrides(report, out);
         }
         (true, true) => out.ok(Check::Backup, None, "none is taken while this is a standby cluster"),
@@ -73,8 +79,22 @@ fn restore(operation: &Operation, out: &mut Findings) {
     out.add(severity, Check::Restore, None, operation.summary(), advice);
 }
 
+/// The findings of a further repository have its name as their subject.
+fn further(name: &str, status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
+    let mut own = Findings::default();
+    own.about(name, |own| match status.enabled {
+        true => enabled(status, leader, RELAY_ADVICE, own),
+        false => own.critical(Check::Backup, None, "it was removed from the configuration", STOPPED_ADVICE),
+    });
+    for mut finding in own.0 {
+        finding.text = format!("repository {name}: {}", addressed(&finding.text, Some(name)));
+        finding.advice = addressed(&finding.advice, Some(name));
+        out.0.push(finding);
+    }
+}
+
 /// The webhook tells findings apart by their check and advice, so no advice has a variable part.
-fn enabled(status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
+fn enabled(status: &BackupStatus, leader: Option<&str>, lag_advice: &str, out: &mut Findings) {
     for (member, problem) in &status.problems {
         let severity = if Some(member.as_str()) == leader { Severity::Critical } else { Severity::Warning };
         let advice = "Repair its access to the repository. A leader without it takes no backups.";
@@ -82,20 +102,15 @@ fn enabled(status: &BackupStatus, leader: Option<&str>, out: &mut Findings) {
     }
     backup(status, out);
     window(status, out);
-    lag(status, out);
+    lag(status, lag_advice, out);
     verification(status, out);
 }
 
-fn lag(status: &BackupStatus, out: &mut Findings) {
-    let repair = "Check the primary's log for errors of archive_command. If the repository is full, lower the retention. \
-                  If the segment is lost, run `patronictl backup now`.";
+fn lag(status: &BackupStatus, repair: &str, out: &mut Findings) {
     let (severity, advice) = match status.archive_lag_seconds {
         // The lag counts from the first backup.
         None if status.windows.is_empty() => return,
-        None => (
-            Severity::Unknown,
-            "It needs a running primary that can read the repository, with an agent of 0.3 or later.",
-        ),
+        None => (Severity::Unknown, "It needs a running primary that can read the repository."),
         Some(CRITICAL_LAG_SECONDS..) => (Severity::Critical, repair),
         Some(_) if status.archive_is_late() => (Severity::Warning, repair),
         Some(_) => (Severity::Ok, ""),
@@ -183,7 +198,7 @@ mod tests {
         };
         change(&mut status);
         let mut out = Findings::default();
-        enabled(&status, Some("a"), &mut out);
+        enabled(&status, Some("a"), ARCHIVER_ADVICE, &mut out);
         out.0
             .iter()
             .filter(|it| it.severity != Severity::Ok)
@@ -197,8 +212,14 @@ mod tests {
         assert_eq!(problems(|_| ()), [""; 0]);
         assert_eq!(problems(|it| it.last_verification = None), [""; 0]);
         assert_eq!(problems(|it| it.backup_overdue = true), ["CRITICAL backup"]);
-        let run =
-            Run { id: String::new(), job: Job::Verify, member: "b".into(), marker: None, activity: String::new() };
+        let run = Run {
+            id: String::new(),
+            job: Job::Verify,
+            member: "b".into(),
+            marker: None,
+            activity: String::new(),
+            keep: None,
+        };
         assert_eq!(problems(|it| it.running = Some(run.clone())), [""; 0]);
         assert_eq!(problems(|it| (it.running, it.awaits_verification) = (Some(run), true)), ["WARNING backup"]);
         assert_eq!(problems(|it| it.backup_error = error()), ["CRITICAL backup"]);
@@ -240,7 +261,14 @@ mod tests {
 
     #[test]
     fn the_first_backup_may_take_its_time() {
-        let run = Run { id: String::new(), job: Job::Full, member: "a".into(), marker: None, activity: String::new() };
+        let run = Run {
+            id: String::new(),
+            job: Job::Full,
+            member: "a".into(),
+            marker: None,
+            activity: String::new(),
+            keep: None,
+        };
         assert_eq!(problems(|it| *it = BackupStatus { running: Some(run), ..BackupStatus::default() }), [""; 0]);
         assert_eq!(problems(|it| *it = BackupStatus::default()), ["CRITICAL restore window"]);
     }

@@ -41,6 +41,10 @@ pub struct RepairMemory {
     /// The restored timeline for which this agent has begun to replace the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_for: Option<Timeline>,
+    /// The server has run since this agent has started, and since it has last tried pg_rewind after a restore. So no
+    /// interrupted rewind has changed the data directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_run: bool,
 }
 
 /// A standby that makes no progress.

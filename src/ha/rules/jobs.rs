@@ -23,7 +23,7 @@ pub(super) fn settle(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.facts.running && !cycle.facts.starting && cycle.view.server.job.is_none() {
         cycle.memory.start.crash_recovery = None;
         // The server is running, so the data directory is usable.
-        cycle.memory.repair.remove_data = false;
+        (cycle.memory.repair.remove_data, cycle.memory.repair.has_run) = (false, true);
     }
     announce(cycle);
     cycle.memory.position = cycle.facts.position.or(cycle.memory.position);

@@ -16,6 +16,9 @@ pub(super) struct Archive {
     pub runs: Vec<(Timeline, Range<u64>)>,
 }
 
+/// A timeline and a segment number. They sort like the names of the files.
+pub(super) type Segment = (Timeline, u64);
+
 pub(super) fn segment_name(timeline: Timeline, number: u64, size: u64) -> String {
     let per_file = ((1 << 32) / size.max(1)).max(1);
     format!("{:08X}{:08X}{:08X}", timeline.0, number / per_file, number % per_file)
@@ -98,6 +101,22 @@ impl Archive {
         own
     }
 
+    /// The segments of any history, from `first` to `last` in the order of their names, that `other` lacks.
+    pub fn lacking_in(&self, other: &Self, first: Segment, last: Segment) -> Vec<(Timeline, Range<u64>)> {
+        let mut lacking = Vec::new();
+        for (timeline, run) in self.runs.iter().filter(|(timeline, _)| (first.0..=last.0).contains(timeline)) {
+            let mut start = if *timeline == first.0 { run.start.max(first.1) } else { run.start };
+            let end = if *timeline == last.0 { run.end.min(last.1.saturating_add(1)) } else { run.end };
+            for (_, present) in other.runs.iter().filter(|(of, _)| of == timeline) {
+                lacking.push((*timeline, start..present.start.min(end)));
+                start = start.max(present.end);
+            }
+            lacking.push((*timeline, start..end));
+        }
+        lacking.retain(|(_, run)| !run.is_empty());
+        lacking
+    }
+
     /// The backups that can be restored on this history, and their windows without the time of the end.
     pub fn windows(&self, mut backups: Vec<Backup>) -> (Vec<Backup>, Vec<Window>) {
         let (runs, mut windows) = (self.own_runs(), Vec::<Window>::new());
@@ -156,6 +175,17 @@ mod tests {
         let (segments, missing) = ([(1, 0xFE), (3, 0x100), (3, 0x101)], Some("0000000100000000000000FF".to_owned()));
         let backups = vec![backup(1, 0xFE), backup(1, 0xFF), backup(3, 0x101)];
         assert_eq!(windows(&segments, backups), (2, vec![(0xFF, missing), (0x102, None)]));
+    }
+
+    #[test]
+    fn a_copy_lacks_the_holes_and_the_end_within_the_bounds() {
+        let runs =
+            |all: &[(u32, Range<u64>)]| all.iter().map(|(of, run)| (Timeline(*of), run.clone())).collect::<Vec<_>>();
+        let archive = |all| Archive { runs: runs(all), ..Archive::new(SIZE, Timeline(1), "") };
+        let source = archive(&[(1, 0..9), (2, 3..20), (2, 22..30), (3, 25..40), (4, 39..41)]);
+        let copy = archive(&[(2, 5..8), (2, 10..23), (3, 45..50)]);
+        let lacking = source.lacking_in(&copy, (Timeline(2), 4), (Timeline(3), 30));
+        assert_eq!(lacking, runs(&[(2, 4..5), (2, 8..10), (2, 23..30), (3, 25..31)]));
     }
 
     #[test]

@@ -28,13 +28,17 @@ fn policy(instance: &Instance, check: &Check) -> Policy {
 
 fn repository(instance: &Instance, policy: &Policy, cancel: &Cancel) -> Repository {
     let backup = &instance.settings().backup;
-    Repository::new(&backup.program, backup.dir.join("check.conf"), policy, cancel)
+    let mut repository = Repository::new(&backup.program, backup.dir.join("check.conf"), policy, cancel);
+    repository.name.clone_from(&backup.name);
+    repository
 }
 
 /// The stanza with which a member proves that it can write to the repository.
 fn probe(repository: &Repository, check: &Check, member: &str) -> Repository {
     let stanza = format!("{PROBE}{}-{member}", check.id).replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    Repository { stanza, ..repository.clone() }
+    let mut probe = repository.clone();
+    probe.stanza = stanza;
+    probe
 }
 
 pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &Cancel) -> Result<CheckResult, PgError> {
@@ -44,7 +48,10 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
         |error| PgError::NoConnection(format!("PostgreSQL must be running ({error}); repair it, or stop its agent"));
     let session = local::open(instance, &SessionOptions::unlimited()).await.map_err(is_down)?;
     repository.require_support(session.version().number()).await?;
-    let result = check_archiving(instance, &session, &policy).await?;
+    let result = match settings.backup.name {
+        None => check_archiving(instance, &session, &policy).await?,
+        Some(_) => CheckResult::Ready,
+    };
     if Path::new(policy.repo.trim_start_matches("file://")).starts_with(instance.data_dir()) {
         return failure("the repository must be outside the data directory");
     }
@@ -70,30 +77,22 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
         let (repo, first) = (&policy.repo, &check.first);
         return failure(format!("{repo} is not shared with {first}; mount it on all members, or use object storage"));
     }
-    let written = write_probe(instance, &probe(&repository, check, &settings.name), check).await;
+    let written = write_probe(instance, &probe(&repository, check, &settings.name)).await;
     if written.is_err() || !is_first {
         written.and(clean_up(instance, check, cancel).await)?;
     }
     Ok(result)
 }
 
-/// Reading the stanza also proves the passphrase. An agent of version 0.2 leaves a file instead.
+/// Reading the stanza also proves the passphrase.
 async fn is_visible(probe: &Repository) -> Result<bool, PgError> {
-    Ok(probe.read_stanza().await?.is_some() || has_file(probe).await?)
+    Ok(probe.read_stanza().await?.is_some())
 }
 
-async fn has_file(probe: &Repository) -> Result<bool, PgError> {
-    Ok(!probe.files("", &format!("^{}$", probe.stanza)).await?.is_empty())
-}
-
-async fn write_probe(instance: &Instance, probe: &Repository, check: &Check) -> Result<(), PgError> {
+async fn write_probe(instance: &Instance, probe: &Repository) -> Result<(), PgError> {
     probe.create_probe(&instance.data_dir()).await?;
     if !is_visible(probe).await? {
         return failure(format!("{} does not return what was written to it", probe.place));
-    }
-    let needs_file = !check.has_only_new_agents && check.first == instance.settings().name;
-    if needs_file && let Err(error) = probe.create_empty(&probe.stanza).await {
-        tracing::warn!("Agents of version 0.2 cannot check this repository, and must be upgraded first: {error}");
     }
     Ok(())
 }
@@ -101,10 +100,7 @@ async fn write_probe(instance: &Instance, probe: &Repository, check: &Check) -> 
 /// Removes this member's probe from the repository. The first member does so when the check has ended.
 pub async fn clean_up(instance: &Instance, check: &Check, cancel: &Cancel) -> Result<(), PgError> {
     let probe = probe(&repository(instance, &policy(instance, check), cancel), check, &instance.settings().name);
-    if has_file(&probe).await? {
-        probe.remove(&probe.stanza).await?;
-    }
-    probe.delete_probe(&instance.data_dir()).await
+    probe.delete(&instance.data_dir()).await
 }
 
 /// The value of a command is not shown, because it can contain a password.

@@ -31,11 +31,19 @@ async fn distributed(settings: &Settings, policy: Option<&Policy>) -> Secrets {
 
 async fn local_secrets(settings: &Settings) -> Result<Secrets, PgError> {
     let file = settings.backup.secrets_file.clone();
-    let collect = move || Secrets::collect(file.as_deref()).map_err(std::io::Error::other);
-    on_disk("read pgbackrest.secrets_file", collect).await
+    // The environment has the secrets of the first repository.
+    let read = if settings.backup.name.is_some() { Secrets::of_file } else { Secrets::collect };
+    let collect = move || read(file.as_deref()).map_err(std::io::Error::other);
+    on_disk(&format!("read {}", local_key(settings)), collect).await
 }
 
-/// A member's own secrets take precedence, so the operator would keep a passphrase or a new key that is not in use.
+fn local_key(settings: &Settings) -> String {
+    let name = settings.backup.name.as_ref();
+    name.map_or("pgbackrest.secrets_file".to_owned(), |name| format!("pgbackrest.secrets_files.{name}"))
+}
+
+/// Fails if this member's own secrets differ from those that `backup enable` distributes. Its own ones take precedence,
+/// so the operator would store a passphrase, or rely on a new key, that this member does not use.
 pub(super) async fn require_agreement(settings: &Settings, policy: &Policy) -> Result<(), PgError> {
     let (local, before) =
         (local_secrets(settings).await?, distributed(settings, settings.backup.policy.as_ref()).await);
@@ -43,8 +51,9 @@ pub(super) async fn require_agreement(settings: &Settings, policy: &Policy) -> R
         let matters = if name == Secrets::PASSPHRASE { policy.encrypt } else { before.0.get(name) != Some(value) };
         if matters && local.0.get(name).is_some_and(|own| own != value) {
             return failure(format!(
-                "pgbackrest.secrets_file or the agent's environment has another {name}, which takes precedence. Give \
-                 the same value with --secrets-file, or remove it there"
+                "{} or the agent's environment has another {name}, which takes precedence. Give \
+                 the same value with --secrets-file, or remove it there",
+                local_key(settings)
             ));
         }
     }
@@ -60,10 +69,11 @@ pub async fn write(settings: &Settings, policy: &Policy, path: PathBuf) -> Resul
     secrets.0.extend(local_secrets(settings).await?.0);
     policy.check_secrets(&secrets).or_else(failure)?;
     if policy.encrypt && !secrets.0.contains_key(Secrets::PASSPHRASE) {
-        return failure(
+        return failure(format!(
             "this member lacks the passphrase of the repository. Start a member that has it, or put repo1-cipher-pass \
-             into pgbackrest.secrets_file",
-        );
+             into {}",
+            local_key(settings)
+        ));
     }
     let data_dir = &settings.postgresql.data_dir;
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone());

@@ -7,7 +7,7 @@ use super::scratch::{self, Ending, Installation, Scratch};
 use super::survey::Contents;
 use super::target::{self, Resolved, local_history};
 use super::work_directory::tablespaces;
-use super::{failure, on_disk, scratch_settings};
+use super::{failure, on_disk, scratch_settings, sources};
 use crate::cluster::ControlData;
 use crate::cluster::backup::{Plan, Target};
 use crate::config::settings::PgUser;
@@ -143,7 +143,7 @@ impl<'a> Request<'a> {
         contents: &Contents<'_>,
     ) -> Result<(Resolved, Scratch), PgError> {
         let resolved = target::resolve(recovery, contents, self.target, self.timeline).await?;
-        let mut server = recovery.replay(resolved.plan.point, Ending::Promote).await?;
+        let mut server = recovery.replay(resolved.plan.point, Ending::Promote).await.map_err(sources::conclusive)?;
         if let Placement::Below(parent) = &recovery.placement
             && tablespaces(self.dir).values().any(|location| !location.starts_with(parent))
         {

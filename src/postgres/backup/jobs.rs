@@ -7,7 +7,7 @@ use super::scratch::{self, Ending, Installation, Scratch};
 use super::survey::{Contents, Survey};
 use super::target::local_history;
 use super::work_directory::{WorkDirectory, tablespaces};
-use super::{QUERY_TIMEOUT, failure, on_disk};
+use super::{QUERY_TIMEOUT, failure, on_disk, relay};
 use crate::cluster::backup::{ArchiveMark, Catalog, Point, WalPoint};
 use crate::postgres::PgError;
 use crate::postgres::connection::options::SessionOptions;
@@ -16,6 +16,7 @@ use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
 use crate::postgres::monitoring::host::DATABASES;
 use crate::postgres::process::activity::unchanged_for;
+use crate::postgres::process::program::pause;
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::provision::archive::ready_segments;
 use crate::types::{Lsn, PgVersion, Timeline};
@@ -39,6 +40,11 @@ const PREPARATIONS: &str = "SELECT pg_catalog.format('ROLLBACK PREPARED %L', gid
     UNION ALL SELECT 'UPDATE pg_catalog.pg_event_trigger SET evtenabled = $$D$$ WHERE evtenabled <> $$D$$', 2 \
     UNION ALL SELECT 'ALTER EXTENSION amcheck UPDATE', 3 FROM pg_catalog.pg_available_extensions \
         WHERE name = 'amcheck' AND installed_version <> default_version ORDER BY 2";
+/// Finds the advisory lock that pgBackRest holds during a backup.
+const BACKUP_LOCK: &str = "SELECT FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND objsubid = 1 \
+    AND (classid::int8 << 32) | objid::int8 = 12340078987004321";
+const LOCK_POLL: Duration = Duration::from_secs(1);
+const LOCK_ROUNDS: u32 = 120;
 /// A rollback can have many files to remove.
 const PREPARATION_TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -129,7 +135,7 @@ pub async fn archive_histories(
         let is_missing = timeline > oldest && !contents.timelines.contains(&timeline);
         let awaits_archiver = wal_dir.join(format!("archive_status/{name}.ready")).exists();
         if is_missing && !awaits_archiver && wal_dir.join(&name).exists() {
-            repository.push_history(&wal_dir.join(name)).await?;
+            repository.push(&wal_dir.join(name)).await?;
         }
     }
     Ok(())
@@ -173,7 +179,24 @@ pub async fn back_up(
     is_full: bool,
     activity: &Activity,
 ) -> Result<(), PgError> {
+    // The session of an interrupted backup keeps pgBackRest's lock until its checkpoint has ended.
+    let session = local::open(instance, &SessionOptions::unlimited()).await?;
+    for _ in 0..LOCK_ROUNDS {
+        if session.query_within(BACKUP_LOCK, QUERY_TIMEOUT).await?.is_empty() {
+            break;
+        }
+        activity.begin("waiting for the end of another pgBackRest backup");
+        pause(LOCK_POLL, &repository.cancel).await?;
+    }
+    drop(session);
     repository.back_up(instance, is_full, activity).await
+}
+
+/// Waits until a further repository has the WAL of its newest backup.
+pub async fn await_wal_of_backup(repository: &Repository, activity: &Activity) -> Result<(), PgError> {
+    let stanza = repository.read_stanza().await?;
+    let Some((backup, _)) = stanza.as_ref().and_then(|it| it.backups.last()) else { return Ok(()) };
+    relay::await_wal(repository, backup.end(), relay::PATIENCE, activity).await
 }
 
 /// Removes the backups beyond the retention. pgBackRest keeps the newest full one, whichever history that is on.
@@ -206,18 +229,26 @@ pub async fn verify(
     activity: &Activity,
 ) -> Result<Duration, PgError> {
     remove_verification(instance).await?;
+    if repository.is_relayed() {
+        relay::await_wal(repository, marker, relay::PATIENCE, activity).await?;
+    }
     let survey = survey(instance, repository, system_id, marker.timeline, activity).await?;
     let installation = Installation::of(instance, survey.major).await?;
-    let (dir, live) = (WorkDirectory::new(&instance.data_dir(), "verify").scratch(), Some(instance.data_dir()));
+    let (dir, live) = (verification_directory(instance).scratch(), Some(instance.data_dir()));
     let placement = Placement::Below(dir.with_file_name("tablespaces"));
     let recovery = Recovery::new(repository, installation, survey, (dir, placement), live, activity);
     let result = restore_and_check(recovery, Point::After(marker.lsn), &instance.settings().postgresql.database).await;
     remove_verification(instance).await.and(result)
 }
 
+fn verification_directory(instance: &Instance) -> WorkDirectory {
+    let purpose = instance.settings().backup.name.as_ref().map_or("verify".to_owned(), |name| format!("verify-{name}"));
+    WorkDirectory::new(&instance.data_dir(), &purpose)
+}
+
 /// Also removes what an agent that was killed has left.
 pub async fn remove_verification(instance: &Instance) -> Result<(), PgError> {
-    let directory = WorkDirectory::new(&instance.data_dir(), "verify");
+    let directory = verification_directory(instance);
     scratch::end_leftovers(&directory.scratch(), &instance.bin("postgres")).await;
     on_disk("remove the scratch directory", move || directory.remove()).await
 }

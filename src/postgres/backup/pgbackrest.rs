@@ -1,17 +1,18 @@
-//! Runs pgBackRest and parses its output.
+//! Runs pgBackRest.
 
 use super::failure;
+use super::output::{Stanza, explain, parse_stanza, time};
 use crate::cluster::backup::Backup;
 use crate::config::Settings;
-use crate::config::backup::{Policy, command, command_word};
+use crate::config::backup::{self, Policy, command, command_word};
 use crate::postgres::connection::local;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::process::program::Program;
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{Cancel, PgError};
+use crate::types::Wall;
 use crate::types::digest::{hex, sha256};
-use crate::types::{Timeline, Wall};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde_json::Value;
@@ -32,8 +33,6 @@ const RELEASES: [(u32, u32); 4] = [(13, 41), (16, 46), (17, 52), (18, 55)];
 pub(super) const PROBE: &str = "patroni-check-";
 /// Version 2.60 neither restores nor expires a backup with bad pages by default. Earlier ones ignore the variable.
 const PAGE_ERROR: &str = "PGBACKREST_CHECKSUM_PAGE_ERROR";
-const WRONG_PASSPHRASE: &str = "the repository cannot be decrypted. Supply its passphrase as repo1-cipher-pass in a \
-    secrets file, or choose another repository or stanza";
 
 #[derive(Clone, Debug)]
 pub struct Repository {
@@ -42,36 +41,72 @@ pub struct Repository {
     pub stanza: String,
     pub place: String,
     pub cancel: Cancel,
-}
-
-/// One generation of a stanza, with its backups. A major upgrade begins a new one, and so does its rollback.
-pub struct Stanza {
-    pub system_id: String,
-    pub major: u32,
-    /// The directory of its WAL.
-    pub(super) archive: String,
-    /// Each with the name of its first segment.
-    pub(super) backups: Vec<(Backup, String)>,
+    /// `None`: the first repository, which `archive_command` writes to.
+    pub name: Option<String>,
+    /// This is the small repository of one kept backup, inside the repository that the other fields describe.
+    pub kept: Option<String>,
+    /// The path in the storage, without a trailing slash.
+    root: String,
 }
 
 impl Repository {
     /// The repository in this member's configuration.
     pub fn of(settings: &Settings, cancel: &Cancel) -> Result<Self, PgError> {
-        match &settings.backup.policy {
-            Some(policy) => Ok(Self::new(&settings.backup.program, settings.backup.config_file(), policy, cancel)),
-            None => failure("this cluster has no backups; see patronictl backup enable"),
+        Self::of_section(&settings.backup, cancel)
+    }
+
+    pub(super) fn of_section(section: &backup::Backup, cancel: &Cancel) -> Result<Self, PgError> {
+        match (&section.policy, section.name.clone()) {
+            (Some(policy), name) => {
+                Ok(Self { name, ..Self::new(&section.program, section.config_file(), policy, cancel) })
+            }
+            (None, Some(name)) => failure(format!("this cluster has no repository {name}; see patronictl backup list")),
+            (None, None) => failure("this cluster has no backups; see patronictl backup enable"),
         }
     }
 
     #[must_use]
     pub fn new(program: &Path, config_file: PathBuf, policy: &Policy, cancel: &Cancel) -> Self {
-        let (stanza, place) = (policy.stanza.clone(), policy.place());
-        Self { program: program.to_owned(), config_file, stanza, place, cancel: cancel.clone() }
+        let (stanza, place, cancel) = (policy.stanza.clone(), policy.place(), cancel.clone());
+        let root =
+            policy.location().filter(|it| !it.path.is_empty()).map(|it| format!("/{}", it.path)).unwrap_or_default();
+        Self { program: program.to_owned(), config_file, stanza, place, cancel, name: None, kept: None, root }
+    }
+
+    #[must_use]
+    pub fn of_kept(&self, name: &str) -> Self {
+        Self { kept: Some(name.to_owned()), place: format!("the kept backup {name} in {}", self.place), ..self.clone() }
+    }
+
+    /// Whether the agent copies the WAL to it. The time of a file then says nothing about its commits.
+    #[must_use]
+    pub fn is_relayed(&self) -> bool {
+        self.name.is_some() || self.kept.is_some()
+    }
+
+    /// The directory of the kept backups, relative to the repository. pgBackRest's expiry does not look there.
+    pub(super) fn kept_directory(&self) -> String {
+        format!("kept/{}", self.stanza)
+    }
+
+    pub(super) fn kept_path(&self) -> Option<String> {
+        Some(format!("{}/{}/{}", self.root, self.kept_directory(), self.kept.as_ref()?))
+    }
+
+    /// pgBackRest prefers its environment to its file, and the agent's environment describes the first repository.
+    fn foreign_variables(&self) -> Vec<String> {
+        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        names.filter(|name| self.name.is_some() && name.starts_with("PGBACKREST_")).collect()
     }
 
     fn command(&self, name: &str) -> Program {
         let options = [format!("--config={}", self.config_file.display()), format!("--stanza={}", self.stanza)];
-        Program::new(&self.program).in_directory("/".into()).args(options).arg(name).keep_output()
+        let program = Program::new(&self.program).in_directory("/".into()).args(options).arg(name).keep_output();
+        let program = program.without_variables(self.foreign_variables());
+        let Some((kept, path)) = self.kept.as_ref().zip(self.kept_path()) else { return program };
+        // Some commands refuse these as arguments. The stop file of a release must not stop the cluster's archiving.
+        let locks = self.config_file.with_file_name("lock").join("kept").join(kept);
+        program.env("PGBACKREST_REPO1_PATH", &path).env("PGBACKREST_LOCK_PATH", &locks.to_string_lossy())
     }
 
     fn on(&self, name: &str, data_dir: &Path) -> Program {
@@ -166,8 +201,11 @@ impl Repository {
     }
 
     pub async fn stanzas(&self) -> Result<Vec<String>, PgError> {
-        let names = self.run(self.command("repo-ls").arg("backup").within(SHORT)).await?;
-        Ok(names.lines().filter(|name| !name.starts_with(PROBE)).map(str::to_owned).collect())
+        Ok(self.entries("backup").await?.into_iter().filter(|name| !name.starts_with(PROBE)).collect())
+    }
+
+    pub(super) async fn entries(&self, directory: &str) -> Result<Vec<String>, PgError> {
+        Ok(self.run(self.command("repo-ls").arg(directory).within(SHORT)).await?.lines().map(str::to_owned).collect())
     }
 
     /// The matching files of a directory, with the time when each was written.
@@ -226,23 +264,18 @@ impl Repository {
         self.run(self.on("stanza-create", data_dir).arg("--no-online").within(SHORT)).await.map(drop)
     }
 
-    pub(super) async fn delete_probe(&self, data_dir: &Path) -> Result<(), PgError> {
-        if !self.stanza.starts_with(PROBE) {
-            return failure(format!("the stanza {} is not that of a check", self.stanza));
-        }
+    /// Deletes the stanza of a check or of a kept backup.
+    pub(super) async fn delete(&self, data_dir: &Path) -> Result<(), PgError> {
+        let program = self.on("stanza-delete", data_dir).arg("--force");
+        let program = match self.kept {
+            Some(_) => program.idle_for_at_most(LONG),
+            None if self.stanza.starts_with(PROBE) => program.within(SHORT),
+            None => return failure(format!("the stanza {} is not that of a check", self.stanza)),
+        };
         self.run(self.command("stop").within(SHORT)).await?;
-        let deleted = self.run(self.on("stanza-delete", data_dir).arg("--force").within(SHORT)).await;
+        let deleted = self.run(program).await;
         // The stop file stays unless a stanza was deleted.
         deleted.and(self.run(self.command("start").within(SHORT)).await).map(drop)
-    }
-
-    /// Only for agents of version 0.2, which look for such a file. pgBackRest 2.60 lacks this command and the next.
-    pub(super) async fn create_empty(&self, name: &str) -> Result<(), PgError> {
-        self.run(self.command("repo-put").args(["--raw", name]).within(SHORT)).await.map(drop)
-    }
-
-    pub(super) async fn remove(&self, name: &str) -> Result<(), PgError> {
-        self.run(self.command("repo-rm").arg(name).within(SHORT)).await.map(drop)
     }
 
     /// Creates the stanza, or adds the server's system identifier to it.
@@ -255,6 +288,8 @@ impl Repository {
         let attempt = async |zone: Option<String>| {
             let program = self.with_login("backup", instance).await?.envs(zone.map(|zone| ("TZ".to_owned(), zone)));
             let program = program.arg(if is_full { "--type=full" } else { "--type=diff" });
+            // The caller waits for the WAL, for as long as its copy makes progress.
+            let program = program.args(self.is_relayed().then_some("--no-archive-check"));
             self.run(with_progress(program, "copying the files".to_owned(), None, activity)).await.map(drop)
         };
         let result = attempt(None).await;
@@ -296,13 +331,19 @@ impl Repository {
         self.run(program.arg(std::path::absolute(to).as_deref().unwrap_or(to)).idle_for_at_most(LONG)).await.map(drop)
     }
 
-    pub(super) async fn push_history(&self, file: &Path) -> Result<(), PgError> {
+    pub(super) async fn push(&self, file: &Path) -> Result<(), PgError> {
         let program = self.command("archive-push").arg("--no-archive-async");
-        self.run(program.arg(std::path::absolute(file).as_deref().unwrap_or(file)).within(SHORT)).await.map(drop)
+        let program = program.arg(std::path::absolute(file).as_deref().unwrap_or(file));
+        let is_history = file.extension().is_some_and(|it| it == "history");
+        self.run(if is_history { program.within(SHORT) } else { program.idle_for_at_most(SHORT) }).await.map(drop)
     }
 
     pub(super) fn restore_command(&self, data_dir: &Path) -> String {
-        let start = command(&self.program, &self.config_file, &self.stanza);
+        let mut start = command(&self.program, &self.config_file, &self.stanza);
+        for name in self.foreign_variables() {
+            start = format!("unset {}; {start}", command_word(Path::new(&name)));
+        }
+        start.extend(self.kept_path().map(|path| format!(" --repo1-path={}", command_word(Path::new(&path)))));
         format!("{start} --pg1-path={} --no-archive-async archive-get %f \"%p\"", command_word(data_dir))
     }
 }
@@ -330,59 +371,6 @@ fn with_progress(program: Program, what: String, size: Option<u64>, activity: &A
             }
         }
     })
-}
-
-/// One line for the operator. The dump of an HTTP request is left out, because it can name the access key.
-fn explain(message: &str) -> String {
-    if (message.contains("CryptoError") || message.contains("FormatError")) && message.contains(".info") {
-        return WRONG_PASSPHRASE.to_owned();
-    }
-    let start = message.split("***").next().unwrap_or_default();
-    let words: Vec<&str> = start.split_whitespace().take(80).collect();
-    let advice = match start {
-        _ if start.contains("with 403") || start.contains("with 401") => " check the keys and their permissions",
-        _ if start.contains("with 404") => " check that the bucket exists",
-        _ if start.contains("unexpected control version") => " Install a newer pgBackRest",
-        _ if start.contains("No space left") => "; if the repository is full, lower the retention",
-        _ if start.contains("CryptoError") => "; the file is damaged, or the passphrase is wrong",
-        _ if start.contains("requires option") => "; give secrets in a secrets file, and other options with --option",
-        _ => "",
-    };
-    words.join(" ") + advice
-}
-
-fn time(seconds: &Value) -> Option<Wall> {
-    Wall::from_second(seconds.as_i64()?).ok()
-}
-
-fn parse_stanza(info: &Value, database: &Value, name: &str) -> Option<Stanza> {
-    let (id, version) = (database.get("id")?, database.get("version")?.as_str()?);
-    let own = info.get("backup")?.as_array()?.iter().filter(|backup| backup.pointer("/database/id") == Some(id));
-    Some(Stanza {
-        system_id: database.get("system-id")?.as_u64()?.to_string(),
-        major: version.split('.').next()?.parse().ok()?,
-        archive: format!("archive/{name}/{version}-{id}"),
-        backups: own.filter_map(parse_backup).collect(),
-    })
-}
-
-/// `None` for an offline backup, which has no WAL.
-fn parse_backup(info: &Value) -> Option<(Backup, String)> {
-    let text = |path| info.pointer(path)?.as_str();
-    let first_segment = text("/archive/start")?;
-    let backup = Backup {
-        label: text("/label")?.to_owned(),
-        is_full: text("/type")? == "full",
-        started_at: time(info.pointer("/timestamp/start")?)?,
-        ended_at: time(info.pointer("/timestamp/stop")?)?,
-        timeline: Timeline(u32::from_str_radix(first_segment.get(..8)?, 16).ok()?),
-        start_lsn: text("/lsn/start")?.parse().ok()?,
-        stop_lsn: text("/lsn/stop")?.parse().ok()?,
-        size: info.pointer("/info/size")?.as_u64()?,
-        stored: info.pointer("/info/repository/delta")?.as_u64()?,
-        has_bad_pages: info.get("error").and_then(Value::as_bool) == Some(true),
-    };
-    Some((backup, first_segment.to_owned()))
 }
 
 #[cfg(test)]

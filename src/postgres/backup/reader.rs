@@ -35,19 +35,23 @@ pub(super) struct Damage {
     pub reason: String,
 }
 
-impl Reader<'_> {
-    /// pgBackRest delivers an empty file without an error. None may remain, because `pg_waldump` takes the segment size
-    /// from any file in the directory.
-    async fn fetch(&self, name: &str, path: PathBuf) -> Result<(), PgError> {
-        let fetched = self.repository.fetch_segment(name, &path, self.dir).await;
-        let size = path.metadata().map_or(0, |file| file.len());
-        if fetched.is_ok() && size == self.archive.segment_size {
-            return Ok(());
-        }
-        on_disk("remove a damaged segment", move || remove(&path)).await?;
-        fetched.and(failure(format!("it has {size} bytes")))
+/// Fetches a segment of this size for the cluster in `data_dir`. pgBackRest delivers an empty file without an error.
+/// None may remain, because `pg_waldump` takes the segment size from any file in the directory.
+pub(super) async fn fetch(
+    (repository, segment_size, data_dir): (&Repository, u64, &Path),
+    name: &str,
+    path: PathBuf,
+) -> Result<(), PgError> {
+    let fetched = repository.fetch_segment(name, &path, data_dir).await;
+    let size = path.metadata().map_or(0, |file| file.len());
+    if fetched.is_ok() && size == segment_size {
+        return Ok(());
     }
+    on_disk("remove a damaged segment", move || remove(&path)).await?;
+    fetched.and(failure(format!("it has {size} bytes")))
+}
 
+impl Reader<'_> {
     /// The records in this range for whose description `select` returns a value.
     pub async fn scan<T: Send + 'static>(
         &self,
@@ -81,7 +85,7 @@ impl Reader<'_> {
                 // pg_waldump reads files of one timeline only.
                 let path = dir.join(segment_name(archive.timeline, number, archive.segment_size));
                 let name = archive.name(number);
-                match self.fetch(&name, path).await {
+                match fetch((self.repository, archive.segment_size, self.dir), &name, path).await {
                     Err(PgError::Program(reason)) => {
                         let reason = format!("the segment {name} cannot be read: {reason}");
                         damage = Some(Damage { lsn: archive.start_of(number), reason });

@@ -20,6 +20,8 @@ pub struct Rescue {
     pub copy_back: Result<CopyBack, String>,
     /// What the operator must correct in the dump before it is loaded.
     pub corrections: Vec<String>,
+    /// The views and foreign keys that were dropped with the tables, and that the dump lacks.
+    pub dependents: Vec<String>,
 }
 
 pub struct Table {
@@ -67,6 +69,7 @@ pub(super) async fn examine(
         }
     };
     let corrections = corrections(&session, loss, &scope).await?;
+    let dependents = if loss.is_drop { dependents(&session, &scope).await? } else { Vec::new() };
     let affected = names(&session, &format!("relkind IN ('r', 'm') AND relfilenode = {files}")).await?;
     let mut tables: Vec<_> =
         affected.into_iter().map(|name| Table { is_copied: copied.contains(&name), name, rows: None }).collect();
@@ -75,7 +78,29 @@ pub(super) async fn examine(
         () = count(&session, &mut tables) => {}
         _ = pause(COUNT_TIMEOUT, cancel) => {}
     }
-    Ok(Rescue { tables, copy_back, corrections })
+    Ok(Rescue { tables, copy_back, corrections, dependents })
+}
+
+/// In the order in which they can be created again. `scope` selects the relations in the dump.
+async fn dependents(session: &Session, scope: &str) -> Result<Vec<String>, PgError> {
+    let sql = format!(
+        "WITH RECURSIVE dumped AS (SELECT c.oid FROM pg_catalog.pg_class c \
+             JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE {scope}), \
+         gone (oid, path) AS (SELECT oid, ARRAY[oid] FROM dumped UNION \
+             SELECT ev_class, path || ev_class FROM gone JOIN pg_catalog.pg_depend d ON refobjid = gone.oid \
+             JOIN pg_catalog.pg_rewrite r ON r.oid = objid AND classid = r.tableoid AND ev_type = '1' \
+             WHERE refclassid = 'pg_catalog.pg_class'::pg_catalog.regclass AND ev_class <> ALL (path)) \
+         SELECT pg_catalog.format('%s %I.%I', CASE relkind WHEN 'm' THEN 'materialized view' ELSE 'view' END, nspname, \
+             relname), pg_catalog.max(pg_catalog.cardinality(path)) FROM gone JOIN pg_catalog.pg_class c USING (oid) \
+             JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE c.oid NOT IN (TABLE dumped) GROUP BY 1 \
+         UNION ALL SELECT pg_catalog.format('foreign key %I of %I.%I', conname, nspname, relname), 0 \
+             FROM pg_catalog.pg_constraint JOIN pg_catalog.pg_class c ON c.oid = conrelid \
+             JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
+             WHERE contype = 'f' AND conparentid = 0 AND confrelid IN (TABLE dumped) AND conrelid NOT IN (TABLE dumped) \
+         ORDER BY 2, 1"
+    );
+    let rows = session.query_within(&sql, QUERY_TIMEOUT).await?;
+    Ok(rows.iter().filter_map(|row| row.text(0).map(str::to_owned)).collect())
 }
 
 async fn count(session: &Session, tables: &mut [Table]) {

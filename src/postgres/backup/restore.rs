@@ -5,13 +5,15 @@ use super::pgbackrest::Repository;
 use super::reader::Reader;
 use super::recovery::{Placement, Recovery};
 use super::scratch::{self, Ending, Installation};
+use super::sources::{self, Failures};
 use super::survey::{Contents, Survey};
-use super::target::{self, local_history};
+use super::target::{self, Resolved, local_history};
 use super::work_directory::WorkDirectory;
 use super::{failure, on_disk, roles, scratch_settings};
 use crate::cluster::backup::{Plan, Target, WalPoint, utc};
 use crate::cluster::operation::{RestoreReport, RestoreTask, RestoreWork, Restored};
 use crate::cluster::{ControlState, Upstream};
+use crate::config::backup::names;
 use crate::postgres::configuration::backups::restore_backups;
 use crate::postgres::configuration::parameters;
 use crate::postgres::configuration::places::postgresql_conf;
@@ -39,6 +41,28 @@ struct Work<'a> {
     cancel: &'a Cancel,
 }
 
+struct Wanted<'a> {
+    system_id: &'a str,
+    target: &'a Target,
+    timeline: Option<Timeline>,
+    label: Option<&'a str>,
+    /// The cluster's timeline.
+    current: Timeline,
+}
+
+impl Wanted<'_> {
+    async fn read<'r>(&self, source: &'r Repository) -> Result<Contents<'r>, PgError> {
+        let contents = Contents::read_for(source, Some(self.system_id), self.target, self.label).await?;
+        let is_foreign = contents.stanza.system_id != self.system_id;
+        if is_foreign || (contents.is_superseded && source.kept.is_none()) {
+            return failure(
+                "that data is from before a major upgrade or its rollback; use --copy, or patroni init --from-backup",
+            );
+        }
+        Ok(contents)
+    }
+}
+
 pub(in crate::postgres) async fn run(
     (instance, control): (&Instance, &ControlFile),
     task: &RestoreTask,
@@ -49,8 +73,11 @@ pub(in crate::postgres) async fn run(
     scratch::end_leftovers(&directory.scratch(), &instance.bin("postgres")).await;
     let (work, done) = (Work { instance, id: &task.id, directory, activity, cancel }, |()| RestoreReport::default());
     let result = match &task.work {
-        RestoreWork::Recover { system_id, target, timeline, backup, current, reaches } => {
-            work.recover(system_id, (target, *timeline, backup.as_deref()), *current, *reaches).await
+        RestoreWork::Recover { system_id, target, timeline, backup, repository, current, reaches } => {
+            let (kept, label) = names::kept_or_label(backup.as_deref());
+            let wanted = Wanted { system_id, target, timeline: *timeline, label, current: *current };
+            let sources = sources::candidates(&instance.settings(), repository.as_deref(), kept, cancel)?;
+            work.recover(&wanted, &sources, *reaches).await
         }
         RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current } => {
             work.prepare(plan, *timeline, *is_rollback, primary.as_deref(), *proven, *current).await
@@ -137,11 +164,12 @@ impl Work<'_> {
         Ok(Recovery::new(repository, installation, survey, (dir, Placement::Beside), live, activity))
     }
 
+    /// Recovers from the first of `sources` that reaches the target. A rollback always relies on the first repository,
+    /// because only that one gets the last WAL of the primary that is stopped.
     async fn recover(
         &self,
-        system_id: &str,
-        (target, wanted, label): (&Target, Option<Timeline>, Option<&str>),
-        current: Timeline,
+        wanted: &Wanted<'_>,
+        sources: &[Repository],
         reaches: Option<Lsn>,
     ) -> Result<RestoreReport, PgError> {
         let begin = |directory: &WorkDirectory, id: &str| {
@@ -151,38 +179,77 @@ impl Work<'_> {
             directory.mark("recovered", "").and_then(|()| directory.mark("begun", id))
         };
         self.on_disk("make the scratch directory", begin).await?;
-        let repository = Repository::of(&self.instance.settings(), self.cancel)?;
-        let mut contents = Contents::read_for(&repository, Some(system_id), target, label).await?;
-        if contents.is_superseded {
-            return failure(
-                "that data is from before a major upgrade or its rollback; use --copy, or patroni init --from-backup",
-            );
+        let first = Repository::of(&self.instance.settings(), self.cancel)?;
+        let (mut report, mut failures) = (RestoreReport::default(), Failures::default());
+        for source in sources {
+            let contents = match wanted.read(source).await {
+                Ok(contents) => contents,
+                Err(error) => {
+                    failures.add(source, error)?;
+                    continue;
+                }
+            };
+            let unpacked = match reaches.filter(|_| report.way_back.is_none()) {
+                Some(lsn) => Some(self.prove(&first, wanted, lsn, &mut report).await.map_err(no_way_back)?),
+                None => None,
+            };
+            let marker = reaches.filter(|lsn| *lsn > Lsn(0)).map(|lsn| WalPoint { timeline: wanted.current, lsn });
+            let unpacked = unpacked.filter(|_| !source.is_relayed() && wanted.label.is_none());
+            let attempt = async {
+                sources::await_marker(source, (wanted.target, marker), self.activity).await?;
+                self.replay(&contents, wanted, unpacked).await
+            };
+            match Box::pin(attempt).await {
+                Ok(resolved) => {
+                    self.on_disk("mark the recovery as done", |directory, id| directory.mark("recovered", id)).await?;
+                    report.warnings.extend(failures.warnings().into_iter().chain(resolved.warnings));
+                    return Ok(RestoreReport { plan: Some(resolved.plan), ..report });
+                }
+                Err(error) => failures.add(source, error)?,
+            }
         }
-        // A rollback may use any backup.
-        let label = contents.label.take();
-        let mut recovery = self.recovery(&repository, self.survey(&contents, current).await?).await?;
-        let (mut way_back, mut warnings) = (None, Vec::new());
-        if let Some(lsn) = reaches {
-            way_back = Some(prove_way_back(&mut recovery, lsn).await.map_err(no_way_back)?);
-        }
-        if let Some(window) = recovery.survey.catalog.open_window().filter(|_| reaches == Some(Lsn(0))) {
-            warnings.push(format!(
+        failures.into_error()
+    }
+
+    /// Proves that a rollback is possible. The backup that this has unpacked often serves the restore too.
+    async fn prove<'r>(
+        &'r self,
+        first: &'r Repository,
+        wanted: &Wanted<'_>,
+        lsn: Lsn,
+        report: &mut RestoreReport,
+    ) -> Result<Recovery<'r>, PgError> {
+        let contents = Contents::read(first, Some(wanted.system_id)).await?;
+        let mut recovery = self.recovery(first, self.survey(&contents, wanted.current).await?).await?;
+        report.way_back = Some(prove_way_back(&mut recovery, lsn).await?);
+        if let Some(window) = recovery.survey.catalog.open_window().filter(|_| lsn == Lsn(0)) {
+            report.warnings.push(format!(
                 "no primary is running, so a rollback returns only to the WAL that was archived until {}. Later \
                  commits are lost, unless you copy the last primary's data directory first. Without a running server, \
                  roles get their passwords from the time of the target",
                 utc(window.to)
             ));
         }
-        if label.is_some() {
-            contents.label = label;
-            recovery.follow(self.survey(&contents, current).await?);
-        }
-        let resolved = target::resolve(&mut recovery, &contents, target, wanted).await?;
-        let server = recovery.replay(resolved.plan.point, Ending::Shutdown).await?;
-        recovery.stop(server).await?;
-        self.on_disk("mark the recovery as done", |directory, id| directory.mark("recovered", id)).await?;
-        warnings.extend(resolved.warnings);
-        Ok(RestoreReport { plan: Some(resolved.plan), way_back, warnings, prepared: None })
+        Ok(recovery)
+    }
+
+    async fn replay<'r>(
+        &'r self,
+        contents: &Contents<'r>,
+        wanted: &Wanted<'_>,
+        unpacked: Option<Recovery<'r>>,
+    ) -> Result<Resolved, PgError> {
+        let of_kept = contents.backups().last().filter(|_| contents.repository.kept.is_some()).map(|it| it.timeline);
+        let mut recovery = match unpacked {
+            Some(recovery) => recovery,
+            None => {
+                let survey = self.survey(contents, of_kept.unwrap_or(wanted.current)).await?;
+                self.recovery(contents.repository, survey).await?
+            }
+        };
+        let resolved = target::resolve(&mut recovery, contents, wanted.target, wanted.timeline.or(of_kept)).await?;
+        let server = recovery.replay(resolved.plan.point, Ending::Shutdown).await.map_err(sources::conclusive)?;
+        recovery.stop(server).await.map(|()| resolved).map_err(sources::conclusive)
     }
 
     async fn prepare(
@@ -195,12 +262,22 @@ impl Work<'_> {
         current: Option<Timeline>,
     ) -> Result<RestoreReport, PgError> {
         self.require("recovered")?;
-        let repository = Repository::of(&self.instance.settings(), self.cancel)?;
-        let contents = Contents::read(&repository, None).await?;
-        let mut recovery = self.recovery(&repository, self.survey(&contents, plan.timeline).await?).await?;
+        let settings = self.instance.settings();
+        let (first, source) =
+            (Repository::of(&settings, self.cancel)?, sources::of_plan(&settings, plan, self.cancel)?);
+        let contents = Contents::read(&source, None).await?;
+        let of_first = match source.is_relayed() {
+            true if proven.is_some() => Some(Contents::read(&first, None).await.map_err(no_way_back)?),
+            // Without a rollback, the first repository may be gone.
+            true => Contents::read(&first, None).await.ok(),
+            false => None,
+        };
+        let archived = of_first.as_ref().unwrap_or(&contents);
+        let mut recovery = self.recovery(&source, self.survey(&contents, plan.timeline).await?).await?;
         // The confirmation can have taken hours. This comes first, so that the passwords below are recent.
-        let proven = self.prove_archived(recovery.reader(), &contents, proven, current).await?;
-        let above_archive = contents.timelines.last().map(|newest| Timeline(newest.0.saturating_add(1)));
+        let proven = self.prove_archived(recovery.reader(), archived, proven, current).await?;
+        let newest = contents.timelines.last().max(archived.timelines.last());
+        let above_archive = newest.map(|newest| Timeline(newest.0.saturating_add(1)));
         if recovery.dir.join("recovery.signal").exists() {
             let timeline = timeline.max(above_archive.unwrap_or_default());
             recovery.survey.write_histories(recovery.dir.join("pg_wal"), timeline).await?;
@@ -217,7 +294,7 @@ impl Work<'_> {
         else {
             return failure("the recovered server has not shut down cleanly");
         };
-        let way_back = self.prove_archived(recovery.reader(), &contents, proven, current).await?;
+        let way_back = self.prove_archived(recovery.reader(), archived, proven, current).await?;
         let finish = |directory: &WorkDirectory, id: &str| {
             directory.require_complete()?;
             scratch::restore_configuration(&directory.scratch()).and_then(|()| directory.mark("prepared", id))
@@ -253,7 +330,8 @@ impl Work<'_> {
             if rest == 0 || rest >= last_rest || lacks_history {
                 return Ok(Some(proven));
             }
-            (proven, last_rest) = (prove_rest(Reader { archive, ..reader }, proven, end).await?, rest);
+            let reader = Reader { repository: contents.repository, archive, ..reader };
+            (proven, last_rest) = (prove_rest(reader, proven, end).await?, rest);
         }
     }
 

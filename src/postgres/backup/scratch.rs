@@ -185,6 +185,8 @@ impl Launch<'_> {
         let mut command = tokio::process::Command::new(&self.installation.postgres);
         command.arg("-D").arg(self.dir).current_dir("/").process_group(0);
         clean_environment(&mut command);
+        // A client's PGPORT can be a list, with which the server does not start.
+        command.env_remove("PGPORT");
         let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn();
         let child = spawned.map_err(|error| PgError::Program(format!("could not start PostgreSQL: {error}")))?;
         let superuser = self.installation.superuser.clone();

@@ -1,7 +1,8 @@
 //! Reads what a repository can restore along one history.
 
 use super::archive::{Archive, ancestors, segment_size};
-use super::pgbackrest::{Repository, Stanza};
+use super::output::Stanza;
+use super::pgbackrest::Repository;
 use super::{failure, on_disk};
 use crate::cluster::backup::{Backup, Catalog, Target, utc};
 use crate::postgres::PgError;
@@ -25,12 +26,12 @@ pub(super) struct Survey {
 
 /// A stanza, and the history files in its archive.
 pub(super) struct Contents<'a> {
-    repository: &'a Repository,
+    pub repository: &'a Repository,
     pub stanza: Stanza,
     pub timelines: BTreeSet<Timeline>,
     /// The backups of the generations before it.
     earlier: Vec<Backup>,
-    /// A later generation exists.
+    /// A later generation exists, or this is a kept backup. The timeline and the settings of a member do not apply.
     pub is_superseded: bool,
     /// The only backup that may be used.
     pub label: Option<String>,
@@ -66,6 +67,11 @@ impl<'a> Contents<'a> {
         label: Option<&str>,
     ) -> Result<Self, PgError> {
         let (place, mut all) = (&repository.place, repository.generations().await?);
+        if let (Some(name), true) = (&repository.kept, all.iter().all(|it| it.backups.is_empty())) {
+            return failure(format!("there is no kept backup {name} in that repository; see patronictl backup list"));
+        }
+        // A kept backup outlives a major upgrade, which changes the system identifier.
+        let system_id = system_id.filter(|_| repository.kept.is_none());
         if system_id.zip(all.last()).is_some_and(|(own, newest)| own != newest.system_id) {
             return failure(format!("{place} has the backups of another cluster; choose another path or stanza"));
         }
@@ -79,7 +85,7 @@ impl<'a> Contents<'a> {
             }
             (None, _) => all.len(),
         };
-        let is_superseded = count < all.len();
+        let is_superseded = count < all.len() || repository.kept.is_some();
         all.truncate(count);
         let Some(stanza) = all.pop() else {
             return failure(format!("{place} has no backups; if it is a directory, check that it is mounted"));
@@ -139,6 +145,17 @@ impl<'a> Contents<'a> {
         Ok(Archive { timeline, ancestors, ..listed.clone() })
     }
 
+    /// Adds the segments from the directory of `oldest` on to an empty archive.
+    pub async fn list(&self, empty: Archive, oldest: &str, activity: &Activity) -> Result<Archive, PgError> {
+        let shared = Arc::new(Mutex::new(empty));
+        let filled = Arc::clone(&shared);
+        let add = move |path: &str| filled.lock().unwrap_or_else(PoisonError::into_inner).add(path).unwrap_or_default();
+        self.repository.walk((&self.stanza.archive, oldest), activity, add).await?;
+        let mut archive = shared.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        archive.runs.reverse();
+        Ok(archive)
+    }
+
     /// `known` is the timeline's history file according to a member. The archive may not have it.
     pub async fn survey(
         &self,
@@ -151,19 +168,18 @@ impl<'a> Contents<'a> {
             Some(text) => text,
             None => self.history(timeline).await?.unwrap_or_default(),
         };
-        let empty = Archive::new(segment_size(&stanza.backups), timeline, &history);
-        let shared = Arc::new(Mutex::new(empty));
-        let filled = Arc::clone(&shared);
-        let add = move |path: &str| filled.lock().unwrap_or_else(PoisonError::into_inner).add(path).unwrap_or_default();
         let oldest = stanza.backups.iter().map(|(_, segment)| segment.as_str()).min().unwrap_or_default();
-        repository.walk((&stanza.archive, oldest), activity, add).await?;
-        let mut archive = shared.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        archive.runs.reverse();
+        let empty = Archive::new(segment_size(&stanza.backups), timeline, &history);
+        let archive = self.list(empty, oldest, activity).await?;
         let allowed = self.backups().filter(|backup| self.label.as_ref().is_none_or(|label| *label == backup.label));
         let (backups, mut windows) = archive.windows(allowed.cloned().collect());
         for window in &mut windows {
             let name = archive.name(archive.number(window.to_lsn).saturating_sub(1));
-            window.to = repository.archived_at(&stanza.archive, &name).await?.unwrap_or_default().max(window.from);
+            let end = match repository.is_relayed() {
+                true => backups.iter().filter(|it| it.stop_lsn <= window.to_lsn).map(|it| it.ended_at).max(),
+                false => repository.archived_at(&stanza.archive, &name).await?,
+            };
+            window.to = end.unwrap_or_default().max(window.from);
         }
         let (place, system_id) = (repository.place.clone(), stanza.system_id.clone());
         let catalog = Catalog {
@@ -175,6 +191,7 @@ impl<'a> Contents<'a> {
             windows,
             lacks_tablespace: false,
             earlier: self.earlier.clone(),
+            kept: Vec::new(),
         };
         Ok(Survey { catalog, archive, directory: stanza.archive.clone(), major: stanza.major, history })
     }

@@ -49,11 +49,11 @@ fn require_unambiguous(current: &Survey, lsn: Lsn) -> Result<(), PgError> {
     let is_after_restore = lines.iter().any(|line| line.is_recovery_target() && line.lsn < lsn);
     let has_left = |of: Timeline| of != archive.timeline && lines.iter().all(|it| it.timeline != of || it.lsn < lsn);
     match archive.runs.iter().rfind(|(of, run)| run.contains(&archive.number(lsn)) && has_left(*of)) {
-        Some((other, _)) if is_after_restore => failure(format!(
+        Some((other, _)) if is_after_restore => Err(PgError::Conclusive(format!(
             "LSN {lsn} is ambiguous after an earlier restore. Add --timeline {} for the current history, or \
              --timeline {other} for the discarded one",
             archive.timeline
-        )),
+        ))),
         _ => Ok(()),
     }
 }
@@ -68,7 +68,8 @@ pub(super) async fn resolve(
     choose_history(recovery, contents, target, timeline).await?;
     let Some(last) = recovery.survey.catalog.windows.last().cloned() else { return recovery.survey.outside(target) };
     let (mut loss, mut warnings) = (None, Vec::new());
-    let (point, description) = match target {
+    let (repository, kept) = (recovery.repository.name.clone(), recovery.repository.kept.clone());
+    let (point, mut description) = match target {
         Target::Time(time) => commit_time::find(recovery, contents, *time).await?,
         Target::Lsn(lsn) => (Point::Before(*lsn), target.to_string()),
         Target::Name(name) => {
@@ -84,7 +85,12 @@ pub(super) async fn resolve(
             warnings.extend(
                 last.missing.map(|it| format!("the archive lacks the segment {it}, so later WAL is not replayed")),
             );
-            (last_record(recovery, last.to_lsn).await?, format!("{target}, which was written at {}", utc(last.to)))
+            let description = match (&kept, &repository) {
+                (Some(name), _) => format!("the end of the kept backup {name}, which was taken at {}", utc(last.from)),
+                (None, Some(_)) => format!("{target}, which reaches LSN {}", last.to_lsn),
+                (None, None) => format!("{target}, which was written at {}", utc(last.to)),
+            };
+            (last_record(recovery, last.to_lsn).await?, description)
         }
         Target::SegmentsBefore(lsn) => (last_record(recovery, *lsn).await?, "the state before the restore".to_owned()),
     };
@@ -92,7 +98,14 @@ pub(super) async fn resolve(
     warnings.extend(recovery.warnings(&backup, point.lsn()));
     let timeline = recovery.survey.archive.timeline;
     recovery.activity.begin("replaying WAL");
-    Ok(Resolved { plan: Plan { backup: backup.label, timeline, point, description }, loss, warnings })
+    if let (Some(name), None, true) = (&repository, &kept, target.depends_on_end()) {
+        warnings.push(format!(
+            "the WAL in the repository {name} ends at LSN {}. Commits that it has not got from the first one are missing",
+            last.to_lsn
+        ));
+    }
+    description.extend(repository.iter().map(|name| format!(", from the repository {name}")));
+    Ok(Resolved { plan: Plan { backup: backup.label, timeline, point, description, repository, kept }, loss, warnings })
 }
 
 async fn last_record(recovery: &mut Recovery<'_>, before: Lsn) -> Result<Point, PgError> {
@@ -124,7 +137,9 @@ async fn find_name(recovery: &Recovery<'_>, name: &str, warnings: &mut Vec<Strin
         [(lsn, ())] => Ok(*lsn),
         all => {
             let list: Vec<String> = all.iter().rev().take(10).map(|(lsn, ())| lsn.to_string()).collect();
-            failure(format!("the name {name} is ambiguous; use --to-lsn with one of {}, newest first", list.join(", ")))
+            let text =
+                format!("the name {name} is ambiguous; use --to-lsn with one of {}, newest first", list.join(", "));
+            Err(PgError::Conclusive(text))
         }
     }
 }

@@ -14,6 +14,8 @@ if test -f recovery.signal || test -f recovery.conf; then
 fi
 
 if test "${2:-}" != fetched; then
+    # The agent has fetched these from another backup repository, because the first may be unreachable.
+    if test -f "$wal/patroni.fetched" && test -f "$wal/$1" && grep -qxF "$1" "$wal/patroni.fetched"; then exit 1; fi
     case ${limit:?}:$1 in
     closed:*) exit 1 ;;
     open:*) exit 0 ;;

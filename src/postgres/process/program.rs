@@ -40,6 +40,8 @@ const LONGEST_OUTPUT: usize = 1024 * 1024;
 pub struct Program {
     words: Vec<OsString>,
     environment: Vec<(String, String)>,
+    /// Variables of this process that the program does not inherit.
+    hidden: Vec<String>,
     child_kind: ChildKind,
     umask: u32,
     deadline: Option<Duration>,
@@ -88,6 +90,7 @@ impl Program {
         Self {
             words: vec![program.into()],
             environment: Vec::new(),
+            hidden: Vec::new(),
             child_kind: ChildKind::Script,
             umask: 0o077,
             deadline: None,
@@ -165,6 +168,11 @@ impl Program {
     pub fn envs(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
         self.environment.extend(variables);
         self
+    }
+
+    #[must_use]
+    pub fn without_variables(self, hidden: Vec<String>) -> Self {
+        Self { hidden, ..self }
     }
 
     /// Sets a timeout, after which the command is terminated.
@@ -278,6 +286,7 @@ impl Program {
         clean_environment(&mut command);
         let has_password = self.environment.iter().any(|(name, _)| name == "PGPASSFILE");
         libpq_environment::clean(command.as_std_mut(), self.child_kind, has_password);
+        self.hidden.iter().for_each(|name| _ = command.env_remove(name));
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         start_with_umask(command.as_std_mut(), self.umask);
         command.spawn().map_err(|e| PgError::Program(format!("Failed to execute {}: {e}", self.shown())))

@@ -68,8 +68,8 @@ pub struct BackupArguments {
     /// Follow this timeline. Default: the one that the cluster was on at that time
     #[arg(long, value_name = "NUMBER", requires = "from_backup", value_parser = value_parser!(u32).range(1..))]
     pub timeline: Option<u32>,
-    /// Use only this backup. Default: the newest intact one that leads to the target
-    #[arg(long, value_name = "LABEL", requires = "from_backup")]
+    /// Use only the backup with this label, or this kept backup. Default: the newest intact one that leads to the target
+    #[arg(long, value_name = "LABEL|NAME", requires = "from_backup")]
     pub backup: Option<String>,
     /// A PostgreSQL parameter for the server that replays the WAL; may be repeated
     #[arg(long, value_name = "NAME=VALUE", requires = "from_backup")]

@@ -6,7 +6,7 @@ use super::machine::Machine;
 use super::{say, text};
 use crate::clock::Clock;
 use crate::cluster::backup::Target;
-use crate::config::backup::{DISCARD, Policy, ScratchParameters, Secrets, add_options};
+use crate::config::backup::{DISCARD, Policy, ScratchParameters, Secrets, add_options, names};
 use crate::config::settings::PgUser;
 use crate::config::{patch, permanent_slots_key};
 use crate::membership::{REPLICATION_USER, REWIND_USER, State};
@@ -27,6 +27,7 @@ pub struct Source {
     secrets: Secrets,
     target: Target,
     timeline: Option<Timeline>,
+    kept: Option<String>,
     backup: Option<String>,
     overrides: ScratchParameters,
     pub major: u32,
@@ -48,12 +49,14 @@ impl Source {
             return Err(policy.problems.join("; "));
         }
         policy.check_secrets(&secrets)?;
+        let (kept, label) = names::kept_or_label(args.backup.as_deref());
         let mut source = Self {
             policy,
             secrets,
             target,
             timeline: args.timeline.map(Timeline),
-            backup: args.backup.clone(),
+            kept: None,
+            backup: label.map(str::to_owned),
             overrides: ScratchParameters::of_arguments(&args.scratch_parameter)?,
             major: 0,
         };
@@ -65,8 +68,9 @@ impl Source {
             (all, Some(name)) if all.contains(name) => name.clone(),
             (all, _) => return Err(format!("{repo} has the stanzas {}; choose one with --stanza", all.join(", "))),
         };
+        source.kept = kept.map(str::to_owned);
         source.major = source.with_repository(machine, async |repository| {
-            let major = major_for(repository, &source.target, args.backup.as_deref()).await?;
+            let major = major_for(repository, &source.target, label).await?;
             repository.require_support(major).await.map(|()| major)
         })?;
         say(format!("Restoring {} to {}", source.policy.place(), source.target));
@@ -89,7 +93,8 @@ impl Source {
                 let path = dir.join("pgbackrest.conf");
                 config_file::write_private(path.clone(), config_file::render(&self.policy, &self.secrets, &dir, &dir))
                     .await?;
-                work(&Repository::new(Path::new("pgbackrest"), path, &self.policy, &cancel)).await
+                let repository = Repository::new(Path::new("pgbackrest"), path, &self.policy, &cancel);
+                work(&self.kept.as_ref().map(|name| repository.of_kept(name)).unwrap_or(repository)).await
             });
             std::fs::remove_dir_all(&dir).map_err(text).and(result.map_err(text))
         })

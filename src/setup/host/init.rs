@@ -44,6 +44,10 @@ pub fn run(args: &InitArguments) -> Result<Outcome, String> {
             let dcs = args.dcs_url.as_deref().map(|url| external_dcs(url, &args.dcs_option)).transpose()?;
             repeat::check_init(args, &machine, &state, dcs.map(|dcs| dcs.tree()))?;
             say(format!("This host is the member {} of {} already", state.name, state.scope));
+            if args.backup.from_backup.is_some() {
+                say("Nothing is restored, because --from-backup never replaces the data of a cluster. To refresh a \
+                     copy, see \"Refresh a staging copy\" in the manual's page on backups.");
+            }
             for name in args.alt_name.iter().filter(|name| !state.membership.alt_names.contains(name)) {
                 if args.host.no_start {
                     return Err(format!("--alt-name {name} is added by the running cluster; omit --no-start"));

@@ -115,7 +115,14 @@ impl ModelPostgres {
                 });
                 self.run_program(cancel).await?;
                 let (backup, description) = Default::default();
-                report.plan = Some(Plan { backup, timeline: *current, point: Point::Before(lsn), description });
+                report.plan = Some(Plan {
+                    backup,
+                    repository: None,
+                    kept: None,
+                    timeline: *current,
+                    point: Point::Before(lsn),
+                    description,
+                });
             }
             RestoreWork::Prepare { timeline, is_rollback, .. } => {
                 report.prepared = Some(self.world.lock().promote_scratch(node, &task.id, *timeline, *is_rollback)?);
@@ -178,7 +185,16 @@ impl Run {
             let mark =
                 Some(ArchiveMark { marker: world.archive_state(primary)?, is_archived: true, readers: Vec::new() });
             let member = is_on_primary.then(|| world.name(primary));
-            RestoreRequest { target, timeline: None, backup: None, member, is_confirmed, needs_way_back: true, mark }
+            RestoreRequest {
+                target,
+                timeline: None,
+                backup: None,
+                repository: None,
+                member,
+                is_confirmed,
+                needs_way_back: true,
+                mark,
+            }
         };
         self.begin(0, &OperationRequest::Restore(Box::new(requested))).await?;
         for _ in 0..90 {

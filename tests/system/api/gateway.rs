@@ -239,7 +239,11 @@ impl Gateway for Fake {
         })
     }
 
-    async fn read_catalog(&self, _: Arc<Cluster>) -> Result<Catalog, String> {
+    async fn release_backup(&self, _: String, _: Option<String>) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn read_catalog(&self, _: Arc<Cluster>, _: Option<String>) -> Result<Catalog, String> {
         Ok(Catalog { backups: vec![Backup::default()], windows: vec![Window::default()], ..Catalog::default() })
     }
 

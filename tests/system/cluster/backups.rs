@@ -1,6 +1,8 @@
 //! Backups of a cluster with a hand-written configuration, to an S3 server on loopback.
 
 mod damage;
+mod repositories;
+mod rewind;
 mod unusual;
 
 use super::harness::{Cluster, NodeOptions, as_postgres, shell};
@@ -20,7 +22,15 @@ fn start_s3(cluster: &Cluster) -> (Program, Value) {
         -subj /CN=127.0.0.1 -addext subjectAltName=DNS:127.0.0.1,IP:127.0.0.1 -keyout certs/private.key -out certs/public.crt";
     let (code, text) = shell(&cluster.dir, prepare);
     assert_eq!(code, 0, "{text}");
-    let (port, log, mut command) = (free_ports(1)[0], cluster.dir.join("s3.log"), as_postgres("minio"));
+    let port = free_ports(1)[0];
+    let options = json!({"repo1-s3-endpoint": "127.0.0.1", "repo1-storage-port": port.to_string(),
+        "repo1-s3-uri-style": "path", "repo1-storage-ca-file": cluster.dir.join("certs/public.crt")});
+    (run_s3(cluster, port), options)
+}
+
+fn run_s3(cluster: &Cluster, port: u16) -> Program {
+    let (log, mut command) = (cluster.dir.join("s3.log"), as_postgres("minio"));
+    std::fs::write(&log, "").unwrap();
     command.args(["server", "--certs-dir", "certs", "--address", &format!("127.0.0.1:{port}"), "s3"]);
     command.envs([("MINIO_ROOT_USER", KEY), ("MINIO_ROOT_PASSWORD", KEY_SECRET)]);
     command
@@ -29,9 +39,7 @@ fn start_s3(cluster: &Cluster) -> (Program, Value) {
         .current_dir(&cluster.dir);
     let server = Program::start(command, &log);
     cluster.wait("the S3 server", 60, || std::fs::read_to_string(&log).unwrap().contains("API: https://"));
-    let options = json!({"repo1-s3-endpoint": "127.0.0.1", "repo1-storage-port": port.to_string(),
-        "repo1-s3-uri-style": "path", "repo1-storage-ca-file": cluster.dir.join("certs/public.crt")});
-    (server, options)
+    server
 }
 
 fn write_secrets(cluster: &Cluster, file: &str, key_secret: &str) {

@@ -62,15 +62,20 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
     let time = write(&testbed, "SELECT now()");
     write(&testbed, "INSERT INTO orders VALUES (4)");
 
-    write(&testbed, "DROP TABLE orders");
+    write(
+        &testbed,
+        "CREATE VIEW v AS TABLE orders; CREATE VIEW w AS TABLE v; CREATE TABLE lines (id int REFERENCES orders)",
+    );
+    write(&testbed, "DROP TABLE orders CASCADE");
     let output = run(&testbed, "db1", &format!("{BEFORE_DROP} --copy /var/lib/postgresql/rescue"));
+    assert!(output.ends_with("foreign key lines_id_fkey of public.lines\n  view public.v\n  view public.w"));
     run(&testbed, "db1", line_after(&output, "Copy the table back"));
     run(&testbed, "db1", line_after(&output, "Remove it"));
     write(&testbed, "INSERT INTO orders VALUES (5)");
     expect_rows(&testbed, &HOSTS, "1 2 3 4 5");
 
     restore_and_roll_back(&testbed, &time);
-    run(&testbed, "db1", "patronictl backup now");
+    run(&testbed, "db1", "patronictl backup now --keep year-end");
     write(&testbed, "INSERT INTO orders VALUES (7)");
     // This row is in the archive, and need not be in any backup.
     let segment = write(&testbed, "SELECT pg_walfile_name(pg_switch_wal())");
@@ -94,6 +99,12 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
     assert!(!run(&testbed, "db2", &format!("{init} --secrets-file /root/secrets")).contains("could not be checked"));
     write(&testbed, "INSERT INTO orders VALUES (8)");
     expect_rows(&testbed, &["db2"], "1 2 3 4 5 7 8");
+
+    // The procedure for a staging copy.
+    let refresh = format!("{init} --secrets-file /root/secrets --backup year-end");
+    assert!(run(&testbed, "db2", &refresh).contains("Nothing is restored"));
+    run(&testbed, "db2", &format!("patroni leave --force && {refresh}"));
+    expect_rows(&testbed, &["db2"], "1 2 3 4 5");
 }
 
 /// Backups are enabled before db3 joins. Returns the line for a secrets file.

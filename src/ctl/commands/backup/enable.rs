@@ -1,12 +1,16 @@
 //! `patronictl backup enable`: all members check the repository, and only then the configuration changes.
 
-use super::{POLL, new_id, primary, refuse_during_restore, section, update, watch, write_section};
+use super::{
+    POLL, Place, new_id, primary, refuse_during_restore, require_agents, update, watch_backup, with_section,
+    write_section,
+};
 use crate::cluster::Cluster;
 use crate::cluster::backup::{BackupState, Check, CheckResult, Job, Request};
 use crate::config::backup::{Policy, Secrets, add_options};
+use crate::ctl::CtlError;
 use crate::ctl::backup_args::Enable;
 use crate::ctl::context::Context;
-use crate::ctl::{CtlError, ask};
+use crate::diagnosis::backups::addressed;
 use crate::diagnosis::units::span;
 use crate::membership::sealed::Message;
 use crate::types::digest::random_hex;
@@ -20,23 +24,106 @@ const KEPT_UNIT: &str = "repo1-retention-full-type";
 
 pub(super) async fn run(
     context: &mut Context<'_>,
-    name: &str,
+    place: Place<'_>,
     cluster: &Cluster,
     args: &Enable,
 ) -> Result<(), CtlError> {
-    let before = section(cluster).or(cluster.backup.as_ref().and_then(|state| state.disabled.as_ref()));
-    let (id, earlier) = (new_id(), before.map(|section| Policy::parse(section, name)));
+    let (current, state, id) = (place.section(cluster), place.state(cluster), new_id());
+    let before = current.or(state.disabled.as_ref());
+    let earlier = before.map(|section| Policy::parse(section, place.cluster));
     let mut next = next_section(before, args, &id)?;
-    let policy = Policy::parse(&next, name);
-    if !policy.problems.is_empty() {
-        return Err(CtlError::Usage(policy.problems.join("; ")));
-    }
+    let policy = validate(place, cluster, &mut next, args)?;
     let retention = retention(&policy, args).map_err(CtlError::Usage)?;
     let is_same_place = earlier.as_ref().is_some_and(|earlier| earlier.place() == policy.place());
     if !is_same_place {
         refuse_during_restore(cluster)?;
     }
-    let same_repo = earlier.filter(|earlier| earlier.repo == policy.repo);
+    let (message, generated) = secrets(&policy, earlier.filter(|earlier| earlier.repo == policy.repo), args)?;
+    // Configuration management repeats the command. That must not cause a backup each time.
+    let is_repeated = current.is_some_and(|current| has_same_settings(current, &next)) && is_working(cluster, &state);
+    let (first, reuses_stanza) = (primary(cluster)?, is_same_place || args.reuse);
+    let skips_check = current.is_some() && sets_only_retention(args) || is_repeated && message.secrets.0.is_empty();
+    let mut needs_restart = false;
+    require_agents(context, cluster, if place.repository.is_some() { "repositories" } else { "enabled" }).await?;
+    if skips_check {
+        // The check writes to the repository, which may be full.
+        next.shift_remove("secrets_id");
+        next.extend(message.base.map(|id| ("secrets_id".to_owned(), id.into())));
+    } else {
+        context.console.line(&format!("Checking {} from all members", policy.place()));
+        let (section, is_read_only) = (next.clone(), sets_only_retention(args));
+        let check = Check { id, section, first, reuses_stanza, is_read_only, results: BTreeMap::new() };
+        needs_restart = run_check(context, place, cluster, &check, &message).await?;
+    }
+    if !is_repeated {
+        // This comes first, so that no interruption leaves a repository whose passphrase the operator has not seen.
+        context.console.line(&advice(&policy, generated.as_deref()));
+    }
+    if current != Some(&next) {
+        write_section(context, place, Some(&next)).await?;
+    }
+    if !is_repeated {
+        if skips_check {
+            context.console.line("The retention is changed. Older backups expire with the next backup.");
+        }
+        begin(context, place, (is_same_place && current.is_some(), skips_check), needs_restart).await?;
+    }
+    let name = place.cluster;
+    if policy.verify_every.is_none() && !is_repeated {
+        let advice = format!(
+            "No test restore is scheduled. It needs space for a second copy of the database. Run one, or schedule it:\n  \
+             patronictl backup verify {name}\n  patronictl backup enable {name} --verify-every 7d"
+        );
+        context.console.line(&addressed(&advice, place.repository));
+    }
+    let start = place.repository.map_or("Backups".to_owned(), |name| format!("Backups to {name}"));
+    let (every, full, already) =
+        (span(policy.every), span(policy.full_every), if is_repeated { " already" } else { "" });
+    context
+        .console
+        .line(&format!("{start} are enabled{already}: every {every}, a full one every {full}, {retention}."));
+    Ok(())
+}
+
+/// The policy that the members will read from this section.
+fn validate(
+    place: Place<'_>,
+    cluster: &Cluster,
+    next: &mut Map<String, Value>,
+    args: &Enable,
+) -> Result<Policy, CtlError> {
+    if let Some(name) = place.repository {
+        let Some(first) = place.first().section(cluster) else {
+            return Err(CtlError::message(format!(
+                "{name} gets its WAL from the first repository; enable that without --name"
+            )));
+        };
+        if args.replace_archive_command {
+            return Err(CtlError::Usage("--replace-archive-command applies only to the first repository".to_owned()));
+        }
+        // A clone has another stanza than its scope, so that it does not write to the backups of its source.
+        if let (Some(stanza), false) = (first.get("stanza"), next.contains_key("stanza")) {
+            next.insert("stanza".to_owned(), stanza.clone());
+        }
+    }
+    let dynamic = cluster.config.as_ref().map(|config| Map::clone(&config.data)).unwrap_or_default();
+    let dynamic = with_section(&dynamic, place.repository, Some(next));
+    let of = |name| Policy::of_repository(&dynamic, name, place.cluster);
+    let policy = of(place.repository).unwrap_or_else(|| Policy::parse(next, place.cluster));
+    if !policy.problems.is_empty() {
+        return Err(CtlError::Usage(policy.problems.join("; ")));
+    }
+    let mut others = Policy::names(&dynamic).into_iter().filter(|name| Some(*name) != place.repository);
+    match others.find(|name| of(Some(name)).is_some_and(|other| other.place() == policy.place())) {
+        Some(name) => {
+            Err(CtlError::message(format!("that is the repository {name}; disable it first with --name {name}")))
+        }
+        None => Ok(policy),
+    }
+}
+
+/// The secrets for the members, and the passphrase if it is generated here.
+fn secrets(policy: &Policy, same_repo: Option<Policy>, args: &Enable) -> Result<(Message, Option<String>), CtlError> {
     let mut secrets = Secrets::collect(args.secrets_file.as_deref()).map_err(CtlError::Message)?;
     policy.check_secrets(&secrets).map_err(CtlError::Message)?;
     if args.no_encryption && secrets.0.contains_key(Secrets::PASSPHRASE) {
@@ -47,55 +134,48 @@ pub(super) async fn run(
         let passphrase = generated.insert(random_hex::<24>().map_err(|error| CtlError::message(error.to_string()))?);
         secrets.0.insert(Secrets::PASSPHRASE.to_owned(), passphrase.clone());
     }
-    let message = Message { base: same_repo.and_then(|earlier| earlier.secrets_id), secrets };
-    let (first, reuses_stanza) = (primary(cluster)?, is_same_place || args.reuse);
-    let has_only_new_agents = old_agent(context, cluster).await?.is_none();
-    let mut needs_restart = false;
-    let skips_check = section(cluster).is_some() && sets_only_retention(args);
-    if skips_check {
-        // The check writes to the repository, which may be full.
-        next.shift_remove("secrets_id");
-        next.extend(message.base.map(|id| ("secrets_id".to_owned(), id.into())));
-    } else {
-        context.console.line(&format!("Checking {} from all members", policy.place()));
-        let (section, results) = (next.clone(), BTreeMap::new());
-        let is_read_only = sets_only_retention(args);
-        let check = Check { id, section, first, reuses_stanza, has_only_new_agents, is_read_only, results };
-        needs_restart = run_check(context, name, cluster, &check, &message).await?;
-    }
+    Ok((Message { base: same_repo.and_then(|earlier| earlier.secrets_id), secrets }, generated))
+}
 
-    // This comes first, so that no interruption leaves a repository whose passphrase the operator has not seen.
-    context.console.line(&advice(&policy, generated.as_deref()));
-    let continues = is_same_place && section(cluster).is_some();
-    let request = (!needs_restart).then(|| Request { id: new_id(), job: Job::Diff });
-    let begin = |state: &mut BackupState| {
-        let last_verification = state.last_verification.take().filter(|_| continues);
-        let (revision, disabled, run) = (state.revision, state.disabled.take(), state.run.take().filter(|_| continues));
+fn has_same_settings(current: &Map<String, Value>, next: &Map<String, Value>) -> bool {
+    let settings = |section| Policy { secrets_id: None, ..Policy::parse(section, "") };
+    settings(current) == settings(next)
+}
+
+fn is_working(cluster: &Cluster, state: &BackupState) -> bool {
+    let catalog = state.catalog.as_ref().filter(|it| cluster.initialize.as_ref() == Some(&it.system_id));
+    catalog.is_some_and(|it| it.open_window().is_some())
+        && state.last_backup.as_ref().is_none_or(|end| end.error.is_none())
+        && state.problems.keys().all(|member| cluster.member(member).is_none())
+}
+
+/// Makes the members look at the repository again, and takes a backup.
+async fn begin(
+    context: &mut Context<'_>,
+    place: Place<'_>,
+    (continues, keeps_catalog): (bool, bool),
+    needs_restart: bool,
+) -> Result<(), CtlError> {
+    let request = (!needs_restart).then(|| Request { id: new_id(), job: Job::Diff, keep: None });
+    let reset = |state: &mut BackupState| {
+        let old = std::mem::take(state);
         // Without a catalog the leader creates a missing stanza, even on the empty mount point of the repository.
-        let (catalog, request) = (state.catalog.take().filter(|_| skips_check), request.clone());
-        *state = BackupState { revision, disabled, run, request, catalog, last_verification, ..BackupState::default() };
+        (state.disabled, state.catalog) = (old.disabled, old.catalog.filter(|_| keeps_catalog));
+        state.request.clone_from(&request);
+        if continues {
+            (state.run, state.last_verification, state.copied) = (old.run, old.last_verification, old.copied);
+        }
     };
-    write_section(context, name, Some(&next)).await?;
-    update(context, name, begin).await?;
-    if skips_check {
-        context.console.line("The retention is changed. Older backups expire with the next backup.");
-    }
-    match &request {
-        Some(request) => watch(context, name, request).await?,
-        None => context.console.line(&format!(
-            "No backup exists yet, because archive_mode needs a restart. The first one begins after\n  \
-             patronictl restart {name} --rolling --pending"
-        )),
-    }
-    if policy.verify_every.is_none() {
+    update(context, place, reset).await?;
+    let Some(request) = request else {
         context.console.line(&format!(
-            "No test restore is scheduled. It needs space for a second copy of the database. Run one, or schedule it:\n  \
-             patronictl backup verify {name}\n  patronictl backup enable {name} --verify-every 7d"
+            "No backup exists yet, because archive_mode needs a restart. The first one begins after\n  \
+             patronictl restart {} --rolling --pending",
+            place.cluster
         ));
-    }
-    let (every, full) = (span(policy.every), span(policy.full_every));
-    context.console.line(&format!("Backups are enabled: every {every}, a full one every {full}, {retention}."));
-    Ok(())
+        return Ok(());
+    };
+    watch_backup(context, place, &request).await
 }
 
 fn sets_only_retention(args: &Enable) -> bool {
@@ -151,41 +231,19 @@ fn next_section(before: Option<&Map<String, Value>>, args: &Enable, id: &str) ->
     Ok(section)
 }
 
-/// A member with an agent of version 0.2. Fails if one ignores the section, which would discard the WAL as a primary.
-pub(in crate::ctl::commands) async fn old_agent(
-    context: &Context<'_>,
-    cluster: &Cluster,
-) -> Result<Option<String>, CtlError> {
-    let mut old = None;
-    let members: Vec<_> = cluster.members.iter().collect();
-    for (member, response) in members.iter().zip(ask::all(context, &members, "backup", ask::TIMEOUT).await) {
-        let reason = match response.result {
-            Ok(response) if response.json().is_some_and(|body| body.get("archive_failing").is_some()) => continue,
-            Ok(response) if response.json().is_some_and(|body| body.get("enabled").is_some()) => {
-                old = Some(member.name.to_string());
-                continue;
-            }
-            Ok(_) => "runs Python Patroni or an older agent; replace its agent first".to_owned(),
-            Err(error) => format!("does not respond ({error}); start it, or wait until it has left patronictl list"),
-        };
-        return Err(CtlError::message(format!("{} {reason}", member.name)));
-    }
-    Ok(old)
-}
-
 /// Hands out the secrets, and waits for all results. Returns whether a member needs a restart.
 async fn run_check(
     context: &mut Context<'_>,
-    name: &str,
+    place: Place<'_>,
     cluster: &Cluster,
     check: &Check,
     message: &Message,
 ) -> Result<bool, CtlError> {
-    update(context, name, |state| state.check = Some(check.clone())).await?;
+    update(context, place, |state| state.check = Some(check.clone())).await?;
     let began = context.clock.mono();
     let results = loop {
         tokio::time::sleep(POLL).await;
-        let current = update(context, name, |state| message.respond(state, &check.id)).await?.check;
+        let current = update(context, place, |state| message.respond(state, &check.id)).await?.check;
         let replaced = || CtlError::message("another patronictl backup enable has begun; nothing was changed");
         let results = current.filter(|it| it.id == check.id).ok_or_else(replaced)?.results;
         let is_complete = cluster.members.iter().all(|member| results.contains_key(member.name.as_str()));
@@ -194,7 +252,7 @@ async fn run_check(
             break results;
         }
     };
-    update(context, name, |state| drop(state.check.take_if(|it| it.id == check.id))).await?;
+    update(context, place, |state| drop(state.check.take_if(|it| it.id == check.id))).await?;
     let is_hopeless = matches!(results.get(&check.first), Some(CheckResult::Obstacle(_)));
     let obstacle = |member: &crate::cluster::Member| match results.get(member.name.as_str()) {
         Some(CheckResult::Obstacle(text)) => Some(format!("\n  {}: {text}", member.name)),
@@ -218,7 +276,9 @@ fn advice(policy: &Policy, generated: Option<&str>) -> String {
     }
     match generated {
         Some(passphrase) => lines.push(format!("  the passphrase: {}={passphrase}", Secrets::PASSPHRASE)),
-        None if policy.encrypt => lines.push("  the passphrase".to_owned()),
+        None if policy.encrypt => {
+            lines.push(format!("  the value of {} that the repository was created with", Secrets::PASSPHRASE))
+        }
         None => {}
     }
     lines.join("\n")

@@ -1,50 +1,89 @@
 //! `patronictl backup list`.
 
+use super::Place;
 use crate::cluster::Cluster;
-use crate::cluster::backup::{Backup, Catalog, Run, utc};
+use crate::cluster::backup::{Backup, Catalog, KeptBackup, Run, utc};
 use crate::ctl::context::{Context, LONG};
 use crate::ctl::output::ReportFormat;
 use crate::ctl::table::{self, Align};
 use crate::ctl::{CtlError, select};
-use crate::diagnosis::backups::BackupStatus;
+use crate::diagnosis::backups::{BackupStatus, addressed};
 use crate::diagnosis::units::bytes;
 use hyper::Method;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
+/// Lists one repository, or the first and then all others. It fails only if the one at the top cannot be read.
 pub(super) async fn run(
     context: &mut Context<'_>,
-    name: &str,
+    place: Place<'_>,
     cluster: &Cluster,
     format: ReportFormat,
 ) -> Result<(), CtlError> {
-    let (catalog, status) = (read(context, cluster).await?, BackupStatus::of(cluster, context.clock.wall()));
-    let text = match format {
-        ReportFormat::Pretty => report(name, &catalog, &status),
-        _ => json!({"repo": status.repo, "backups": catalog.backups, "windows": catalog.windows, "running": status.running,
-            "last_verification": status.last_verification, "backup_error": status.backup_error, "problems": status.problems,
-            "earlier_backups": catalog.earlier, "archive_lag_seconds": status.archive_lag_seconds, "archive_failing": status.archive_failing})
-        .to_string(),
-    };
-    context.console.line(&text);
-    Ok(())
+    let (status, mut result, mut listing) = (BackupStatus::of(cluster, context.clock.wall()), Ok(()), Map::new());
+    let mut others = Map::new();
+    for (repository, status) in
+        status.all().filter(|(name, it)| it.enabled && place.repository.is_none_or(|own| Some(own) == *name))
+    {
+        let (own, is_top) = (Place { repository, ..place }, repository == place.repository);
+        let catalog = read(context, own, cluster).await;
+        match (&catalog, repository) {
+            (Err(error), _) if is_top => result = Err(CtlError::message(error)),
+            _ if format != ReportFormat::Pretty => {}
+            (Ok(catalog), _) => context.console.line(&addressed(&report(own, catalog, status), repository)),
+            (Err(error), name) => context.console.line(&format!("WARNING {}: {error}", name.unwrap_or_default())),
+        }
+        match (is_top, catalog) {
+            (true, Ok(catalog)) => listing = described(&catalog, status),
+            (true, Err(_)) => {}
+            (false, catalog) => {
+                let own = catalog.map_or_else(
+                    |error| json!({"repo": status.repo, "error": error}),
+                    |it| described(&it, status).into(),
+                );
+                others.insert(repository.unwrap_or_default().to_owned(), own);
+            }
+        }
+    }
+    if format != ReportFormat::Pretty && !(listing.is_empty() && others.is_empty()) {
+        listing.insert("repositories".to_owned(), others.into());
+        context.console.line(&Value::from(listing).to_string());
+    }
+    result
 }
 
-/// Any member can read the repository, also while no server runs.
-async fn read(context: &Context<'_>, cluster: &Cluster) -> Result<Catalog, CtlError> {
-    let (body, mut errors) = (json!({"action": "list"}), Vec::new());
-    for member in select::leader_first(cluster) {
+fn described(catalog: &Catalog, status: &BackupStatus) -> Map<String, Value> {
+    let fields = json!({"repo": status.repo, "backups": catalog.backups, "windows": catalog.windows, "running": status.running,
+        "last_verification": status.last_verification, "backup_error": status.backup_error, "problems": status.problems,
+        "earlier_backups": catalog.earlier, "archive_lag_seconds": status.archive_lag_seconds,
+        "archive_failing": status.archive_failing, "kept_backups": catalog.kept});
+    fields.as_object().cloned().unwrap_or_default()
+}
+
+/// Any member can read a repository, also while no server runs.
+pub(super) async fn read(context: &Context<'_>, place: Place<'_>, cluster: &Cluster) -> Result<Catalog, String> {
+    let (body, mut errors) = (json!({"action": "list", "repository": place.repository}), Vec::new());
+    let (mut members, problems) = (select::leader_first(cluster), place.state(cluster).problems);
+    members.sort_by_key(|member| problems.contains_key(member.name.as_str()));
+    for member in members {
         let response = context.request(member, Method::POST, "backup", Some(&body), LONG).await;
+        let has_tried = response.as_ref().is_ok_and(|response| response.status == 503);
         let catalog = response.map_err(|error| error.to_string()).and_then(|response| {
-            let parsed =
-                response.json().filter(|_| response.status == 200).and_then(|it| serde_json::from_value(it).ok());
+            let parsed = response
+                .json()
+                .filter(|_| response.status == 200)
+                .and_then(|it| serde_json::from_value::<Catalog>(it).ok());
             parsed.ok_or_else(|| response.text())
         });
         match catalog {
             Ok(catalog) => return Ok(catalog),
             Err(error) => errors.push(format!("\n  {}: {error}", member.name)),
         }
+        // Each member would wait for a remote repository that is down.
+        if has_tried && place.repository.is_some() {
+            return Err(format!("the repository cannot be read{}", errors.concat()));
+        }
     }
-    Err(CtlError::message(format!("no member can read the repository{}", errors.concat())))
+    Err(format!("no member can read the repository{}", errors.concat()))
 }
 
 pub(in crate::ctl::commands) fn archive_line(status: &BackupStatus) -> String {
@@ -62,7 +101,14 @@ pub(super) fn taken(backup: &Backup, seconds: f64) -> String {
     format!("The backup {label} took {seconds:.1} s: {size} of data, {stored} stored.{damage}")
 }
 
-fn report(name: &str, catalog: &Catalog, status: &BackupStatus) -> String {
+fn kept_line(kept: &KeptBackup) -> String {
+    let backup = kept.backup.as_ref().map(|it| format!(", finished {}, {} stored", utc(it.ended_at), bytes(it.stored)));
+    let major = kept.major.map(|major| format!(", PostgreSQL {major}"));
+    let error = kept.error.as_ref().map(|error| format!(". WARNING: {error}"));
+    format!("  {}{}", kept.name, [backup, major, error].into_iter().flatten().collect::<String>())
+}
+
+fn report(place: Place<'_>, catalog: &Catalog, status: &BackupStatus) -> String {
     use Align::{Left, Right};
     let columns =
         [("Backup", Left), ("Type", Left), ("Finished", Left), ("TL", Right), ("Data", Right), ("Stored", Right)];
@@ -74,8 +120,9 @@ fn report(name: &str, catalog: &Catalog, status: &BackupStatus) -> String {
         );
         vec![it.label.clone(), kind, utc(it.ended_at), it.timeline.to_string(), bytes(it.size), bytes(it.stored)]
     };
-    let drawn =
-        table::draw(&format!(" Backups of {name} "), &columns, &catalog.backups.iter().map(row).collect::<Vec<_>>());
+    let title =
+        format!(" Backups of {}{} ", place.cluster, place.repository.map(|it| format!(" in {it}")).unwrap_or_default());
+    let drawn = table::draw(&title, &columns, &catalog.backups.iter().map(row).collect::<Vec<_>>());
     let mut lines = vec![drawn.trim_end().to_owned(), format!("Repository: {}", catalog.place)];
     for window in &catalog.windows {
         lines.push(format!("A restore is possible from {} to {}.", utc(window.from), utc(window.to)));
@@ -90,6 +137,10 @@ fn report(name: &str, catalog: &Catalog, status: &BackupStatus) -> String {
     if !catalog.earlier.is_empty() {
         lines.push("From before a major upgrade or its rollback, for --copy and --from-backup:".to_owned());
         lines.extend(catalog.earlier.iter().map(|it| format!("  {}, finished {}", it.label, utc(it.ended_at))));
+    }
+    if !catalog.kept.is_empty() {
+        lines.push("Kept backups, for restore --backup NAME:".to_owned());
+        lines.extend(catalog.kept.iter().map(kept_line));
     }
     lines.push(match status.last_verification.as_ref().map(|end| (end, &end.error)) {
         None => "Never verified; run patronictl backup verify.".to_owned(),

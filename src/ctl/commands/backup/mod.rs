@@ -1,20 +1,20 @@
 //! `patronictl backup`. The members do the work; patronictl writes requests to the `backup` key and reads the results.
 
 mod enable;
+mod kept;
 mod list;
 
-pub(super) use enable::old_agent;
 pub(super) use list::archive_line;
 
 use super::operation::confirm;
 use crate::cluster::Cluster;
-use crate::cluster::backup::{BackupState, Job, Request};
+use crate::cluster::backup::{self, BackupState, Job, Request, RunEnd, WalPoint};
 use crate::config::backup::{DISCARD, Policy};
-use crate::ctl::CtlError;
 use crate::ctl::backup_args::{Backup, BackupAction, Enable};
 use crate::ctl::context::{Context, QUICK, store_error};
+use crate::ctl::{CtlError, ask};
 use crate::dcs::DcsError;
-use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE};
+use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE, addressed};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -24,52 +24,108 @@ const TRIES: usize = 20;
 /// How long no member may be working on a request, as during a failover.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
 
-pub async fn run(context: &mut Context<'_>, args: &Backup) -> Result<(), CtlError> {
-    if args.action != BackupAction::Enable && args.enable != Enable::default() {
-        return Err(CtlError::Usage("These options belong to patronictl backup enable".to_owned()));
+/// One repository of a cluster.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    cluster: &'a str,
+    /// `None`: the first.
+    repository: Option<&'a str>,
+}
+
+impl Place<'_> {
+    fn section(self, cluster: &Cluster) -> Option<&Map<String, Value>> {
+        Policy::section(&cluster.config.as_ref()?.data, self.repository)
     }
-    if args.action != BackupAction::Now && args.full {
-        return Err(CtlError::Usage("--full belongs to patronictl backup now".to_owned()));
+
+    fn state(self, cluster: &Cluster) -> BackupState {
+        cluster.backup.as_ref().map(|all| all.of(self.repository)).unwrap_or_default()
     }
-    if matches!(args.action, BackupAction::Now | BackupAction::Verify) {
-        context.console.set_format(args.format);
-    }
-    let name = context.cluster_name(args.cluster_name.as_ref())?;
-    let cluster = context.load(&name).await?;
-    let has_stopped = BackupStatus::of(&cluster, context.clock.wall()).stopped;
-    match args.action {
-        BackupAction::Enable => enable::run(context, &name, &cluster, &args.enable).await,
-        BackupAction::Disable if has_stopped => forget(context, &name).await,
-        _ if has_stopped => Err(CtlError::message(format!("{STOPPED}. {STOPPED_ADVICE}"))),
-        _ if section(&cluster).is_none() => {
-            Err(CtlError::message(format!("{name} has no backups; run patronictl backup enable --repo URL")))
-        }
-        BackupAction::List => list::run(context, &name, &cluster, args.format).await,
-        BackupAction::Now => request(context, &name, &cluster, if args.full { Job::Full } else { Job::Diff }).await,
-        BackupAction::Verify => request(context, &name, &cluster, Job::Verify).await,
-        BackupAction::Disable => disable(context, &name, &cluster, args.force).await,
+
+    fn first(self) -> Self {
+        Self { repository: None, ..self }
     }
 }
 
-fn section(cluster: &Cluster) -> Option<&Map<String, Value>> {
-    let config = &cluster.config.as_ref()?.data;
-    Policy::of_dynamic(config, "").and(config.get("backup")?.as_object())
+pub async fn run(context: &mut Context<'_>, args: &Backup) -> Result<(), CtlError> {
+    let usage = |text: &str| Err(CtlError::Usage(text.to_owned()));
+    if args.action != BackupAction::Enable && args.enable != Enable::default() {
+        return usage("These options belong to patronictl backup enable");
+    }
+    if args.action != BackupAction::Now && (args.full || args.keep.is_some()) {
+        return usage("--full and --keep belong to patronictl backup now");
+    }
+    let (name, released) = match (args.action, args.words.as_slice()) {
+        (BackupAction::Release, []) => return usage("Give the name of the kept backup"),
+        (BackupAction::Release, [cluster @ .., kept]) => (cluster.first(), kept.as_str()),
+        (_, [_, _, ..]) => return usage("Give only one cluster name"),
+        (_, words) => (words.first(), ""),
+    };
+    if matches!(args.action, BackupAction::Now | BackupAction::Verify) {
+        context.console.set_format(args.format);
+    }
+    let name = context.cluster_name(name)?;
+    let (cluster, place) = (context.load(&name).await?, Place { cluster: &name, repository: args.name.as_deref() });
+    let status = BackupStatus::of(&cluster, context.clock.wall());
+    let has_stopped = status.all().any(|(name, it)| name == place.repository && it.stopped);
+    match (args.action, place.repository) {
+        (BackupAction::Enable, _) => enable::run(context, place, &cluster, &args.enable).await,
+        (BackupAction::Disable, _) if has_stopped => forget(context, place).await,
+        (_, None) if has_stopped => Err(CtlError::message(format!("{STOPPED}. {STOPPED_ADVICE}"))),
+        _ if !status.enabled => {
+            Err(CtlError::message(format!("{name} has no backups; run patronictl backup enable --repo URL")))
+        }
+        (_, Some(other)) if place.section(&cluster).is_none() => {
+            Err(CtlError::message(format!("{name} has no repository {other}; see patronictl backup list")))
+        }
+        (BackupAction::List, _) => list::run(context, place, &cluster, args.format).await,
+        (BackupAction::Now, _) => match &args.keep {
+            Some(name) => kept::take(context, place, &cluster, name).await,
+            None => take(context, place, &cluster, if args.full { Job::Full } else { Job::Diff }).await,
+        },
+        (BackupAction::Verify, _) => verify(context, place, &cluster).await,
+        (BackupAction::Release, _) => kept::release(context, place, &cluster, released, args.force).await,
+        (BackupAction::Disable, _) => disable(context, place, &cluster, args.force).await,
+    }
+}
+
+/// Fails unless the agent of each member has this field in GET /backup. One that ignores the section `backup` would
+/// discard the WAL as a primary, and one that knows only the first repository would neglect the others.
+async fn require_agents(context: &Context<'_>, cluster: &Cluster, field: &str) -> Result<(), CtlError> {
+    let members: Vec<_> = cluster.members.iter().collect();
+    for (member, response) in members.iter().zip(ask::all(context, &members, "backup", ask::TIMEOUT).await) {
+        let reason = match response.result {
+            Ok(response) if response.json().is_some_and(|body| body.get(field).is_some()) => continue,
+            Ok(_) => "runs Python Patroni or an older agent; replace its agent first".to_owned(),
+            Err(error) => format!("does not respond ({error}); start it, or wait until it has left patronictl list"),
+        };
+        return Err(CtlError::message(format!("{} {reason}", member.name)));
+    }
+    Ok(())
 }
 
 fn new_id() -> String {
     format!("{:016x}", fastrand::u64(..))
 }
 
-/// Applies a change to the `backup` key, and returns the result.
+/// Applies a change to the state of a repository, and returns the result.
 async fn update(
     context: &mut Context<'_>,
-    name: &str,
+    place: Place<'_>,
     change: impl Fn(&mut BackupState),
+) -> Result<BackupState, CtlError> {
+    update_key(context, place.cluster, |all| all.changed(place.repository, &change))
+        .await
+        .map(|all| all.of(place.repository))
+}
+
+async fn update_key(
+    context: &mut Context<'_>,
+    name: &str,
+    changed: impl Fn(&BackupState) -> BackupState,
 ) -> Result<BackupState, CtlError> {
     for _ in 0..TRIES {
         let before = context.load(name).await?.backup.unwrap_or_default();
-        let mut next = BackupState::clone(&before);
-        change(&mut next);
+        let next = changed(&before);
         if next == *before {
             return Ok(next);
         }
@@ -81,22 +137,50 @@ async fn update(
     Err(CtlError::message("the backup key keeps changing; try again"))
 }
 
-/// Sets or removes the section. `archive_mode` stays on without it, so the WAL must still have a command that takes it.
+/// The dynamic configuration after a repository's section is set or removed.
+fn with_section(
+    data: &Map<String, Value>,
+    repository: Option<&str>,
+    section: Option<&Map<String, Value>>,
+) -> Map<String, Value> {
+    let (mut data, mut section) = (data.clone(), section.cloned());
+    let mut first = Policy::section(&data, None).cloned();
+    let others = first.as_mut().and_then(|first| first.shift_remove("repositories"));
+    let mut others = others.and_then(|it| it.as_object().cloned()).unwrap_or_default();
+    match (repository, &mut section) {
+        (Some(name), None) => _ = others.shift_remove(name),
+        (Some(name), Some(own)) => _ = others.insert(name.to_owned(), own.clone().into()),
+        (None, own) => {
+            // The section that `disable` has saved brings its further repositories back.
+            if let (Some(own), Some(_)) = (own.as_mut(), &first) {
+                own.shift_remove("repositories");
+            }
+            first = own.take();
+        }
+    }
+    // `archive_mode` stays on without the section, so the WAL must still have a command that takes it.
+    let command = data.get("postgresql").and_then(|it| it.pointer("/parameters/archive_command")?.as_str());
+    let command = command.filter(|command| !command.trim().is_empty()).unwrap_or(DISCARD);
+    let change =
+        json!({"backup": null, "postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
+    crate::config::patch(&mut data, change.as_object().unwrap_or(&Map::new()));
+    if let Some(mut first) = first {
+        first.extend((!others.is_empty()).then(|| ("repositories".to_owned(), others.into())));
+        data.insert("backup".to_owned(), first.into());
+    }
+    data
+}
+
 async fn write_section(
     context: &mut Context<'_>,
-    name: &str,
+    place: Place<'_>,
     section: Option<&Map<String, Value>>,
 ) -> Result<(), CtlError> {
     for _ in 0..TRIES {
-        let config = context.load(name).await?.config.ok_or_else(|| CtlError::message("the config key is missing"))?;
-        let mut data = Map::clone(&config.data);
-        let command = data.get("postgresql").and_then(|it| it.pointer("/parameters/archive_command")?.as_str());
-        let command = command.filter(|command| !command.trim().is_empty()).unwrap_or(DISCARD);
-        let change =
-            json!({"backup": null, "postgresql": {"parameters": {"archive_mode": "on", "archive_command": command}}});
-        crate::config::patch(&mut data, change.as_object().unwrap_or(&Map::new()));
-        data.extend(section.map(|section| ("backup".to_owned(), Value::Object(section.clone()))));
-        match context.store(name)?.write_config(&data, Some(config.revision), context.time_limit()).await {
+        let config = context.load(place.cluster).await?.config;
+        let config = config.ok_or_else(|| CtlError::message("the config key is missing"))?;
+        let data = with_section(&config.data, place.repository, section);
+        match context.store(place.cluster)?.write_config(&data, Some(config.revision), context.time_limit()).await {
             Err(DcsError::Conflict(_)) => {}
             result => return result.map(drop).map_err(store_error),
         }
@@ -118,71 +202,120 @@ fn primary(cluster: &Cluster) -> Result<String, CtlError> {
     primary.map(|leader| leader.name.to_string()).ok_or_else(missing)
 }
 
-pub(super) async fn archive_last_wal(context: &mut Context<'_>, cluster: &Cluster) {
+/// Returns the position of a commit that is archived.
+pub(super) async fn archive_last_wal(context: &mut Context<'_>, cluster: &Cluster) -> Option<WalPoint> {
     let response = match cluster.leader_member() {
         Some(leader) => {
+            context.console.line("Waiting until the current WAL is archived");
             context.request(leader, Method::POST, "backup", Some(&json!({"action": "archive"})), QUICK).await.ok()
         }
         None => None,
     };
-    if response.and_then(|response| response.json()?.get("archived")?.as_bool()) != Some(true) {
+    let body = response.and_then(|response| response.json()).unwrap_or_default();
+    if body["archived"] != true {
         context.console.line("WARNING: the most recent WAL is not archived, so the last commits cannot be restored");
     }
+    serde_json::from_value(body["marker"].clone()).ok()
 }
 
-async fn disable(context: &mut Context<'_>, name: &str, cluster: &Cluster, force: bool) -> Result<(), CtlError> {
+async fn disable(context: &mut Context<'_>, place: Place<'_>, cluster: &Cluster, force: bool) -> Result<(), CtlError> {
     refuse_during_restore(cluster)?;
-    confirm(context, force, &format!("Stop the backups and the WAL archiving of {name}? The repository is kept."))?;
-    archive_last_wal(context, cluster).await;
-    update(context, name, |state| state.disabled = section(cluster).cloned()).await?;
-    write_section(context, name, None).await?;
-    forget(context, name).await
+    let has_others = cluster.config.as_ref().is_some_and(|config| !Policy::names(&config.data).is_empty());
+    let prompt = match (place.repository, place.cluster) {
+        (Some(name), _) => format!("Stop the backups and the copying of WAL to {name}? The repository is kept."),
+        (None, name) if has_others => {
+            format!("Stop the backups and the WAL archiving of {name}, in all its repositories? They are kept.")
+        }
+        (None, name) => format!("Stop the backups and the WAL archiving of {name}? The repository is kept."),
+    };
+    confirm(context, force, &prompt)?;
+    if place.repository.is_none() {
+        archive_last_wal(context, cluster).await;
+    }
+    update(context, place, |state| state.disabled = place.section(cluster).cloned()).await?;
+    write_section(context, place, None).await?;
+    forget(context, place).await
 }
 
-async fn forget(context: &mut Context<'_>, name: &str) -> Result<(), CtlError> {
-    let clear = |state: &mut BackupState| {
-        *state = BackupState { revision: state.revision, disabled: state.disabled.take(), ..BackupState::default() };
+async fn forget(context: &mut Context<'_>, place: Place<'_>) -> Result<(), CtlError> {
+    let clear =
+        |state: &mut BackupState| *state = BackupState { disabled: state.disabled.take(), ..BackupState::default() };
+    let cleared = |all: &BackupState| {
+        let mut next = all.changed(place.repository, clear);
+        next.repositories.values_mut().filter(|_| place.repository.is_none()).for_each(clear);
+        next
     };
-    update(context, name, clear).await?;
-    context.console.line("Backups are disabled. patronictl backup enable continues with the same repository.");
+    update_key(context, place.cluster, cleared).await?;
+    let start = place.repository.map_or("Backups".to_owned(), |name| format!("Backups to {name}"));
+    let advice = addressed("patronictl backup enable continues with the same repository", place.repository);
+    context.console.line(&format!("{start} are disabled. {advice}."));
     Ok(())
 }
 
-async fn request(context: &mut Context<'_>, name: &str, cluster: &Cluster, job: Job) -> Result<(), CtlError> {
-    let (leader, request) = (primary(cluster)?, Request { id: new_id(), job });
+async fn take(context: &mut Context<'_>, place: Place<'_>, cluster: &Cluster, job: Job) -> Result<(), CtlError> {
+    let request = submit(context, place, cluster, job, None).await?;
+    watch_backup(context, place, &request).await
+}
+
+async fn watch_backup(context: &mut Context<'_>, place: Place<'_>, request: &Request) -> Result<(), CtlError> {
+    let (end, state) = watch(context, place, request).await?;
+    report(context, &end, state.catalog.as_ref().and_then(|catalog| catalog.backups.last()));
+    Ok(())
+}
+
+fn report(context: &mut Context<'_>, end: &RunEnd, backup: Option<&backup::Backup>) {
+    backup.iter().for_each(|backup| context.console.line(&list::taken(backup, end.seconds)));
+    context.console.result(&json!({"member": end.member, "seconds": end.seconds, "backup": backup}));
+}
+
+async fn verify(context: &mut Context<'_>, place: Place<'_>, cluster: &Cluster) -> Result<(), CtlError> {
+    let request = submit(context, place, cluster, Job::Verify, None).await?;
+    let (end, _) = watch(context, place, &request).await?;
+    context
+        .console
+        .line(&format!("The test restore on {} took {:.1} s and passed all checks.", end.member, end.seconds));
+    report(context, &end, None);
+    Ok(())
+}
+
+async fn submit(
+    context: &mut Context<'_>,
+    place: Place<'_>,
+    cluster: &Cluster,
+    job: Job,
+    keep: Option<&str>,
+) -> Result<Request, CtlError> {
+    let (leader, request) = (primary(cluster)?, Request { id: new_id(), job, keep: keep.map(str::to_owned) });
     let add = |state: &mut BackupState| {
         state.request.get_or_insert_with(|| request.clone());
         // The operator may just have repaired it, so the leader looks again.
         state.problems.remove(&leader);
     };
-    match update(context, name, add).await?.request {
+    match update(context, place, add).await?.request {
         Some(other) if other != request => Err(CtlError::message(format!(
             "a requested {} has not ended; see patronictl backup list",
             other.job.title()
         ))),
-        _ => watch(context, name, &request).await,
+        _ => Ok(request),
     }
 }
 
-/// Prints the progress of a request until it has ended.
-async fn watch(context: &mut Context<'_>, name: &str, request: &Request) -> Result<(), CtlError> {
+/// Prints the progress of a request until it has ended. Returns its success, and the repository's state at that time.
+async fn watch(
+    context: &mut Context<'_>,
+    place: Place<'_>,
+    request: &Request,
+) -> Result<(RunEnd, BackupState), CtlError> {
     let (mut shown, mut busy_at) = (String::new(), context.clock.mono());
     while context.clock.mono().since(busy_at) < IDLE_TIMEOUT {
         tokio::time::sleep(POLL).await;
-        let Ok(cluster) = context.store(name)?.load_now(context.time_limit()).await else { continue };
-        let state = cluster.backup.clone().unwrap_or_default();
-        if let Some(end) = state.last(request.job).filter(|end| end.id == request.id) {
-            let text = match (&end.error, state.catalog.as_ref().and_then(|catalog| catalog.backups.last())) {
-                (Some(error), _) => return Err(CtlError::message(format!("{}: {error}", end.member))),
-                (None, Some(backup)) if request.job != Job::Verify => list::taken(backup, end.seconds),
-                (None, _) => {
-                    format!("The test restore on {} took {:.1} s and passed all checks.", end.member, end.seconds)
-                }
+        let Ok(cluster) = context.store(place.cluster)?.load_now(context.time_limit()).await else { continue };
+        let state = place.state(&cluster);
+        if let Some(end) = state.last(request.job).filter(|end| end.id == request.id).cloned() {
+            return match &end.error {
+                Some(error) => Err(CtlError::message(format!("{}: {error}", end.member))),
+                None => Ok((end, state)),
             };
-            context.console.line(&text);
-            let backup = state.catalog.as_ref().and_then(|it| it.backups.last()).filter(|_| request.job != Job::Verify);
-            context.console.result(&json!({"member": end.member, "seconds": end.seconds, "backup": backup}));
-            return Ok(());
         }
         if state.request.as_ref() != Some(request) {
             let refusal = state.refusal.clone().filter(|(id, _)| *id == request.id).map(|(_, reason)| reason);
@@ -198,4 +331,24 @@ async fn watch(context: &mut Context<'_>, name: &str, request: &Request) -> Resu
         }
     }
     Err(CtlError::message("no member is working on the request. It stays until one does; see patronictl doctor"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_of_one_repository_leaves_the_others_as_they_are() {
+        let after = |before: Value, repository, section: Value| {
+            let data = json!({"backup": before});
+            with_section(data.as_object().unwrap(), repository, section.as_object()).get("backup").cloned()
+        };
+        let with = |repo: &str, others: Value| json!({"repo": repo, "repositories": others});
+        let (a, b) = (json!({"a": {"repo": "/a"}}), json!({"b": {"repo": "/b"}}));
+        assert_eq!(after(with("/1", a.clone()), None, with("/2", b.clone())), Some(with("/2", a.clone())));
+        assert_eq!(after(Value::Null, None, with("/2", b.clone())), Some(with("/2", b.clone())));
+        assert_eq!(after(json!({"repo": "/1"}), Some("b"), b["b"].clone()), Some(with("/1", b)));
+        assert_eq!(after(with("/1", a.clone()), Some("a"), Value::Null), Some(json!({"repo": "/1"})));
+        assert_eq!(after(with("/1", a), None, Value::Null), None);
+    }
 }

@@ -3,13 +3,16 @@
 use crate::clock::Clock;
 use crate::cluster::backup::{TableName, Target};
 use crate::cluster::{Cluster, conn_kwargs};
+use crate::config::backup::names;
 use crate::config::environment::text_variables;
 use crate::config::{Config, Settings};
 use crate::ctl::CtlError;
+use crate::ctl::backup_args::Restore;
 use crate::ctl::commands::backup::archive_last_wal;
 use crate::ctl::context::Context;
 use crate::postgres::backup::copy::{Request, SideCopy};
-use crate::postgres::backup::{CopyBack, Repository, Rescue, config_file, interruptible};
+use crate::postgres::backup::sources::{self, Failures};
+use crate::postgres::backup::{CopyBack, Rescue, config_file, interruptible};
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::local;
 use crate::postgres::instance::Instance;
@@ -30,7 +33,7 @@ pub(super) async fn run(
     context: &mut Context<'_>,
     name: &str,
     target: &Target,
-    (timeline, backup): (Option<u32>, Option<&str>),
+    args: &Restore,
     dir: &Path,
 ) -> Result<(), CtlError> {
     let cluster = context.load(name).await?;
@@ -38,16 +41,29 @@ pub(super) async fn run(
     let dir = std::path::absolute(dir).map_err(|error| CtlError::message(format!("--copy: {error}")))?;
     let dir = &dir.components().collect::<std::path::PathBuf>();
     let owner = owner(&settings)?;
-    archive_last_wal(context, &cluster).await;
+    let (kept, backup) = names::kept_or_label(args.backup.as_deref());
+    let marker = if kept.is_none() { archive_last_wal(context, &cluster).await } else { None };
     let (system_id, current) = (cluster.initialize.clone().unwrap_or_default(), cluster.timeline().max(Timeline(1)));
     let work = || {
         interruptible(async |cancel| {
             let instance = Instance::new(Arc::clone(&settings), Clock::system());
             let activity = &Activity::printed(|line| writeln!(std::io::stdout(), "{line}").unwrap_or_default());
-            let (repository, timeline) = (&Repository::of(&settings, &cancel)?, timeline.map(Timeline));
-            let copy = Request { repository, target, timeline, backup, dir, activity }
-                .side_copy(&instance, &system_id, current)
-                .await?;
+            let (timeline, mut failures) = (args.timeline.map(Timeline), Failures::default());
+            let mut copy = 'found: {
+                for repository in &sources::candidates(&settings, args.name.as_deref(), kept, &cancel)? {
+                    let request = Request { repository, target, timeline, backup, dir, activity };
+                    let attempt = async {
+                        sources::await_marker(repository, (target, marker), activity).await?;
+                        request.side_copy(&instance, &system_id, current).await
+                    };
+                    match attempt.await {
+                        Ok(copy) => break 'found copy,
+                        Err(error) => failures.add(repository, error)?,
+                    }
+                }
+                return failures.into_error();
+            };
+            copy.warnings.splice(..0, failures.warnings());
             let mut primary = local::conninfo(&instance);
             if let Some(password) = primary.shift_remove("password").filter(|_| copy.rescue.is_some()) {
                 let line = format!("*:*:*:*:{}\n", password.replace('\\', "\\\\").replace(':', "\\:"));
@@ -73,6 +89,12 @@ pub(super) async fn run(
             Ok(how) => copy_back(&copy, (table, how, &rescue.corrections), dir, &primary, &sudo),
             Err(reason) => format!("WARNING: copy the data back by hand, because {reason}."),
         });
+        if !rescue.dependents.is_empty() {
+            context
+                .console
+                .line("The dump lacks these objects, which were dropped too. Create them again as the copy has them:");
+            rescue.dependents.iter().for_each(|name| context.console.line(&format!("  {name}")));
+        }
     }
     Ok(())
 }

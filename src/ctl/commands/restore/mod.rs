@@ -2,19 +2,20 @@
 
 mod copy;
 
-use super::backup::{archive_line, old_agent};
+use super::backup::archive_line;
 use super::operation::{self, confirm};
 use crate::cluster::Operation;
 use crate::cluster::backup::{TableName, Target, utc};
 use crate::cluster::operation::{Restore, RestoreStep};
+use crate::config::backup::names;
 use crate::ctl::context::Context;
 use crate::ctl::{CtlError, backup_args};
 use crate::diagnosis::backups::BackupStatus;
 use hyper::Method;
 use serde_json::json;
 
-const USAGE: &str = "Give one of --to, --to-lsn, --to-name, --before-drop, --confirm, --finish and --rollback. The other \
-    options need a target, and --copy excludes --member and --no-rollback";
+const USAGE: &str = "Give one of --to, --to-lsn, --to-name, --before-drop, --confirm, --finish and --rollback, or the \
+    name of a kept backup with --backup. The other options need a target, and --copy excludes --member and --no-rollback";
 
 pub async fn run(context: &mut Context<'_>, args: &backup_args::Restore) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
@@ -27,23 +28,25 @@ pub async fn run(context: &mut Context<'_>, args: &backup_args::Restore) -> Resu
         args.to_name.clone().map(Target::Name),
         table.map_err(|reason| CtlError::Usage(format!("--before-drop: {reason}")))?.map(Target::BeforeDrop),
     ];
-    let targets: Vec<Target> = targets.into_iter().flatten().collect();
+    let mut targets: Vec<Target> = targets.into_iter().flatten().collect();
+    let is_kept = names::kept_or_label(args.backup.as_deref()).0.is_some();
+    if is_kept && targets.is_empty() {
+        targets.push(Target::Latest);
+    }
     let is_in_place = args.member.is_some() || args.no_rollback;
-    let has_options = is_in_place || args.copy.is_some() || args.timeline.is_some() || args.backup.is_some();
+    let has_options =
+        is_in_place || args.copy.is_some() || args.timeline.is_some() || args.backup.is_some() || args.name.is_some();
     match (targets.as_slice(), args.confirm, args.finish, args.rollback) {
         ([target], false, false, false) if args.copy.is_none() || !is_in_place => {
             if let Target::Time(time) = target {
                 let local = time.to_zoned_datetime(context.local_now().time_zone().clone());
                 context.console.line(&format!("The target is {}.", local.strftime("%Y-%m-%d %H:%M:%S%.f %Z (%:z)")));
             }
-            if *target == Target::Latest {
-                let status = BackupStatus::of(&context.load(&name).await?, context.clock.wall());
-                if status.enabled {
-                    context.console.line(&archive_line(&status));
-                }
+            if target.depends_on_end() && !is_kept {
+                describe_archives(context, &name, target).await?;
             }
             match &args.copy {
-                Some(dir) => copy::run(context, &name, target, (args.timeline, args.backup.as_deref()), dir).await,
+                Some(dir) => copy::run(context, &name, target, args, dir).await,
                 None => begin(context, &name, target, args).await,
             }
         }
@@ -60,6 +63,20 @@ pub async fn run(context: &mut Context<'_>, args: &backup_args::Restore) -> Resu
         ([], false, false, true) if !has_options => rollback(context, &name, args.force).await,
         _ => Err(CtlError::Usage(USAGE.to_owned())),
     }
+}
+
+/// Says how recent the WAL of each repository is.
+async fn describe_archives(context: &mut Context<'_>, name: &str, target: &Target) -> Result<(), CtlError> {
+    let status = BackupStatus::of(&context.load(name).await?, context.clock.wall());
+    if status.enabled && *target == Target::Latest {
+        context.console.line(&archive_line(&status));
+    }
+    for (name, status) in &status.repositories {
+        let end = status.windows.last().map(|window| utc(window.to));
+        end.iter()
+            .for_each(|end| context.console.line(&format!("The repository {name} has the WAL until {end} at least.")));
+    }
+    Ok(())
 }
 
 async fn current(context: &mut Context<'_>, name: &str) -> Result<Operation, CtlError> {
@@ -86,13 +103,9 @@ async fn begin(
         Target::BeforeDrop(table) => ("before_drop", table.to_string()),
     };
     let mut body = json!({"kind": "restore", key: value, "timeline": args.timeline, "member": args.member,
-        "confirmed": args.force, "no_rollback": args.no_rollback});
-    if let (Some(label), Some(body)) = (&args.backup, body.as_object_mut()) {
-        let cluster = context.load(name).await?;
-        if let Some(member) = old_agent(context, &cluster).await? {
-            return Err(CtlError::message(format!("the agent of {member} would ignore --backup; upgrade it first")));
-        }
-        body.insert("backup".to_owned(), json!(label));
+        "backup": args.backup, "confirmed": args.force, "no_rollback": args.no_rollback});
+    if let Some(repository) = &args.name {
+        body["repository"] = json!(repository);
     }
     let begun = operation::begin(context, name, body).await?;
     begun.restore().iter().flat_map(|it| &it.warnings).for_each(|it| context.console.line(&format!("WARNING: {it}")));
@@ -134,8 +147,8 @@ fn consequences(restore: &Restore, point: &str) -> String {
     format!(
         "{member} has recovered a copy to {point}{branch}.\n\
          The restore DISCARDS ALL LATER COMMITS IN ALL DATABASES, also those made from now on.\n\
-         All sessions are closed, {member} becomes the primary, and the other members are copied again.\n\
-         That can take hours for a large database. Until then no failover is possible, and \
+         All sessions are closed, {member} becomes the primary, and the other members are rewound or copied again.\n\
+         A copy can take hours for a large database. Until then no failover is possible, and \
          commits wait if synchronous_mode_strict is set.\n{rollback}"
     )
 }

@@ -206,6 +206,7 @@ fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
         target,
         timeline,
         backup: if restore.is_rollback { None } else { restore.backup.clone() },
+        repository: if restore.is_rollback { None } else { restore.repository.clone() },
         // A change of the task would begin it again, so a failover must not change this.
         current: restore.marker.map_or(cycle.cluster.timeline().max(Timeline(1)), |marker| marker.timeline),
         reaches: needs_way_back.then(|| restore.marker.map(|marker| marker.lsn).unwrap_or_default()),
