@@ -41,13 +41,16 @@ ENTRYPOINT ["patroni-entrypoint"]
 # An optional apt source for PostgreSQL. The PostgreSQL project's repository has versions 13 to 18:
 #   deb [signed-by=/usr/share/postgresql-common/pgdg/apt.postgresql.org.asc] https://apt.postgresql.org/pub/repos/apt bookworm-pgdg main
 ARG APT_SOURCE=
+# A second major version, for `patronictl upgrade`. New clusters still get PG_MAJOR.
+ARG PG_NEXT_MAJOR=
 # Further packages, such as extensions.
 ARG EXTRA_PACKAGES=
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates libnss-extrausers postgresql-common \
     && if [ -n "${APT_SOURCE}" ]; then echo "${APT_SOURCE}" >/etc/apt/sources.list.d/postgresql.list && apt-get update; fi \
     && sed -i 's/#create_main_cluster.*/create_main_cluster = false/' /etc/postgresql-common/createcluster.conf \
-    && apt-get install -y --no-install-recommends postgresql-${PG_MAJOR} pgbackrest ${EXTRA_PACKAGES} \
+    && apt-get install -y --no-install-recommends postgresql-${PG_MAJOR} ${PG_NEXT_MAJOR:+postgresql-${PG_NEXT_MAJOR}} \
+        pgbackrest ${EXTRA_PACKAGES} \
     && apt-get clean && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/*-old /var/log/apt /var/log/dpkg.log
 # Any user ID in group 0 can run the image, because the group has the same write access as the user postgres. A tmpfs
 # over /run inherits the permissions of /run. initdb requires a user name, so the entry point adds one through

@@ -12,11 +12,13 @@ image:
 # Two members allow a failover. Three allow one while another member is down.
 members: 3
 
-# Kubernetes does not allow these to change after the installation.
 storage:
+  # To change it later, see "Growing the volumes" in the manual.
   size: 10Gi
-  # Empty: the default class.
+  # Empty: the default class. It cannot change after the installation.
   className: ""
+  # Install although the state of an earlier installation exists and its volumes do not, because they are restored later.
+  restoredLater: false
 
 resources:
   requests: {cpu: 500m, memory: 512Mi}
@@ -61,6 +63,35 @@ backup:
     verifyEvery: ""
   # How far back a restore stays possible.
   retention: 14d
+
+# Where a new cluster gets its data from, instead of initdb. An existing cluster ignores these, so they can stay set.
+fromBackup:
+  # After the loss of this cluster: restore the latest data from `backup`, and keep archiving there. The former cluster
+  # must be gone for good. This excludes the other values, except `timeline`.
+  continue: false
+  # For a copy of another cluster: its repository and stanza, and a secret and options as for `backup`.
+  repo: ""
+  stanza: ""
+  existingSecret: ""
+  options: {}
+  # A time, such as "2027-01-05 14:02 UTC". Empty: the end of the archive.
+  to: ""
+  # The label of a backup, or the name of a kept one. Empty: the newest that leads to the target.
+  backup: ""
+  # 0: the highest timeline.
+  timeline: 0
+
+# A database that a new cluster creates, and its owner. The secret RELEASE-app has the password and the connection strings.
+application:
+  # Empty: none.
+  database: ""
+  # Empty: the name of the database.
+  owner: ""
+
+# The services for the primary and for the standbys. Clients outside the namespace also need networkPolicy.clients.
+services:
+  primary: {type: ClusterIP, annotations: {}}
+  replicas: {type: ClusterIP, annotations: {}}
 
 # Further keys of the dynamic configuration. The values above take precedence.
 # A new cluster in failsafe mode gets short_leases, ttl 10, loop_wait 2 and retry_timeout 4, unless one of them is set here.
@@ -139,3 +170,5 @@ priorityClassName: ""
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+# Further containers, such as postgres_exporter. networkPolicy.restApi may connect to their ports.
+sidecars: []

@@ -4,6 +4,7 @@
 mod archive;
 mod backup;
 pub mod callback_runner;
+mod certificates;
 pub mod citus;
 pub mod client_manager;
 pub mod config_store;

@@ -1,6 +1,6 @@
 //! The server parameters that follow from the section `backup`.
 
-use super::backup::{Backup, Policy, command, discards, names};
+use super::backup::{Backup, Origin, Policy, command, discards, names};
 use super::{Section, Settings};
 use indexmap::IndexMap;
 use serde_json::{Map, Value};
@@ -18,8 +18,12 @@ pub(super) fn apply(local: &Section<'_>, dynamic: &Map<String, Value>, settings:
         secrets_files: files.entries().filter_map(|(name, _)| Some((name.clone(), files.path(name)?))).collect(),
         ..Backup::default()
     };
+    if let Some(Err(problem)) = Origin::of(settings.bootstrap.as_ref()) {
+        local.warn(format!("A bootstrap would fail: {problem}"));
+    }
     let Some(mut policy) = Policy::of_dynamic(dynamic, &settings.scope) else { return };
     policy.add_group(settings.citus.as_ref().map(|citus| citus.group));
+    policy.problems.extend(conflict_with_origin(settings, &policy));
     let start = command(&settings.backup.program, &settings.backup.config_file(), &policy.stanza);
     // The repository of a standby cluster does not get the WAL of its source.
     let restores = settings.global.standby_cluster.is_none();
@@ -52,6 +56,10 @@ pub(super) fn apply(local: &Section<'_>, dynamic: &Map<String, Value>, settings:
     add_repositories(local, dynamic, settings);
 }
 
+fn conflict_with_origin(settings: &Settings, policy: &Policy) -> Option<String> {
+    Origin::of(settings.bootstrap.as_ref())?.ok()?.require_other_stanza(policy).err()
+}
+
 fn add_repositories(local: &Section<'_>, dynamic: &Map<String, Value>, settings: &mut Settings) {
     let written = Policy::section(dynamic, None).and_then(|first| first.get("repositories")?.as_object());
     for name in written.into_iter().flat_map(Map::keys) {
@@ -59,6 +67,7 @@ fn add_repositories(local: &Section<'_>, dynamic: &Map<String, Value>, settings:
         match names::parse(name).and_then(|_| policy.ok_or_else(|| "it needs the key repo".to_owned())) {
             Ok(mut policy) => {
                 policy.add_group(settings.citus.as_ref().map(|citus| citus.group));
+                policy.problems.extend(conflict_with_origin(settings, &policy));
                 policy.problems.iter().for_each(|problem| local.warn(format!("{name} gets no backups: {problem}")));
                 settings.backup.repositories.insert(name.clone(), policy);
             }

@@ -58,6 +58,7 @@ pub(super) fn settings(
         name: root.text("name").unwrap_or_default(),
         site: root.text("site").filter(|site| !site.is_empty()),
         global,
+        reload_certificates: root.flag("reload_certificates"),
         ctl: sections::ctl(&root.section("ctl"), &restapi),
         restapi: sections::restapi(&restapi),
         store: store?,

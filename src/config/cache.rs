@@ -22,7 +22,7 @@ pub fn load(data_dir: &Path) -> Result<Option<Map<String, Value>>, ConfigError> 
 }
 
 /// The file is group-readable if the data directory is.
-pub(super) fn save(data_dir: &Path, dynamic: &Map<String, Value>) -> Result<bool, ConfigError> {
+pub fn save(data_dir: &Path, dynamic: &Map<String, Value>) -> Result<bool, ConfigError> {
     let path = data_dir.join(FILE);
     let failed = |error: std::io::Error| ConfigError::File { path: path.clone(), reason: error.to_string() };
     let empty = match fs::read_dir(data_dir) {

@@ -91,7 +91,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
     differing!(words, before, same, Settings {
         "agent": scope namespace name site citus;
         "new": bootstrap;
-        "reload": ctl tags watchdog log proxy vip pgbouncer webhook membership backup;
+        "reload": reload_certificates ctl tags watchdog log proxy vip pgbouncer webhook membership backup;
         "done above": restapi global store postgresql;
     });
     words

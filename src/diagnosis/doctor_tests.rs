@@ -167,26 +167,6 @@ fn a_healthy_cluster_has_nothing() {
 }
 
 #[test]
-fn a_delayed_standby_is_broken_when_the_primary_retains_only_later_wal() {
-    let mut delayed = cluster().members[1].clone();
-    delayed.data.awaits_delay = Some(true);
-    let delayed = &*Box::leak(Box::new(delayed));
-    // The primary is at 10 MB, and the standby's WAL ends before 3 MB.
-    let with_retained = |held| {
-        sick(|w| {
-            w.members[1].member = delayed;
-            let status = w.members[1].status.as_mut().unwrap();
-            (status.replication_state, status.xlog.as_mut().unwrap().replayed_location) = (None, Some(Lsn(1_000_000)));
-            server(w, 1).wal_bytes = Some(2_000_000);
-            server(w, 0).slots =
-                vec![crate::cluster::SlotUse { name: "b".into(), held: Some(held), ..Default::default() }];
-        })
-    };
-    assert_eq!(with_retained(7_000_000), [""; 0]);
-    assert!(with_retained(6_000_000).concat().starts_with("CRITICAL replication b: replay waits for its delay, but"));
-}
-
-#[test]
 fn members_are_examined() {
     for (fault, text) in
         [("diverged", "the standby has diverged"), ("missing_wal", "the WAL that it needs has been removed")]

@@ -165,6 +165,10 @@ impl ClusterExplanation<'_> {
         lines.extend(loss(succession));
         let can_be_forced =
             !matches!(succession.standstill, None | Some(Standstill::Alone | Standstill::PrimaryAlive { .. }));
+        // On Kubernetes, the lock of a removed pod looks valid to a client that has only just begun to watch it.
+        if self.cluster.leader_name().is_none_or(|name| self.cluster.member(name.as_str()).is_none()) && can_be_forced {
+            lines.extend(self.missing_holders());
+        }
         if self.cluster.is_unlocked() && can_be_forced {
             let (name, whom) = match &succession.furthest {
                 Some(name) => (name.as_str(), "the member with the newest WAL"),
@@ -174,6 +178,20 @@ impl ClusterExplanation<'_> {
                 .push(format!("`patronictl failover --candidate {name}` promotes {whom} anyway, which may lose data."));
         }
         lines
+    }
+
+    /// The members that are gone although they may be the only ones with the last commits.
+    fn missing_holders(&self) -> Option<String> {
+        let sync = &self.cluster.sync;
+        let holders = sync.leader.iter().chain(&sync.sync_standby).map(String::as_str);
+        let missing: Vec<&str> = holders.filter(|name| *name != "*" && self.cluster.member(name).is_none()).collect();
+        (!missing.is_empty()).then(|| {
+            format!(
+                "The last commits may be only on {}, whose agents are not running. Start them again; after `kubectl \
+                 scale`, scale the StatefulSet up again.",
+                missing.join(", ")
+            )
+        })
     }
 
     fn ago(&self, at: Wall) -> Duration {

@@ -142,7 +142,9 @@ fn why(rule: &Decision) -> &'static str {
         D::ReleasedSystemIdMismatch => "the cluster is paused, and its data belongs to another cluster",
         D::JoinAborted => "PostgreSQL is running as a standby, but the cluster was never initialized",
         D::PausedReleasedNotRunning => "the cluster is paused, and PostgreSQL is not running",
-        D::PausedNotRunning => "the cluster is paused, and PostgreSQL is not running",
+        D::PausedNotRunning => {
+            "the cluster is paused, and PostgreSQL is not running. The agent starts it after `patronictl resume`"
+        }
         D::ReleasedAfterFailedStart | D::FailedStart => "PostgreSQL could not be started",
         D::FailedOverAfterCrash => "PostgreSQL crashed, and the settings prefer a failover to its recovery",
         D::StartingPrimary => "PostgreSQL exited, and the member still holds the leader lock",

@@ -104,6 +104,12 @@ pub struct Me {
     /// The value for the member key. `None` in the journal of an agent that did not publish it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserves_timelines: Option<bool>,
+    /// The agent is the main process of a container, so its exit kills PostgreSQL.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_container: bool,
+    /// The command with which an operator deletes the cluster's state from the DCS, and nothing else.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub removal_command: String,
 }
 
 impl Me {

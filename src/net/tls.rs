@@ -198,6 +198,14 @@ impl Pem {
     }
 }
 
+impl KeyPair {
+    /// # Errors
+    /// A file is unreadable or invalid, or the key is not that of the certificate.
+    pub fn check(&self) -> Result<(), TlsError> {
+        show(&mut SslContextBuilder::new(SslMethod::tls_server())?, &LoadedPair::read(self)?)
+    }
+}
+
 impl ServerTls {
     /// Reads the files and returns a builder for the server context.
     ///

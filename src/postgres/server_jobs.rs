@@ -13,6 +13,7 @@ use super::{
 };
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{Postmaster, SenderProcess, SenderProgress, SlotCopy, StopMode, Upstream, WalSender, WantedSlot};
+use crate::config::backup::Origin;
 use crate::net::HttpOptions;
 use crate::types::{Lsn, Timeline};
 use async_trait::async_trait;
@@ -96,11 +97,17 @@ impl StopControl for Server {
 #[async_trait(?Send)]
 impl DataControl for Server {
     async fn initdb(&self, cancel: Cancel) -> Result<(), PgError> {
-        bootstrap::initdb(&self.instance, &cancel).await
+        let check = Box::pin(backup::origin::require_unused_stanza(&self.instance, &cancel));
+        bootstrap::initdb(&self.instance, check, &cancel).await
     }
 
     async fn custom_bootstrap(&self, cancel: Cancel) -> Result<StartAs, PgError> {
-        bootstrap::custom_bootstrap(&self.configuration, &cancel).await
+        let Some(origin) = Origin::of(self.instance.settings().bootstrap.as_ref()) else {
+            return bootstrap::custom_bootstrap(&self.configuration, &cancel).await;
+        };
+        let origin = origin.map_err(PgError::Program)?;
+        let restore = backup::origin::restore(&self.instance, &origin, &self.progress, &cancel);
+        bootstrap::from_backup(&self.configuration, restore).await
     }
 
     async fn post_bootstrap(&self, cancel: Cancel) -> Result<bool, PgError> {

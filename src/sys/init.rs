@@ -34,6 +34,16 @@ pub fn run_as_pid_1() -> io::Result<Option<u8>> {
     supervise(command).map(Some)
 }
 
+/// Whether this process is the child of [`run_as_pid_1`], whose exit makes the kernel kill all others.
+#[must_use]
+pub fn ends_container() -> bool {
+    static IS_MAIN: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
+        let [init, own] = ["/proc/1/exe", "/proc/self/exe"].map(|path| std::fs::read_link(path).ok());
+        std::os::unix::process::parent_id() == 1 && own.is_some() && init == own
+    });
+    *IS_MAIN
+}
+
 /// Starts `command` and acts as init until it and its orphans have exited. Returns its exit code, or 128 plus the
 /// signal that killed it.
 ///

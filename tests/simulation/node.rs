@@ -184,6 +184,7 @@ fn wire(build: &Build) -> Addr<Coordinator> {
             all: vec![supervisor.clone().recipient(), session.clone().recipient()],
             local_only: Vec::new(),
             reread: Vec::new(),
+            heir: None,
         });
         session.do_send(WatchStore(me.clone().recipient()));
         let watchdog = Watchdog::new(line, clock.clone(), &settings, me.clone().recipient()).start();

@@ -108,11 +108,48 @@ securityContext:
 {{- toJson $config }}
 {{- end }}
 
+{{/* The bytes of a quantity. The API server may write a size with another unit than the values. */}}
+{{- define "patroni.bytes" -}}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 "m" 0.001 }}
+{{- mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[a-zA-Z]*$" .)) | int64 }}
+{{- end }}
+
 {{/* A quarter of the volume. */}}
 {{- define "patroni.slotLimit" -}}
-{{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
-{{- $size := .Values.storage.size }}
-{{- divf (mulf (regexFind "^[0-9.]+" $size) (get $units (regexFind "[MGT]i?$" $size))) 4 1048576 | int }}MB
+{{- div (include "patroni.bytes" .Values.storage.size) 4194304 }}MB
+{{- end }}
+
+{{/* The objects that hold the cluster's state, as JSON. */}}
+{{- define "patroni.objects" -}}
+{{- $name := .Release.Name }}
+{{- $objects := list (ternary $name (printf "%s-leader" $name) (eq .Values.store "endpoints")) }}
+{{- range list "config" "failover" "sync" "write-check" }}
+{{- $objects = append $objects (printf "%s-%s" $name .) }}
+{{- end }}
+{{- toJson $objects }}
+{{- end }}
+
+{{/* The names that members can have, as JSON. They include pods that `kubectl scale` adds, or that are being removed. */}}
+{{- define "patroni.pods" -}}
+{{- $pods := list }}
+{{- range until (max 32 (mul 2 .Values.members) | int) }}
+{{- $pods = append $pods (printf "%s-%d" $.Release.Name .) }}
+{{- end }}
+{{- toJson $pods }}
+{{- end }}
+
+{{/* The section bootstrap.from_backup, as JSON. It is empty if a new cluster runs initdb. */}}
+{{- define "patroni.origin" -}}
+{{- $origin := dict }}
+{{- range $key, $value := omit (.Values.fromBackup | default dict) "existingSecret" }}
+{{- if $value }}
+{{- $_ := set $origin $key $value }}
+{{- end }}
+{{- end }}
+{{- if (.Values.fromBackup).existingSecret }}
+{{- $_ := set $origin "secrets_file" "/etc/from-backup/secrets" }}
+{{- end }}
+{{- toJson $origin }}
 {{- end }}
 
 {{/* Not empty if the primary's service selects the leader by its label. */}}

@@ -1,9 +1,17 @@
-{{/* A hook that runs `patroni rollout --TASK` with its own rights. Takes a dict with root, task, events and rules. */}}
+{{/*
+A hook with its own rights, which runs before the release changes. Takes a dict with root, task, events, rules, and either
+the arguments of `patroni rollout` or a script for patronictl. Argo CD's annotations repeat Helm's, because its manual
+says that it ignores all Helm hooks once a chart has one of its own.
+*/}}
 {{- define "patroni.hook" -}}
 {{- $task := .task }}
 {{- $rules := .rules }}
+{{- $script := .script }}
+{{- $arguments := .arguments }}
 {{- $name := printf "%s-%s" .root.Release.Name $task }}
-{{- $hook := toJson (dict "helm.sh/hook" .events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded") }}
+{{- $hook := toJson (dict "helm.sh/hook" .events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded"
+  "argocd.argoproj.io/hook" "PreSync" "argocd.argoproj.io/hook-delete-policy" "BeforeHookCreation,HookSucceeded") }}
+{{- $ofJob := dict "helm.sh/hook-weight" "1" "argocd.argoproj.io/sync-wave" "1" "helm.sh/hook-output-log-policy" "hook-failed" }}
 {{- with .root }}
 apiVersion: v1
 kind: ServiceAccount
@@ -39,7 +47,7 @@ kind: Job
 metadata:
   name: {{ $name }}
   {{- include "patroni.metadata" . | nindent 2 }}
-  annotations: {{ set (fromJson $hook) "helm.sh/hook-weight" "1" | toJson }}
+  annotations: {{ merge (fromJson $hook) $ofJob | toJson }}
 spec:
   backoffLimit: 1
   activeDeadlineSeconds: 280
@@ -52,7 +60,13 @@ spec:
       containers:
       - name: {{ $task }}
         {{- include "patroni.container" . | nindent 8 }}
-        command: [patroni, rollout, --{{ $task }}, {{ .Release.Namespace | quote }}, {{ .Release.Name | quote }}]
+        {{- if $script }}
+        command: [sh, -c, {{ $script | toJson }}, {{ $task }}, {{ .Values.members | quote }}]
+        env:
+        {{- include "patroni.store" . | nindent 8 }}
+        {{- else }}
+        command: {{ concat (list "patroni" "rollout") $arguments (list .Release.Namespace .Release.Name) | toJson }}
+        {{- end }}
         resources:
           requests: {cpu: 10m, memory: 32Mi}
           limits: {cpu: "1", memory: 128Mi}

@@ -34,6 +34,32 @@
 {{- end }}
 {{- end }}
 
+{{- $origin := include "patroni.origin" . | fromJson }}
+{{- if $origin.continue }}
+{{- if omit $origin "continue" "timeline" }}
+{{- fail "fromBackup.continue restores the latest data of the repository in backup, so it excludes the other values of fromBackup except timeline" }}
+{{- end }}
+{{- if not (.Values.backup).repo }}
+{{- fail "fromBackup.continue needs backup.repo" }}
+{{- end }}
+{{- else if $origin }}
+{{- if not (and $origin.repo $origin.stanza) }}
+{{- fail "fromBackup needs repo and stanza for a copy of another cluster, or continue: true after the loss of this one" }}
+{{- end }}
+{{- $own := list ((.Values.backup).repo | default "" | trimSuffix "/") ((.Values.backup).stanza | default $name) }}
+{{- if deepEqual $own (list (trimSuffix "/" $origin.repo) $origin.stanza) }}
+{{- fail "a copy must not write to the stanza of its source: choose another backup.stanza. If the source is gone for good, set only fromBackup.continue" }}
+{{- end }}
+{{- end }}
+{{- range $name, $_ := $origin.options }}
+{{- if regexMatch "-(cipher-pass|key|key-secret|token|azure-account)$" $name }}
+{{- fail (printf "fromBackup.options.%s is a secret: put it into fromBackup.existingSecret" $name) }}
+{{- end }}
+{{- end }}
+{{- if and (.Values.application).owner (not .Values.application.database) }}
+{{- fail "application.owner needs application.database" }}
+{{- end }}
+
 {{- /* Members that use different objects would elect two leaders. */}}
 {{- $isEndpoints := eq .Values.store "endpoints" }}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
@@ -54,6 +80,34 @@
 {{- fail (printf "store cannot change in an existing cluster: set it to %s" (ternary "configmaps" "endpoints" $isEndpoints)) }}
 {{- end }}
 
+{{- /* The members refuse these too, but could then not start. */}}
+{{- $objects := include "patroni.objects" . | fromJsonArray }}
+{{- range ternary list $objects $isEndpoints }}
+{{- $found := lookup "v1" "ConfigMap" $.Release.Namespace . }}
+{{- $labels := dig "metadata" "labels" dict $found }}
+{{- if and (or $found.data $found.binaryData) (not (deepEqual (list $labels.application (get $labels "cluster-name")) (list "patroni" $name))) }}
+{{- fail (printf "the cluster needs the name %s, but another application has a ConfigMap of that name: rename it, or choose another release name" .) }}
+{{- end }}
+{{- end }}
+
+{{- /* The new members would wait for ever for one that has the data. */}}
+{{- $state := lookup "v1" (ternary "Endpoints" "ConfigMap" $isEndpoints) .Release.Namespace (printf "%s-config" $name) }}
+{{- if and (not $running) (hasKey (dig "metadata" "annotations" dict $state) "initialize") (not .Values.storage.restoredLater) }}
+{{- $hasClaim := false }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $hasClaim = or $hasClaim (regexMatch (printf "^data-%s-[0-9]+$" $name) .metadata.name) }}
+{{- end }}
+{{- if not $hasClaim }}
+{{- fail (printf "the state of an earlier installation exists, but none of its volumes. If they are restored later, set storage.restoredLater=true. If they are lost, delete the state, and install again: kubectl -n %s delete --ignore-not-found %s %s" .Release.Namespace .Values.store (join " " $objects)) }}
+{{- end }}
+{{- end }}
+
+{{- range dig "spec" "volumeClaimTemplates" list $running }}
+{{- if ne (include "patroni.bytes" .spec.resources.requests.storage) (include "patroni.bytes" $.Values.storage.size) }}
+{{- fail (printf "storage.size is %s in the StatefulSet, which cannot be changed: follow \"Growing the volumes\" in docs/getting-started/kubernetes.md" .spec.resources.requests.storage) }}
+{{- end }}
+{{- end }}
+
 {{- /* The slice of the former mode would remain, and send clients to a former leader. */}}
 {{- if not $isEndpoints }}
 {{- $hasSelector := dig "spec" "selector" dict (lookup "v1" "Service" .Release.Namespace $name) }}
@@ -70,10 +124,4 @@
 {{- if ge (trimPrefix (printf "%s-" $name) $leader | atoi) $members }}
 {{- fail (printf "members: the leader %s would be removed together with other members. Switch over to %s-0 first, or remove one member at a time" $leader $name) }}
 {{- end }}
-{{- end }}
-
-{{- /* Commits would wait until the first standby has been copied. */}}
-{{- $turnsStrict := and (kindIs "invalid" .Values.synchronous.strict) (include "patroni.dynamic" . | fromJson).synchronous_mode_strict }}
-{{- if and $turnsStrict (eq (int (dig "spec" "replicas" 0 $running)) 1) }}
-{{- fail "members: with three members, commits wait for a standby, and this cluster has none yet. Set members to 2 first, and wait until the second is ready" }}
 {{- end }}

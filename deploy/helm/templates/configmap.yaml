@@ -12,4 +12,14 @@ data:
       initdb:
       - encoding: UTF8
       - data-checksums
+      {{- with include "patroni.origin" . | fromJson }}
+      method: from_backup
+      from_backup: {{ toJson . }}
+      {{- end }}
+      {{- if (.Values.application).database }}
+      post_bootstrap: sh /etc/patroni/application
+      {{- end }}
     {{- include "patroni.local" . | nindent 4 }}
+  {{- if (.Values.application).database }}
+  application: {{ .Files.Get "files/application" | toJson }}
+  {{- end }}

@@ -9,6 +9,10 @@ metadata:
   annotations:
     helm.sh/hook: post-install,post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    # PostSync would wait for healthy members, and these values may be what repairs them.
+    argocd.argoproj.io/hook: Sync
+    argocd.argoproj.io/hook-delete-policy: BeforeHookCreation,HookSucceeded
 spec:
   backoffLimit: 1
   activeDeadlineSeconds: 280
@@ -29,6 +33,8 @@ spec:
         {{- include "patroni.store" . | nindent 8 }}
         - {name: CONFIGURATION, value: {{ $dynamic | replace "$" "$$" | toJson }}}
         - {name: KEYS, value: {{ (fromJson $dynamic).set_by_helm | join " " | toJson }}}
+        - name: IS_STRICT_BY_DEFAULT
+          value: {{ and (kindIs "invalid" .Values.synchronous.strict) (fromJson $dynamic).synchronous_mode_strict | quote }}
         - {name: IS_INSTALL, value: {{ .Release.IsInstall | quote }}}
         resources:
           requests: {cpu: 10m, memory: 32Mi}

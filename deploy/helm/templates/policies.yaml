@@ -31,6 +31,12 @@ spec:
   {{- end }}
   {{- with .Values.networkPolicy.restApi }}
   - from: {{ toJson . }}
-    ports: [{port: 8008}]
+    ports:
+    - port: 8008
+    {{- range $.Values.sidecars }}
+    {{- range .ports }}
+    - {port: {{ .containerPort }}, protocol: {{ .protocol | default "TCP" }}}
+    {{- end }}
+    {{- end }}
   {{- end }}
 {{- end }}

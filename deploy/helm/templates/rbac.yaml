@@ -9,10 +9,15 @@ kind: Role
 metadata:
   name: {{ .Release.Name | quote }}
   {{- include "patroni.metadata" . | nindent 2 }}
+# A superuser of the database can read the pod's token. Kubernetes cannot limit list, watch and create by name.
 rules:
 - apiGroups: [""]
   resources: [{{ .Values.store }}]
-  verbs: [get, list, watch, create, patch]
+  verbs: [list, watch, create]
+- apiGroups: [""]
+  resources: [{{ .Values.store }}]
+  resourceNames: {{ include "patroni.objects" . }}
+  verbs: [get, patch]
 {{- if eq .Values.store "endpoints" }}
 # Needed on OpenShift, which restricts the addresses in Endpoints.
 - apiGroups: [""]
@@ -21,7 +26,11 @@ rules:
 {{- end }}
 - apiGroups: [""]
   resources: [pods]
-  verbs: [list, watch, patch]
+  verbs: [list, watch]
+- apiGroups: [""]
+  resources: [pods]
+  resourceNames: {{ include "patroni.pods" . }}
+  verbs: [patch]
 - apiGroups: [""]
   resources: [events]
   verbs: [create]
@@ -29,7 +38,11 @@ rules:
 # Also needed after endpointSlice is turned off, to empty the slice.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
-  verbs: [get, create, patch]
+  verbs: [create]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  resourceNames: [{{ .Release.Name }}-leader]
+  verbs: [get, patch]
 # Needed on OpenShift, which restricts the addresses in EndpointSlices.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices/restricted]

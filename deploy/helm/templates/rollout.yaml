@@ -14,12 +14,18 @@ metadata:
 rules:
 - apiGroups: [apps]
   resources: [statefulsets]
+  resourceNames: [{{ .Release.Name | quote }}]
   verbs: [get]
 - apiGroups: [""]
   resources: [pods]
-  verbs: [list, delete]
+  verbs: [list]
+- apiGroups: [""]
+  resources: [pods]
+  resourceNames: {{ include "patroni.pods" . }}
+  verbs: [delete]
 - apiGroups: [""]
   resources: [pods/eviction]
+  resourceNames: {{ include "patroni.pods" . }}
   verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

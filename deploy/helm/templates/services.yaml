@@ -1,14 +1,21 @@
+{{- $primary := (.Values.services).primary | default dict }}
+{{- $replicas := (.Values.services).replicas | default dict }}
+{{- $annotations := deepCopy ($primary.annotations | default dict) }}
+{{- if eq .Values.store "endpoints" }}
+{{- /* Deleting a service deletes its Endpoints, which hold the cluster's state. */}}
+{{- $_ := set $annotations "helm.sh/resource-policy" "keep" }}
+{{- end -}}
 # The primary. Without a selector, the leader writes its own address.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name | quote }}
   {{- include "patroni.metadata" . | nindent 2 }}
-  {{- if eq .Values.store "endpoints" }}
-  # Deleting a service deletes its Endpoints, which hold the cluster's state.
-  annotations: {helm.sh/resource-policy: keep}
+  {{- with $annotations }}
+  annotations: {{ toJson . }}
   {{- end }}
 spec:
+  type: {{ $primary.type | default "ClusterIP" }}
   {{- if include "patroni.selectsLeader" . }}
   selector: {application: patroni, cluster-name: {{ .Release.Name | quote }}, role: primary}
   {{- end }}
@@ -21,7 +28,11 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}-replicas
   {{- include "patroni.metadata" . | nindent 2 }}
+  {{- with $replicas.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  type: {{ $replicas.type | default "ClusterIP" }}
   selector: {application: patroni, cluster-name: {{ .Release.Name | quote }}, role: replica}
   ports:
   - {name: postgresql, port: 5432, targetPort: 5432}

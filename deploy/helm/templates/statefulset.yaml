@@ -20,7 +20,11 @@ spec:
     metadata:
       labels: {{ merge (fromYaml $selector) .Values.podLabels | toJson }}
       # A change of the local configuration restarts the pods. The dynamic one is applied without a restart.
-      annotations: {{ merge (dict "checksum/configuration" (include "patroni.local" . | fromYaml | toJson | sha256sum)) .Values.podAnnotations | toJson }}
+      {{- $annotations := dict "checksum/configuration" (include "patroni.local" . | fromYaml | toJson | sha256sum) }}
+      {{- if .Values.sidecars }}
+      {{- $_ := set $annotations "kubectl.kubernetes.io/default-container" "patroni" }}
+      {{- end }}
+      annotations: {{ merge $annotations .Values.podAnnotations | toJson }}
     spec:
       serviceAccountName: {{ .Release.Name | quote }}
       {{- include "patroni.pod" . | nindent 6 }}
@@ -77,6 +81,15 @@ spec:
         {{- if (.Values.backup).existingSecret }}
         - {name: PATRONI_PGBACKREST_SECRETS_FILE, value: /etc/backup/secrets}
         {{- end }}
+        {{- if .Values.tls.existingSecret }}
+        - {name: PATRONI_RELOAD_CERTIFICATES, value: 'true'}
+        {{- end }}
+        {{- with (.Values.application).database }}
+        - {name: APPLICATION_DATABASE, value: {{ . | quote }}}
+        - {name: APPLICATION_OWNER, value: {{ $.Values.application.owner | default . | quote }}}
+        - name: APPLICATION_PASSWORD
+          valueFrom: {secretKeyRef: {name: {{ $.Release.Name }}-app, key: password}}
+        {{- end }}
         {{- range .Values.extraEnv }}
         - {{ toJson . }}
         {{- end }}
@@ -103,9 +116,15 @@ spec:
         {{- if (.Values.backup).existingSecret }}
         - {name: backup-secrets, mountPath: /etc/backup, readOnly: true}
         {{- end }}
+        {{- if (.Values.fromBackup).existingSecret }}
+        - {name: source-secrets, mountPath: /etc/from-backup, readOnly: true}
+        {{- end }}
         {{- range .Values.extraVolumeMounts }}
         - {{ toJson . }}
         {{- end }}
+      {{- range .Values.sidecars }}
+      - {{ toJson . }}
+      {{- end }}
       volumes:
       - name: configuration
         configMap: {name: {{ .Release.Name }}-patroni}
@@ -123,6 +142,15 @@ spec:
       - name: backup-secrets
         secret:
           secretName: {{ . | quote }}
+          defaultMode: 288
+          items: [{key: secrets, path: secrets}]
+      {{- end }}
+      {{- with (.Values.fromBackup).existingSecret }}
+      # The secret may be deleted after the restore.
+      - name: source-secrets
+        secret:
+          secretName: {{ . | quote }}
+          optional: true
           defaultMode: 288
           items: [{key: secrets, path: secrets}]
       {{- end }}

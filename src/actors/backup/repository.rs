@@ -67,7 +67,8 @@ pub(super) async fn watch(mut link: Link) {
         let is_unlisted = !is_ready && !state.problems.contains_key(&settings.name);
         let awaited =
             (state.recipients.contains_key(&settings.name), facts.leads_on.filter(|_| !has_catalog || !is_ready));
-        let reasons = Some((settings.backup.clone(), has_catalog, is_unlisted, awaited));
+        let secrets = version_of(settings.backup.secrets_file.as_deref()).await;
+        let reasons = Some((settings.backup.clone(), secrets, has_catalog, is_unlisted, awaited));
         if std::mem::replace(&mut led_on, facts.leads_on) != facts.leads_on {
             due_at = due_at.min(clock.mono() + RETRY);
         }
@@ -81,6 +82,12 @@ pub(super) async fn watch(mut link: Link) {
         };
         (inspected, due_at) = (reasons, clock.mono() + if is_published { INTERVAL } else { RETRY });
     }
+}
+
+/// Changes when the file is written or replaced, as after the rotation of a storage key.
+async fn version_of(file: Option<&std::path::Path>) -> Option<(u64, std::time::SystemTime)> {
+    let metadata = tokio::fs::metadata(file?).await.ok()?;
+    Some((std::os::unix::fs::MetadataExt::ino(&metadata), metadata.modified().ok()?))
 }
 
 impl Link {

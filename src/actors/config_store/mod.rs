@@ -4,6 +4,7 @@ mod layers;
 
 use super::messages::{LocalReread, SettingsChanged, Ticket};
 use crate::config::Settings;
+use crate::config::keys::dynamic::SHORT_LEASES;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient};
 use serde_json::{Map, Value};
 use std::collections::VecDeque;
@@ -69,6 +70,15 @@ pub struct DynamicApplied {
     pub dynamic: Arc<Map<String, Value>>,
 }
 
+/// Applies the dynamic configuration that a bootstrap has restored, before the DCS has one.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Inherit {
+    pub data: Map<String, Value>,
+    /// Gets the settings that are then in effect.
+    pub done: oneshot::Sender<Arc<Settings>>,
+}
+
 /// Rereads the local configuration (SIGHUP, POST /reload).
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
@@ -94,6 +104,8 @@ pub struct Subscribers {
     pub local_only: Vec<Recipient<SettingsChanged>>,
     /// Notified after every reread of the local layers, even if it failed or changed nothing.
     pub reread: Vec<Recipient<LocalReread>>,
+    /// Gets the reply to an [`Inherit`], because it writes that configuration to the DCS.
+    pub heir: Option<Recipient<DynamicApplied>>,
 }
 
 pub struct ConfigStore {
@@ -111,6 +123,7 @@ enum Work {
     Reload,
     Save,
     Apply(ApplyDynamic),
+    Inherit(Inherit),
     Flush(Flush),
 }
 
@@ -151,6 +164,10 @@ impl ConfigStore {
                 }
                 Some(Work::Apply(message)) => {
                     self.apply(source.as_mut(), message);
+                    self.source = Some(source);
+                }
+                Some(Work::Inherit(message)) => {
+                    self.inherit(source.as_mut(), message);
                     self.source = Some(source);
                 }
                 Some(Work::Reload) => {
@@ -195,6 +212,17 @@ impl ConfigStore {
         if changed || switched || default_has_changed {
             tell(&self.subscribers.all, &settings);
         }
+    }
+
+    fn inherit(&mut self, source: &mut dyn ConfigSource, Inherit { data, done }: Inherit) {
+        let Some(reply) = self.subscribers.heir.clone() else { return };
+        let against_short_leases =
+            data.contains_key(SHORT_LEASES).then(|| "the cluster is not initialized yet".to_owned());
+        let conditions = Conditions { against_short_leases, is_strict_by_default: self.is_strict_by_default };
+        // No cycle waits for this ticket.
+        self.apply(source, ApplyDynamic { ticket: Ticket { cycle: u64::MAX, index: 0 }, data, conditions, reply });
+        // The job may have been cancelled.
+        let _ = done.send(self.in_force(source));
     }
 
     /// Returns whether that changes the settings.
@@ -281,6 +309,14 @@ impl Handler<ApplyDynamic> for ConfigStore {
 
     fn handle(&mut self, msg: ApplyDynamic, ctx: &mut Self::Context) {
         self.work(Work::Apply(msg), ctx);
+    }
+}
+
+impl Handler<Inherit> for ConfigStore {
+    type Result = ();
+
+    fn handle(&mut self, msg: Inherit, ctx: &mut Self::Context) {
+        self.work(Work::Inherit(msg), ctx);
     }
 }
 

@@ -107,6 +107,7 @@ fn fixture() -> Fixture {
         all: vec![probe.clone().recipient()],
         local_only: vec![local.recipient()],
         reread: Vec::new(),
+        heir: None,
     });
     Fixture { store, probe, got, go_on, saves }
 }

@@ -37,6 +37,11 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         site: settings.site.clone(),
         raft_address: (settings.store.name() == "raft").then(|| RaftSettings::of(&settings.store).self_addr).flatten(),
         reserves_timelines: Some(true),
+        ends_container: crate::sys::init::ends_container(),
+        removal_command: match settings.store.name() {
+            "kubernetes" => crate::dcs::kubernetes::removal_command(settings),
+            _ => format!("patronictl remove {}", settings.scope),
+        },
     }
 }
 

@@ -223,6 +223,7 @@ impl Addresses {
             self.supervisor.do_send(AnnounceTo(manager.clone().recipient()));
         }
         self.config.do_send(Subscribers {
+            heir: Some(self.coordinator.clone().recipient()),
             all: [
                 session.clone().recipient(),
                 self.supervisor.clone().recipient(),

@@ -272,18 +272,12 @@ fn assemble(
     let wake = coordinator.clone().recipient();
     let supervisor = PostgresSupervisor::new(control.clone(), clock.clone(), settings.clone(), wake)
         .watched_by(coordinator.clone().recipient())
+        .configured_by(config.clone().recipient())
         .start();
     let peers = transport(&settings);
     let clients = ClientManager::new(clock.clone(), snapshots.clone(), peers.clone()).start();
-    let helpers = Helpers::build(
-        &control,
-        &clock,
-        (watchdog.clone(), guard.clone()),
-        peers,
-        &coordinator,
-        &supervisor,
-        &snapshots,
-    );
+    let fences = (watchdog.clone(), guard.clone());
+    let helpers = Helpers::build(&control, &clock, fences, peers, &coordinator, &supervisor, &snapshots);
     let (lines, line_ends) =
         watch::channel(Addresses::rest_lines(&session, &supervisor, &helpers, &coordinator, &config, &clients));
     let (journal, history) = journal.with_history(snapshots.clone());
@@ -340,6 +334,7 @@ fn start_background_work(addresses: &mut Addresses) {
     let Addresses { control, clock, snapshots, supervisor, .. } = &*addresses;
     archive::start(control, clock, snapshots, supervisor.clone().recipient());
     actix::spawn(initialized::record(snapshots.clone()));
+    actix::spawn(crate::actors::certificates::watch(snapshots.clone(), addresses.config.clone().recipient()));
 }
 
 /// `None` without `membership.dir`.

@@ -86,6 +86,13 @@ impl PostgresSupervisor {
         self.server.watched_by(watcher);
         self
     }
+
+    /// Names the actor that applies the configuration of a restored backup.
+    #[must_use]
+    pub fn configured_by(self, store: Recipient<super::config_store::Inherit>) -> Self {
+        self.server.inherit.replace(Some(store));
+        self
+    }
 }
 
 impl Actor for PostgresSupervisor {

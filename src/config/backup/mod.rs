@@ -1,10 +1,12 @@
 //! The sections `backup` and `pgbackrest`.
 
 pub mod names;
+mod origin;
 mod policy;
 mod scratch;
 mod secrets;
 
+pub use origin::{Origin, detached};
 pub use policy::{Location, Policy};
 pub use scratch::ScratchParameters;
 pub use secrets::Secrets;

@@ -22,7 +22,8 @@ pub fn parse(name: &str) -> Result<String, String> {
 }
 
 /// Whether this begins like a label of pgBackRest, such as `20270105-140200F`.
-fn is_label(text: &str) -> bool {
+#[must_use]
+pub fn is_label(text: &str) -> bool {
     let shape = text.chars().take(15).map(|c| if c.is_ascii_digit() { '0' } else { c });
     shape.eq("00000000-000000".chars())
 }

@@ -88,7 +88,7 @@ impl Policy {
         policy.scratch_parameters = ScratchParameters::of_section(Self::section(dynamic, None)?);
         let others = Self::names(dynamic).into_iter().filter(|other| *other != name).map(Some).chain([None]);
         let mut others = others.filter_map(|other| Self::section(dynamic, other)).map(|it| Self::parse(it, scope));
-        if others.any(|other| other.location() == policy.location() && other.stanza == policy.stanza) {
+        if others.any(|other| other.is_same_place(&policy)) {
             policy.problems.push(format!("the repository {name} has the same location and stanza as another one"));
         }
         // The agent would copy the expired WAL again.
@@ -142,6 +142,11 @@ impl Policy {
     /// Each group of a Citus cluster has its own WAL.
     pub fn add_group(&mut self, group: Option<u32>) {
         self.stanza.extend(group.map(|group| format!("-{group}")));
+    }
+
+    #[must_use]
+    pub fn is_same_place(&self, other: &Self) -> bool {
+        self.location() == other.location() && self.stanza == other.stanza
     }
 
     /// Names the repository and the stanza.

@@ -20,8 +20,8 @@ pub const KEYS: &[Key] = &[
     key(
         "method",
         TEXT,
-        "how the first data directory is created; see \
-         [an example](../operating/archiving.md#restore-into-a-new-cluster)",
+        "how the first data directory is created: [`from_backup`](../operating/backups.md#bootstrap-from-a-backup), or \
+         the name of a section with a command; see [an example](../operating/archiving.md#restore-into-a-new-cluster)",
     )
     .checked()
     .default("initdb")

@@ -1,6 +1,6 @@
 //! The root of the local configuration.
 
-use super::row::rule::{Rule, Spelling, TEXT, at_least, strictly};
+use super::row::rule::{FLAG, Rule, Spelling, TEXT, at_least, strictly};
 use super::row::{Change, Form, Key, key};
 use super::{
     bootstrap, citus, consul, ctl, dynamic, etcd, exhibitor, kubernetes, log, membership, pgbouncer, postgresql, proxy,
@@ -39,6 +39,14 @@ pub const ROOT: &[Key] = &[
         .env()
         .checked()
         .takes(Change::Agent),
+    key(
+        "reload_certificates",
+        FLAG,
+        "reload when the certificate of the REST API or of PostgreSQL changes, once it matches its key",
+    )
+    .env()
+    .checked()
+    .default("false"),
     key("thread_pool_size", strictly(at_least(5)), "").checked().env_as(Form::Text).no_effect(),
     key("thread_stack_size", STACK, "").checked().env_as(Form::Text).no_effect(),
     dynamic::STRICT_PLACEHOLDER.env_as(Form::Text),

@@ -27,6 +27,8 @@ pub struct Settings {
     pub global: DynamicConfig,
     /// The data centre or zone of this member.
     pub site: Option<String>,
+    /// Reload when a certificate file changes.
+    pub reload_certificates: bool,
     pub restapi: RestApi,
     /// How members and `patronictl` call the REST API.
     pub ctl: Ctl,

@@ -140,6 +140,19 @@ fn objects_path(namespace: &str, use_endpoints: bool) -> String {
     format!("/api/v1/namespaces/{}/{kind}", segment(namespace))
 }
 
+/// The command that deletes the objects with a cluster's state. The members' role does not allow `patronictl remove`.
+#[must_use]
+pub fn removal_command(settings: &crate::config::Settings) -> String {
+    let Options { namespace, use_endpoints, .. } = Options::of(&settings.store);
+    let cluster =
+        settings.citus.as_ref().map_or(settings.scope.clone(), |citus| format!("{}-{}", settings.scope, citus.group));
+    let names = ObjectKind::ALL.map(|kind| kind.object(&cluster, use_endpoints)).join(" ");
+    format!(
+        "kubectl -n {namespace} delete --ignore-not-found {} {names}",
+        if use_endpoints { "endpoints" } else { "configmap" }
+    )
+}
+
 impl KubernetesStore {
     fn objects_path(&self) -> String {
         objects_path(&self.namespace, self.use_endpoints)

@@ -2,6 +2,7 @@
 
 use crate::cluster::compact_json;
 use crate::dcs::key_value::WRITE_CHECK;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -25,6 +26,11 @@ pub(super) struct Object {
     /// Pods only.
     #[serde(deserialize_with = "or_null")]
     pub spec: PodSpec,
+    /// ConfigMaps only. Ours have none.
+    #[serde(deserialize_with = "or_null")]
+    pub data: BTreeMap<String, IgnoredAny>,
+    #[serde(deserialize_with = "or_null")]
+    pub binary_data: BTreeMap<String, IgnoredAny>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -125,6 +131,12 @@ impl Object {
         self.status.conditions.iter().find(|it| it.kind == "Ready").map(|ready| ready.status == "True")
     }
 
+    /// Whether this is another application's ConfigMap. A write would add our labels, by which it is deleted with the cluster.
+    pub(super) fn is_foreign(&self, labels: &BTreeMap<String, String>) -> bool {
+        let has_labels = labels.iter().all(|(name, value)| self.metadata.labels.get(name) == Some(value));
+        !has_labels && !(self.data.is_empty() && self.binary_data.is_empty())
+    }
+
     pub(super) fn annotation(&self, name: &str) -> Option<&str> {
         self.metadata.annotations.get(name).map(String::as_str)
     }
@@ -220,6 +232,23 @@ mod tests {
         let names = |endpoints| ObjectKind::ALL.map(|place| place.object("demo", endpoints)).join(" ");
         assert_eq!(names(true), "demo demo-config demo-failover demo-sync demo-write-check");
         assert_eq!(names(false), "demo-leader demo-config demo-failover demo-sync demo-write-check");
+    }
+
+    #[test]
+    fn only_a_config_map_with_data_and_without_our_labels_is_foreign() {
+        let labels = BTreeMap::from([("application".to_owned(), "patroni".to_owned())]);
+        for (object, is_foreign) in [
+            (json!({"data": {"DB_HOST": "db"}, "metadata": {"labels": {"application": "shop"}}}), true),
+            (json!({"binaryData": {"a": "YQ=="}}), true),
+            (json!({"data": {"a": "b"}, "metadata": {"labels": {"application": "patroni"}}}), false),
+            (json!({"data": null}), false),
+        ] {
+            assert_eq!(
+                serde_json::from_value::<Object>(object.clone()).unwrap().is_foreign(&labels),
+                is_foreign,
+                "{object}"
+            );
+        }
     }
 
     #[test]

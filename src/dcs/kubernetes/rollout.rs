@@ -6,6 +6,7 @@
 use super::caller::Caller;
 use super::exchange::{Failure, Request};
 use super::options::Options;
+use super::passwords::{self, Wanted};
 use super::segment;
 use crate::clock::Clock;
 use crate::cluster::{MemberData, Role};
@@ -18,6 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A pod is replaced after this many equal decisions in a row. That gives the leader a regular `loop_wait` to make the
 /// previous one synchronous again.
 const CONFIRMATIONS: u32 = 3;
+const CONTAINER: &str = "patroni";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replace the outdated pods of a StatefulSet one at a time, while all other members are ready, and the leader last.
@@ -35,13 +37,16 @@ pub struct Rollout {
     /// Only generate the Secret of the same name for a new cluster, or protect an existing one from pruning, and exit
     #[arg(long, conflicts_with = "prepare")]
     passwords: bool,
+    /// Only do the same for the Secret NAME-app, which has the login and the connection strings of an application
+    #[arg(long, num_args = 2, value_names = ["DATABASE", "OWNER"], conflicts_with_all = ["prepare", "passwords"])]
+    application: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Health {
     Ready,
     Unready,
-    /// No container runs, so a replacement stops nothing.
+    /// The container of the agent does not run, so a replacement stops nothing.
     Down,
     Terminating,
 }
@@ -54,13 +59,16 @@ struct Pod {
     is_outdated: bool,
     is_leader: bool,
     is_paused: bool,
+    /// The member is ready, but another container keeps its pod from being so.
+    has_failed_sidecar: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Done,
     Wait(String),
-    Replace(Pod),
+    /// With `true`, the PodDisruptionBudget must allow it.
+    Replace(Pod, bool),
 }
 
 fn text(value: &Value) -> &str {
@@ -74,11 +82,18 @@ fn items(value: &Value) -> impl Iterator<Item = &Value> {
 impl Pod {
     fn of(pod: &Value, revision: &Value) -> Self {
         let (metadata, status) = (&pod["metadata"], &pod["status"]);
+        let condition =
+            |kind: &str| items(&status["conditions"]).find(|it| it["type"] == kind).map(|it| text(&it["status"]));
+        let has_ours = items(&status["containerStatuses"]).any(|it| it["name"] == CONTAINER);
+        let ours = || items(&status["containerStatuses"]).filter(|it| it["name"] == CONTAINER || !has_ours);
+        // On a lost node the containers keep their last state, and only the condition `Ready` changes.
+        let has_failed_sidecar =
+            has_ours && condition("ContainersReady") == Some("False") && ours().all(|it| it["ready"] == true);
         let health = if !metadata["deletionTimestamp"].is_null() {
             Health::Terminating
-        } else if items(&status["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True") {
+        } else if condition("Ready") == Some("True") || has_failed_sidecar {
             Health::Ready
-        } else if items(&status["containerStatuses"]).any(|it| it["state"]["running"].is_object()) {
+        } else if ours().any(|it| it["state"]["running"].is_object()) {
             Health::Unready
         } else {
             Health::Down
@@ -91,6 +106,7 @@ impl Pod {
             is_outdated: metadata["labels"]["controller-revision-hash"] != *revision,
             is_leader: matches!(member.role, Some(Role::Primary | Role::Promoted | Role::StandbyLeader)),
             is_paused: member.pause == Some(true),
+            has_failed_sidecar,
         }
     }
 }
@@ -98,7 +114,7 @@ impl Pod {
 fn next_step(pods: &[Pod], replicas: u64) -> Step {
     let outdated = || pods.iter().filter(|pod| pod.is_outdated && pod.health != Health::Terminating);
     if let Some(down) = outdated().find(|pod| pod.health == Health::Down) {
-        return Step::Replace(down.clone());
+        return Step::Replace(down.clone(), false);
     }
     let next = outdated().min_by_key(|pod| (pod.is_leader, pod.health == Health::Ready));
     // The new template may be what an unready standby needs. An unready leader may be serving in failsafe mode.
@@ -112,20 +128,26 @@ fn next_step(pods: &[Pod], replicas: u64) -> Step {
     if pods.iter().any(|pod| pod.is_paused) {
         return Step::Wait("the cluster is in maintenance mode; `patronictl resume` ends it".to_owned());
     }
-    next.map_or(Step::Done, |pod| Step::Replace(pod.clone()))
+    // The budget counts a pod with a failed sidecar as down, and would keep the corrected sidecar out for ever.
+    next.map_or(Step::Done, |pod| Step::Replace(pod.clone(), !pods.iter().any(|pod| pod.has_failed_sidecar)))
 }
 
 impl Rollout {
     /// Passes each change of its state to `log`.
     ///
     /// # Errors
-    /// If it cannot start, or if `--prepare` or `--passwords` fails. Other failures are logged and retried.
+    /// If it cannot start, or if a task that only runs once fails. Other failures are logged and retried.
     pub fn run(&self, log: impl Fn(&str)) -> std::io::Result<()> {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let section = Map::from_iter([("labels".to_owned(), json!({}))]);
             let caller = Caller::new(Options::of(&Store::new("kubernetes", section)), Clock::system());
-            if self.passwords {
-                log(&super::passwords::ensure(&caller, &self.namespace, &self.statefulset, REQUEST_TIMEOUT).await?);
+            let (namespace, name) = (self.namespace.as_str(), self.statefulset.as_str());
+            let secret = match self.application.as_slice() {
+                [database, owner] => Some(Wanted::for_application(name, namespace, database, owner)?),
+                _ => self.passwords.then(|| Wanted::for_agents(name)).transpose()?,
+            };
+            if let Some(secret) = secret {
+                log(&passwords::ensure(&caller, (namespace, name), secret, REQUEST_TIMEOUT).await?);
                 return Ok(());
             }
             if self.prepare {
@@ -151,8 +173,8 @@ impl Rollout {
             let state = match &step {
                 Step::Done => "All pods are up to date".to_owned(),
                 Step::Wait(reason) => format!("Waiting: {reason}"),
-                Step::Replace(pod) if count < CONFIRMATIONS => format!("{} is next", pod.name),
-                Step::Replace(pod) => match self.replace(caller, pod).await {
+                Step::Replace(pod, _) if count < CONFIRMATIONS => format!("{} is next", pod.name),
+                Step::Replace(pod, evicts) => match self.replace(caller, pod, *evicts).await {
                     Ok(()) => format!("Replacing {}", pod.name),
                     Err(error) => format!("Waiting: {} cannot be replaced: {error}", pod.name),
                 },
@@ -202,12 +224,12 @@ impl Rollout {
         Ok(next_step(&pods, spec["replicas"].as_u64().unwrap_or(1)))
     }
 
-    /// An eviction obeys the PodDisruptionBudget, so a concurrent drain stops no second member. The timeout would also
+    /// An eviction obeys the PodDisruptionBudget, so a concurrent drain stops no second member. The budget would also
     /// protect pods that are down, and so prevent their repair.
-    async fn replace(&self, caller: &Caller, pod: &Pod) -> Result<(), Failure> {
+    async fn replace(&self, caller: &Caller, pod: &Pod, evicts: bool) -> Result<(), Failure> {
         let path = format!("{}/{}", self.pods_path(), segment(&pod.name));
         let options = json!({"preconditions": {"uid": pod.uid}});
-        let request = if pod.health == Health::Down {
+        let request = if !evicts {
             Request { method: hyper::Method::DELETE, path, body: Some(options) }
         } else {
             let eviction = json!({
@@ -226,6 +248,7 @@ mod tests {
     /// A pod as the API returns it, with the properties that the words name.
     fn pod((number, words): (usize, &str)) -> Pod {
         let has = |word| words.contains(word);
+        let is_ready = !has("unready") && !has("down");
         let member = json!({"role": if has("leader") { "primary" } else { "replica" }, "pause": has("paused")});
         let pod = json!({
             "metadata": {
@@ -234,8 +257,14 @@ mod tests {
                 "annotations": {"status": member.to_string()},
             },
             "status": {
-                "conditions": [{"type": "Ready", "status": if has("unready") || has("down") { "False" } else { "True" }}],
-                "containerStatuses": [{"state": {(if has("down") { "waiting" } else { "running" }): {}}}],
+                "conditions": [
+                    {"type": "Ready", "status": if is_ready && !has("sidecar") && !has("lost") { "True" } else { "False" }},
+                    {"type": "ContainersReady", "status": if is_ready && !has("sidecar") { "True" } else { "False" }},
+                ],
+                "containerStatuses": [
+                    {"name": "exporter", "ready": !has("sidecar"), "state": {"running": {}}},
+                    {"name": "patroni", "ready": is_ready, "state": {(if has("down") { "waiting" } else { "running" }): {}}},
+                ],
             },
         });
         Pod::of(&pod, &json!("2"))
@@ -244,10 +273,12 @@ mod tests {
     #[test]
     fn a_running_member_is_stopped_only_while_all_others_are_ready() {
         for (pods, expected) in [
-            ("leader, old, old", "replace db-1"),
+            ("leader, old, old", "replace db-1 by eviction"),
+            ("leader sidecar, new, sidecar", "replace db-2 by deletion"),
+            ("leader, old, new lost", "db-2 is not ready"),
             ("leader, new, new", "replace db-0"),
             ("leader, old, unready", "replace db-2"),
-            ("new down, down, down", "replace db-1"),
+            ("new down, down, down", "replace db-1 by deletion"),
             ("unready, unready, leader", "db-1 is not ready"),
             ("new down, old, leader", "db-0 is not ready"),
             ("new, terminating, leader", "db-1 is not ready"),
@@ -259,7 +290,9 @@ mod tests {
             let step = match next_step(&pods.split(',').enumerate().map(pod).collect::<Vec<_>>(), 3) {
                 Step::Done => "done".to_owned(),
                 Step::Wait(reason) => reason,
-                Step::Replace(pod) => format!("replace {}", pod.name),
+                Step::Replace(pod, evicts) => {
+                    format!("replace {} by {}", pod.name, if evicts { "eviction" } else { "deletion" })
+                }
             };
             assert!(step.contains(expected), "{pods}: {step}");
         }

@@ -32,6 +32,13 @@ impl KubernetesStore {
             return Ok(None);
         }
         let object: Object = response.read()?;
+        if object.is_foreign(&self.labels) {
+            return Err(DcsError::Refused(format!(
+                "the ConfigMap {} belongs to another application: it has data, and lacks the cluster's labels. Rename \
+                 it, or give the cluster another name",
+                object.metadata.name
+            )));
+        }
         self.note_object(object.clone());
         Ok(Some(object))
     }
@@ -110,6 +117,11 @@ impl KubernetesStore {
         time_limit: Duration,
     ) -> Result<(), DcsError> {
         let Some(place) = ObjectKind::of(name) else { return Ok(()) };
+        // Only objects with our labels are watched, and a patch would add those to any other of that name.
+        let is_unknown = expect.is_none() && !self.use_endpoints && locked(&self.state).object(place).is_none();
+        if is_unknown && self.read_object(place, time_limit).await?.is_none() {
+            return Ok(());
+        }
         let nothing = annotations(name, None);
         let over = expect.map_or(ANY, |version| version.0);
         let request = || self.write_request(place, nothing.clone(), Some(over), None);

@@ -54,6 +54,9 @@ pub struct PauseMemory {
     /// The server was stopped for a switchover during the current pause, so it may be rewound and started.
     #[serde(rename = "switched_over_in_pause")]
     pub has_switched_over: bool,
+    /// The server has been down since a cycle of the pause.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_left_stopped: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -41,7 +41,20 @@ pub(super) fn empty_data_dir(cycle: &mut Cycle<'_>) -> Step {
         let job = Job::Clone { source, upstream, basebackup_only: false };
         return clone(cycle, "bootstrap (without leader)", job, Decision::CloningWithoutLeader);
     }
+    warn_if_nobody_has_data(cycle);
     Ok(waiting(cycle))
+}
+
+/// The members cannot tell lost volumes from a member that is only late, so the operator must decide.
+fn warn_if_nobody_has_data(cycle: &mut Cycle<'_>) {
+    let are_empty = cycle.cluster.members.iter().all(|member| member.data.role == Some(Role::Uninitialized));
+    if cycle.facts.unlocked && cycle.cluster.system_id().is_some() && are_empty && !cycle.in_standby_cluster() {
+        cycle.warn(format!(
+            "The DCS says that this cluster has data, but no running member has any. Start a member that has it. If all \
+             data is lost, run `{}` and restart the agents, which then bootstrap the cluster again",
+            cycle.view.me.removal_command
+        ));
+    }
 }
 
 /// The record can be left over from an earlier cluster on this host. It counts until the host's report shows that.

@@ -15,7 +15,10 @@ pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
         cycle.memory.pause.has_switched_over = false;
         cycle.memory.repair.remove_data = false;
     }
-    cycle.memory.pause.was_paused = cycle.facts.paused;
+    let memory = &mut cycle.memory.pause;
+    memory.is_left_stopped =
+        !cycle.facts.running && (cycle.facts.paused || memory.was_paused && memory.is_left_stopped);
+    memory.was_paused = cycle.facts.paused;
     Ok(None)
 }
 

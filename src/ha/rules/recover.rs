@@ -51,6 +51,9 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     cycle.warn("Postgresql is not running.");
+    if continues_after_pause(cycle) && cycle.acquire()?.is_some() && cycle.activate_watchdog()? {
+        return start_primary(cycle).map(Some);
+    }
     let lease = if cycle.facts.has_lock { cycle.renew()? } else { None };
     let time_limit = cycle.view.global.primary_start_timeout;
     if lease.is_some() && time_limit.is_zero() && candidates::exists(cycle, None)? {
@@ -103,6 +106,23 @@ fn was_primary(cycle: &Cycle<'_>) -> bool {
     let crashed = matches!(cycle.view.server.state, PgState::Crashed | PgState::Running);
     let primary = cycle.role == Role::Primary && !facts.recovery_files;
     starts_by_itself && crashed && primary && !cycle.in_standby_cluster() && !has_successor(cycle)
+}
+
+/// Whether a pause has just ended in which the end of its container shut down the primary of a cluster without other
+/// members. On a host, that server would have kept running. There is nobody to elect instead, and a start as a standby
+/// would empty its unlogged tables.
+fn continues_after_pause(cycle: &Cycle<'_>) -> bool {
+    let (view, cluster) = (cycle.view, &cycle.cluster);
+    let Some(control) = &view.server.facts.control else { return false };
+    let keys = cluster.members.iter().map(|member| member.name.as_str());
+    let failsafe = cluster.failsafe.iter().flat_map(|members| members.keys());
+    let recorded = failsafe.chain(&cluster.sync.leader).chain(&cluster.sync.sync_standby).map(String::as_str);
+    let is_alone = keys.chain(recorded).all(|name| name == cycle.me()) && cycle.facts.unlocked;
+    // The operator may have put older data in place during the pause.
+    let is_current = cluster.status.optime.is_some_and(|lsn| lsn <= control.checkpoint_lsn) && !has_successor(cycle);
+    let was_primary = control.state == ControlState::ShutDown && !view.server.facts.recovery_files;
+    let may_lead = !cycle.facts.nofailover && !cycle.facts.paused && !cycle.in_standby_cluster();
+    view.me.ends_container && cycle.memory.pause.is_left_stopped && is_alone && is_current && was_primary && may_lead
 }
 
 /// Whether the DCS shows a later timeline. The lock alone does not exclude that: a renewal that was delayed beyond the

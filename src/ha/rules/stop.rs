@@ -30,7 +30,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 pub(super) fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), EarlyExit> {
     let leads = cycle.memory.lease_until.is_some();
     cycle.emit(if leads { Event::Demoting(Cause::Shutdown) } else { Event::Stopping(Cause::Shutdown) });
-    let leave = cycle.facts.paused && cycle.view.stopping;
+    // A server that cannot outlive the agent would be killed, and lose the contents of its unlogged tables.
+    let leave = cycle.facts.paused && cycle.view.stopping && !cycle.view.me.ends_container;
     let exit = Exit { leave_postgres: leave || exit.leave_postgres, ..exit };
     cycle.memory.process_end = Some(ProcessEnd::new(exit, cycle.view.now));
     cycle.memory.demotion = None;

@@ -46,6 +46,8 @@ pub(crate) fn view() -> View {
         site: None,
         raft_address: None,
         reserves_timelines: None,
+        ends_container: false,
+        removal_command: String::new(),
     };
     let view = View {
         cycle: 7,

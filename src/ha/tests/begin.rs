@@ -307,3 +307,14 @@ fn existing_data_is_adopted_or_refused() {
         "data dir for the cluster is not empty, but system ID is invalid; consider doing reinitialize",
     );
 }
+
+#[test]
+fn the_operator_learns_that_no_member_has_the_data_of_an_initialized_cluster() {
+    let warns = |role| {
+        let view = nothing().cluster_with(|c| c.initialize = Some(SYSTEM_ID.to_string())).member("b", 0);
+        let trace =
+            logs(view.member_with("b", |m| m.data.role = Some(role)), world(), "waiting for leader to bootstrap");
+        format!("{:?}", trace.finish).contains("no running member has any")
+    };
+    assert_eq!([Role::Uninitialized, Role::Replica].map(warns), [true, false]);
+}

@@ -381,3 +381,13 @@ fn a_superseded_primary_is_not_started_before_it_is_rewound() {
     let without_rewind = stopped(&memory).change(|v| v.global.use_pg_rewind = false);
     assert_eq!(run(&without_rewind, &world()).job().map(Job::kind), Some(JobKind::Follow));
 }
+
+#[test]
+fn a_pause_leaves_the_server_running_only_if_it_can_outlive_the_agent() {
+    let stopping = |ends_container| {
+        let view = view().primary().leader("a").paused();
+        run(&view.change(|v| (v.stopping, v.me.ends_container) = (true, ends_container)), &world())
+    };
+    assert!(stopping(false).job().is_none() && stopping(false).finish.exit.is_some_and(|exit| exit.leave_postgres));
+    assert!(matches!(stopping(true).job(), Some(Job::Stop { mode: StopMode::Fast, .. })));
+}

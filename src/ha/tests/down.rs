@@ -42,6 +42,31 @@ fn a_crashed_primary_is_started_in_place_under_the_lock() {
 }
 
 #[test]
+fn the_only_member_continues_as_the_primary_after_its_container_ended_in_a_pause() {
+    let stopped = || {
+        let view = view().primary().down(S::ShutDown).change(|v| v.me.ends_container = true);
+        let checkpoint = view.server.facts.control.as_ref().unwrap().checkpoint_lsn;
+        view.cluster_with(|cluster| cluster.status.optime = Some(checkpoint))
+    };
+    let paused = run(&stopped().paused(), &world());
+    assert_eq!(paused.job(), None);
+    let resumed = || stopped().change(|v| v.memory = paused.finish.memory.clone());
+    does(resumed(), world(), IN_PLACE, Some(JobKind::StartPrimary));
+    for view in [
+        stopped(),
+        resumed().member("b", 1000),
+        resumed().cluster_with(|cluster| cluster.sync.sync_standby = vec!["b".into()]),
+        resumed().cluster_with(|cluster| cluster.status.optime = Some(Lsn(1 << 40))),
+        super::histories::reserved(resumed(), 2, Some("b")),
+        resumed().tagged(serde_json::json!({"nofailover": true})),
+        resumed().change(|v| v.server.facts.recovery_files = true),
+        resumed().change(|v| v.me.ends_container = false),
+    ] {
+        does(view, world(), SECONDARY, Some(JobKind::Follow));
+    }
+}
+
+#[test]
 fn a_primary_that_holds_the_lock_after_a_successor_is_started_as_a_standby() {
     use super::histories::{published, reserved};
     does(published(crashed(S::ShutDown), 900), world(), READ_ONLY, Some(JobKind::Follow));

@@ -29,7 +29,7 @@ fn policy(instance: &Instance, check: &Check) -> Policy {
 fn repository(instance: &Instance, policy: &Policy, cancel: &Cancel) -> Repository {
     let backup = &instance.settings().backup;
     let mut repository = Repository::new(&backup.program, backup.dir.join("check.conf"), policy, cancel);
-    repository.name.clone_from(&backup.name);
+    (repository.name, repository.is_foreign) = (backup.name.clone(), backup.name.is_some());
     repository
 }
 

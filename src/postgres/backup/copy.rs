@@ -56,7 +56,8 @@ pub struct SideCopy {
 pub struct Roles {
     pub superuser_password: Option<String>,
     pub replication: PgUser,
-    pub rewind: PgUser,
+    /// `None`: the superuser serves for pg_rewind.
+    pub rewind: Option<PgUser>,
 }
 
 pub struct NewCluster {
@@ -119,10 +120,11 @@ impl<'a> Request<'a> {
         }
         let placement = Placement::Below(tablespaces.clone());
         let mut recovery = self.recovery(&contents, installation.clone(), placement, Some((data_dir, current))).await?;
-        let (Resolved { plan, loss, mut warnings }, server) = match self.recover(&mut recovery, &contents).await {
-            Ok(recovered) => recovered,
-            Err(error) => return self.undo(&installation, vec![tablespaces], error).await,
-        };
+        let (Resolved { plan, loss, mut warnings }, server) =
+            match self.recover(&mut recovery, &contents, Ending::Promote).await {
+                Ok(recovered) => recovered,
+                Err(error) => return self.undo(&installation, vec![tablespaces], error).await,
+            };
         let mut rescue = None;
         if let (Target::BeforeDrop(table), Some(loss)) = (self.target, loss) {
             self.activity.begin("counting the rows");
@@ -141,15 +143,16 @@ impl<'a> Request<'a> {
         &self,
         recovery: &mut Recovery<'_>,
         contents: &Contents<'_>,
+        ending: Ending,
     ) -> Result<(Resolved, Scratch), PgError> {
         let resolved = target::resolve(recovery, contents, self.target, self.timeline).await?;
-        let mut server = recovery.replay(resolved.plan.point, Ending::Promote).await.map_err(sources::conclusive)?;
+        let mut server = recovery.replay(resolved.plan.point, ending).await.map_err(sources::conclusive)?;
         if let Placement::Below(parent) = &recovery.placement
             && tablespaces(self.dir).values().any(|location| !location.starts_with(parent))
         {
             recovery.stop(server).await?;
             self.move_tablespaces(parent, recovery.survey.major).await?;
-            server = recovery.replay(resolved.plan.point, Ending::Promote).await?;
+            server = recovery.replay(resolved.plan.point, ending).await?;
         }
         Ok((resolved, server))
     }
@@ -174,8 +177,13 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    /// Leaves a stopped primary.
-    pub async fn new_cluster(&self, installation: Installation, roles: &Roles) -> Result<NewCluster, PgError> {
+    /// Leaves a stopped primary. One that `continues` in the stanza keeps the WAL of its new timeline for the archiver.
+    pub async fn new_cluster(
+        &self,
+        installation: Installation,
+        roles: &Roles,
+        continues: bool,
+    ) -> Result<NewCluster, PgError> {
         let contents = Contents::read_for(self.repository, None, self.target, self.backup).await?;
         let (mut locations, mut unreadable) = (vec![self.dir.to_owned()], Vec::new());
         for backup in contents.backups() {
@@ -190,7 +198,8 @@ impl<'a> Request<'a> {
         for (backup, error) in unreadable {
             recovery.reject(backup, error).await?;
         }
-        match self.adapt(&mut recovery, &contents, roles).await {
+        let ending = if continues { Ending::PromoteForCluster } else { Ending::Promote };
+        match self.adapt(&mut recovery, &contents, roles, ending).await {
             Err(error) => self.undo(&installation, locations, error).await,
             done => done,
         }
@@ -201,13 +210,14 @@ impl<'a> Request<'a> {
         recovery: &mut Recovery<'_>,
         contents: &Contents<'_>,
         roles: &Roles,
+        ending: Ending,
     ) -> Result<NewCluster, PgError> {
-        let (Resolved { plan, mut warnings, .. }, server) = self.recover(recovery, contents).await?;
+        let (Resolved { plan, mut warnings, .. }, server) = self.recover(recovery, contents, ending).await?;
         let session = server.connect("postgres").await?;
         if let Some(secret) = &roles.superuser_password {
             password::set(&session, &recovery.installation.superuser, secret, Commit::Local).await?;
         }
-        users::create_in_copy(&session, &roles.replication, Some(&roles.rewind)).await?;
+        users::create_in_copy(&session, &roles.replication, roles.rewind.as_ref()).await?;
         // A clone would take the changes that are meant for its source.
         let sql = "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled RETURNING subname";
         for row in session.query(sql).await? {

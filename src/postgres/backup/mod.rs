@@ -10,6 +10,7 @@ mod dropped;
 pub mod jobs;
 pub mod kept;
 pub mod lag;
+pub(super) mod origin;
 mod output;
 mod pgbackrest;
 mod reader;

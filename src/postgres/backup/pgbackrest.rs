@@ -45,6 +45,8 @@ pub struct Repository {
     pub name: Option<String>,
     /// This is the small repository of one kept backup, inside the repository that the other fields describe.
     pub kept: Option<String>,
+    /// The variables of pgBackRest in this process describe another repository.
+    pub is_foreign: bool,
     /// The path in the storage, without a trailing slash.
     root: String,
 }
@@ -57,9 +59,11 @@ impl Repository {
 
     pub(super) fn of_section(section: &backup::Backup, cancel: &Cancel) -> Result<Self, PgError> {
         match (&section.policy, section.name.clone()) {
-            (Some(policy), name) => {
-                Ok(Self { name, ..Self::new(&section.program, section.config_file(), policy, cancel) })
-            }
+            (Some(policy), name) => Ok(Self {
+                is_foreign: name.is_some(),
+                name,
+                ..Self::new(&section.program, section.config_file(), policy, cancel)
+            }),
             (None, Some(name)) => failure(format!("this cluster has no repository {name}; see patronictl backup list")),
             (None, None) => failure("this cluster has no backups; see patronictl backup enable"),
         }
@@ -70,7 +74,17 @@ impl Repository {
         let (stanza, place, cancel) = (policy.stanza.clone(), policy.place(), cancel.clone());
         let root =
             policy.location().filter(|it| !it.path.is_empty()).map(|it| format!("/{}", it.path)).unwrap_or_default();
-        Self { program: program.to_owned(), config_file, stanza, place, cancel, name: None, kept: None, root }
+        Self {
+            program: program.to_owned(),
+            config_file,
+            stanza,
+            place,
+            cancel,
+            name: None,
+            kept: None,
+            is_foreign: false,
+            root,
+        }
     }
 
     #[must_use]
@@ -96,7 +110,7 @@ impl Repository {
     /// pgBackRest prefers its environment to its file, and the agent's environment describes the first repository.
     fn foreign_variables(&self) -> Vec<String> {
         let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-        names.filter(|name| self.name.is_some() && name.starts_with("PGBACKREST_")).collect()
+        names.filter(|name| self.is_foreign && name.starts_with("PGBACKREST_")).collect()
     }
 
     fn command(&self, name: &str) -> Program {

@@ -26,7 +26,13 @@ const RESERVED: [&str; 6] =
     ["command", "no_params", "keep_existing_recovery_conf", "recovery_conf", "scope", "datadir"];
 
 /// Runs initdb with the configured options, then appends `bootstrap.pg_hba` and backs up the configuration files.
-pub async fn initdb(instance: &Instance, cancel: &Cancel) -> Result<(), PgError> {
+///
+/// `check` runs meanwhile. If it fails, the data directory stays marked as unfinished.
+pub async fn initdb(
+    instance: &Instance,
+    check: impl Future<Output = Result<(), PgError>>,
+    cancel: &Cancel,
+) -> Result<(), PgError> {
     prepare_directory(instance).await?;
     let settings = instance.settings();
     let options = settings.bootstrap.as_ref().map(|b| b.initdb.clone()).unwrap_or_default();
@@ -40,9 +46,10 @@ pub async fn initdb(instance: &Instance, cancel: &Cancel) -> Result<(), PgError>
     if let Some(file) = &password_file {
         program = program.arg(format!("--pwfile={}", file.0.display()));
     }
-    let finished =
-        program.arg(instance.data_dir()).input(unfinished::mark(instance, Writer::Initdb)?).run(cancel).await?;
+    let program = program.arg(instance.data_dir()).input(unfinished::mark(instance, Writer::Initdb)?);
+    let (finished, checked) = tokio::join!(program.run(cancel), check);
     drop(password_file);
+    let finished = checked.and(finished)?;
     if !finished.success() {
         return Err(PgError::Program(format!("initdb exited with code={}", finished.code)));
     }
@@ -117,6 +124,22 @@ pub async fn custom_bootstrap(configuration: &Configuration, cancel: &Cancel) ->
         configuration.custom_bootstrap.set(CustomBootstrap::default());
     }
     result
+}
+
+/// `restore` fills the data directory. It gives the roles their passwords, so the first start needs no passwordless access.
+pub async fn from_backup(
+    configuration: &Configuration,
+    restore: impl Future<Output = Result<(), PgError>>,
+) -> Result<StartAs, PgError> {
+    let instance = &*configuration.instance;
+    prepare_directory(instance).await?;
+    // After an interruption, the marker makes the next agent release the key `initialize`, and begin again.
+    let _marker = unfinished::mark(instance, Writer::Script)?;
+    restore.await?;
+    after_creation(instance).await?;
+    config_writer::remove_recovery_files(configuration)?;
+    finish_files(instance).await?;
+    unfinished::finish(instance).await.map(|()| StartAs::Primary)
 }
 
 async fn run_method(

@@ -6,9 +6,9 @@ use super::machine::Machine;
 use super::{say, text};
 use crate::clock::Clock;
 use crate::cluster::backup::Target;
-use crate::config::backup::{DISCARD, Policy, ScratchParameters, Secrets, add_options, names};
+use crate::config::backup::{Policy, ScratchParameters, Secrets, add_options, detached, names};
+use crate::config::patch;
 use crate::config::settings::PgUser;
-use crate::config::{patch, permanent_slots_key};
 use crate::membership::{REPLICATION_USER, REWIND_USER, State};
 use crate::postgres::PgError;
 use crate::postgres::backup::copy::{Request, Roles, major_for};
@@ -111,7 +111,7 @@ impl Source {
         let path = |key: &str| Path::new(local.get(key).and_then(Value::as_str).unwrap_or_default());
         let user = |name: &str| PgUser { username: Some(name.to_owned()), ..PgUser::default() };
         let superuser_password = state.secrets.superuser_password.clone();
-        let roles = Roles { superuser_password, replication: user(REPLICATION_USER), rewind: user(REWIND_USER) };
+        let roles = Roles { superuser_password, replication: user(REPLICATION_USER), rewind: Some(user(REWIND_USER)) };
         let (bin_dir, postgres) = (path("bin_dir").to_owned(), path("bin_dir").join("postgres"));
         let installation = Installation {
             bin_dir,
@@ -130,7 +130,7 @@ impl Source {
                 dir: path("data_dir"),
                 activity,
             };
-            request.new_cluster(installation, &roles).await
+            request.new_cluster(installation, &roles, false).await
         })?;
         say(format!("Restored to {}", restored.plan.description));
         restored.warnings.iter().for_each(|warning| say(format!("WARNING: {warning}")));
@@ -139,21 +139,10 @@ impl Source {
     }
 }
 
-/// Removes what would reach the repository or the clients of the cluster that was backed up, which may still exist.
-fn adapt(mut saved: Map<String, Value>, defaults: &Value) -> Map<String, Value> {
+/// The backup's configuration takes precedence over the defaults of `init`.
+fn adapt(saved: Map<String, Value>, defaults: &Value) -> Map<String, Value> {
     let mut dynamic = defaults.as_object().cloned().unwrap_or_default();
-    saved.shift_remove(permanent_slots_key(&saved));
-    patch(&mut dynamic, &saved);
-    let parameters =
-        json!({"archive_mode": "on", "archive_command": DISCARD, "archive_library": null, "restore_command": null});
-    let detached = json!({"backup": null, "pause": null, "standby_cluster": null,
-        "postgresql": {"parameters": parameters, "recovery_conf": null, "create_replica_methods": null}});
-    patch(&mut dynamic, detached.as_object().unwrap_or(&Map::new()));
-    if let Some(of_primary) =
-        dynamic.get_mut("postgresql").and_then(|it| it.get_mut("parameters_primary")?.as_object_mut())
-    {
-        of_primary.retain(|name, _| !name.starts_with("archive_"));
-    }
+    patch(&mut dynamic, &detached(saved));
     dynamic
 }
 

@@ -1,6 +1,7 @@
 //! Backups of a cluster with a hand-written configuration, to an S3 server on loopback.
 
 mod damage;
+mod origin;
 mod repositories;
 mod rewind;
 mod unusual;

@@ -15,7 +15,10 @@ const EVERYTHING: &str = "tls.existingSecret=tls,siteFromZone=true,monitoring.po
     tolerations[0].operator=Exists,priorityClassName=high,podLabels.team=a,podAnnotations.note=b,resources.limits.memory=2Gi,\
     extraVolumes[0].name=more,extraVolumes[0].secret.secretName=more,extraVolumeMounts[0].name=more,\
     extraVolumeMounts[0].mountPath=/more,postgresql.pgHba={hostssl app app all cert},synchronous.mode=on,\
-    synchronous.strict=true,synchronous.count=2,postgresql.parameters.max_connections=200";
+    synchronous.strict=true,synchronous.count=2,postgresql.parameters.max_connections=200,application.database=shop,\
+    sidecars[0].name=exporter,sidecars[0].image=exporter,sidecars[0].ports[0].containerPort=9187,\
+    services.primary.type=LoadBalancer,services.replicas.annotations.a=b,fromBackup.repo=s3://b/prod,fromBackup.stanza=db,\
+    fromBackup.existingSecret=source,fromBackup.options.repo1-s3-region=x,fromBackup.timeline=3,fromBackup.to=yesterday 9:30";
 
 fn helm(arguments: &[&str]) -> Result<String, String> {
     helm_without_secret(&[arguments, &["--set", "passwords.existingSecret=demo"]].concat())
@@ -38,7 +41,11 @@ fn objects(text: &str) -> Vec<Value> {
 }
 
 fn of_kind<'a>(all: &'a [Value], kind: &str) -> &'a Value {
-    all.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
+    let runs_before = |it: &Value| it["metadata"]["annotations"]["argocd.argoproj.io/hook"] == "PreSync";
+    all.iter()
+        .filter(|object| object["kind"] == kind)
+        .min_by_key(|object| runs_before(object))
+        .unwrap_or_else(|| panic!("no {kind}"))
 }
 
 #[apply(system_test)]
@@ -115,7 +122,10 @@ fn options_reach_the_agent_and_prometheus() {
     let global = &settings.global;
     assert_eq!((global.synchronous_mode, global.synchronous_mode_strict), (SynchronousMode::On, true));
     assert_eq!(global.synchronous_node_count, 2);
-    assert!(settings.restapi.api_url().starts_with("https://"));
+    assert!(settings.restapi.api_url().starts_with("https://") && settings.reload_certificates);
+    let origin = patroni::config::backup::Origin::of(settings.bootstrap.as_ref()).unwrap().unwrap();
+    assert_eq!((origin.source.unwrap().place(), origin.timeline), ("s3://b/prod (stanza db)".to_owned(), Some(3)));
+    assert_eq!(of_kind(&all, "NetworkPolicy")["spec"]["ingress"][2]["ports"][1]["port"], 9187);
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/prometheus/patroni.rules.yml");
     let rules = yaml::load(&std::fs::read_to_string(rules).unwrap(), "rules").unwrap();
     assert_eq!(of_kind(&all, "PrometheusRule")["spec"], rules, "copy the rules to deploy/helm/files");
@@ -173,6 +183,14 @@ fn mistakes_are_refused_by_key() {
         ("monitoring.podMonitor=true", "networkPolicy.restApi"),
         ("backup.repo=s3://key:secret@bucket", "repo"),
         ("backup.retention=14", "retention"),
+        ("fromBackup.continue=true", "needs backup.repo"),
+        ("fromBackup.continue=true,fromBackup.to=yesterday,backup.repo=/a,backup.encrypt=false", "excludes the other"),
+        ("fromBackup.to=yesterday", "needs repo and stanza"),
+        ("fromBackup.repo=/a/,fromBackup.stanza=demo,backup.repo=/a,backup.encrypt=false", "stanza of its source"),
+        ("fromBackup.repo=/a,fromBackup.stanza=db,fromBackup.options.repo1-s3-key=a", "is a secret"),
+        ("application.database=shop,application.owner=replicator", "owner"),
+        ("application.database=a;b", "database"),
+        ("sidecars[0].name=patroni,sidecars[0].image=a", "name"),
         ("backup.repo=/a", "needs a passphrase"),
         ("backup.repo=/a,backup.encrypt=false,backup.options.repo1-s3-key=a", "is a secret"),
         ("backup.repo=/a,backup.encrypt=false,postgresql.parameters.archive_command=cp", "remove archive_command"),
@@ -230,6 +248,22 @@ fn services_keep_the_state_or_need_no_special_rights() {
     assert!(!all.iter().any(|it| it["rules"].to_string().contains("endpoint")));
 }
 
+#[apply(system_test)]
+#[needs(Helm)]
+fn no_role_can_read_change_or_delete_an_object_of_another_name() {
+    for store in ["store=configmaps", "store=endpoints"] {
+        let all = objects(&helm_without_secret(&["template", "demo", "--set", store, "--set", EVERYTHING]).unwrap());
+        for rule in all.iter().filter(|it| it["kind"] == "Role").flat_map(|role| role["rules"].as_array().unwrap()) {
+            let is_open = |verb: &Value| ["list", "watch", "create"].contains(&verb.as_str().unwrap());
+            let needs_names =
+                !rule["verbs"].as_array().unwrap().iter().all(is_open) || rule["resources"][0] == "pods/eviction";
+            let names = rule["resourceNames"].as_array().filter(|names| !names.is_empty());
+            assert_eq!(names.is_some(), needs_names, "{rule}");
+            assert!(names.into_iter().flatten().all(|name| name.as_str().unwrap().contains("demo")), "{rule}");
+        }
+    }
+}
+
 /// A link would break a copy of the chart.
 #[apply(system_test)]
 fn the_chart_has_no_symbolic_links() {
@@ -246,6 +280,16 @@ fn comparable(mut object: Value) -> Value {
     if let Some(list) = object.pointer_mut("/spec/template/spec/containers/0/env") {
         let named = |entry: &Value| (entry["name"].as_str().unwrap().to_owned(), entry.clone());
         *list = Value::Object(list.as_array().unwrap().iter().map(named).collect());
+    }
+    // Kustomize gives the objects of the Citus variant other names, so the plain roles cannot be limited by name.
+    if let Some(rules) = object.get_mut("rules") {
+        let each = |rule: &Value, key: &str| rule[key].as_array().unwrap().clone();
+        let rights = rules.as_array().unwrap().iter().flat_map(|rule| {
+            each(rule, "verbs")
+                .into_iter()
+                .map(|verb| (format!("{verb} {} {}", rule["apiGroups"], rule["resources"]), json!(true)))
+        });
+        *rules = Value::Object(rights.collect());
     }
     object
 }
@@ -265,11 +309,13 @@ fn the_plain_manifests_match_the_chart() {
         // Defaults that the chart spells out.
         "/httpGet/scheme: \"HTTP\"",
         "/dcs/synchronous_node_count: 1",
+        "/spec/type: \"ClusterIP\"",
     ];
     let values = "store=endpoints,endpointSlice=false";
     let by_name = |objects: Vec<Value>| -> Value {
-        let shared =
-            objects.into_iter().filter(|o| !matches!(o["kind"].as_str(), Some("Kustomization" | "Secret" | "Job")));
+        let shared = objects
+            .into_iter()
+            .filter(|o| o["kind"] != "Kustomization" && o["metadata"]["annotations"]["helm.sh/hook"].is_null());
         Value::Object(shared.map(|o| (format!("{} {}", o["kind"], o["metadata"]["name"]), comparable(o))).collect())
     };
     let chart = by_name(render(&["--set", values]));

@@ -488,7 +488,7 @@ fn a_new_cluster_is_bootstrapped() {
         });
         node.server = Server::new(Arc::new(settings), patroni::clock::Clock::system());
         let (_owner, cancel) = never();
-        bootstrap::initdb(&node.server.instance, &cancel).await.unwrap();
+        node.server.initdb(cancel.clone()).await.unwrap();
         assert!(node.server.control.read().await.unwrap().checksums);
         // The lines from initdb trust all users and come first.
         std::fs::write(node.data().join("pg_hba.conf"), node::HBA).unwrap();
@@ -534,7 +534,7 @@ fn a_custom_method_makes_a_cluster() {
         });
         node.server = Server::new(Arc::new(settings), patroni::clock::Clock::system());
         let (_owner, cancel) = never();
-        let start = bootstrap::custom_bootstrap(&node.server.configuration, &cancel).await.unwrap();
+        let start = node.server.custom_bootstrap(cancel.clone()).await.unwrap();
         let args = std::fs::read_to_string(script.with_extension("args")).unwrap();
         assert_eq!(args.trim(), format!("--scope=batman --datadir={} --level=3", node.data().display()));
         node.server.write_config(&start).await.unwrap();

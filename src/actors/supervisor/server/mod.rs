@@ -46,6 +46,8 @@ pub(super) struct Server {
     pub clock: Clock,
     wake: Recipient<Wake>,
     watcher: RefCell<Option<Recipient<ServerMoved>>>,
+    /// The config store.
+    pub inherit: RefCell<Option<Recipient<crate::actors::config_store::Inherit>>>,
     /// Updates the files when a new role has different settings.
     applier: RefCell<Option<Recipient<RoleSettingsChanged>>>,
     /// Notifies the Citus coordinator of primary changes.
@@ -159,6 +161,7 @@ impl Server {
             clock,
             wake,
             watcher: RefCell::new(None),
+            inherit: RefCell::new(None),
             applier: RefCell::new(None),
             announcer: RefCell::new(None),
             pools: RefCell::new(None),

@@ -1,0 +1,68 @@
+//! New clusters beside the backups of an earlier one: the bootstrap method `from_backup`, and initdb.
+
+use super::ctl;
+use crate::cluster::harness::{Cluster, NodeOptions, shell};
+use serde_json::{Value, json};
+
+/// Starts a cluster of one member whose initial configuration has this section `backup`.
+fn start(name: &str, backup: &Value, from_backup: Option<Value>) -> Cluster {
+    let mut config = json!({"bootstrap": {"dcs": {"backup": backup, "postgresql": {"parameters": {"work_mem": format!("{}MB", name.len())}}}}});
+    if let Some(section) = from_backup {
+        (config["bootstrap"]["method"], config["bootstrap"]["from_backup"]) = (json!("from_backup"), section);
+        config["postgresql"] = json!({"authentication": {"replication": {"username": "replicator", "password": name}}});
+    }
+    let mut cluster = Cluster::new(name);
+    cluster.add(NodeOptions::new(0).with(config));
+    cluster
+}
+
+#[track_caller]
+fn is_refused(cluster: &Cluster, reason: &str) {
+    cluster.wait("the failure of the bootstrap", 90, || cluster.nodes[0].log().contains("Failed to bootstrap cluster"));
+    assert!(cluster.nodes[0].log().contains(reason), "{}", cluster.logs());
+    assert!(cluster.writable().is_empty() && !cluster.nodes[0].data_dir.join("PG_VERSION").exists());
+}
+
+fn await_backup(cluster: &Cluster) {
+    cluster.wait_leader(90);
+    cluster.wait("a backup", 90, || cluster.nodes[0].get("/backup").json()["last_backup"].is_object());
+}
+
+#[apply(system_test)]
+#[needs(PackagedPostgres)]
+fn a_lost_cluster_is_continued_or_copied_and_never_replaced_by_an_empty_one() {
+    let storage = Cluster::new("origin-storage");
+    let repo = storage.dir.join("repo");
+    let stanza = |name: &str| json!({"repo": repo, "stanza": name, "encrypt": false});
+    let lost = start("lost", &stanza("prod"), None);
+    await_backup(&lost);
+    ctl(&lost, &["edit-config", "--force", "-p", "max_prepared_transactions=3"], 0);
+    lost.wait_cycles(0, 2);
+    lost.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS n").unwrap();
+    ctl(&lost, &["backup", "now"], 0);
+    let time = lost.nodes[0].sql("SELECT now()").unwrap();
+    lost.nodes[0].sql("INSERT INTO t VALUES (2)").unwrap();
+    ctl(&lost, &["backup", "verify"], 0);
+    drop(lost);
+
+    is_refused(&start("empty", &stanza("prod"), None), "has the backups of another cluster");
+    let copy = json!({"repo": repo, "stanza": "prod", "to": time});
+    is_refused(&start("twin", &stanza("prod"), Some(copy.clone())), "a copy must not write to");
+    is_refused(&start("nothing", &stanza("new"), Some(json!({"continue": true}))), "has no backups");
+
+    let state = "SELECT sum(n), current_setting('max_prepared_transactions'), current_setting('work_mem') FROM t";
+    let staging = start("staging", &stanza("staging"), Some(copy.clone()));
+    await_backup(&staging);
+    assert_eq!(staging.nodes[0].sql(state).unwrap(), "1|3|7MB");
+    assert_eq!(shell(&repo, "find archive/prod -name '*.history'").1, "");
+    drop(staging);
+    is_refused(&start("older", &stanza("staging"), Some(copy)), "newer than the source");
+
+    let again = start("continued", &stanza("prod"), Some(json!({"continue": true})));
+    await_backup(&again);
+    assert_eq!(again.nodes[0].sql(state).unwrap(), "3|3|9MB");
+    assert!(ctl(&again, &["show-config"], 0).contains("max_prepared_transactions: 3"));
+    // That restores a backup of the lost cluster, and replays the WAL of both.
+    ctl(&again, &["backup", "verify"], 0);
+    assert_eq!(again.nodes[0].get("/backup").json()["last_backup"]["timeline"], 1);
+}
