@@ -23,8 +23,11 @@ pub(super) fn apply(local: &Section<'_>, dynamic: &Map<String, Value>, settings:
     }
     let Some(mut policy) = Policy::of_dynamic(dynamic, &settings.scope) else { return };
     policy.add_group(settings.citus.as_ref().map(|citus| citus.group));
-    policy.problems.extend(conflict_with_origin(settings, &policy));
-    let start = command(&settings.backup.program, &settings.backup.config_file(), &policy.stanza);
+    let conflict = conflict_with_origin(settings, &policy);
+    // Both commands then fail, so the WAL is kept until the stanza has been corrected.
+    let program = if conflict.is_some() { "/bin/false".as_ref() } else { settings.backup.program.as_path() };
+    let start = command(program, &settings.backup.config_file(), &policy.stanza);
+    policy.problems.extend(conflict);
     // The repository of a standby cluster does not get the WAL of its source.
     let restores = settings.global.standby_cluster.is_none();
     let (postgresql, mut is_taken) = (&mut settings.postgresql, false);

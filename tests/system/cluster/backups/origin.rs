@@ -7,6 +7,9 @@ use serde_json::{Value, json};
 /// Starts a cluster of one member whose initial configuration has this section `backup`.
 fn start(name: &str, backup: &Value, from_backup: Option<Value>) -> Cluster {
     let mut config = json!({"bootstrap": {"dcs": {"backup": backup, "postgresql": {"parameters": {"work_mem": format!("{}MB", name.len())}}}}});
+    if name == "lost" {
+        config["bootstrap"]["dcs"]["postgresql"]["parameters"]["max_prepared_transactions"] = json!(3);
+    }
     if let Some(section) = from_backup {
         (config["bootstrap"]["method"], config["bootstrap"]["from_backup"]) = (json!("from_backup"), section);
         config["postgresql"] = json!({"authentication": {"replication": {"username": "replicator", "password": name}}});
@@ -36,10 +39,9 @@ fn a_lost_cluster_is_continued_or_copied_and_never_replaced_by_an_empty_one() {
     let stanza = |name: &str| json!({"repo": repo, "stanza": name, "encrypt": false});
     let lost = start("lost", &stanza("prod"), None);
     await_backup(&lost);
-    ctl(&lost, &["edit-config", "--force", "-p", "max_prepared_transactions=3"], 0);
-    lost.wait_cycles(0, 2);
     lost.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS n").unwrap();
-    ctl(&lost, &["backup", "now"], 0);
+    // The times of backups are whole seconds, and the first must end before the target.
+    lost.nodes[0].sql("SELECT pg_sleep(2)").unwrap();
     let time = lost.nodes[0].sql("SELECT now()").unwrap();
     lost.nodes[0].sql("INSERT INTO t VALUES (2)").unwrap();
     ctl(&lost, &["backup", "verify"], 0);
