@@ -20,7 +20,7 @@ fn clusters_with_the_settings_of_init_survive_operations() {
 
 #[test]
 fn clusters_with_a_delayed_reporting_member_survive_operations() {
-    assert!(survive(0, 40, reporting).promotions > 0, "hardly anything happened");
+    assert!(survive(1, 40, reporting).promotions > 0, "hardly anything happened");
 }
 
 #[test]
