@@ -431,9 +431,10 @@ fn a_site_that_was_found_at_startup_survives_changes() {
 #[test]
 fn a_copy_does_not_archive_to_the_stanza_of_its_source() {
     let archive_command = |stanza: &str| {
-        let bootstrap = json!({"method": "from_backup", "from_backup": {"repo": "/r", "stanza": "prod"},
-            "dcs": {"backup": {"repo": "/r", "stanza": stanza}}});
-        settings_with(json!({"bootstrap": bootstrap})).postgresql.parameters["archive_command"].clone()
+        let bootstrap = json!({"method": "from_backup", "from_backup": {"repo": "/r", "stanza": "prod"}});
+        let (mut config, _) = with(json!({"bootstrap": bootstrap})).unwrap();
+        config.set_dynamic(&map(json!({"backup": {"repo": "/r", "stanza": stanza}}))).unwrap();
+        config.settings().postgresql.parameters["archive_command"].clone()
     };
     assert!(archive_command("prod").starts_with("/bin/false "));
     assert!(archive_command("staging").contains("pgbackrest --config"));
