@@ -11,6 +11,8 @@ use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Standstill, succession};
 use crate::ha::operation::is_in_service;
 use std::time::Duration;
+use tracing::Dispatch;
+use tracing::instrument::WithSubscriber;
 
 const POLL: Duration = Duration::from_millis(250);
 
@@ -26,7 +28,8 @@ pub async fn run(context: &mut Context<'_>, args: &Wait) -> Result<(), CtlError>
     let deadline = context.clock.mono() + Duration::from_secs(args.timeout.into());
     let mut shown = Vec::new();
     loop {
-        let Findings { missing, is_too_small } = look(context, &name).await;
+        // Failed requests are expected while the cluster starts, and the findings name those that last.
+        let Findings { missing, is_too_small } = look(context, &name).with_subscriber(Dispatch::none()).await;
         if missing.is_empty() {
             let failover =
                 if is_too_small { ". There are too few for a failover" } else { ", and a failover is possible" };
