@@ -110,6 +110,13 @@ pub(super) fn start(
     filter: &RestartFilter,
     timeout: Option<Duration>,
 ) -> Result<Result<JobId, String>, EarlyExit> {
+    // In maintenance mode, nothing would demote the server afterwards.
+    let is_stopped_primary = !cycle.facts.running && !cycle.view.server.facts.recovery_files;
+    if cycle.facts.paused && is_stopped_primary && !cycle.facts.unlocked && !cycle.facts.has_lock {
+        let reason = "another member is the leader, and this server would start as a second primary. Run \
+            patronictl resume, and the agent starts it as a standby";
+        return Ok(Err(reason.to_owned()));
+    }
     if let Some(reason) = mismatch(cycle, filter) {
         cycle.info(format!("not proceeding with the restart: {reason}"));
         return Ok(Err("restart conditions are not satisfied".to_owned()));

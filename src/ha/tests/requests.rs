@@ -206,3 +206,16 @@ fn a_scheduled_restart_has_its_window() {
         assert_eq!((trace.job(), kept(&trace)), (None, true));
     }
 }
+
+#[test]
+fn a_restart_in_a_pause_starts_no_primary_beside_the_leader() {
+    let restart = |view: View| run(&view.paused().request(restart_request()), &world());
+    let former = || view().primary().member("b", 1000).down(ControlState::ShutDown);
+    let refused = restart(former().leader("b"));
+    assert!(refused.job().is_none() && refused.response().is_some_and(|(_, text)| text.contains("second primary")));
+    let standby =
+        view().leader("b").down(ControlState::ShutDownInRecovery).change(|v| v.server.facts.recovery_files = true);
+    for view in [former(), standby] {
+        assert_eq!(restart(view).job().map(Job::kind), Some(JobKind::Restart));
+    }
+}
