@@ -49,7 +49,9 @@ fn the_install_page_works() {
     let mut testbed = Testbed::new();
     testbed.start_etcd();
     follow(&mut testbed, "docs/getting-started/install.md", &["db1", "db2"]);
-    follow_text(&mut testbed, adopt::PAGE, &adopt::section("## Adopt a server by hand", "## Limits"), &[]);
+    // Both pages name their cluster `prod`, and here the two clusters share one etcd.
+    let by_hand = adopt::section("## Adopt a server by hand", "## Limits").replace("scope: prod", "scope: adopted");
+    follow_text(&mut testbed, adopt::PAGE, &by_hand, &[]);
     assert_eq!(testbed.ok("db2", "pg_lsclusters --no-header"), "", "Debian's tools could stop or delete the server");
     assert_eq!(testbed.ok("db2", "curl -so /dev/null -w '%{http_code}' -X POST http://10.0.0.2:8008/reload"), "401");
 }
