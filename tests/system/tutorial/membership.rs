@@ -78,10 +78,11 @@ impl Testbed {
     }
 }
 
-/// Runs the commands of README.md as they are printed.
+/// Runs the commands of README.md for the database hosts as they are printed.
 pub(super) fn follow_readme(testbed: &mut Testbed) {
     let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
-    let commands: Vec<_> = readme.lines().filter_map(|line| line.trim().split_once("$ sudo patroni ")).collect();
+    let commands = readme.lines().filter_map(|line| line.trim().split_once("$ sudo patroni "));
+    let commands: Vec<_> = commands.filter(|(host, _)| host.starts_with("db")).collect();
     assert_eq!(commands.len(), 3);
     commands.iter().for_each(|(host, _)| testbed.install(host));
     let (started, mut token) = (Instant::now(), String::new());
