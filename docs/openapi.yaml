@@ -424,7 +424,6 @@ paths:
                         description: 'What a restart, a rewind or a new copy takes from an adopted server'
                         properties:
                           lost_variables: {type: array, items: {type: string}, description: The names in Debian's file environment that the agent lacks}
-                          readable_files: {type: array, items: {type: string}, description: Authentication files that every user can read}
                           replaced_tls_files: {type: array, items: {type: string}, description: The member's TLS files in the data directory}
                           unkept_wal_directory: {type: string, nullable: true, description: The target of pg_wal that a new copy would not use}
                           former_client_ca: {type: string, nullable: true, description: The former ssl_ca_file with other CAs}

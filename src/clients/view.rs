@@ -36,8 +36,7 @@ pub struct ClientSettings {
     pub http: HttpOptions,
     /// `None` until the pg_hba rules have been read.
     pub policies: Option<Arc<Policies>>,
-    /// Version 0.2.0 sends `None` without a session port.
-    pub sessions: Option<Arc<sessions::Options>>,
+    pub sessions: Arc<sessions::Options>,
 }
 
 impl ClientSettings {
@@ -51,7 +50,7 @@ impl ClientSettings {
             pgbouncer: settings.pgbouncer.clone(),
             http,
             policies: access.policies.clone(),
-            sessions: Some(Arc::new(session_options::of(settings, &access.tls))),
+            sessions: Arc::new(session_options::of(settings, &access.tls)),
         }
     }
 }

@@ -213,7 +213,7 @@ pub struct SlotUse {
     pub held: Option<u64>,
     /// `wal_status` (13+): reserved, extended, unreserved or lost.
     pub wal_status: Option<String>,
-    /// PostgreSQL synchronizes it from the primary, and keeps it in a promotion. Agents before 0.5.1 omit this.
+    /// PostgreSQL synchronizes it from the primary, and keeps it in a promotion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub synced: Option<bool>,
     /// On a standby: why it may be unsafe to use after a failover to this member.

@@ -24,9 +24,6 @@ pub struct HostReport {
     pub next_key: Option<String>,
     /// The operator's certificate as it is on disk.
     pub own_certificate: Option<Certificate>,
-    /// The members whose certificates in the applied version are not valid yet.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub premature: Vec<String>,
     /// The ports in its configuration; `None` on a witness.
     pub ports: Option<Ports>,
 }
@@ -85,14 +82,12 @@ pub struct StartupCheckup {
     pub adoption: AdoptionCheckup,
 }
 
-/// What a restart, a rewind or a new copy takes from an adopted server. Version 0.5.0 did not examine these.
+/// What a restart, a rewind or a new copy takes from an adopted server.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AdoptionCheckup {
     /// The names in Debian's file `environment` that the agent's own environment lacks.
     pub lost_variables: Vec<String>,
-    /// Debian's authentication files that every user of the host can read.
-    pub readable_files: Vec<String>,
     /// The member's certificate, key and CA file, if they are in the data directory.
     pub replaced_tls_files: Vec<String>,
     /// The directory that `pg_wal` is a link to, if a new copy would not use it.

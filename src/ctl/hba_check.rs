@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::{CtlError, ask};
-use crate::cluster::{Checkup, Cluster, ServerCheckup};
+use crate::cluster::{Checkup, Cluster};
 use crate::config::hba::{Change, Review, Unlisted};
 use crate::net::Names;
 use crate::types::PgVersion;
@@ -25,9 +25,7 @@ pub async fn review(
     }
     let responses = ask::all(context, &cluster.members.iter().collect::<Vec<_>>(), "doctor", ask::LOOK_TIMEOUT).await;
     let servers: Vec<_> = responses.iter().filter_map(|response| Some(response.read::<Checkup>()?.server)).collect();
-    // Version 0.2.0 does not report the setting.
-    let setting = |it: &ServerCheckup| it.proxy_unlisted_clients.or(it.proxy_hba_gaps.as_ref().map(|_| Unlisted::Auto));
-    let mut settings: BTreeSet<_> = servers.iter().filter_map(setting).collect();
+    let mut settings: BTreeSet<_> = servers.iter().filter_map(|it| it.proxy_unlisted_clients).collect();
     // A cluster from `patroni init` has proxies, even if no agent responds.
     if servers.is_empty() && cluster.enrolled().is_some() {
         settings.insert(Unlisted::Auto);

@@ -68,9 +68,7 @@ pub struct Description {
     pub wal_limit: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_port: Option<u16>,
-    /// Version 0.2.0 omits it.
-    #[serde(default)]
-    pub unlisted_clients: Option<crate::config::hba::Unlisted>,
+    pub unlisted_clients: crate::config::hba::Unlisted,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vip: Option<std::net::IpAddr>,
     /// The other memory and WAL sizes of the dynamic configuration, in MB.
@@ -80,9 +78,7 @@ pub struct Description {
     pub dcs: Option<(String, Map<String, Value>)>,
     /// The running members, with their addresses and ports.
     pub members: Vec<(String, String, Ports)>,
-    /// Versions before 0.5.0 omit it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub adoption: Option<Adoption>,
+    pub adoption: Adoption,
     /// An agent without this would admit a reporting host as an ordinary standby.
     #[serde(default)]
     pub knows_roles: bool,

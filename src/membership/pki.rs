@@ -83,7 +83,7 @@ pub fn describe(pem: &str) -> Result<Certificate> {
     Ok(Certificate { pem: text(certificate.to_pem()?), subject, key, names: BTreeSet::new(), expires_at })
 }
 
-/// Whether a certificate is not valid yet. Earlier agents date it by their own clocks.
+/// Whether a certificate is not valid yet. An operator's own certificate can be dated ahead of this host's clock.
 #[must_use]
 pub fn is_premature(pem: &str, now: Wall) -> bool {
     let Ok(now) = Asn1Time::from_unix(now.as_second().max(VALID_FROM)) else { return false };

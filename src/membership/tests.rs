@@ -297,10 +297,6 @@ fn a_certificate_that_is_not_valid_yet_is_not_installed_and_is_issued_again() {
     let mut installed = State { membership: offered, ..state.clone() };
     installed.renew_expired(world.now).unwrap();
     assert_eq!(world.files()[0].admits(&Files::of(&installed)), [true; 3]);
-
-    let host = HostReport { applied: world.applied[1], premature: vec!["db3".into()], ..state.report().unwrap() };
-    let task = next_task(&world.cluster, &Me { host, leads: true, now: world.now, ..Me::default() });
-    assert!(matches!(task, Some(Task::Run(HostWork::Issue(orders))) if orders[0].member == "db3"));
 }
 
 #[test]

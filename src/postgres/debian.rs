@@ -175,11 +175,6 @@ fn remove_link(path: &Path) -> io::Result<()> {
     if is_link_for_server(path) { durable::remove_file(path) } else { Ok(()) }
 }
 
-/// Whether an adoption has moved this configuration directory away from Debian's tools.
-pub(super) fn is_released_directory(config_dir: &Path) -> bool {
-    config_dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(RELEASED))
-}
-
 /// The names of the variables that `pg_ctlcluster` gives the server with this configuration directory.
 #[must_use]
 pub fn variables(config_dir: &Path) -> Vec<String> {

@@ -2,9 +2,9 @@
 
 use crate::types::secrets;
 use serde_json::Value;
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Size at which the file is rotated.
@@ -20,12 +20,6 @@ pub struct JournalFile {
 impl JournalFile {
     pub fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::options().create(true).append(true).mode(MODE).open(&path)?;
-        // Earlier versions created both files world-readable.
-        for path in [&path, &previous(&path)].into_iter().filter(|path| path.is_file()) {
-            if let Err(error) = std::fs::set_permissions(path, Permissions::from_mode(MODE)) {
-                tracing::warn!("{} may be readable by other users: {error}", path.display());
-            }
-        }
         let size = file.metadata()?.len();
         Ok(Self { path, file, size })
     }

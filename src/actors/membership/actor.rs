@@ -7,7 +7,7 @@ use crate::clock::Clock;
 use crate::cluster::host::{HostReport, HostTask, HostWork};
 use crate::cluster::membership::Membership;
 use crate::ha::{Command, Outcome};
-use crate::membership::{State, pki};
+use crate::membership::State;
 use crate::postgres::provision::password::Commit;
 use actix::{Actor, AsyncContext, Context, Handler, Recipient, WrapFuture};
 use std::cell::{Cell, RefCell};
@@ -144,10 +144,8 @@ impl<H: Host> Worker<H> {
         let removed = before.members.into_keys().filter(|name| !membership.members.contains_key(name));
         self.removed.borrow_mut().extend(removed);
         self.applied.set(0);
-        let premature = membership.members.iter().filter(|(_, it)| pki::is_premature(&it.certificate.pem, now));
-        let premature = premature.filter(|_| membership.authority.is_some()).map(|(name, _)| name.clone()).collect();
         host.update(move |state: State| state.follow(&membership, now)).await?;
-        self.report.replace(HostReport { premature, ..host.read(|state: State| state.report()).await? });
+        self.report.replace(host.read(|state: State| state.report()).await?);
         host.reload(version).await?;
         // The server of a member whose agent is dead may still stream, and its slot could not be dropped.
         for name in self.removed.take() {

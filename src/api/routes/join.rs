@@ -120,9 +120,9 @@ fn describe(call: &Call<'_>, cluster: &Cluster, membership: &Membership, major: 
     Description {
         wal_limit: sizes.remove(WAL_LIMIT),
         sizes,
-        adoption: Some(join::Adoption::of(cluster, membership)),
+        adoption: join::Adoption::of(cluster, membership),
         session_port: settings.proxy.session_listen.as_ref().map(|(_, port)| *port),
-        unlisted_clients: Some(settings.proxy.unlisted_clients),
+        unlisted_clients: settings.proxy.unlisted_clients,
         vip: membership.vip,
         knows_roles: true,
         scope: settings.scope.clone(),

@@ -169,7 +169,7 @@ impl ConnectArguments {
             pgbouncer: None,
             http: self.http_options(),
             policies: None,
-            sessions: None,
+            sessions: std::sync::Arc::default(),
         }
     }
 

@@ -66,7 +66,7 @@ async fn request(shared: &Shared, server: &Server, source: &Source) -> Result<()
     let Some(api) = server.api_url.as_deref().and_then(UrlParts::of) else { return Ok(()) };
     let (url, asked_at) = (format!("{}://{}/pg_hba", api.scheme, api.address), shared.clock.mono());
     let request = HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: REQUEST_TIMEOUT };
-    let result = shared.server_rules.http(&shared.settings().http, &shared.clock).send(request).await;
+    let result = shared.server_rules.http(&shared.settings().http).send(request).await;
     let mut known = source.known.borrow_mut();
     known.asked_at = Some(asked_at);
     let response = match result {
@@ -79,7 +79,7 @@ async fn request(shared: &Shared, server: &Server, source: &Source) -> Result<()
         Err(HttpError::Exchange { .. }) => return Ok(()),
         Err(error) => return Err(error.to_string()),
     };
-    // Python Patroni and version 0.1.0 respond as to a health check.
+    // Python Patroni responds as to a health check.
     let Ok(rules) = serde_json::from_slice(&response.body) else {
         known.rules = LoadedRules::default();
         return Err("that agent does not report them".to_owned());

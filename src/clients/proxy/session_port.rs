@@ -47,7 +47,7 @@ pub async fn steer_sessions(shared: &Shared) {
 fn route(routes: &Routes, is_draining: bool) -> Route {
     let target = |server: Server| server.address.map(|(host, port)| Target { name: server.name, host, port });
     Route {
-        options: routes.settings.sessions.clone().unwrap_or_default(),
+        options: routes.settings.sessions.clone(),
         leader: routes.leader.clone().filter(|_| routes.settings.proxy.session_listen.is_some()).and_then(target),
         is_ready: routes.ready,
         hold: routes.handover.as_ref().map(|handover| handover.since),

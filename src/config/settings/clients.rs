@@ -38,16 +38,10 @@ pub struct Proxy {
     pub fallback_to_primary: bool,
     /// Empty: every address.
     pub allowlist: Vec<Network>,
-    #[serde(serialize_with = "for_any_proxy")]
     pub unlisted_clients: Unlisted,
     pub allow_loopback: bool,
     pub use_proxy_address: bool,
     pub proxy_protocol: Option<ProxyProtocol>,
-}
-
-/// A proxy of version 0.2.0 would discard all settings for an unknown value. The policies tell later ones of `strict`.
-fn for_any_proxy<S: serde::Serializer>(unlisted: &Unlisted, serializer: S) -> Result<S::Ok, S::Error> {
-    if *unlisted == Unlisted::Strict { Unlisted::Refuse } else { *unlisted }.serialize(serializer)
 }
 
 impl Proxy {

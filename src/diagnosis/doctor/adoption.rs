@@ -74,10 +74,6 @@ fn files(name: Option<&str>, found: &AdoptionCheckup, out: &mut Findings) {
                       PostgreSQL.";
         out.warning(Check::Unit, name, text, advice);
     }
-    if !found.readable_files.is_empty() {
-        let advice = format!("Run `sudo chmod o-r {}` there.", found.readable_files.join(" "));
-        out.warning(Check::PgHba, name, "every user of its host can read its authentication rules", &advice);
-    }
     if !found.replaced_tls_files.is_empty() {
         let files = found.replaced_tls_files.join(", ");
         let text = format!("pg_rewind replaces these files with the leader's, and a new copy deletes them: {files}");
@@ -145,13 +141,12 @@ mod tests {
         let (one, list) = (|| Some("x".to_owned()), || vec!["x".to_owned()]);
         let adoption = AdoptionCheckup {
             lost_variables: list(),
-            readable_files: list(),
             replaced_tls_files: list(),
             unkept_wal_directory: one(),
             former_client_ca: one(),
         };
         let found = sick(|report| server(report, 1).startup.adoption = adoption);
         let checks = Vec::from_iter(found.iter().filter_map(|line| line.split(' ').nth(1)));
-        assert_eq!(checks, ["unit", "pg_hba", "certificate", "configuration", "pg_hba"]);
+        assert_eq!(checks, ["unit", "certificate", "configuration", "pg_hba"]);
     }
 }

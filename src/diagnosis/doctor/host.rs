@@ -180,11 +180,15 @@ mod tests {
         let (running_agent, installed_agent) = (Some("1.0".into()), Some("1.1".into()));
         let versions = Versions { installed_server: Some(PgVersion(150_019)), running_agent, installed_agent };
         let wanted = [
-            "WARNING agent builds: agent versions differ: 0.2.0 or earlier on a; 1.0 on b",
+            "WARNING agent builds: agent versions differ: 0.9 on a; 1.0 on b",
             "WARNING installed version b: PostgreSQL 15.18 is running, and 15.19 is installed",
             "WARNING installed version b: agent 1.0 is running, and 1.1 is installed",
         ];
-        assert_eq!(sick(|report| server(report, 1).versions = versions), wanted);
+        let found = sick(|report| {
+            server(report, 0).versions.running_agent = Some("0.9".into());
+            server(report, 1).versions = versions;
+        });
+        assert_eq!(found, wanted);
     }
 
     #[test]

@@ -332,13 +332,7 @@ fn streamed_archive(report: &ClusterReport<'_>, out: &mut Findings) {
 
 fn versions(report: &ClusterReport<'_>, out: &mut Findings) {
     let agent = |p: &MemberReport<'_>| p.status.as_ref().ok()?.patroni.as_ref()?.version.clone();
-    let reported = |p: &MemberReport<'_>| p.checkup.as_ref()?.server.versions.running_agent.clone();
-    let is_any_reported = report.members.iter().any(|member| reported(member).is_some());
-    let build = |p: &MemberReport<'_>| {
-        // A checkup that has timed out lacks the version too.
-        let is_earlier = is_any_reported && p.checkup.as_ref()?.server.missing.is_empty();
-        reported(p).or_else(|| is_earlier.then(|| "0.2.0 or earlier".to_owned()))
-    };
+    let build = |p: &MemberReport<'_>| p.checkup.as_ref()?.server.versions.running_agent.clone();
     let server = |p: &MemberReport<'_>| p.server_version();
     for (what, check, of) in [
         ("agent", Check::AgentVersions, &agent as &dyn Fn(&MemberReport<'_>) -> Option<String>),

@@ -92,7 +92,8 @@ pub enum Fact {
 pub struct Gap {
     /// The position in the `status` key.
     pub published: Option<Lsn>,
-    /// A member does not reserve timelines. Only version 0.1 reads this.
+    /// A member does not reserve timelines. Nothing uses this, but version 0.6 rejects a note without it.
+    #[serde(default)]
     pub is_mixed: bool,
 }
 

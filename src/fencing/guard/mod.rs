@@ -31,8 +31,6 @@ const AGENT_PROGRAM: &str = "GUARDED_AGENT_PROGRAM";
 const AGENT_CONFIG: &str = "GUARDED_AGENT_CONFIG";
 /// The name of the process. It does not contain "patroni", so that `pkill patroni` does not match it.
 const TITLE: &std::ffi::CStr = c"pg-lease-guard";
-/// The title of guards of earlier versions, whose arguments are not escaped.
-const FORMER_TITLE: &str = "patroni: guard";
 
 /// How long before the lease expires the guard acts. The fence acts first and has the first quarter of the margin.
 fn margin(ttl: Duration) -> Duration {

@@ -3,9 +3,7 @@
 
 use super::message::{ORDER_SIZE, Order};
 use super::plan::{ProcessState, Step, View, next};
-use super::{
-    AGENT_CONFIG, AGENT_PROGRAM, FORMER_TITLE, GUARD_COMMAND, HAS_EVENTS, RELEASE_COMMAND, REPORT_COMMAND, TITLE,
-};
+use super::{AGENT_CONFIG, AGENT_PROGRAM, GUARD_COMMAND, HAS_EVENTS, RELEASE_COMMAND, REPORT_COMMAND, TITLE};
 use crate::clock::Clock;
 use crate::fencing::kill::Target;
 use crate::fencing::say;
@@ -321,14 +319,12 @@ fn guards_of(data_dir: &Path, member: &OsStr, but: i32) -> Vec<i32> {
     named.filter(|pid| !sys::sees_other_directory(*pid, data_dir)).collect()
 }
 
-/// Whether this is the command line of a guard of this member, started by this version or an earlier one.
+/// Whether this is the command line of a guard of this member.
 fn is_guard_of(words: &[Vec<u8>], data_dir: &Path, member: &OsStr) -> bool {
     let [title, command, its_dir, its_member, _, ..] = words else { return false };
-    let is = |word: &[u8], expected: &OsStr| {
-        title == TITLE.to_bytes() && guarding::unescape_argument(word) == expected
-            || title == FORMER_TITLE.as_bytes() && word == expected.as_bytes()
-    };
-    command == GUARD_COMMAND.as_bytes() && is(its_dir, data_dir.as_os_str()) && is(its_member, member)
+    let is = |word: &[u8], expected: &OsStr| guarding::unescape_argument(word) == expected;
+    let is_guard = title == TITLE.to_bytes() && command == GUARD_COMMAND.as_bytes();
+    is_guard && is(its_dir, data_dir.as_os_str()) && is(its_member, member)
 }
 
 /// Starts the agent's binary with these arguments and its configuration file, and does not wait for it.

@@ -55,12 +55,11 @@ fn the_end_of_an_agent_is_noticed_without_pidfd() {
 }
 
 #[test]
-fn guards_of_this_and_of_earlier_versions_are_recognized() {
+fn the_guards_of_a_member_are_recognized() {
     for (line, expected) in [
         ("pg-lease-guard|guard|/%70atroni/data|s/a|postgres|1|2", true),
-        ("patroni: guard|guard|/patroni/data|s/a|postgres|1|2", true),
         ("pg-lease-guard|guard|/%70atroni/data|s/b|postgres|1|2", false),
-        ("patroni: guard|guard|/patroni/other|s/a|postgres|1|2", false),
+        ("pg-lease-guard|guard|/%70atroni/other|s/a|postgres|1|2", false),
         ("vi|guard|/patroni/data|s/a|postgres|1|2", false),
         ("pg-lease-guard", false),
     ] {

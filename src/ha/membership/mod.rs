@@ -103,8 +103,7 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     if let Some(next) = published(cluster, membership, own, me) {
         return Some(Task::Write(Box::new(next)));
     }
-    let mut orders = orders(membership, me.now);
-    orders.extend(me.host.premature.iter().map(|name| Order { member: name.clone(), is_next: false }));
+    let orders = orders(membership, me.now);
     if orders.is_empty() || !me.leads { step?.1.ok() } else { Some(Task::Run(HostWork::Issue(orders))) }
 }
 

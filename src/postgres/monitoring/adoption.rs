@@ -6,7 +6,6 @@ use crate::net::tls::certificates_in;
 use crate::postgres::configuration::{conf_file, parameters};
 use crate::postgres::data_dir::volumes;
 use crate::postgres::debian;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 pub(super) fn look(settings: &Settings) -> AdoptionCheckup {
@@ -17,9 +16,6 @@ pub(super) fn look(settings: &Settings) -> AdoptionCheckup {
     let (data_dir, config_dir) = (&postgresql.data_dir, &postgresql.config_dir);
     let file = |name| parameters::get(&postgresql.parameters, name).map(|path| data_dir.join(path));
     let tls_files = ["ssl_cert_file", "ssl_key_file", "ssl_ca_file"].into_iter().filter_map(file);
-    let is_debians = debian::is_released_directory(config_dir);
-    let authentication = ["pg_hba.conf", "pg_ident.conf"].map(|name| config_dir.join(name));
-    let is_readable = |file: &PathBuf| is_debians && file.metadata().is_ok_and(|meta| meta.mode() & 0o004 != 0);
     let has_waldir = postgresql.basebackup.iter().any(|(name, _)| name == "waldir");
     let former_client_ca = || {
         let rules = postgresql.pg_hba.as_ref()?.join("\n");
@@ -31,7 +27,6 @@ pub(super) fn look(settings: &Settings) -> AdoptionCheckup {
     };
     AdoptionCheckup {
         lost_variables: debian::variables(config_dir).into_iter().filter(|it| std::env::var_os(it).is_none()).collect(),
-        readable_files: authentication.into_iter().filter(is_readable).map(shown).collect(),
         replaced_tls_files: tls_files.filter(|file| volumes::is_replaced(data_dir, file)).map(shown).collect(),
         unkept_wal_directory: volumes::linked_wal(data_dir)
             .filter(|it| !has_waldir && !volumes::can_be_emptied(it))

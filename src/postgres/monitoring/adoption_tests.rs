@@ -2,7 +2,7 @@ use super::*;
 use crate::postgres::files::write;
 
 #[test]
-fn what_an_earlier_adoption_has_missed_is_found() {
+fn what_an_adopted_server_would_lose_is_found() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().canonicalize().unwrap();
     let [data, etc, wal] = ["data", "patroni-15-main", "wal"].map(|name| root.join(name));
@@ -13,7 +13,6 @@ fn what_an_earlier_adoption_has_missed_is_found() {
     let (clients, members) = (authority().0.certificate, authority().0.certificate);
     for (file, text) in [
         (etc.join("environment"), "# x = 1\nPATH = '/bin'\nARCHIVE_DIR = '/mnt'\n".to_owned()),
-        (etc.join("pg_hba.conf"), String::new()),
         (etc.join("postgresql.base.conf"), "ssl_ca_file = '../clients.crt'".to_owned()),
         (root.join("clients.crt"), clients.clone()),
         (data.join("root.crt"), members),
@@ -29,7 +28,6 @@ fn what_an_earlier_adoption_has_missed_is_found() {
     let shown = |path: PathBuf| path.display().to_string();
     let wanted = AdoptionCheckup {
         lost_variables: vec!["ARCHIVE_DIR".to_owned()],
-        readable_files: vec![shown(etc.join("pg_hba.conf"))],
         replaced_tls_files: vec![shown(data.join("root.crt"))],
         unkept_wal_directory: Some(shown(wal)),
         former_client_ca: Some(shown(data.join("../clients.crt"))),
@@ -37,7 +35,6 @@ fn what_an_earlier_adoption_has_missed_is_found() {
     assert_eq!(look(&settings), wanted);
 
     write(&etc.join("environment"), b"", 0o644).unwrap();
-    write(&etc.join("pg_hba.conf"), b"", 0o640).unwrap();
     write(&root.join("ca.crt"), format!("a comment\n{clients}").as_bytes(), 0o644).unwrap();
     settings.postgresql.parameters.insert("ssl_ca_file".to_owned(), shown(root.join("ca.crt")));
     settings.postgresql.basebackup.push(("waldir".to_owned(), Some("/wal".to_owned())));

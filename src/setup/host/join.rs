@@ -15,7 +15,6 @@ use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
 use crate::cluster::purpose::{MemberRole, Purpose};
-use crate::config::hba::Unlisted;
 use crate::diagnosis::doctor::takeover_warnings;
 use crate::membership::join::{self, Applicant, Description, Request, Step, Welcome};
 use crate::membership::token::JoinToken;
@@ -272,7 +271,7 @@ fn enroll(
         sizes.extend(cluster.wal_limit.map(|limit| (WAL_LIMIT.to_owned(), limit)));
         Capacity::of_host(postgresql).fit(postgresql, &sizes, "its configuration file");
         let vip = cluster.vip.filter(|address| may_hold(*address, own.as_ref().map(|(files, ..)| files)));
-        let unlisted = args.host.unlisted_clients.or(cluster.unlisted_clients).unwrap_or(Unlisted::Auto);
+        let unlisted = args.host.unlisted_clients.unwrap_or(cluster.unlisted_clients);
         template =
             template.with_server(machine, &address, &ports, postgresql).with_vip(vip).with_unlisted_clients(unlisted);
         standby.iter().for_each(|standby| old_service::warn(&standby.adopted, service));

@@ -80,8 +80,7 @@ impl Standby {
         http: &HttpClient,
     ) -> Result<Self, String> {
         machine.require_user()?;
-        let cluster =
-            described.adoption.clone().ok_or("--adopt needs version 0.5.0 on that member; upgrade its agent")?;
+        let cluster = described.adoption.clone();
         let leader = described.members.iter().find(|(name, ..)| Some(name) == cluster.leader.as_ref());
         let (_, host, ports) = leader.ok_or("the cluster has no running leader; run patronictl explain on a member")?;
         let (leader, slot) = ((host.clone(), ports.postgres.unwrap_or_default()), slot_name(&machine.name));
@@ -280,7 +279,7 @@ fn check_slots(old: &str, new: &str, present: &[&str], limit: usize, dynamic: &V
     Ok(())
 }
 
-/// Failover slots deliver nothing while a slot of this list is missing. An agent of 0.5.0 does not report `of_primary`.
+/// Failover slots deliver nothing while a slot of this list is missing.
 fn check_awaited(server: &Server, new: &str, of_primary: Option<&String>, dynamic: &Value) -> Result<(), String> {
     let (old, shared) = (server.get("primary_slot_name"), setting(dynamic, AWAITED));
     let is_managed = global(dynamic).manage_synchronized_standby_slots;

@@ -63,7 +63,7 @@ fn source(cycle: &Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, name: &
 }
 
 /// Whether the leader of a switchover has WAL that this member has missed, and is about to start as a standby.
-/// Version 0.3.0 releases the lock without a successor that has all WAL, and a later one can lose its successor.
+/// That happens if the successor that had all WAL is lost after the release of the lock.
 pub(super) fn awaits_former_leader(cycle: &Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> bool {
     let name = count.election.request.and_then(|request| request.leader);
     let former =

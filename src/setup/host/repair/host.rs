@@ -98,7 +98,7 @@ impl Host<'_> {
         self.service.control("stop")?;
         let (dir, node) = (&self.machine.dir, self.node_file(&self.state));
         let lock = File::open(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-        // Earlier agents do not lock the directory.
+        // A program other than the agent, such as `patroni_raft_controller`, locks only the store's file.
         if lock.try_lock().is_err() || self.machine.as_user(|| Ok(node.as_deref().is_some_and(recovery::is_in_use)))? {
             return Err("the agent or another command is running; stop it, and run this command again".to_owned());
         }

@@ -65,7 +65,7 @@ pub enum Repair {
     /// Set what the proxy does with clients whose own address has no pg_hba rule, without a restart.
     ///
     /// Run it as root on each member. It first says who gains or loses access, and refuses if clients would
-    /// continue unencrypted. Version 0.2.0 does not know strict, so restart upgraded agents first.
+    /// continue unencrypted.
     SetUnlistedClients {
         /// The value of proxy.unlisted_clients
         mode: crate::config::hba::Unlisted,
