@@ -378,7 +378,7 @@ paths:
                   proxy_hba_gaps:
                     type: array
                     description: The pg_hba rules that the member's proxy cannot apply; absent without a proxy
-                    items: {type: object, properties: {text: {type: string}, needs_tls: {type: boolean}, advice: {type: string}}}
+                    items: {type: object, properties: {text: {type: string}, needs_tls: {type: boolean}, advice: {type: string}, danger: {type: string, enum: [invalid_file, unencrypted]}}}
                   service:
                     type: object
                     properties:

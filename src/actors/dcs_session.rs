@@ -452,7 +452,10 @@ async fn lease(verb: impl Future<Output = Result<crate::dcs::Lease, DcsError>>) 
 /// A refused request has certainly not been applied, so the rules treat it like an unreachable DCS.
 fn failure(error: DcsError) -> Outcome {
     match error {
-        DcsError::Unreachable(reason) | DcsError::Refused(reason) => Outcome::Unreachable(reason),
+        DcsError::Unreachable(reason) | DcsError::Refused(reason) | DcsError::TooLarge(reason) => {
+            Outcome::Unreachable(reason)
+        }
+        DcsError::Revoked => Outcome::Unreachable(error.to_string()),
         DcsError::Unknown(reason) => Outcome::Unknown(reason),
         DcsError::Conflict(_) => Outcome::Conflict,
     }

@@ -93,7 +93,7 @@ impl Pass {
                 self.confirm(&report);
                 Outcome::Slots(report)
             }
-            Ok(Err(PgError::NoConnection(reason))) => Outcome::Unreachable(reason),
+            Ok(Err(PgError::NoConnection(reason) | PgError::ServerDown(reason))) => Outcome::Unreachable(reason),
             Ok(Err(error)) => Outcome::Failed(error.to_string()),
             Err(_) => Outcome::Unknown(format!("slots: no response within {} s", PASS_TIMEOUT.as_secs())),
         }

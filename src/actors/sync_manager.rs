@@ -79,7 +79,9 @@ impl Change {
         };
         result.unwrap_or_else(|error| match error {
             // The server may still read the file at a later reload.
-            PgError::NoConnection(reason) | PgError::TimedOut(reason) => Outcome::Unknown(reason),
+            PgError::NoConnection(reason) | PgError::ServerDown(reason) | PgError::TimedOut(reason) => {
+                Outcome::Unknown(reason)
+            }
             other => Outcome::Failed(other.to_string()),
         })
     }

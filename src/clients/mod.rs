@@ -208,7 +208,8 @@ impl Clients {
     pub fn hba_gaps(&self) -> Option<Vec<Gap>> {
         let (settings, access) = (Arc::clone(&self.snapshots.borrow().settings), self.access.borrow());
         let effect = if access.policies.is_some() { "keeps the previous rules" } else { "admits no remote client" };
-        let gap = |text| Gap { text, needs_tls: false, advice: Some("Correct pg_hba, and reload.".to_owned()) };
+        let gap =
+            |text| Gap { text, needs_tls: false, advice: Some("Correct pg_hba, and reload.".to_owned()), danger: None };
         let of_server = access.server_problem.clone();
         if settings.proxy.client_check().is_none() {
             return of_server.map(|gap| vec![gap]);

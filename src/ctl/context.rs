@@ -271,7 +271,10 @@ impl<'a> Context<'a> {
 
 #[must_use]
 pub fn store_error(error: DcsError) -> CtlError {
-    CtlError::message(error.to_string())
+    match error {
+        DcsError::Unreachable(reason) | DcsError::Unknown(reason) => CtlError::StoreSilent(reason),
+        other => CtlError::message(other.to_string()),
+    }
 }
 
 /// A further line for a message about a missing setting, if this user cannot read the member's configuration.

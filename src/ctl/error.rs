@@ -5,6 +5,9 @@ pub enum CtlError {
     /// The command failed or was refused.
     #[error("{0}")]
     Message(String),
+    /// The DCS does not respond.
+    #[error("{0}")]
+    StoreSilent(String),
     /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
@@ -42,7 +45,7 @@ impl CtlError {
         match self {
             Self::Verdict(code) => *code,
             Self::Usage(_) => 2,
-            Self::Message(_) | Self::Aborted => 1,
+            Self::Message(_) | Self::StoreSilent(_) | Self::Aborted => 1,
         }
     }
 }

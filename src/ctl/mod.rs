@@ -111,9 +111,8 @@ fn run(cli: &Cli, console: &mut Console) -> Result<(), CtlError> {
 }
 
 fn with_recovery_hint(error: CtlError) -> CtlError {
-    const SIGNS: [&str; 3] = [crate::dcs::raft::NOT_RESPONDING, "no majority", "No node of the store"];
     match error {
-        CtlError::Message(text) if SIGNS.iter().any(|sign| text.contains(sign)) => CtlError::Message(format!(
+        CtlError::StoreSilent(text) => CtlError::Message(format!(
             "{text}\nThe embedded store needs a majority of the hosts. If that is lost for good, see `patroni recover`."
         )),
         other => other,

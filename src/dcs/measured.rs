@@ -65,7 +65,7 @@ impl Measured {
             Err(DcsError::Conflict(_)) => "conflict",
             Err(DcsError::Unreachable(_)) => "unreachable",
             Err(DcsError::Unknown(_)) => "unknown",
-            Err(DcsError::Refused(_)) => "refused",
+            Err(DcsError::Refused(_) | DcsError::TooLarge(_) | DcsError::Revoked) => "refused",
         };
         response
     }

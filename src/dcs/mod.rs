@@ -54,6 +54,12 @@ pub enum DcsError {
     /// The DCS rejects this client (login, permissions) or is unsupported (too old). Retrying does not help.
     #[error("{0}")]
     Refused(String),
+    /// The value exceeds the limit of the embedded store, and was not sent.
+    #[error("{0}")]
+    TooLarge(String),
+    /// A node of the embedded store has rejected this host's key, because the host was removed from the cluster.
+    #[error("{}", raft::REMOVED)]
+    Revoked,
 }
 
 /// An acquired or renewed lease.

@@ -9,8 +9,8 @@ use super::failsafe::with_caller;
 use super::invariant::{self, Violation};
 use super::memory::StopEvent;
 use super::{
-    Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, Level, LogLine, MAX_ROUNDS, Memory, Outcome,
-    RequestId, Response, ResponseKind, Round, View, Why, Writes, sentence::sentence,
+    Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, JobKind, Level, LogLine, MAX_ROUNDS, Memory,
+    Outcome, RequestId, Response, ResponseKind, Round, View, Why, Writes, sentence::sentence,
 };
 use crate::cluster::{CallbackEvent, Cluster, LogicalSlot, NodeStatus, PeerStatus, Role, WantedSlot};
 use crate::types::Mono;
@@ -58,6 +58,7 @@ pub(super) struct Cycle<'a> {
     pub role: Role,
     /// The running job, including one started in this cycle.
     pub job: Option<JobId>,
+    job_kind: Option<JobKind>,
     /// The longest allowed delay before the next cycle.
     pub wake_in: Option<Duration>,
     /// Set when the agent must exit.
@@ -102,6 +103,7 @@ impl<'a> Cycle<'a> {
             memory: view.memory.clone(),
             role,
             job: view.server.job.as_ref().map(|j| j.id),
+            job_kind: view.server.job.as_ref().map(|j| j.job.kind()),
             wake_in: None,
             exit: None,
             publish_status: false,
@@ -279,12 +281,12 @@ impl<'a> Cycle<'a> {
         if !has_outcome && let Some(violation) = invariant::forbids(self.view, &job) {
             return Err(EarlyExit::Refused(violation));
         }
-        let stops = job.kind().stops_on_its_way();
+        let kind = job.kind();
         match self.ask(call::start_job(job))? {
             Ok(id) => {
                 self.memory.jobs.action = Some((id, action.to_owned()));
-                self.job = Some(id);
-                if stops {
+                (self.job, self.job_kind) = (Some(id), Some(kind));
+                if kind.stops_on_its_way() {
                     self.emit(Event::Stopping(Cause::Restart));
                     self.tell_of_stop(id);
                 }
@@ -311,6 +313,11 @@ impl<'a> Cycle<'a> {
     pub fn tell_of_stop(&mut self, job: JobId) {
         let server = self.view.server.facts.postmaster;
         self.memory.callbacks.stop_event = server.map(|postmaster| StopEvent { job, postmaster, role: self.role });
+    }
+
+    /// Whether the running job promotes the server, or prepares for that.
+    pub fn has_promotion_job(&self) -> bool {
+        matches!(self.job_kind, Some(JobKind::PreparePromotion | JobKind::Promote))
     }
 
     /// The name of the running job.

@@ -1,31 +1,34 @@
 //! Connects to a host with several addresses, and reports the most informative error.
 
-use std::fmt::Display;
 use std::io;
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 
-/// This machine cannot use the address at all, as with IPv6 in many containers.
-const UNUSABLE: [i32; 3] = [libc::EADDRNOTAVAIL, libc::EAFNOSUPPORT, libc::ENETUNREACH];
-const UNANSWERED: [i32; 3] = [libc::ECONNREFUSED, libc::EHOSTUNREACH, libc::ETIMEDOUT];
-
-/// Picks the error of the attempt that got further, or the later one in a tie.
-fn more_telling<E: Display>(earlier: E, later: E) -> E {
-    if progress(&earlier) > progress(&later) { earlier } else { later }
+/// How far an attempt to connect has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    /// This machine cannot use the address at all, as with IPv6 in many containers, or the name has no address.
+    Unusable,
+    Unanswered,
+    /// The host has no server on that port or socket.
+    NoServer,
+    Server,
 }
 
-/// Matches on the message, because drivers wrap the OS error in their own types but keep its text.
-fn progress(error: &impl Display) -> u8 {
-    let text = error.to_string();
-    let has = |code: &i32| {
-        let system = io::Error::from_raw_os_error(*code).to_string();
-        text.contains(system.split(" (os error").next().unwrap_or(&system))
-    };
-    if UNUSABLE.iter().any(has) || text.contains("failed to lookup address") {
-        0
-    } else if UNANSWERED.iter().any(has) || text.contains("timed out") || text.contains("timeout expired") {
-        1
-    } else {
-        2
+/// The error of an attempt to connect.
+pub trait Attempted {
+    fn reach(&self) -> Reach;
+}
+
+impl Attempted for io::Error {
+    fn reach(&self) -> Reach {
+        match self.raw_os_error() {
+            _ if self.kind() == io::ErrorKind::TimedOut => Reach::Unanswered,
+            // The errors of a name lookup have no number.
+            None | Some(libc::EADDRNOTAVAIL | libc::EAFNOSUPPORT | libc::ENETUNREACH) => Reach::Unusable,
+            Some(libc::EHOSTUNREACH) => Reach::Unanswered,
+            Some(libc::ECONNREFUSED | libc::ENOENT) => Reach::NoServer,
+            Some(_) => Reach::Server,
+        }
     }
 }
 
@@ -38,10 +41,10 @@ impl<E> Default for Failures<E> {
     }
 }
 
-impl<E: Display> Failures<E> {
+impl<E: Attempted> Failures<E> {
     /// Keeps the error if it is at least as informative as the earlier ones.
     pub fn add(&mut self, error: E) {
-        self.0 = self.0.take().into_iter().chain([error]).reduce(more_telling);
+        self.0 = self.0.take().into_iter().chain([error]).max_by_key(E::reach);
     }
 
     /// The error to report, or `none` if no address was tried.
@@ -83,10 +86,13 @@ mod tests {
 
     #[test]
     fn the_attempt_that_got_furthest_is_reported() {
-        let system = |code| format!("error connecting to server: {}", io::Error::from_raw_os_error(code));
-        let ranked = [system(libc::EADDRNOTAVAIL), system(libc::ECONNREFUSED), "wrong password".to_owned()];
-        for (less, more) in [(0, 1), (0, 2), (1, 2)].map(|(less, more)| (&ranked[less], &ranked[more])) {
-            assert_eq!((more_telling(less, more), more_telling(more, less)), (more, more));
+        let ranked = [libc::EADDRNOTAVAIL, libc::ETIMEDOUT, libc::ECONNREFUSED, libc::ECONNRESET];
+        for [less, more] in ranked.array_windows().copied() {
+            for order in [[less, more], [more, less]] {
+                let mut failures = Failures::default();
+                order.into_iter().for_each(|code| failures.add(io::Error::from_raw_os_error(code)));
+                assert_eq!(failures.or(io::Error::other("none")).raw_os_error(), Some(more));
+            }
         }
     }
 }

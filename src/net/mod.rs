@@ -12,7 +12,7 @@ pub mod tls;
 pub mod tls_client;
 
 pub(crate) use connect::full_text;
-pub use connect::{Failures, connect};
+pub use connect::{Attempted, Failures, Reach, connect};
 pub use http::{HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse};
 pub use http_proxy::HttpProxy;
 pub use idle::IdleConnections;

@@ -46,6 +46,9 @@ pub enum PgError {
     /// The server does not respond, or rejects connections.
     #[error("{0}")]
     NoConnection(String),
+    /// The server is not running, or is starting or stopping.
+    #[error("{0}")]
+    ServerDown(String),
     #[error("{0}")]
     Sql(String),
     /// A binary or script failed or could not be executed.

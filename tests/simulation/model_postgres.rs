@@ -34,7 +34,7 @@ pub struct ModelPostgres {
 }
 
 pub(super) fn refused() -> PgError {
-    PgError::NoConnection("connection refused".to_owned())
+    PgError::ServerDown("connection refused".to_owned())
 }
 
 fn source(upstream: &Upstream) -> Source {

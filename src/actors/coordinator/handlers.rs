@@ -64,7 +64,7 @@ impl Handler<ClusterLoaded> for Coordinator {
         if let Some(gather) = self.cycle.as_mut().and_then(super::OpenCycle::gather) {
             gather.cluster = Some(msg.result.map_err(|error| StoreFailure {
                 reason: error.to_string(),
-                is_revoked: crate::dcs::raft::is_revocation(&error),
+                is_revoked: error == crate::dcs::DcsError::Revoked,
             }));
             gather.configured = !waits;
         }

@@ -10,7 +10,7 @@ use crate::clock::Clock;
 use crate::cluster::{Member, PeerStatus, Role};
 use crate::config::Settings;
 use crate::config::settings::WebhookFormat;
-use crate::dcs::raft::is_revocation;
+use crate::dcs::DcsError;
 use crate::diagnosis::incident::Isolation;
 use crate::diagnosis::incident::post::Content;
 use crate::types::Wall;
@@ -93,7 +93,7 @@ pub async fn isolated_until<T>(
     actix::spawn(async move {
         let mut sender = Sender::default();
         while token.strong_count() > 0 || sender.since.is_some() {
-            let is_removed = matches!(session.send(AskStartError).await, Ok(Some(error)) if is_revocation(&error));
+            let is_removed = matches!(session.send(AskStartError).await, Ok(Some(DcsError::Revoked)));
             sender.run(&settings, &clock, token.strong_count() > 0 && !is_removed).await;
             sleep(check_period(&settings)).await;
         }
@@ -105,8 +105,6 @@ pub async fn isolated_until<T>(
 mod tests {
     use super::*;
     use crate::config::settings::Secret;
-    use crate::dcs::DcsError;
-    use crate::dcs::raft::REMOVED;
     use actix::{Actor, Context, Handler};
     use std::time::Duration;
 
@@ -126,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_starting_agent_posts_unless_its_host_was_removed() {
-        for (reason, posts) in [("wrong password", true), (REMOVED, false)] {
+        for (reason, posts) in [(DcsError::Refused("wrong password".to_owned()), true), (DcsError::Revoked, false)] {
             let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             receiver.set_nonblocking(true).unwrap();
             let url = format!("http://{}/", receiver.local_addr().unwrap());
@@ -134,7 +132,7 @@ mod tests {
             let runtime =
                 || tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
             actix::System::with_tokio_rt(runtime).block_on(async {
-                let session = Session(DcsError::Refused(reason.to_owned())).start().recipient();
+                let session = Session(reason.clone()).start().recipient();
                 isolated_until(sleep(Duration::from_mins(3)), session, settings, Clock::tokio(Wall::UNIX_EPOCH)).await;
             });
             assert_eq!(receiver.accept().is_ok(), posts, "{reason}");

@@ -119,12 +119,13 @@ impl PostgresMonitor {
 
     /// Warns about unexpected errors, such as a wrong password or a hung server, but not about a server that is down,
     /// starting or stopping.
-    fn complain(&mut self, reason: &str) {
+    fn complain(&mut self, error: &PgError) {
+        let reason = &error.to_string();
         debug!("no status: {reason}");
         let now = self.clock.mono();
         let is_repeated =
             matches!(&self.complaint, Some((last, at)) if last == reason && now.since(*at) < REPEAT_AFTER);
-        if !is_server_down(reason) && !is_repeated {
+        if !matches!(error, PgError::ServerDown(_)) && !is_repeated {
             warn!("The status query to PostgreSQL failed: {reason}");
             self.complaint = Some((reason.to_owned(), now));
         }
@@ -224,7 +225,7 @@ impl Handler<Queried> for PostgresMonitor {
                 })
             }
             Err(error) => {
-                self.complain(&error.to_string());
+                self.complain(&error);
                 None
             }
         };
@@ -241,11 +242,6 @@ impl Handler<Queried> for PostgresMonitor {
             }
         }
     }
-}
-
-/// A missing file counts only if it is the socket, and not a certificate.
-fn is_server_down(reason: &str) -> bool {
-    ["refused", "connecting to server: No such file", "the database system is"].iter().any(|text| reason.contains(text))
 }
 
 fn give(response: oneshot::Sender<Option<TimedStatus>>, status: Option<TimedStatus>) {

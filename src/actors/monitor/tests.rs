@@ -193,7 +193,7 @@ async fn a_missing_certificate_is_not_taken_for_a_stopped_server() {
     let pairs = [("host", "/nowhere"), ("user", "u"), ("sslmode", "verify-ca"), ("sslrootcert", "/nowhere/root.crt")];
     let conn = pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let socket = Session::open(&conn, &SessionOptions::short("")).await.err().unwrap();
-    assert!(super::is_server_down(&socket.message), "{socket}");
+    assert!(matches!(socket.clone().into(), crate::postgres::PgError::ServerDown(_)), "{socket}");
     let certificate = Tls::of(&conn, false).unwrap().session("host").unwrap_err();
-    assert!(!super::is_server_down(&certificate.message), "{certificate}");
+    assert!(matches!(certificate.clone().into(), crate::postgres::PgError::NoConnection(_)), "{certificate}");
 }

@@ -114,7 +114,7 @@ async fn probe(server: &Server, other: &Upstream) -> Outcome {
 fn to_outcome<T>(result: Result<T, PgError>, good: impl FnOnce(T) -> Outcome) -> Outcome {
     match result {
         Ok(value) => good(value),
-        Err(PgError::NoConnection(reason)) => Outcome::Unreachable(reason),
+        Err(PgError::NoConnection(reason) | PgError::ServerDown(reason)) => Outcome::Unreachable(reason),
         Err(PgError::TimedOut(reason)) => Outcome::Unknown(reason),
         Err(error) => Outcome::Failed(error.to_string()),
     }

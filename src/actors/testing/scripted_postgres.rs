@@ -354,7 +354,7 @@ impl PostgresControl for ScriptedPostgres {
     }
 
     async fn own_timeline(&self) -> Result<Timeline, PgError> {
-        Err(PgError::NoConnection("connection refused".to_owned()))
+        Err(PgError::ServerDown("connection refused".to_owned()))
     }
 
     async fn leader_point(&self, _: &Upstream) -> Result<LeaderPoint, PgError> {

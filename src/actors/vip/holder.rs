@@ -162,7 +162,9 @@ impl Holder {
         let grant = match self.lease.renew_leader(TIME_LIMIT.max(ttl / 4).min(REFRESH)).await {
             Ok(lease) => Grant::Until(lease.until),
             Err(DcsError::Conflict(_)) => Grant::Refused,
-            Err(DcsError::Refused(reason)) if !link.is_assigned() => return Err(reason),
+            Err(error @ (DcsError::Refused(_) | DcsError::Revoked)) if !link.is_assigned() => {
+                return Err(error.to_string());
+            }
             Err(_) => Grant::NoDcs { primary_responds: probes::primary_responds(&cluster, &*transport).await },
         };
         // This process may have been suspended since the first look.

@@ -109,7 +109,7 @@ async fn initialized(call: &Call<'_>, cluster: Arc<Cluster>) -> Result<Arc<Clust
 fn not_written(error: &DcsError, code: u16) -> Reply {
     tracing::warn!("the configuration was not written: {error}");
     match error {
-        DcsError::Refused(reason) if reason.ends_with(crate::dcs::raft::TOO_LARGE) => Reply::bad_body(reason),
+        DcsError::TooLarge(reason) => Reply::bad_body(reason),
         _ => Reply::error(code),
     }
 }

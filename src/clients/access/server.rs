@@ -209,7 +209,7 @@ impl Observer {
     fn problem(&self, now: Mono) -> Option<Gap> {
         let (cause, advice) = match self.state? {
             FileState::Invalid => (
-                Gap::INVALID_FILE,
+                "pg_hba.conf is invalid",
                 "PostgreSQL cannot start with this file. Correct the lines that have no type in pg_hba_file_rules.",
             ),
             FileState::NotReloaded if now.since(self.changed_at) < REREAD => return None,
@@ -223,6 +223,7 @@ impl Observer {
         } else {
             "the previous rules still apply"
         };
-        Some(Gap { text: format!("{cause}, so {effect}"), needs_tls: false, advice: Some(advice.to_owned()) })
+        let danger = (self.state == Some(FileState::Invalid)).then_some(crate::config::hba::Danger::InvalidFile);
+        Some(Gap { text: format!("{cause}, so {effect}"), needs_tls: false, advice: Some(advice.to_owned()), danger })
     }
 }

@@ -42,6 +42,7 @@ impl Change {
         KEYS.into_iter().any(|key| asks(after, key) && !asks(before, key)).then(|| Gap {
             text: format!("the agent would be locked out, unless you have given it the password of {superuser}"),
             needs_tls: false,
+            danger: None,
             advice: Some(format!("Add \"local all {superuser} peer\" as the first rule.")),
         })
     }
@@ -193,6 +194,7 @@ fn compare(
                     "a rule names other hosts than the members, so the proxy stops admitting addresses without a rule"
                         .to_owned(),
                 needs_tls: false,
+                danger: None,
                 advice: Some("To keep these clients, first set `proxy.unlisted_clients: admit`.".to_owned()),
             });
         }

@@ -126,7 +126,8 @@ impl<'a> Effect<'a> {
             None => "give these clients and the members' addresses the same rules".to_owned(),
         };
         Gap {
-            text: format!("the proxy refuses TLS from {origin}, so clients with sslmode=prefer {}", Gap::UNENCRYPTED),
+            text: format!("the proxy refuses TLS from {origin}, so clients with sslmode=prefer continue unencrypted"),
+            danger: Some(super::Danger::Unencrypted),
             needs_tls: true,
             advice: Some(format!(
                 "To allow TLS, {remedy}. Otherwise give the clients the string of `patronictl dsn --direct`, and add \
@@ -153,7 +154,7 @@ pub(super) fn describe(some: &Logins<'_>, all: &Logins<'_>) -> String {
 }
 
 fn advised(text: String, advice: &str) -> Gap {
-    Gap { text, needs_tls: false, advice: Some(advice.to_owned()) }
+    Gap { text, needs_tls: false, advice: Some(advice.to_owned()), danger: None }
 }
 
 impl Policy {

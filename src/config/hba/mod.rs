@@ -15,7 +15,7 @@ pub use change::{Change, Review, effects_of_setting};
 pub use loaded::{Coverage, FileState, History, LoadedRules, hide_secrets};
 pub use network::Network;
 pub use parse::{Entry, asks_password_locally, entries, rejects_locally, rules};
-pub use relay::{Gap, Hop, Policy, Refusal, Unlisted};
+pub use relay::{Danger, Gap, Hop, Policy, Refusal, Unlisted};
 pub use replica::{checks_certificates, loses_clients, primary_only_rule};
 
 use serde::{Deserialize, Serialize};

@@ -68,13 +68,18 @@ pub struct Gap {
     /// Replaces the general advice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub danger: Option<Danger>,
 }
 
-impl Gap {
-    /// How agents of all versions begin the text for a file that the server has rejected.
-    pub const INVALID_FILE: &str = "pg_hba.conf is invalid";
-    /// Ends the text for clients that lose their encryption.
-    pub const UNENCRYPTED: &str = "continue unencrypted";
+/// What makes a [`Gap`] more than a warning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Danger {
+    /// The server has rejected pg_hba.conf, and could not start with it.
+    InvalidFile,
+    /// Clients lose their encryption without noticing it.
+    Unencrypted,
 }
 
 /// The rules of one server.
@@ -304,7 +309,7 @@ impl Policy {
                         "\"{rule}\" needs no password and covers a member, so the proxy refuses other clients that \
                          could get it, and with TLS all of them"
                     );
-                    gaps.insert(Gap { text, needs_tls: false, advice: None });
+                    gaps.insert(Gap { text, needs_tls: false, advice: None, danger: None });
                 }
                 Err(Refusal::Rule(_) | Refusal::Unlisted | Refusal::InDoubt(_)) => {}
             }
@@ -324,7 +329,7 @@ fn gap(outcome: &Outcome<'_>) -> Gap {
         Some(own) => format!("\"{}\" does not hold through the proxy, because {reason}", own.text),
         None => format!("\"{}\" also admits other addresses through the proxy, because {reason}", outcome.applied.text),
     };
-    Gap { text, needs_tls, advice: None }
+    Gap { text, needs_tls, advice: None, danger: None }
 }
 
 /// Walks the rules for both addresses at once. Where a rule may or may not match, it follows both cases.

@@ -240,7 +240,7 @@ fn a_fallback_to_clear_text_is_reported_with_rules_that_end_it() {
     let lines = "INIT; host replication rep 10.0.0.0/29 md5; host all all 10.0.0.0/8 md5";
     let advice = |lines: &str, unlisted| {
         let gaps = policy(lines, unlisted).differences(unlisted, hop(Transport::Tls).source, &[]);
-        gaps.into_iter().find(|gap| gap.text.ends_with(Gap::UNENCRYPTED))?.advice
+        gaps.into_iter().find(|gap| gap.danger == Some(Danger::Unencrypted))?.advice
     };
     assert_eq!(advice(lines, Unlisted::Auto), None);
     for rule in ["hostssl replication rep 10.0.0.0/8 md5", "hostnossl all all 10.0.0.0/8 reject"] {

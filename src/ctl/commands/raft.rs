@@ -25,7 +25,7 @@ pub async fn run(context: &mut Context<'_>, args: &Raft) -> Result<(), CtlError>
 async fn remove(context: &mut Context<'_>, nodes: &Nodes, address: &str, force: bool) -> Result<(), CtlError> {
     let found = nodes.list(TIMEOUT).await;
     if found.iter().all(|node| node.member.is_none()) {
-        return Err(CtlError::message("No node of the store responds, so its membership is unknown"));
+        return Err(CtlError::StoreSilent("No node of the store responds, so its membership is unknown".to_owned()));
     }
     if !found.iter().any(|node| node.address == address && node.member.is_some()) {
         return Err(CtlError::message(format!("{address} is not a member of the store")));

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// The start of the error if no node has served a request.
-pub const NOT_RESPONDING: &str = "Raft is not responding properly";
+const NOT_RESPONDING: &str = "Raft is not responding properly";
 /// After a failure, the local node is tried last for this long.
 const DOUBT: Duration = Duration::from_secs(10);
 /// The local node needs no I/O to report its status.

@@ -45,6 +45,7 @@ impl Found {
 
 /// A client for the individual nodes.
 pub struct Nodes {
+    security: Arc<Security>,
     wire: Arc<Wire>,
     client: Client,
     configured: Vec<String>,
@@ -58,10 +59,11 @@ impl Nodes {
     /// The certificates are invalid.
     pub fn new(raft: &RaftSettings, clock: &Clock) -> Result<Self, ConnectError> {
         let security = Security::new(raft).map_err(|error| ConnectError::Invalid(format!("raft: {error}")))?;
-        let wire = Arc::new(Wire::new(Arc::new(security), clock.clone()));
+        let security = Arc::new(security);
+        let wire = Arc::new(Wire::new(Arc::clone(&security), clock.clone()));
         let configured: Vec<String> = raft.self_addr.iter().chain(&raft.partner_addrs).cloned().collect();
         let client = Client::new(None, Arc::clone(&wire) as Arc<dyn Transport>, configured.clone(), 0, clock.clone());
-        Ok(Self { wire, client, configured, clock: clock.clone() })
+        Ok(Self { security, wire, client, configured, clock: clock.clone() })
     }
 
     /// Requests the status of all nodes, with this timeout for each. Sorted by address.
@@ -78,6 +80,12 @@ impl Nodes {
             Found { address, member, status }
         });
         found.collect()
+    }
+
+    /// Whether a node has rejected this host's key as revoked, in an earlier request.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.security.is_removed()
     }
 
     /// Like [`Nodes::list`], but a node that does not catch up has an error as its status.

@@ -30,7 +30,7 @@ mod watcher;
 mod wire;
 mod work;
 
-pub use client::{Client, NOT_RESPONDING};
+pub use client::Client;
 pub use host::Host;
 pub(super) use host::end_all;
 pub use listener::Listener;
@@ -39,7 +39,6 @@ pub use node::{Node, NodeError};
 pub use options::NodeOptions;
 pub use security::{REMOVED, Security};
 pub use settings::{KIND, RaftPace, RaftSettings};
-pub use store::TOO_LARGE;
 pub use wire::Wire;
 
 use super::key_value::{KeyValueDcs, KeyValueStore};
@@ -120,12 +119,6 @@ pub fn session(keys: &Keys, name: Option<&str>, client: Client, security: Securi
     let ttl = crate::config::DynamicConfig::default().ttl;
     let store = RaftStore::new(keys.clone(), ttl, client, Arc::new(security), clock.clone());
     Arc::new(KeyValueDcs::new(Box::new(store), keys.clone(), name, clock))
-}
-
-/// Whether the request failed because a node has revoked this host's key.
-#[must_use]
-pub fn is_revocation(error: &super::DcsError) -> bool {
-    matches!(error, super::DcsError::Refused(reason) if reason == REMOVED)
 }
 
 #[cfg(test)]

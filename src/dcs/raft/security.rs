@@ -241,12 +241,12 @@ impl Security {
         let mut frames = framed(Box::new(stream));
         if let Some((ours, theirs)) = proofs {
             say(&mut frames, ours.to_vec()).await.map_err(|error| unlike(error.to_string()))?;
-            let received = hear(&mut frames, &theirs).await;
-            let is_removed = received.as_ref().is_err_and(|reason| reason == REMOVED);
-            if is_removed && let Some(key) = &means.own_key {
-                self.remember_removal(key).await;
+            if hear(&mut frames, &theirs).await.map_err(unlike)? == Heard::Rejection {
+                if let Some(key) = &means.own_key {
+                    self.remember_removal(key).await;
+                }
+                return Err(REMOVED.to_owned());
             }
-            received.map_err(|reason| if is_removed { reason } else { unlike(reason) })?;
         }
         Ok(frames)
     }
@@ -290,7 +290,9 @@ impl Security {
         }
         let mut frames = framed(Box::new(stream));
         if let Some((theirs, ours)) = proofs {
-            hear(&mut frames, &theirs).await.map_err(unlike)?;
+            if hear(&mut frames, &theirs).await.map_err(unlike)? == Heard::Rejection {
+                return Err(unlike(REMOVED.to_owned()));
+            }
             say(&mut frames, ours.to_vec()).await.map_err(noise)?;
         }
         Ok(frames)
@@ -319,17 +321,25 @@ fn proof(key: &Key, shared: &[u8], side: Side) -> Result<Key, ErrorStack> {
     Ok(proof)
 }
 
+#[derive(PartialEq)]
+#[must_use]
+enum Heard {
+    Proof,
+    /// The peer has revoked our key.
+    Rejection,
+}
+
 /// Receives and checks the peer's proof.
-async fn hear(frames: &mut Frames, proof: &Key) -> Result<(), String> {
+async fn hear(frames: &mut Frames, proof: &Key) -> Result<Heard, String> {
     frames.codec_mut().set_max_frame_length(proof.len());
     let frame = frames.next().await.ok_or_else(|| "the peer closed the connection".to_owned())?;
     frames.codec_mut().set_max_frame_length(LONGEST_FRAME);
     let frame = frame.map_err(|error| error.to_string())?;
     if *frame == *NO_PROOF {
-        return Err(REMOVED.to_owned());
+        return Ok(Heard::Rejection);
     }
     let is_right: bool = frame.ct_eq(proof).into();
-    is_right.then_some(()).ok_or_else(|| "the peer has a different password".to_owned())
+    is_right.then_some(Heard::Proof).ok_or_else(|| "the peer has a different password".to_owned())
 }
 
 /// Sends one frame.

@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::protocol::{self, Action, Applied, Command, Item, Refusal, Request, Response, SessionLease};
-use super::security::{REMOVED, Security};
+use super::security::Security;
 use super::settings::RaftSettings;
 use super::watcher::Watcher;
 use crate::clock::Clock;
@@ -24,8 +24,6 @@ use std::time::Duration;
 const MAX_VALUE_BYTES: usize = 1536 << 10;
 /// How much one write may add to a value that an earlier version has stored above the limit.
 const MAX_GROWTH_BYTES: usize = 64 << 10;
-/// The end of the error message for such a value.
-pub const TOO_LARGE: &str = "the embedded store accepts at most 1.5 MiB; make it smaller";
 
 pub(super) struct RaftStore {
     keys: Keys,
@@ -90,7 +88,7 @@ impl RaftStore {
     /// without this host.
     async fn ask(&self, request: Request, retries: Retries, time_limit: Duration) -> Result<Response, DcsError> {
         if self.security.is_removed() {
-            return Err(DcsError::Refused(REMOVED.to_owned()));
+            return Err(DcsError::Revoked);
         }
         self.client.ask(request, retries, time_limit).await
     }
@@ -140,7 +138,9 @@ impl RaftStore {
         if stored > MAX_VALUE_BYTES && size <= stored + MAX_GROWTH_BYTES {
             return Ok(());
         }
-        Err(DcsError::Refused(format!("the value of the key {name} has {size} bytes, but {TOO_LARGE}")))
+        Err(DcsError::TooLarge(format!(
+            "the value of the key {name} has {size} bytes, but the embedded store accepts at most 1.5 MiB; make it smaller"
+        )))
     }
 
     /// Whether the session was just renewed, in the same cycle.

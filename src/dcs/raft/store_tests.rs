@@ -86,7 +86,7 @@ async fn an_oversized_value_is_refused_unless_it_edits_a_stored_one() {
     let config = |size: usize| serde_json::json!({"x": "x".repeat(size)});
     let write = async |size| store.write_config(config(size).as_object().unwrap(), None, TIME_LIMIT).await;
     write(MAX_VALUE_BYTES - 100).await.unwrap();
-    assert!(matches!(write(MAX_VALUE_BYTES).await, Err(DcsError::Refused(text)) if text.ends_with(TOO_LARGE)));
+    assert!(matches!(write(MAX_VALUE_BYTES).await, Err(DcsError::TooLarge(text)) if text.contains("1.5 MiB")));
     assert_eq!(slow.index.load(Ordering::Relaxed), 1, "it was not proposed");
 
     let (key, value) = (Keys::new("service", "late").key("config"), config(2 << 20).to_string());

@@ -139,11 +139,11 @@ impl Wire {
                     tcp.set_nodelay(true).map_err(|error| error.to_string())?;
                     return self.security.connect(tcp).await;
                 }
-                Err(error) => failures.add(error.to_string()),
+                Err(error) => failures.add(error),
             }
         }
         self.names.doubt();
-        Err(failures.or("the host name has no address".to_owned()))
+        Err(failures.or(std::io::Error::other("the host name has no address")).to_string())
     }
 }
 

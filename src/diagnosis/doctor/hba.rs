@@ -1,7 +1,7 @@
 //! Checks that the pg_hba rules also hold for clients of the proxy, and that no password is exposed.
 
 use super::{Check, ClusterReport, Findings, Severity};
-use crate::config::hba::Gap;
+use crate::config::hba::Danger;
 use crate::config::published;
 
 const ADVICE: &str = "Give the members' addresses no more than every client of the proxy may have, or set \
@@ -13,7 +13,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in &report.members {
         let gaps = member.checkup.iter().flat_map(|checkup| &checkup.server.proxy_hba_gaps).flatten();
         for gap in gaps.filter(|gap| !gap.needs_tls || member.setting("ssl") != Some("off")) {
-            let severity = if gap.text.starts_with(Gap::INVALID_FILE) { Severity::Critical } else { Severity::Warning };
+            let severity = if gap.danger == Some(Danger::InvalidFile) { Severity::Critical } else { Severity::Warning };
             out.add(severity, Check::PgHba, Some(member.name()), &gap.text, gap.advice.as_deref().unwrap_or(ADVICE));
         }
     }

@@ -276,7 +276,7 @@ fn announce_stop(cycle: &mut Cycle<'_>) {
 
 /// At the end of a cycle, runs `on_start` once if this process found the server already running.
 pub(super) fn announce_first_start(cycle: &mut Cycle<'_>) {
-    let promoting = cycle.memory.jobs.action.as_ref().is_some_and(|(_, name)| name == "promote");
+    let promoting = cycle.has_promotion_job();
     let free = cycle.job.is_none() || promoting;
     let pending = cycle.memory.callbacks.start_event.is_some() || cycle.memory.demotion.is_some();
     let settled = cycle.facts.running && !cycle.facts.starting && free && !pending;

@@ -50,7 +50,7 @@ pub(super) fn without_store(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
 }
 
 fn pass(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
-    let promoting = cycle.memory.jobs.action.as_ref().is_some_and(|(_, name)| name == "promote");
+    let promoting = cycle.has_promotion_job();
     let begins_promotion = promoting && cycle.view.server.job.is_none();
     let free = cycle.job.is_none() || begins_promotion;
     let busy = cycle.view.server.job.as_ref().is_some_and(|j| j.job.kind() != JobKind::Promote);

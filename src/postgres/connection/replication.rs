@@ -53,7 +53,7 @@ impl ReplicationSession {
                 let error = match timeout(CONNECT_TIMEOUT, log_in(place, *attempt, &tls, conn)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
                     Ok(Err(error)) => error,
-                    Err(_) => SqlError::new(Stage::Connect, "timeout expired"),
+                    Err(_) => SqlError::unanswered("timeout expired"),
                 };
                 let again = Tls::worth_another(&error);
                 failures.add(error.clone().after(earlier.replace(error)));

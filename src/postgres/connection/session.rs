@@ -75,7 +75,7 @@ impl Session {
         };
         let opened = timeout(time_limit, connecting).await;
         if opened.is_err() {
-            failures.add(SqlError::new(Stage::Connect, "timeout expired"));
+            failures.add(SqlError::unanswered("timeout expired"));
         }
         let Ok(Some((client, closer, version, end))) = opened else {
             return Err(failures.or(SqlError::new(Stage::Connect, "no address to connect to")));
@@ -195,7 +195,7 @@ async fn addresses(conn: &Conninfo, place: &Endpoint) -> Result<Vec<Endpoint>, S
     let is_name = conn.get("hostaddr").is_none_or(String::is_empty);
     let (Endpoint::Tcp { name, address, port }, true) = (place, is_name) else { return Ok(vec![place.clone()]) };
     let found = tokio::net::lookup_host((address.as_str(), *port)).await;
-    let found = found.map_err(|error| SqlError::new(Stage::Connect, format!("error connecting to server: {error}")))?;
+    let found = found.map_err(|error| SqlError::unconnected(format!("error connecting to server: {error}"), &error))?;
     Ok(found.map(|at| Endpoint::Tcp { name: name.clone(), address: at.ip().to_string(), port: *port }).collect())
 }
 

@@ -63,7 +63,7 @@ impl TextSession {
                 let error = match timeout(time_limit, log_in(place, *attempt, &tls, conn, parameters)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
                     Ok(Err(error)) => with_endpoint(place, error),
-                    Err(_) => SqlError::new(Stage::Connect, "connection timeout expired"),
+                    Err(_) => SqlError::unanswered("connection timeout expired"),
                 };
                 let again = Tls::worth_another(&error);
                 failures.add(error.clone().after(earlier.replace(error)));

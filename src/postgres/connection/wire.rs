@@ -106,14 +106,14 @@ impl Wire {
                 let path = dir.join(format!(".s.PGSQL.{port}"));
                 let stream = UnixStream::connect(&path).await.map_err(|e| {
                     let message = format!("connection to server on socket \"{}\" failed: {e}", path.display());
-                    SqlError::new(Stage::Connect, message)
+                    SqlError::unconnected(message, &e)
                 })?;
                 Ok(Self::plain(stream))
             }
             Endpoint::Tcp { name, address, port } => {
                 let stream = crate::net::connect((address.as_str(), *port)).await.map_err(|e| {
                     let message = format!("connection to server at \"{address}\", port {port} failed: {e}");
-                    SqlError::new(Stage::Connect, message)
+                    SqlError::unconnected(message, &e)
                 })?;
                 stream.set_nodelay(true).map_err(|e| io_error(Stage::Connect, &e))?;
                 keep_alive(&stream).map_err(|e| io_error(Stage::Connect, &e.into()))?;
@@ -211,7 +211,7 @@ pub fn server_error(stage: Stage, body: &ErrorResponseBody) -> SqlError {
             _ => {}
         }
     }
-    SqlError { stage, code, message: format!("{severity}:  {text}") }
+    SqlError { code, ..SqlError::new(stage, format!("{severity}:  {text}")) }
 }
 
 #[cfg(test)]

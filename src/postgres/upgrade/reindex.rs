@@ -93,7 +93,7 @@ async fn rebuild_all(work: &Work<'_>, monitor: &Session) -> Result<(), PgError> 
         }
         warn!("Could not rebuild index {index}: {error}");
         // Every other build would wait as long.
-        let is_general = matches!(error, PgError::TimedOut(_) | PgError::NoConnection(_));
+        let is_general = matches!(error, PgError::TimedOut(_) | PgError::NoConnection(_) | PgError::ServerDown(_));
         first_failure.get_or_insert(error);
         if is_general {
             break;

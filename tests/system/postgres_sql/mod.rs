@@ -246,7 +246,7 @@ fn readiness_of_a_server_that_does_not_take_clients() {
         node.start(&["hot_standby=off"]);
         node.wait(Readiness::Rejecting).await;
         let error = node.server.status.status().await.unwrap_err();
-        assert!(matches!(error, PgError::NoConnection(_)), "{error:?}");
+        assert!(matches!(error, PgError::NoConnection(_) | PgError::ServerDown(_)), "{error:?}");
     });
 }
 
@@ -258,7 +258,10 @@ fn a_frozen_server_does_not_freeze_the_agent() {
         node.signal_all(Signal::STOP);
         let time_limit = Duration::from_secs(12);
         let response = tokio::time::timeout(time_limit, node.server.status.status()).await.expect("no deadline");
-        assert!(matches!(response, Err(PgError::NoConnection(_) | PgError::TimedOut(_))), "{response:?}");
+        assert!(
+            matches!(response, Err(PgError::NoConnection(_) | PgError::ServerDown(_) | PgError::TimedOut(_))),
+            "{response:?}"
+        );
         assert_eq!(readiness::readiness(&node.server.instance).await, Readiness::NoResponse);
         let timeline = tokio::time::timeout(time_limit, replication::own_timeline(&node.server.instance))
             .await

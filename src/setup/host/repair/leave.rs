@@ -3,7 +3,7 @@
 use super::host::{Host, Options, load_config, raft_settings};
 use crate::clock::Clock;
 use crate::config::membership::directory;
-use crate::dcs::raft::{Found, Nodes, REMOVED};
+use crate::dcs::raft::{Found, Nodes};
 use crate::membership::{Stage, State};
 use crate::postgres::process::postmaster::PidFile;
 use crate::setup::host::service::Service;
@@ -98,10 +98,7 @@ fn check(host: &Host<'_>) -> Result<(), String> {
     if *stage == Stage::Removed {
         return Ok(());
     }
-    let nodes = nodes(config)?;
-    if nodes.iter().any(rejects) {
-        return Ok(());
-    }
+    let Some(nodes) = nodes(config)? else { return Ok(()) };
     let is_member = match entry.raft_address() {
         Some(own) => {
             let others = nodes.iter().filter(|node| node.address != own).filter_map(|node| node.status.as_ref().ok());
@@ -127,19 +124,19 @@ fn check(host: &Host<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Empty with an external DCS.
-fn nodes(config: &Path) -> Result<Vec<Found>, String> {
-    let Some(raft) = raft_settings(&load_config(config)?) else { return Ok(Vec::new()) };
-    block_on(async { Ok(Nodes::new(&raft, &Clock::system()).map_err(text)?.list(TIME_LIMIT).await) })
-}
-
-fn rejects(node: &Found) -> bool {
-    node.status.as_ref().is_err_and(|reason| reason == REMOVED)
+/// The nodes of the embedded store; empty with an external DCS. `None` if one reports that this host's key is revoked.
+fn nodes(config: &Path) -> Result<Option<Vec<Found>>, String> {
+    let Some(raft) = raft_settings(&load_config(config)?) else { return Ok(Some(Vec::new())) };
+    block_on(async {
+        let nodes = Nodes::new(&raft, &Clock::system()).map_err(text)?;
+        let found = nodes.list(TIME_LIMIT).await;
+        Ok((!nodes.is_removed()).then_some(found))
+    })
 }
 
 /// Whether a node of the embedded store reports that this host's key is revoked.
 pub fn is_revoked(config: &Path) -> Result<bool, String> {
-    Ok(nodes(config)?.iter().any(rejects))
+    Ok(nodes(config)?.is_none())
 }
 
 pub(super) fn renaming(path: &Path, suffix: &str) -> String {

@@ -2,7 +2,7 @@
 
 use super::address::save_config;
 use super::host::Host;
-use crate::config::hba::{Gap, Review, Unlisted};
+use crate::config::hba::{Danger, Gap, Review, Unlisted};
 use crate::config::{Config, yaml};
 use crate::membership;
 use crate::setup::host::service::Service;
@@ -56,7 +56,8 @@ fn review(host: &Host<'_>, mode: Unlisted) -> Result<Review, String> {
 fn consequences(review: Review, mode: Unlisted) -> Result<Vec<String>, String> {
     let line =
         |gap: &Gap| format!("with `{}`, {}. {}", mode.name(), gap.text, gap.advice.as_deref().unwrap_or_default());
-    let unencrypted: Vec<_> = review.gaps.iter().filter(|gap| gap.text.ends_with(Gap::UNENCRYPTED)).map(line).collect();
+    let unencrypted: Vec<_> =
+        review.gaps.iter().filter(|gap| gap.danger == Some(Danger::Unencrypted)).map(line).collect();
     if !unencrypted.is_empty() {
         return Err(format!(
             "{}\nNothing was changed. Change pg_hba with `patronictl edit-config`, and run this command again",
