@@ -2,12 +2,13 @@
 //! planned stop of the primary.
 
 use super::messages::SettingsChanged;
-use super::peers::{PeerTransport, UseTransport, endpoint, http};
+use super::peers::{PeerTransport, UseTransport, http};
 use crate::api::Snapshot;
 use crate::clients::{self, Clients};
 use crate::clock::Clock;
 use crate::cluster::{Member, PgState};
 use crate::config::hba::{Gap, LoadedRules};
+use crate::types::address::api_endpoint;
 use actix::{Actor, Context, Handler, Message, Recipient, ResponseFuture};
 use futures_util::future::join_all;
 use std::sync::Arc;
@@ -126,7 +127,7 @@ async fn pause_member(
     leader: &str,
     limit: Duration,
 ) -> Result<(), String> {
-    let url = endpoint(member.data.api_url.as_deref().ok_or("it has no api_url")?, "pgbouncer");
+    let url = api_endpoint(member.data.api_url.as_deref().ok_or("it has no api_url")?, "pgbouncer");
     let body = serde_json::json!({"leader": leader});
     let response = transport.post(&url, &body, limit).await.map_err(|error| format!("POST {url}: {error}"))?;
     match response.status {

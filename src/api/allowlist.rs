@@ -5,6 +5,7 @@ use crate::cluster::host_and_port;
 use crate::net::names::{Lookup, system_lookup};
 use crate::types::Mono;
 use futures_util::future::join_all;
+use ipnet::{IpNet, ipv4_mask_to_prefix};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -176,30 +177,14 @@ impl Entry {
 fn in_network(network: &str, address: IpAddr) -> Option<bool> {
     let (base, length) = network.split_once('/')?;
     let base: IpAddr = base.trim().parse().ok()?;
-    let width = if base.is_ipv4() { 32 } else { 128 };
-    let length: u32 = match length.trim().parse::<u32>() {
-        Ok(length) => length,
-        Err(_) => match length.trim().parse::<IpAddr>().ok()? {
-            IpAddr::V4(mask) if base.is_ipv4() && mask.to_bits().leading_ones() == mask.to_bits().count_ones() => {
-                mask.to_bits().count_ones()
-            }
-            _ => return None,
-        },
+    let mask = || length.trim().parse().ok().filter(|_| base.is_ipv4()).and_then(|mask| ipv4_mask_to_prefix(mask).ok());
+    let length = length.trim().parse().ok().or_else(mask)?;
+    let network = match base.to_canonical() {
+        // An IPv4-mapped IPv6 network, the form that a dual-stack socket reports.
+        inner @ IpAddr::V4(_) if base.is_ipv6() && length >= 96 => IpNet::new(inner, length - 96),
+        _ => IpNet::new(base, length),
     };
-    if length > width {
-        return None;
-    }
-    // An IPv4-mapped IPv6 network, the form that a dual-stack socket reports.
-    let (base, width, length) = match base.to_canonical() {
-        IpAddr::V4(inner) if base.is_ipv6() && length >= 96 => (IpAddr::V4(inner), 32, length - 96),
-        _ => (base, width, length),
-    };
-    let bits = |ip: IpAddr| match ip {
-        IpAddr::V4(v4) => u128::from(v4.to_bits()),
-        IpAddr::V6(v6) => v6.to_bits(),
-    };
-    let shifted = |ip: IpAddr| bits(ip).checked_shr(width - length).unwrap_or(0);
-    Some(base.is_ipv4() == address.is_ipv4() && shifted(base) == shifted(address))
+    Some(network.ok()?.contains(&address))
 }
 
 #[cfg(test)]

@@ -203,9 +203,9 @@ fn running(cluster: &Cluster, notes: &mut Vec<String>) -> Vec<Server> {
     for member in &cluster.members {
         let server = || {
             let (host, port) = host_and_port(member.data.conn_url.as_deref()?);
-            let (scheme, rest) = member.data.api_url.as_deref()?.split_once("://")?;
-            let uses_tls = scheme.eq_ignore_ascii_case("https");
-            let api = split_host_port(rest.split('/').next()?, if uses_tls { 443 } else { 80 })?;
+            let url: hyper::Uri = member.data.api_url.as_deref()?.parse().ok()?;
+            let uses_tls = url.scheme_str()? == "https";
+            let api = split_host_port(url.authority()?.as_str(), if uses_tls { 443 } else { 80 })?;
             let certified_name = is_host_name(&api.0).then(|| api.0.clone());
             Some(Server { name: member.name.to_string(), postgres: (host?, port?), api, uses_tls, certified_name })
         };

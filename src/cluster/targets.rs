@@ -1,19 +1,19 @@
 //! The members as targets for Prometheus.
 
 use super::Cluster;
-use crate::types::address::join;
+use crate::types::address::{UrlParts, join};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The scheme and the address of each member's REST API, by name. Enrolled servers are listed while they are off too,
 /// so that Prometheus reports them as down.
-fn endpoints(cluster: &Cluster) -> BTreeMap<&str, (&str, String)> {
+fn endpoints(cluster: &Cluster) -> BTreeMap<&str, (String, String)> {
     let enrolled = cluster.enrolled().into_iter().flat_map(|membership| membership.servers());
-    let enrolled = enrolled.filter_map(|(name, it)| Some((name.as_str(), ("https", join(&it.address, it.ports.api?)))));
+    let enrolled =
+        enrolled.filter_map(|(name, it)| Some((name.as_str(), ("https".to_owned(), join(&it.address, it.ports.api?)))));
     let running = cluster.members.iter().filter_map(|member| {
-        let (scheme, rest) = member.data.api_url.as_deref()?.split_once("://")?;
-        let address = rest.split('/').next()?.rsplit('@').next()?;
-        Some((member.name.as_str(), (scheme, address.to_owned())))
+        let url = UrlParts::of(member.data.api_url.as_deref()?)?;
+        Some((member.name.as_str(), (url.scheme, url.address.to_owned())))
     });
     enrolled.chain(running).collect()
 }
@@ -21,7 +21,7 @@ fn endpoints(cluster: &Cluster) -> BTreeMap<&str, (&str, String)> {
 /// The response to GET /targets, in the format of Prometheus's HTTP service discovery.
 #[must_use]
 pub fn targets(cluster: &Cluster, scope: &str) -> Vec<Value> {
-    let target = |(name, (scheme, address)): (&str, (&str, String))| {
+    let target = |(name, (scheme, address)): (&str, (String, String))| {
         let role = if cluster.is_reporting(name) { "reporting" } else { "standby" };
         json!({"targets": [address], "labels": {"__scheme__": scheme, "__meta_patroni_scope": scope,
             "__meta_patroni_name": name, "__meta_patroni_role": role}})
@@ -35,7 +35,7 @@ pub fn scrape_config(cluster: &Cluster, ca_file: &str) -> String {
     let endpoints = endpoints(cluster);
     let uses_tls = endpoints.values().any(|(scheme, _)| *scheme == "https");
     let tls = uses_tls.then(|| format!("tls_config: {{ca_file: {}}}", json!(ca_file)));
-    let source = |(scheme, address): &(&str, String)| {
+    let source = |(scheme, address): &(String, String)| {
         let tls = tls.as_ref().map(|tls| format!(", {tls}")).unwrap_or_default();
         format!("      - {{url: {}{tls}}}\n", json!(format!("{scheme}://{address}/targets")))
     };

@@ -1,7 +1,7 @@
 //! The cluster as `/cluster` and `patronictl list` show it.
 
 use super::{Cluster, GuardState, Member, Modes, PendingRestart, ReplicationFault, ScheduleTime, ScheduledRestartData};
-use crate::types::address::{bare, split_port};
+use crate::types::address::{UrlParts, bare, split_port};
 use crate::types::{Lsn, Timeline};
 use serde_json::{Map, Value, json};
 
@@ -199,9 +199,7 @@ fn member_view(cluster: &Cluster, modes: Modes, member: &Member) -> MemberView {
 /// The host (lower case, without IPv6 brackets) and port (default 5432) of a connection URL.
 #[must_use]
 pub fn host_and_port(url: &str) -> (Option<String>, Option<u16>) {
-    let Some((_, rest)) = url.split_once("://") else { return (None, None) };
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let address = authority.rsplit_once('@').map_or(authority, |(_, a)| a);
+    let Some(UrlParts { address, .. }) = UrlParts::of(url) else { return (None, None) };
     let (host, port) = split_port(address);
     let port = port.filter(|p| !p.is_empty()).map_or(Some(5432), |p| p.parse().ok());
     (Some(bare(host).to_lowercase()).filter(|h| !h.is_empty()), port)

@@ -1,5 +1,6 @@
 //! Decodes configuration files from UTF-8 or UTF-16.
 
+use encoding_rs::{Encoding, UTF_8};
 use std::io::Read;
 
 /// The maximum size of a configuration, in MiB.
@@ -21,27 +22,19 @@ pub fn read_text(source: impl Read) -> Result<String, String> {
 /// Decodes UTF-8, or UTF-16 if there is a byte-order mark.
 ///
 /// # Errors
-/// The encoding is invalid. For UTF-8, the message gives the position.
+/// The encoding is invalid. The message gives the position.
 pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks::<2>();
-        let text = String::from_utf16(&units.iter().map(|two| unit(*two)).collect::<Vec<_>>());
-        text.ok()
-            .filter(|_| rest.is_empty())
-            .ok_or_else(|| "it has a UTF-16 byte-order mark but is not valid UTF-16: save it as UTF-8".to_owned())
-    };
-    match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).map_err(|error| {
-            let (good, bytes) = (error.utf8_error().valid_up_to(), error.as_bytes());
-            let before = String::from_utf8_lossy(bytes.get(..good).unwrap_or_default());
-            let line = before.matches('\n').count() + 1;
-            let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-            let byte = bytes.get(good).copied().unwrap_or_default();
-            format!("line {line}, column {column}: the byte 0x{byte:02X} is not valid UTF-8: save the file as UTF-8")
-        }),
+    let (text, encoding, is_malformed) = Encoding::decode(UTF_8, &bytes);
+    if !is_malformed {
+        return Ok(text.into_owned());
     }
+    let before = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+    let line = before.matches('\n').count() + 1;
+    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+    Err(format!(
+        "line {line}, column {column}: this character is not valid {}: save the file as UTF-8",
+        encoding.name()
+    ))
 }
 
 #[cfg(test)]
@@ -61,7 +54,7 @@ mod tests {
             assert_eq!(decode(bytes).as_deref(), Ok("name: ü😀\r\n"));
         }
         let refusal = decode(b"a: 1\nname: \xc3\xbc M\xfcller\n".to_vec()).unwrap_err();
-        assert!(refusal.starts_with("line 2, column 10: the byte 0xFC is not valid UTF-8"), "{refusal}");
+        assert!(refusal.starts_with("line 2, column 10: this character is not valid UTF-8"), "{refusal}");
         assert!(decode(vec![0xff, 0xfe, 0x41]).is_err());
     }
 }

@@ -5,6 +5,7 @@ use super::keys::{self, Key, Rule};
 use super::layers::Local;
 use super::loose::{Count, Flag, Text, parse_bool};
 use super::{python, yaml};
+use crate::types::address::UrlParts;
 use indexmap::IndexMap;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -197,9 +198,7 @@ impl<'a> Section<'a> {
     /// A string that should be `HOST[:PORT]`. The scheme and path of a URL are dropped with a warning.
     pub fn address(&self, key: &str) -> Option<String> {
         let text = self.text(key)?;
-        let Some((_, rest)) = text.split_once("://") else { return Some(text) };
-        let location = rest.split('/').next().unwrap_or(rest);
-        let address = location.rsplit('@').next().unwrap_or(location);
+        let Some(UrlParts { address, .. }) = UrlParts::of(&text) else { return Some(text) };
         self.replace(key, "expected <HOST>:<PORT>, but got a URL", &format!("{address} is used"));
         Some(address.to_owned())
     }

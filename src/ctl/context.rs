@@ -10,6 +10,7 @@ use crate::dcs::raft::Nodes;
 use crate::dcs::{Dcs, DcsError};
 use crate::net::http::{HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse};
 use crate::net::tls::{ClientTls, KeyPair, Verify};
+use crate::types::address::api_endpoint;
 use futures_util::future::LocalBoxFuture;
 use hyper::Method;
 use jiff::tz::TimeZone;
@@ -192,7 +193,7 @@ impl<'a> Context<'a> {
         body: Option<&Value>,
         timeout: Duration,
     ) -> Result<HttpResponse, HttpError> {
-        let url = endpoint_url(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
+        let url = api_endpoint(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
         tracing::debug!("{method} {url}");
         self.http.send(HttpRequest { method, url: &url, body, timeout }).await
     }
@@ -226,7 +227,7 @@ impl<'a> Context<'a> {
         body: Option<&Value>,
         timeout: Duration,
     ) -> Result<HttpResponse, CtlError> {
-        let url = endpoint_url(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
+        let url = api_endpoint(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
         tracing::debug!("{method} {url}");
         let headers = MemberId::new(member.name.as_str(), Some(cluster)).headers();
         let response = self.http.send_adding(HttpRequest { method, url: &url, body, timeout }, headers).await;
@@ -285,14 +286,6 @@ pub fn sudo_hint() -> String {
     if is_closed { format!("\n{file} is not readable; try sudo") } else { String::new() }
 }
 
-fn endpoint_url(api_url: &str, endpoint: &str) -> String {
-    let base = match api_url.split_once("://") {
-        Some((scheme, rest)) => format!("{scheme}://{}", rest.split('/').next().unwrap_or_default()),
-        None => api_url.to_owned(),
-    };
-    format!("{base}/{endpoint}")
-}
-
 fn http_options(ctl: &Ctl) -> HttpOptions {
     let key_pair = ctl.certfile.as_ref().map(|certificate| KeyPair {
         cert: certificate.clone(),
@@ -321,7 +314,7 @@ mod tests {
             ("https://[::1]:8008/patroni", "https://[::1]:8008/restart"),
             ("http://h", "http://h/restart"),
         ] {
-            assert_eq!(endpoint_url(api_url, "restart"), url);
+            assert_eq!(api_endpoint(api_url, "restart"), url);
         }
     }
 }

@@ -43,17 +43,20 @@ pub fn in_editor(before: &str, cluster: &str) -> Result<(String, Map<String, Val
     let named = std::env::var("EDITOR").ok().filter(|e| !e.is_empty());
     let fallback = || Some((["editor", "vi"].into_iter().find_map(find_program)?, Vec::new()));
     let (editor, options) = named.map(|n| with_options(&n)).or_else(fallback).ok_or_else(missing)?;
-    let file = Scratch::new(before, cluster)?;
+    let prefix = format!("{}-config-", cluster.replace('/', "_"));
+    let file = tempfile::Builder::new().prefix(&prefix).suffix(".yaml").tempfile();
+    let file = file.and_then(|mut file| file.write_all(before.as_bytes()).map(|()| file.into_temp_path()));
+    let file = file.map_err(|error| CtlError::message(error.to_string()))?;
     let theirs = Foreign::program();
-    let status = std::process::Command::new(&editor).args(options).arg(&file.path).status();
+    let status = std::process::Command::new(&editor).args(options).arg(&file).status();
     drop(theirs);
     let status = status.map_err(|e| CtlError::message(format!("{}: {e}", editor.display())))?;
     if !status.success() {
         let code = status.code().unwrap_or(-1);
         return Err(CtlError::message(format!("Editor exited with return code {code}")));
     }
-    let after = read_file(&file.path)?;
-    let data = mapping(&after, &file.path.display().to_string())?;
+    let after = read_file(&file)?;
+    let data = mapping(&after, &file.display().to_string())?;
     Ok((after, data))
 }
 
@@ -76,36 +79,6 @@ fn with_options(named: &str) -> (PathBuf, Vec<String>) {
 pub fn read_file(path: &Path) -> Result<String, CtlError> {
     let read = std::fs::File::open(path).map_err(|e| e.to_string()).and_then(config::read_text);
     read.map_err(|reason| CtlError::message(format!("{}: {reason}", path.display())))
-}
-
-/// A private temporary file, removed on drop.
-struct Scratch {
-    path: PathBuf,
-}
-
-impl Scratch {
-    fn new(text: &str, cluster: &str) -> Result<Self, CtlError> {
-        use std::os::unix::fs::OpenOptionsExt as _;
-        let name = format!("{}-config-{:016x}.yaml", cluster.replace('/', "_"), fastrand::u64(..));
-        let scratch = Self { path: std::env::temp_dir().join(name) };
-        let mut options = std::fs::OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600).open(&scratch.path);
-        let written = file.and_then(|mut f| f.write_all(text.as_bytes()));
-        written.map_err(|e| scratch.failed(&e))?;
-        Ok(scratch)
-    }
-
-    fn failed(&self, error: &std::io::Error) -> CtlError {
-        CtlError::message(format!("{}: {error}", self.path.display()))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_file(&self.path) {
-            tracing::warn!("{} was not removed: {error}", self.path.display());
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,8 +6,6 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-/// Number of names tried for a temporary directory.
-const TRIES: usize = 100;
 /// Number of threads that remove files.
 const REMOVERS: usize = 16;
 
@@ -33,7 +31,7 @@ impl Workspace {
     pub fn make(asked: Option<&Path>, account: Option<Account>) -> Result<Self, DemoError> {
         let dir = match asked {
             Some(dir) => take(dir)?,
-            None => new_below(&std::env::temp_dir())?,
+            None => new_temporary()?,
         };
         let workspace = Self { dir, account, keep: asked.is_some() };
         let data = workspace.data();
@@ -152,17 +150,9 @@ fn take(dir: &Path) -> Result<PathBuf, DemoError> {
     dir.canonicalize().map_err(failed)
 }
 
-fn new_below(parent: &Path) -> Result<PathBuf, DemoError> {
-    let mut tries = 0;
-    loop {
-        let name: String = std::iter::repeat_with(fastrand::alphanumeric).take(6).collect();
-        let dir = parent.join(format!("patroni-demo-{name}"));
-        match std::fs::create_dir(&dir) {
-            Ok(()) => return Ok(dir),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && tries < TRIES => tries += 1,
-            Err(error) => return Err(DemoError::File(dir, error)),
-        }
-    }
+fn new_temporary() -> Result<PathBuf, DemoError> {
+    let made = tempfile::TempDir::with_prefix("patroni-demo-");
+    made.map(tempfile::TempDir::keep).map_err(failed(&std::env::temp_dir()))
 }
 
 #[cfg(test)]

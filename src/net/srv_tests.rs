@@ -1,38 +1,25 @@
 use super::*;
-use simple_dns::ResourceRecord;
-use simple_dns::rdata::SRV;
+use simple_dns::{CLASS, Packet, PacketFlag, ResourceRecord, rdata};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UdpSocket;
 
 /// Builds the response to a query. Records are (priority, weight, target, port).
-fn reply(query: &[u8], records: &[(u16, u16, &str, u16)], flags: PacketFlag, code: RCODE) -> Vec<u8> {
+fn reply(query: &[u8], records: &[(u16, u16, &str, u16)], flags: PacketFlag) -> Vec<u8> {
     let asked = Packet::parse(query).unwrap();
     let mut reply = Packet::new_reply(asked.id());
     reply.set_flags(flags | PacketFlag::RESPONSE);
-    *reply.rcode_mut() = code;
+    reply.questions.clone_from(&asked.questions);
     for (priority, weight, target, port) in records {
-        let srv = SRV { priority: *priority, weight: *weight, port: *port, target: Name::new(target).unwrap() };
+        let target = simple_dns::Name::new(target).unwrap();
+        let srv = rdata::SRV { priority: *priority, weight: *weight, port: *port, target };
         let name = asked.questions[0].qname.clone();
-        reply.answers.push(ResourceRecord::new(name, CLASS::IN, 60, RData::SRV(srv)));
+        reply.answers.push(ResourceRecord::new(name, CLASS::IN, 60, rdata::RData::SRV(srv)));
     }
     reply.build_bytes_vec_compressed().unwrap()
 }
 
-#[test]
-fn name_servers_are_read() {
-    let text = "# nameserver 9.9.9.9\nsearch example.org\nnameserver 10.0.0.1\nnameserver\t::1 # own\nnameserver x\n";
-    let servers: Vec<String> = servers_in(text).iter().map(ToString::to_string).collect();
-    assert_eq!(servers, ["10.0.0.1:53", "[::1]:53"]);
-    for (text, wanted) in [
-        ("", "127.0.0.1:53"),
-        ("search example.org\n", "127.0.0.1:53"),
-        ("nameserver fe80::7%3", "[fe80::7%3]:53"),
-        ("nameserver fe80::7%lo", "[fe80::7%1]:53"),
-    ] {
-        assert_eq!(servers_in(text).iter().map(ToString::to_string).collect::<Vec<_>>(), [wanted], "{text}");
-    }
-}
-
-fn record(priority: u16, weight: u16, host: &str) -> Record {
-    Record { priority, weight, host: host.to_owned(), port: 1 }
+fn record(priority: u16, weight: u16, host: &str) -> SRV {
+    SRV::new(priority, weight, 1, host.parse().unwrap())
 }
 
 #[test]
@@ -55,34 +42,6 @@ fn priority_comes_before_weight_and_weight_is_a_share() {
     assert_eq!(first.len(), 2);
 }
 
-#[test]
-fn responses_are_distinguished() {
-    let query = query("_etcd-client._tcp.example.org", 77).unwrap();
-    let records = [(10, 1, "c.example.org", 3), (5, 1, "b.example.org", 2), (5, 9, "a.example.org", 1)];
-    let complete = reply(&query, &records, PacketFlag::empty(), RCODE::NoError);
-    let wanted = records.map(|(priority, weight, host, port)| Record { port, ..record(priority, weight, host) });
-    assert_eq!(parse_response(&complete, 77).unwrap(), Response::Records(wanted.to_vec()));
-    // The target "." means that the service is not available.
-    let none = reply(&query, &[(0, 0, ".", 0)], PacketFlag::empty(), RCODE::NoError);
-    assert_eq!(parse_response(&none, 77).unwrap(), Response::Records(vec![]));
-    assert_eq!(parse_response(&complete, 78).unwrap(), Response::Foreign);
-    assert_eq!(parse_response(&query, 77).unwrap(), Response::Foreign);
-    let cut = reply(&query, &[], PacketFlag::TRUNCATION, RCODE::NoError);
-    assert_eq!(parse_response(&cut, 77).unwrap(), Response::Truncated);
-    let none = reply(&query, &[], PacketFlag::empty(), RCODE::NameError);
-    assert_eq!(parse_response(&none, 77).unwrap(), Response::Records(vec![]));
-    assert!(parse_response(&reply(&query, &[], PacketFlag::empty(), RCODE::ServerFailure), 77).is_err());
-    assert!(parse_response(b"no dns", 77).is_err());
-    assert!(self::query(&format!("{}.org", "x".repeat(70)), 1).is_err());
-}
-
-proptest::proptest! {
-    #[test]
-    fn no_bytes_break_the_reader(bytes: Vec<u8>) {
-        drop(parse_response(&bytes, 1));
-    }
-}
-
 #[tokio::test]
 async fn an_unreachable_server_is_passed_over_and_a_long_response_comes_by_stream() {
     let unreachable = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -97,24 +56,21 @@ async fn an_unreachable_server_is_passed_over_and_a_long_response_comes_by_strea
     tokio::spawn(async move {
         let mut buffer = [0; 512];
         let (length, client) = server.recv_from(&mut buffer).await.unwrap();
-        server.send_to(b"noise is an error", client).await.unwrap();
-        let (length_2, client) = server.recv_from(&mut buffer).await.unwrap();
-        assert_eq!(length, length_2);
-        let cut = reply(&buffer[..length], &[], PacketFlag::TRUNCATION, RCODE::NoError);
+        let cut = reply(&buffer[..length], &[], PacketFlag::TRUNCATION);
         server.send_to(&cut, client).await.unwrap();
         let (mut stream, _) = streams.accept().await.unwrap();
         let length = stream.read_u16().await.unwrap();
         stream.read_exact(&mut buffer[..usize::from(length)]).await.unwrap();
         let complete = reply(
             &buffer[..usize::from(length)],
-            &[(1, 1, "etcd.example.org", 2379)],
+            &[(1, 1, "etcd.example.org", 2379), (0, 0, ".", 0)],
             PacketFlag::empty(),
-            RCODE::NoError,
         );
         let length = u16::try_from(complete.len()).unwrap();
         stream.write_all(&[&length.to_be_bytes()[..], &complete].concat()).await.unwrap();
     });
-    let found = lookup("_etcd._tcp.example.org", &[unreachable.local_addr().unwrap(), address]).await.unwrap();
+    let found =
+        lookup("_etcd._tcp.example.org", &[unreachable.local_addr().unwrap(), address].map(server_at)).await.unwrap();
     assert_eq!(found, [("etcd.example.org".to_owned(), 2379)]);
     assert!(lookup("x.example.org", &[]).await.is_err());
 }

@@ -104,8 +104,7 @@ pub(super) fn checkpointer(postmaster: Postmaster) -> Option<sys::ProcessStat> {
 
 /// The bytes that the checkpointer has written. `None` if there is no checkpointer or no I/O accounting.
 pub(super) fn checkpointer_writes(postmaster: Postmaster) -> Option<u64> {
-    let counters = std::fs::read_to_string(format!("/proc/{}/io", checkpointer(postmaster)?.pid)).ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok())
+    Some(procfs::process::Process::new(checkpointer(postmaster)?.pid).ok()?.io().ok()?.wchar)
 }
 
 /// The I/O of the archiver, its command and the WAL senders. That of the postmaster is no progress: it rereads its lock

@@ -18,6 +18,7 @@ mod priority;
 mod process;
 mod run;
 pub mod shortage;
+pub mod temporary;
 pub mod terminal;
 pub mod unit;
 mod user;
@@ -33,7 +34,7 @@ pub use priority::raise_priority;
 pub use process::{
     ProcessStat, arguments, boot_epoch, children_of, command_line, cwd_is, descendants_of, executable_name,
     has_as_input, is_running, is_suspended, is_thread, kernel_name, process_stats, sees_other_directory,
-    sees_same_directory, server_processes, start_epoch, stat, umask, with_input,
+    sees_same_directory, server_processes, start_epoch, stat, status, umask, with_input,
 };
 pub use run::{SYSTEM_PATH, find_program, find_program_in, output, system_program};
 pub use user::{Account, account, home, name_of, run_as, user_name};

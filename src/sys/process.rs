@@ -2,6 +2,8 @@
 
 use super::owner::look;
 use super::shortage::{complete, noted};
+use procfs::FromRead as _;
+use procfs::process::{Stat, Status};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use std::collections::HashSet;
@@ -24,30 +26,31 @@ pub struct ProcessStat {
     pub is_blocked: bool,
 }
 
-impl ProcessStat {
-    /// Parses `/proc/PID/stat`. The command name is in parentheses and may contain any character.
-    fn parse(line: &str) -> Option<Self> {
-        let (head, tail) = line.rsplit_once(')')?;
-        let pid = head.split_once(" (")?.0.parse().ok()?;
-        let fields: Vec<&str> = tail.split_ascii_whitespace().collect();
-        Some(Self {
-            pid,
-            ppid: fields.get(1)?.parse().ok()?,
-            start_ticks: fields.get(19)?.parse().ok()?,
-            ended: matches!(*fields.first()?, "Z" | "X" | "x"),
-            is_blocked: matches!(*fields.first()?, "D" | "T" | "t"),
-        })
-    }
-}
-
 /// Returns `None` if there is no process with this pid.
 #[must_use]
 pub fn stat(pid: i32) -> Option<ProcessStat> {
+    read_stat(pid).map(|Stat { pid, ppid, starttime, state, .. }| ProcessStat {
+        pid,
+        ppid,
+        start_ticks: starttime,
+        ended: matches!(state, 'Z' | 'X' | 'x'),
+        is_blocked: matches!(state, 'D' | 'T' | 't'),
+    })
+}
+
+/// The file is read here, because a lack of descriptors must not look like a process that has gone.
+fn read_stat(pid: i32) -> Option<Stat> {
     // About 50 numbers and a name of at most 64 bytes. One read gets it all; a growing buffer would need six.
     let mut line = [0; 2048];
     let mut file = noted(std::fs::File::open(format!("/proc/{pid}/stat"))).ok()?;
     let length = noted(file.read(&mut line)).ok()?;
-    ProcessStat::parse(&String::from_utf8_lossy(line.get(..length)?))
+    Stat::from_read(line.get(..length)?).ok()
+}
+
+/// `/proc/PID/status`.
+#[must_use]
+pub fn status(pid: i32) -> Option<Status> {
+    Status::from_file(format!("/proc/{pid}/status")).ok()
 }
 
 /// Whether this process is still running. A zombie is not. While `/proc` cannot be read, any process with the pid counts.
@@ -62,16 +65,13 @@ pub fn is_running(pid: i32, start_ticks: u64) -> bool {
 /// Whether a process is stopped by a signal.
 #[must_use]
 pub fn is_suspended(pid: i32) -> bool {
-    let line = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    line.rsplit_once(") ").is_some_and(|(_, tail)| tail.starts_with('T'))
+    read_stat(pid).is_some_and(|stat| stat.state == 'T')
 }
 
 /// Whether this is the ID of a thread other than its process's first. `/proc` shows such a thread like a process.
 #[must_use]
 pub fn is_thread(id: i32) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
-    let process = status.lines().find_map(|line| line.strip_prefix("Tgid:")?.trim().parse::<i32>().ok());
-    process.is_some_and(|process| process != id)
+    status(id).is_some_and(|status| status.tgid != id)
 }
 
 /// All visible processes.
@@ -224,22 +224,13 @@ pub fn boot_epoch() -> Option<u64> {
 /// The process's start time in seconds since the epoch, by the current wall clock.
 #[must_use]
 pub fn start_epoch(process: ProcessStat) -> Option<u64> {
-    Some(boot_epoch()?.saturating_add(process.start_ticks / ticks_per_second()))
+    Some(boot_epoch()?.saturating_add(process.start_ticks / procfs::ticks_per_second()))
 }
 
 /// Reads this process's umask without changing it.
 #[must_use]
 pub fn umask() -> u32 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("Umask:"));
-    mask.and_then(|m| u32::from_str_radix(m.trim(), 8).ok()).unwrap_or(0o022)
-}
-
-#[expect(unsafe_code)]
-fn ticks_per_second() -> u64 {
-    // SAFETY: sysconf only reads a constant of the system.
-    let ticks = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
-    u64::try_from(ticks).ok().filter(|t| *t > 0).unwrap_or(100)
+    Status::from_file("/proc/self/status").ok().and_then(|status| status.umask).unwrap_or(0o022)
 }
 
 #[cfg(test)]
@@ -248,15 +239,12 @@ mod tests {
 
     #[test]
     fn a_command_name_may_hold_anything() {
-        let rest = "S 7 1 1 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 4711 0 0";
-        let expected = ProcessStat { pid: 42, ppid: 7, start_ticks: 4711, ended: false, is_blocked: false };
-        for name in ["postgres", "a b", "x) Z 1 (y"] {
-            assert_eq!(ProcessStat::parse(&format!("42 ({name}) {rest}")), Some(expected), "{name}");
-        }
-        assert!(ProcessStat::parse(&format!("42 (x) {}", rest.replacen('S', "Z", 1))).is_some_and(|p| p.ended));
-        assert!(ProcessStat::parse(&format!("42 (x) {}", rest.replacen('S', "D", 1))).is_some_and(|p| p.is_blocked));
-        assert_eq!(ProcessStat::parse("42 (x) S 7"), None);
-        assert_eq!(ProcessStat::parse(""), None);
+        let seen = std::thread::spawn(|| {
+            rustix::thread::set_name(c"x) Z 1 (\xff").unwrap();
+            stat(rustix::thread::gettid().as_raw_pid()).unwrap()
+        });
+        let seen = seen.join().unwrap();
+        assert_eq!((seen.ppid.cast_unsigned(), seen.ended), (std::os::unix::process::parent_id(), false));
     }
 
     #[test]

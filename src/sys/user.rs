@@ -1,6 +1,8 @@
-//! Operating system users.
+//! Operating system users, including those of a directory service.
 
+use nix::unistd::{User, getgrouplist};
 use rustix::thread::{Gid, Uid, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use std::ffi::CString;
 use std::io;
 use std::path::PathBuf;
 
@@ -10,24 +12,15 @@ pub struct Account {
     pub gid: u32,
 }
 
-/// The user with this name in `/etc/passwd`.
 #[must_use]
 pub fn account(name: &str) -> Option<Account> {
-    let text = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    text.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let found = fields.next()? == name;
-        let numbers = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
-        found.then_some(Account { uid: numbers.0, gid: numbers.1 })
-    })
+    User::from_name(name).ok()?.map(|user| Account { uid: user.uid.as_raw(), gid: user.gid.as_raw() })
 }
 
-/// The home directory of a user in `/etc/passwd`.
+/// The home directory of a user.
 #[must_use]
 pub fn home(name: &str) -> Option<PathBuf> {
-    let text = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let line = text.lines().find(|line| line.split(':').next() == Some(name))?;
-    line.split(':').nth(5).filter(|home| home.starts_with('/')).map(PathBuf::from)
+    Some(User::from_name(name).ok()??.dir).filter(|home| home.is_absolute())
 }
 
 /// Runs `work` on a thread that has a user's IDs and groups. On Linux these belong to a thread, and are inherited by the
@@ -36,13 +29,8 @@ pub fn home(name: &str) -> Option<PathBuf> {
 /// # Errors
 /// The IDs cannot be changed.
 pub fn run_as<T: Send>(name: &str, account: Account, work: impl FnOnce() -> T + Send) -> io::Result<T> {
-    let text = std::fs::read_to_string("/etc/group").unwrap_or_default();
-    let group = |line: &str| {
-        let mut fields = line.split(':').skip(2);
-        let id = fields.next()?.parse().ok()?;
-        fields.next()?.split(',').any(|member| member == name).then(|| Gid::from_raw(id))
-    };
-    let groups: Vec<Gid> = text.lines().filter_map(group).collect();
+    let groups = getgrouplist(&CString::new(name)?, account.gid.into())?;
+    let groups: Vec<Gid> = groups.into_iter().map(|group| Gid::from_raw(group.as_raw())).collect();
     let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
     let switched = || {
         set_thread_groups(&groups)?;
@@ -56,21 +44,14 @@ pub fn run_as<T: Send>(name: &str, account: Account, work: impl FnOnce() -> T + 
 /// The name of the effective user, if it has one.
 #[must_use]
 pub fn user_name() -> Option<String> {
-    // Users of a directory service are not in the file.
+    // A container can run with an ID that no user has.
     name_of(rustix::process::geteuid().as_raw())
         .or_else(|| ["LOGNAME", "USER"].into_iter().find_map(|v| std::env::var(v).ok().filter(|n| !n.is_empty())))
 }
 
-/// The name of a user in `/etc/passwd`.
 #[must_use]
 pub fn name_of(uid: u32) -> Option<String> {
-    let id = uid.to_string();
-    let text = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    text.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)? == id).then(|| name.to_owned())
-    })
+    Some(User::from_uid(uid.into()).ok()??.name)
 }
 
 #[cfg(test)]

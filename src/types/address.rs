@@ -84,6 +84,16 @@ impl<'a> UrlParts<'a> {
     }
 }
 
+/// The URL of another endpoint on the server of a member's `api_url`.
+#[must_use]
+pub fn api_endpoint(api_url: &str, endpoint: &str) -> String {
+    let parts = api_url.parse::<hyper::Uri>().map(hyper::Uri::into_parts).unwrap_or_default();
+    match parts.scheme.zip(parts.authority) {
+        Some((scheme, authority)) => format!("{scheme}://{authority}/{endpoint}"),
+        None => format!("{api_url}/{endpoint}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

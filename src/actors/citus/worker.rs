@@ -1,8 +1,8 @@
 //! Notifications from the leader of a worker group to the leader of the coordinator.
 
 use super::Shared;
-use crate::actors::peers::endpoint;
 use crate::cluster::{WorkerChange, WorkerEvent};
+use crate::types::address::api_endpoint;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
@@ -54,7 +54,7 @@ async fn tell(shared: &Shared, event: &WorkerEvent, time_limit: Duration) -> Res
     let groups = shared.groups.load(time_limit).await.map_err(|error| error.to_string())?;
     let coordinator = groups.get(&crate::config::Citus::COORDINATOR).and_then(|cluster| cluster.leader_member());
     let leader = coordinator.ok_or("it has no leader")?;
-    let url = endpoint(leader.data.api_url.as_deref().ok_or("its leader has no api_url")?, "citus");
+    let url = api_endpoint(leader.data.api_url.as_deref().ok_or("its leader has no api_url")?, "citus");
     let transport = Arc::clone(&shared.transport.borrow());
     let response =
         transport.post(&url, &event.to_json(), time_limit).await.map_err(|error| format!("POST {url}: {error}"))?;

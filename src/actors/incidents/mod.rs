@@ -11,10 +11,11 @@ pub use isolation::isolated_until;
 pub use log::IncidentLog;
 pub use webhook_command::WebhookTest;
 
-use super::peers::{POLL_TIMEOUT, PeerTransport, endpoint};
+use super::peers::{POLL_TIMEOUT, PeerTransport};
 use crate::api::Gateway;
 use crate::config::Settings;
 use crate::diagnosis::incident::parse_notes;
+use crate::types::address::api_endpoint;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::io;
@@ -107,7 +108,7 @@ impl IncidentService {
         let (settings, transport) = (&snapshot.settings, (self.transport)(&snapshot.settings));
         let body = json!({"scope": settings.scope, "notes": self.log.notes()});
         let with_member = async |(name, api_url): (String, &str)| {
-            let url = endpoint(api_url, "incidents");
+            let url = api_endpoint(api_url, "incidents");
             let response = transport.post(&url, &body, POLL_TIMEOUT).await.ok()?;
             // A member that does not admit this one can still be read.
             let is_refused = matches!(response.status, 401 | 403);

@@ -7,6 +7,7 @@ use crate::clock::Clock;
 use crate::cluster::{FailsafeAnswer, MemberId, Operation, PeerStatus};
 use crate::ha::{Command, Outcome};
 use crate::types::Lsn;
+use crate::types::address::api_endpoint;
 use actix::{Actor, Context, Handler, Message};
 use async_trait::async_trait;
 use futures_util::future::{Either, join_all, select};
@@ -113,7 +114,7 @@ impl Handler<Execute> for Peers {
                 }
                 Command::WakePeer(api_url) => {
                     // Python Patroni refuses it, and acts in its next cycle.
-                    let url = endpoint(api_url, "wake");
+                    let url = api_endpoint(api_url, "wake");
                     actix::spawn(async move { drop(transport.post(&url, &Value::Null, POLL_TIMEOUT).await) });
                     Outcome::Ok
                 }
@@ -217,7 +218,7 @@ async fn read_operation(transport: &dyn PeerTransport, id: &str, api_urls: &[Str
         let record = body.get_mut("operation").and_then(|it| serde_json::from_value::<Operation>(it.take()).ok());
         record.filter(|record| record.id == id).ok_or(format!("{url} does not show the operation"))
     };
-    let mut reads: FuturesUnordered<_> = api_urls.iter().map(|url| read(endpoint(url, "operation"))).collect();
+    let mut reads: FuturesUnordered<_> = api_urls.iter().map(|url| read(api_endpoint(url, "operation"))).collect();
     let mut error = String::new();
     while let Some(result) = reads.next().await {
         match result {
@@ -246,7 +247,7 @@ async fn call(
     url: &str,
     time_limit: Duration,
 ) -> FailsafeAnswer {
-    let url = endpoint(url, "failsafe");
+    let url = api_endpoint(url, "failsafe");
     let late = || Err(format!("no response within {} s", time_limit.as_secs_f32()));
     let attempt = || tokio::time::timeout(time_limit, transport.post_to(name, &url, body, time_limit));
     // A member that refuses connections may only be restarting, so the second attempt is delayed.
@@ -268,13 +269,6 @@ async fn call(
         }
     };
     FailsafeAnswer { name: name.to_owned(), accepted, refused, position: position.filter(|lsn| lsn.0 > 0) }
-}
-
-/// The URL of `path` on the host of a member's `api_url`.
-pub(super) fn endpoint(api_url: &str, path: &str) -> String {
-    let host = api_url.find("://").map_or(0, |at| at + 3);
-    let end = api_url.get(host..).and_then(|rest| rest.find('/')).map_or(api_url.len(), |at| host + at);
-    format!("{}/{path}", api_url.get(..end).unwrap_or(api_url))
 }
 
 #[cfg(test)]

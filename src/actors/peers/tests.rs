@@ -90,10 +90,10 @@ fn a_primary_is_known_by_its_location_or_its_role() {
 #[test]
 fn an_endpoint_replaces_the_path_of_the_api_url() {
     for url in ["http://10.0.0.1:8008/patroni", "http://10.0.0.1:8008", "http://10.0.0.1:8008/a/b"] {
-        assert_eq!(endpoint(url, "failsafe"), "http://10.0.0.1:8008/failsafe");
+        assert_eq!(api_endpoint(url, "failsafe"), "http://10.0.0.1:8008/failsafe");
     }
-    assert_eq!(endpoint("https://[::1]:8008/patroni", "failsafe"), "https://[::1]:8008/failsafe");
-    assert_eq!(endpoint("nonsense", "x"), "nonsense/x");
+    assert_eq!(api_endpoint("https://[::1]:8008/patroni", "failsafe"), "https://[::1]:8008/failsafe");
+    assert_eq!(api_endpoint("nonsense", "x"), "nonsense/x");
 }
 
 /// A member that responds according to its URL, after the given number of failures.

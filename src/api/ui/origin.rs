@@ -2,8 +2,8 @@
 
 /// `scheme://host:port` of an `api_url`. `None` unless it is safe in a header, an attribute and a link.
 pub fn of_api_url(api_url: &str) -> Option<String> {
-    let (scheme, rest) = api_url.split_once("://")?;
-    let authority = rest.split('/').next().filter(|text| !text.is_empty())?;
+    let url: hyper::Uri = api_url.parse().ok()?;
+    let (scheme, authority) = (url.scheme_str()?, url.authority()?.as_str());
     let is_plain = authority.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c));
     (is_plain && matches!(scheme, "http" | "https")).then(|| format!("{scheme}://{authority}"))
 }

@@ -204,27 +204,7 @@ fn node_name(scope: &str) -> String {
 /// Extracts the lower bound from `Invalid Session TTL '1000000000', must be between [10s=24h0m0s]`.
 fn minimum(refusal: &str) -> Option<Duration> {
     let (_, bounds) = refusal.split_once('[')?;
-    duration(bounds.split_once('=')?.0)
-}
-
-/// Parses a Go duration such as "1m30s" or "500ms".
-fn duration(text: &str) -> Option<Duration> {
-    let (mut total, mut rest) = (Duration::ZERO, text);
-    while !rest.is_empty() {
-        let (number, unit) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic())?);
-        let end = unit.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(unit.len());
-        let (unit, after) = unit.split_at(end);
-        let seconds = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 0.001,
-            _ => return None,
-        };
-        total += Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
-        rest = after;
-    }
-    Some(total)
+    bounds.split_once('=')?.0.parse::<jiff::SignedDuration>().ok()?.try_into().ok()
 }
 
 #[cfg(test)]

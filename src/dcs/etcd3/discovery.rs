@@ -6,7 +6,7 @@ use crate::dcs::failover::Rotation;
 use crate::dcs::locked;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, Verify, srv};
 use crate::types::Mono;
-use std::net::SocketAddr;
+use hickory_resolver::{config::NameServerConfig, net::NetError};
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -25,7 +25,7 @@ struct Service {
     peers: bool,
 }
 
-type NameServers = Box<dyn Fn() -> std::io::Result<Vec<SocketAddr>> + Send + Sync>;
+type NameServers = Box<dyn Fn() -> Result<Vec<NameServerConfig>, NetError> + Send + Sync>;
 
 #[derive(Default)]
 struct Search {
@@ -105,7 +105,7 @@ impl Discovery {
         }
     }
 
-    async fn ask(&self, servers: &[SocketAddr]) -> Vec<String> {
+    async fn ask(&self, servers: &[NameServerConfig]) -> Vec<String> {
         let mut reason = "there is no record".to_owned();
         for service in self.services() {
             let records = srv::lookup(&service.name, servers).await;
@@ -162,7 +162,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     fn discovery(suffix: Option<&str>) -> Discovery {
-        let name_servers = Box::new(|| Err(std::io::Error::other("none")));
+        let name_servers = Box::new(|| Err(NetError::NoConnections));
         Discovery {
             domain: "example.org".into(),
             suffix: suffix.map(str::to_owned),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     /// Starts a name server with these services. Also returns the names that it is queried for.
-    async fn name_server(known: &'static [(&'static str, u16)]) -> (SocketAddr, Arc<Mutex<Vec<String>>>) {
+    async fn name_server(known: &'static [(&'static str, u16)]) -> (NameServerConfig, Arc<Mutex<Vec<String>>>) {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let (address, asked) = (socket.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
         let seen = asked.clone();
@@ -184,6 +184,7 @@ mod tests {
                 seen.lock().unwrap().push(name.to_string());
                 let mut reply = Packet::new_reply(query.id());
                 reply.set_flags(PacketFlag::RESPONSE);
+                reply.questions.clone_from(&query.questions);
                 let target = Name::new("localhost").unwrap();
                 for (_, port) in
                     known.iter().filter(|(service, _)| name.to_string().starts_with(&format!("{service}.")))
@@ -197,7 +198,7 @@ mod tests {
                 socket.send_to(&reply.build_bytes_vec().unwrap(), client).await.unwrap();
             }
         });
-        (address, asked)
+        (srv::server_at(address), asked)
     }
 
     #[test]
@@ -261,7 +262,7 @@ mod tests {
         let settings = EtcdSettings::of(&crate::test_settings::settings(|_| ()).store);
         let clock = Clock::system();
         let access = Access::new(&settings, crate::net::Names::system(clock.clone())).unwrap();
-        let records = Discovery { name_servers: Box::new(move || Ok(vec![server])), ..discovery(None) };
+        let records = Discovery { name_servers: Box::new(move || Ok(vec![server.clone()])), ..discovery(None) };
         let configured = Rotation::new(vec!["http://configured:1".into()], 0);
         let accesses = crate::dcs::etcd3::accesses::Accesses::new(access, "/leader".to_owned());
         let cache = crate::dcs::etcd3::Cache::new(crate::cluster::Keys::new("s", "c"));

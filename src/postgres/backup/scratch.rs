@@ -24,7 +24,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -113,7 +112,8 @@ pub(super) struct Launch<'a> {
 pub(super) struct Scratch {
     child: Option<tokio::process::Child>,
     dir: PathBuf,
-    sockets: PathBuf,
+    /// Holds the socket if the path of `dir` is too long for that.
+    temporary: Option<tempfile::TempDir>,
     superuser: String,
     /// The login role is no superuser, and gets those privileges from its default role.
     needs_default_role: Cell<bool>,
@@ -177,11 +177,11 @@ impl Launch<'_> {
     async fn attempt(&self, settings: &Parameters, activity: &Activity, cancel: &Cancel) -> Result<Scratch, PgError> {
         end_leftovers(self.dir, &self.installation.postgres).await;
         // The path of a socket has at most 107 bytes.
-        let temporary = || std::env::temp_dir().join(format!("patroni-{:016x}", fastrand::u64(..)));
-        let sockets = if self.dir.as_os_str().len() < 90 { self.dir.to_owned() } else { temporary() };
-        let text = self.configuration(settings, &sockets);
-        let (dir, made) = (self.dir.to_owned(), sockets.clone());
-        let log = on_disk("configure the scratch server", move || configure(&dir, &made, &text)).await?;
+        let temporary = (self.dir.as_os_str().len() >= 90).then(crate::sys::temporary::private_directory);
+        let temporary = temporary.transpose().map_err(|error| PgError::File(error.to_string()))?;
+        let text = self.configuration(settings, temporary.as_ref().map_or(self.dir, |it| it.path()));
+        let dir = self.dir.to_owned();
+        let log = on_disk("configure the scratch server", move || configure(&dir, &text)).await?;
         let mut command = tokio::process::Command::new(&self.installation.postgres);
         command.arg("-D").arg(self.dir).current_dir("/").process_group(0);
         clean_environment(&mut command);
@@ -193,7 +193,7 @@ impl Launch<'_> {
         let mut scratch = Scratch {
             child: Some(child),
             dir: self.dir.to_owned(),
-            sockets,
+            temporary,
             superuser,
             needs_default_role: Cell::new(false),
             major: self.major,
@@ -209,7 +209,7 @@ impl Launch<'_> {
 }
 
 /// The backup's own configuration would make the copy archive, listen on the cluster's port and wait for standbys.
-fn configure(dir: &Path, sockets: &Path, text: &str) -> io::Result<File> {
+fn configure(dir: &Path, text: &str) -> io::Result<File> {
     for name in REPLACED {
         if fs::read(dir.join(name)).is_ok_and(|text| !text.starts_with(HEADER.as_bytes())) {
             durable::rename(&dir.join(name), &dir.join(format!("{name}.restored")))?;
@@ -221,9 +221,6 @@ fn configure(dir: &Path, sockets: &Path, text: &str) -> io::Result<File> {
         durable::rename(&dir.join("standby.signal"), &dir.join("recovery.signal"))?;
     }
     durable::remove_file(&dir.join("postmaster.pid"))?;
-    if sockets != dir {
-        fs::DirBuilder::new().mode(0o700).create(sockets)?;
-    }
     File::create(dir.join(LOG))
 }
 
@@ -318,7 +315,7 @@ impl Scratch {
     }
 
     pub fn conninfo(&self, database: &str) -> Conninfo {
-        let host = self.sockets.to_string_lossy();
+        let host = self.temporary.as_ref().map_or(self.dir.as_path(), |it| it.path()).to_string_lossy();
         let all = [("host", &*host), ("port", PORT), ("user", &self.superuser), ("dbname", database)];
         all.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
@@ -358,18 +355,13 @@ impl Scratch {
 
     pub fn leave_running(mut self) {
         self.child = None;
+        self.temporary.take().map(tempfile::TempDir::keep);
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
         self.signal(Signal::QUIT);
-        if self.child.is_some()
-            && self.sockets != self.dir
-            && let Err(error) = fs::remove_dir_all(&self.sockets)
-        {
-            tracing::debug!("could not remove {}: {error}", self.sockets.display());
-        }
     }
 }
 

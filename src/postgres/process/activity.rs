@@ -1,6 +1,9 @@
 //! Measures whether processes still do work, for waits whose length cannot be predicted.
 
 use super::process_tree::descendants;
+use procfs::ProcResult;
+use procfs::net::TcpNetEntry;
+use procfs::process::{FDTarget, Process};
 use rustix::event::epoll::EventFlags;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,30 +30,21 @@ pub fn io_of_tree(root: i32) -> Option<u64> {
 /// The bytes that one process has read and written. Unlike [`io_of_tree`], this does not scan all processes.
 #[must_use]
 pub fn io_of(pid: i32) -> Option<u64> {
-    let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    let bytes = |line: &str| line.strip_prefix("rchar: ").or_else(|| line.strip_prefix("wchar: "))?.parse().ok();
-    Some(counters.lines().filter_map(bytes).fold(0, u64::wrapping_add))
+    Process::new(pid).and_then(|process| process.io()).ok().map(|io| io.rchar.wrapping_add(io.wchar))
 }
 
 /// The bytes in the TCP sockets of a process that their peers have not acknowledged.
 #[must_use]
 pub fn unsent_bytes(pid: i32) -> u64 {
-    let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    let links: Vec<PathBuf> = files.filter_map(|file| std::fs::read_link(file.path()).ok()).collect();
-    let inodes: Vec<&str> =
-        links.iter().filter_map(|link| link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')).collect();
-    // The fifth column is `tx_queue:rx_queue`, and the tenth the inode.
-    let unsent = |line: &str| {
-        let mut columns = line.split_whitespace();
-        let (queues, inode) = (columns.nth(4)?, columns.nth(4)?);
-        u64::from_str_radix(queues.split_once(':')?.0, 16).ok().filter(|_| inodes.contains(&inode))
+    let Ok(process) = Process::new(pid) else { return 0 };
+    let targets: Vec<FDTarget> = process.fd().into_iter().flatten().flatten().map(|file| file.target).collect();
+    let unsent = |table: ProcResult<Vec<TcpNetEntry>>| {
+        let is_own =
+            |entry: &TcpNetEntry| targets.iter().any(|it| matches!(it, FDTarget::Socket(id) if *id == entry.inode));
+        table.ok()?.into_iter().filter(is_own).map(|entry| u64::from(entry.tx_queue)).reduce(u64::saturating_add)
     };
     // The kernel walks all its sockets for each table.
-    let in_table = |name: &str| {
-        let table = std::fs::read_to_string(format!("/proc/{pid}/net/{name}")).ok()?;
-        table.lines().filter_map(unsent).reduce(u64::saturating_add)
-    };
-    in_table("tcp").or_else(|| in_table("tcp6")).unwrap_or(0)
+    unsent(process.tcp()).or_else(|| unsent(process.tcp6())).unwrap_or(0)
 }
 
 /// Whether a process has asked epoll to wake it when a socket has room. A server process does that only after a write

@@ -171,9 +171,8 @@ pub fn reload(instance: &Instance) -> Result<(), PgError> {
 /// Whether the postmaster has no handler for SIGHUP yet, so that the signal would kill it. It reads its configuration
 /// after that. The PID file counts too, because a sandbox may not report handlers.
 fn is_launching(data_dir: &Path, pid: i32) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let caught = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigCgt:")?.trim(), 16).ok());
-    caught.is_some_and(|mask| mask & 1 == 0) && PidFile::read(data_dir).is_none_or(|file| file.pid != pid)
+    sys::status(pid).is_some_and(|status| status.sigcgt & 1 == 0)
+        && PidFile::read(data_dir).is_none_or(|file| file.pid != pid)
 }
 
 /// The name of the server's executable, taken from the postmaster while it is running.

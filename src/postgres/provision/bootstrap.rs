@@ -15,8 +15,7 @@ use crate::postgres::process::program::{self, Program};
 use crate::postgres::{Cancel, PgError, StartAs, files};
 use serde_json::{Map, Value};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use tempfile::NamedTempFile;
 use tracing::{error, info, warn};
 
 /// Options that the agent sets itself or that would leave no usable data directory.
@@ -41,10 +40,11 @@ pub async fn initdb(
     if let Some(name) = &superuser.username {
         program = program.arg(format!("--username={name}"));
     }
-    let password_file = superuser.password.as_ref().map(|password| PasswordFile::write(password.reveal()));
-    let password_file = password_file.transpose()?;
+    let password_file = superuser.password.as_ref().map(|password| write_password(password.reveal()));
+    let password_file =
+        password_file.transpose().map_err(|error| PgError::File(format!("cannot write the password: {error}")))?;
     if let Some(file) = &password_file {
-        program = program.arg(format!("--pwfile={}", file.0.display()));
+        program = program.arg(format!("--pwfile={}", file.path().display()));
     }
     let program = program.arg(instance.data_dir()).input(unfinished::mark(instance, Writer::Initdb)?);
     let (finished, checked) = tokio::join!(program.run(cancel), check);
@@ -78,27 +78,9 @@ fn arguments(options: &[(String, Option<String>)]) -> Result<Vec<String>, PgErro
 }
 
 /// A temporary password file with mode 0600, removed on drop.
-struct PasswordFile(PathBuf);
-
-impl PasswordFile {
-    fn write(password: &str) -> Result<Self, PgError> {
-        let random: String = std::iter::repeat_with(fastrand::alphanumeric).take(16).collect();
-        let path = std::env::temp_dir().join(format!("patroni-{random}"));
-        let failed = |e: std::io::Error| PgError::File(format!("cannot write {}: {e}", path.display()));
-        let mut file =
-            std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).map_err(failed)?;
-        let written = Self(path.clone());
-        file.write_all(password.as_bytes()).map_err(failed)?;
-        Ok(written)
-    }
-}
-
-impl Drop for PasswordFile {
-    fn drop(&mut self) {
-        if let Err(reason) = std::fs::remove_file(&self.0) {
-            error!("cannot remove the password file {}: {reason}", self.0.display());
-        }
-    }
+fn write_password(password: &str) -> std::io::Result<NamedTempFile> {
+    let mut file = NamedTempFile::with_prefix("patroni-")?;
+    file.write_all(password.as_bytes()).map(|()| file)
 }
 
 async fn finish_files(instance: &Instance) -> Result<(), PgError> {
@@ -270,8 +252,8 @@ mod tests {
     #[test]
     fn a_password_file_is_private_and_short_lived() {
         use std::os::unix::fs::PermissionsExt;
-        let file = PasswordFile::write("secret").unwrap();
-        let path = file.0.clone();
+        let file = write_password("secret").unwrap();
+        let path = file.path().to_owned();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "secret");
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         drop(file);

@@ -13,7 +13,7 @@ use crate::postgres::{PgError, programs};
 use crate::sys::{self, Process, ProcessStat};
 use std::fs::File;
 use std::io::{self, Seek};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::{debug, error};
@@ -39,16 +39,13 @@ pub(super) struct Tools<'a> {
     major: u32,
     directory: PathBuf,
     /// Private, because the servers trust every local connection. Its path must be short.
-    sockets: PathBuf,
+    sockets: tempfile::TempDir,
 }
 
 impl<'a> Tools<'a> {
     pub async fn of(work: &'a Work<'a>, major: u32) -> Result<Self, PgError> {
         let directory = programs::directory(work.instance, major).await?;
-        let random: String = std::iter::repeat_with(fastrand::alphanumeric).take(12).collect();
-        let sockets = std::env::temp_dir().join(format!("patroni-{random}"));
-        let made = std::fs::DirBuilder::new().mode(0o700).create(&sockets);
-        made.map_err(|error| PgError::File(format!("could not create {}: {error}", sockets.display())))?;
+        let sockets = sys::temporary::private_directory().map_err(|error| PgError::File(error.to_string()))?;
         Ok(Self { work, major, directory, sockets })
     }
 
@@ -90,7 +87,7 @@ impl<'a> Tools<'a> {
             ("config_file", &*config_file),
             ("data_directory", data_dir),
             ("hba_file", &hba),
-            ("external_pid_file", &self.sockets.join("pid")),
+            ("external_pid_file", &self.sockets.path().join("pid")),
         ];
         let mut options: Vec<String> =
             paths.iter().map(|(name, path)| format!("-c {name}='{}'", path.display())).collect();
@@ -121,7 +118,7 @@ impl<'a> Tools<'a> {
 
     /// Starts a scratch server and returns how to connect to it.
     pub async fn start(&self, data_dir: &Path, superuser: &str) -> Result<Conninfo, PgError> {
-        let (log, sockets) = (data_dir.with_extension("log"), self.sockets.display());
+        let (log, sockets) = (data_dir.with_extension("log"), self.sockets.path().display());
         let options = self.options(data_dir, Purpose::Trial)?;
         let options = format!("{options} -c listen_addresses= -c port={PORT} -c unix_socket_directories='{sockets}'");
         let program =
@@ -176,7 +173,7 @@ impl<'a> Tools<'a> {
                 Path::new("--new-datadir"),
                 to,
                 Path::new("--socketdir"),
-                &self.sockets,
+                self.sockets.path(),
             ])
             .args(["--old-options", &old.options(from, purpose)?, "--new-options", &self.options(to, purpose)?])
             // The caller flushes whole file systems, which is faster than file by file.
@@ -188,14 +185,6 @@ impl<'a> Tools<'a> {
                 Err(PgError::Program(details(to).map_or(summary, |it| format!("pg_upgrade failed: {it}"))))
             }
             Err(other) => Err(other),
-        }
-    }
-}
-
-impl Drop for Tools<'_> {
-    fn drop(&mut self) {
-        if let Err(error) = std::fs::remove_dir_all(&self.sockets) {
-            debug!("could not remove {}: {error}", self.sockets.display());
         }
     }
 }

@@ -16,7 +16,6 @@ use crate::postgres::backup::{Installation, Repository, config_file, interruptib
 use crate::postgres::process::task_activity::Activity;
 use crate::types::Timeline;
 use serde_json::{Map, Value, json};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -83,20 +82,17 @@ impl Source {
         machine: &Machine<'_>,
         work: impl AsyncFnOnce(&Repository) -> Result<T, PgError> + Send,
     ) -> Result<T, String> {
-        let dir = std::env::temp_dir().join(format!("patroni-{:016x}", fastrand::u64(..)));
         machine.as_user(|| {
-            std::fs::DirBuilder::new()
-                .mode(0o700)
-                .create(&dir)
-                .map_err(|error| format!("{}: {error}", dir.display()))?;
+            let temporary = crate::sys::temporary::private_directory().map_err(text)?;
+            let dir = temporary.path();
             let result = interruptible(async |cancel| {
                 let path = dir.join("pgbackrest.conf");
-                config_file::write_private(path.clone(), config_file::render(&self.policy, &self.secrets, &dir, &dir))
+                config_file::write_private(path.clone(), config_file::render(&self.policy, &self.secrets, dir, dir))
                     .await?;
                 let repository = Repository::new(Path::new("pgbackrest"), path, &self.policy, &cancel);
                 work(&self.kept.as_ref().map(|name| repository.of_kept(name)).unwrap_or(repository)).await
             });
-            std::fs::remove_dir_all(&dir).map_err(text).and(result.map_err(text))
+            temporary.close().map_err(text).and(result.map_err(text))
         })
     }
 

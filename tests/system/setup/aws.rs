@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 const VOLUMES: &str = "<volumeSet><item><volumeId>vol-NUMBER</volumeId><attachmentSet><item><volumeId>vol-NUMBER</volumeId>\
     </item></attachmentSet></item></volumeSet>";
 const KEY: &str =
-    r#"{"AccessKeyId": "ID", "SecretAccessKey": "secret", "Token": "session", "Expiration": "2030-01-01T00:00:00Z"}"#;
+    r#"{"AccessKeyId": "ID", "SecretAccessKey": "secret", "Token": "session", "Expiration": "2099-01-01T00:00:00Z"}"#;
 
 fn respond(request: &Seen) -> (u16, String) {
     let action = request.body.split('&').next().unwrap_or_default();
@@ -24,7 +24,9 @@ fn respond(request: &Seen) -> (u16, String) {
         }
         ("POST /", "Action=DescribeVolumes") => VOLUMES.replace("NUMBER", "1") + "<nextToken>a+b</nextToken>",
         ("POST /", "Action=AssumeRoleWithWebIdentity") => {
-            "<AccessKeyId>WEB</AccessKeyId><SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>"
+            "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>WEB</AccessKeyId>\
+             <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>2099-01-01T00:00:00Z</Expiration>\
+             </Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>"
                 .to_owned()
         }
         _ => return (404, String::new()),
@@ -137,6 +139,8 @@ fn credentials_are_looked_for_in_the_order_of_boto3() {
         let (code, log) = aws(&mock, &["on_start", "replica", "a"], &[home_variable, ("AWS_PROFILE", profile)]);
         assert!(code == 1 && log[0].contains(reason), "{log:?}");
     }
+    let (code, log) = aws(&mock, &["on_start", "replica", "a"], &own[..1]);
+    assert!(code == 1 && log[0].contains("AWS_SECRET_ACCESS_KEY is missing"), "{log:?}");
     std::fs::remove_dir_all(home).ok();
 }
 

@@ -1,12 +1,10 @@
 //! `patroni_aws`: tags the EC2 instance and its volumes with the member's role.
 
+mod context;
 mod credentials;
 mod ec2;
 mod endpoint;
-mod form;
 mod metadata;
-mod profile;
-mod signature;
 mod variables;
 mod xml;
 
@@ -65,7 +63,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
     let log = Log::standard_error();
     let variables = Variables::of_process();
     let run = run(&arguments, &variables, &log);
-    block_on(run).and_then(|result| result).map_or_else(
+    block_on(run).and_then(|result| result.map_err(|error| format!("{error:#}"))).map_or_else(
         |reason| {
             log.error(reason);
             FAILED
@@ -75,9 +73,11 @@ pub fn main(words: Vec<OsString>) -> u8 {
 }
 
 /// The error is a log message.
-async fn run(arguments: &Arguments, variables: &Variables, log: &Log) -> Result<(), String> {
+async fn run(arguments: &Arguments, variables: &Variables, log: &Log) -> anyhow::Result<()> {
     let ca_file = variables.get("AWS_CA_BUNDLE").map(Into::into);
     let client = HttpClient::new(HttpOptions { tls: ClientTls { ca_file, ..ClientTls::default() }, basic_auth: None });
+    let client = std::sync::Arc::new(client);
+    let context = context::context(variables, &client);
     let mut metadata = Metadata::new(variables, &client);
     let instance = match metadata.instance().await {
         Ok(instance) => instance,
@@ -86,8 +86,8 @@ async fn run(arguments: &Arguments, variables: &Variables, log: &Log) -> Result<
             return Ok(());
         }
     };
-    let credentials = credentials::find(variables, &client, &mut metadata, &instance.region, log).await?;
-    let ec2 = Ec2::new(&client, variables, &instance.region, credentials)?;
+    let credentials = credentials::find(variables, &context, &mut metadata, &instance.region, log).await?;
+    let ec2 = Ec2::new(&context, variables, &instance.region, credentials)?;
     if !(tag_instance(&ec2, &instance, arguments, log).await && tag_volumes(&ec2, &instance, arguments, log).await) {
         log.warning(format_args!(
             "Unable to communicate to AWS when setting tags for the EC2 instance {} and attached EBS volumes",
@@ -112,12 +112,12 @@ async fn tag_volumes(ec2: &Ec2<'_>, instance: &Instance, arguments: &Arguments, 
 }
 
 /// Retries until success or timeout. An error is logged only if it differs from the previous one.
-async fn retry(log: &Log, act: impl AsyncFn() -> Result<(), String>) -> bool {
+async fn retry(log: &Log, act: impl AsyncFn() -> anyhow::Result<()>) -> bool {
     let clock = Clock::system();
     let end = clock.mono() + TIMEOUT;
     let (mut pause, mut logged) = (FIRST_PAUSE, String::new());
     loop {
-        let Err(reason) = act().await else { return true };
+        let Err(reason) = act().await.map_err(|error| format!("{error:#}")) else { return true };
         if reason != logged {
             log.warning(&reason);
             logged = reason;

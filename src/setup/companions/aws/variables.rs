@@ -15,6 +15,12 @@ impl Variables {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
+    /// For reqsign, which does not know `AWS_DEFAULT_PROFILE`.
+    pub fn all(&self) -> HashMap<String, String> {
+        let profile = self.get("AWS_DEFAULT_PROFILE").map(|name| ("AWS_PROFILE".to_owned(), name.to_owned()));
+        profile.into_iter().chain(self.0.clone().into_iter().filter(|(_, value)| !value.is_empty())).collect()
+    }
+
     pub fn is_true(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }

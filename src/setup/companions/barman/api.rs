@@ -144,9 +144,8 @@ fn segment(text: &str) -> String {
 
 /// Resolves `path` as a relative URL: it replaces the last segment of `base`.
 fn join(base: &str, path: &str) -> String {
-    let start = base.find("://").map_or(0, |at| at + 3);
-    let folder = base[start..].rfind('/').map_or(base, |at| &base[..start + at]);
-    format!("{folder}/{path}")
+    // The client explains what is wrong with an invalid URL.
+    url::Url::parse(base).and_then(|base| base.join(path)).map_or_else(|_| base.to_owned(), String::from)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::host::Host;
 use super::leave::{remove_traces, renaming, set_aside, suffix};
 use crate::config::{DynamicConfig, cache, parameters};
-use crate::membership::{self, STATE_FILE, Stage, State, tls_files};
+use crate::membership::{STATE_FILE, Stage, State, tls_files};
 use crate::postgres::configuration::conf_file;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
@@ -16,7 +16,6 @@ use crate::setup::host::wait::{Observer, TIME_LIMIT};
 use crate::setup::host::{block_on, files, originals, say, text, vip};
 use crate::types::address::split_port;
 use serde_json::{Map, Value, json};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
@@ -133,9 +132,9 @@ fn check_clients(host: &Host<'_>) -> Result<(), String> {
     let port = |key| split_port(host.config.tree.get("proxy")?.get(key)?.as_str()?).1?.parse().ok();
     let ports: Vec<u16> = ["primary_listen", "replica_listen", "session_listen"].into_iter().filter_map(port).collect();
     let address = vip::configured(&host.machine);
-    let table = membership::read(Path::new("/proc/net/tcp")).map_err(text)?
-        + &std::fs::read_to_string("/proc/net/tcp6").unwrap_or_default();
-    let used = table.lines().filter_map(established);
+    let table = procfs::net::tcp().map_err(text)?.into_iter().chain(procfs::net::tcp6().unwrap_or_default());
+    let used = table.filter(|it| it.state == procfs::net::TcpState::Established);
+    let used = used.map(|it| (it.local_address.ip().to_canonical(), it.local_address.port()));
     // Both ends of a local connection are listed, and the client has the higher port.
     match used.filter(|(own, port)| ports.contains(port) || Some(*own) == address).min_by_key(|(_, port)| *port) {
         Some(place) => Err(format!(
@@ -145,18 +144,6 @@ fn check_clients(host: &Host<'_>) -> Result<(), String> {
         )),
         None => Ok(()),
     }
-}
-
-/// The local end of an established connection in the kernel's table, which prints addresses as native 32-bit words.
-fn established(line: &str) -> Option<(IpAddr, u16)> {
-    let [_, local, _, "01", ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
-    let (hex, port) = local.split_once(':')?;
-    let word = |at: usize| u32::from_str_radix(hex.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
-    let address = match hex.len() {
-        8 => IpAddr::from(word(0)?),
-        _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
-    };
-    Some((address.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
 
 /// The agent's postgresql.conf without what depends on other members.
@@ -215,15 +202,6 @@ fn duties(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    #[cfg(target_endian = "little")]
-    fn only_established_connections_count() {
-        let own = Some((IpAddr::from([10, 0, 0, 100]), 5000));
-        assert_eq!(established(" 1: 6400000A:1388 0500000A:9C40 01 0:0"), own);
-        assert_eq!(established(" 1: 0000000000000000FFFF00006400000A:1388 0:9C40 01 0:0"), own);
-        assert_eq!(established(" 0: 6400000A:1388 00000000:0000 0A 0:0"), None);
-    }
 
     #[test]
     fn the_configuration_no_longer_depends_on_other_members() {
