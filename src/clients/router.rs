@@ -165,7 +165,7 @@ impl Router {
         let Some(api) = UrlParts::of(api_url) else { return };
         let url = format!("{}://{}/leader", api.scheme, api.address);
         let now = self.knowledge.now;
-        let build = || Rc::new(HttpClient::new(self.settings.http.clone()).keeping_connections(self.clock.clone()));
+        let build = || Rc::new(HttpClient::new(self.settings.http.clone()).keeping_connections());
         let http = Rc::clone(self.http.get_or_insert_with(build));
         self.asked_at.insert(name.clone(), now);
         self.awaited.insert(name.clone());

@@ -68,7 +68,7 @@ impl<'a> Context<'a> {
     /// Does not connect yet.
     #[must_use]
     pub fn new(setup: Setup, console: &'a mut Console) -> Self {
-        let http = HttpClient::new(http_options(&setup.ctl)).keeping_connections(Clock::system());
+        let http = HttpClient::new(http_options(&setup.ctl)).keeping_connections();
         Self { setup, console, clock: Clock::system(), http, stores: HashMap::new() }
     }
 

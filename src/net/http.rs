@@ -1,11 +1,10 @@
-//! A small HTTP/1.1 client, with an overall timeout and a limit on the response size.
+//! HTTP/1.1 requests through hyper-util's client, with an overall timeout and a limit on the response size.
 
 use super::connect::full_text;
-use super::http_connection::{Connection, Kept};
-use super::tls::{ClientTls, Verify};
+use super::tls::ClientTls;
 use super::{HttpProxy, Names};
-use crate::clock::Clock;
 use base64::Engine;
+use connector::Connector;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{
@@ -13,26 +12,29 @@ use hyper::header::{
 };
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response, Uri};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
 use openssl::ssl::SslContext;
-use rustix::net::sockopt;
+use parking_lot::Mutex;
 use serde_json::Value;
-use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tokio::net::TcpStream;
-use tokio_openssl::SslStream;
 
+#[path = "http_connector.rs"]
+mod connector;
 #[path = "http_lines.rs"]
 mod lines;
 pub use lines::HttpLines;
 
 const BODY_LIMIT: usize = 8 * 1024 * 1024;
+/// Long enough for the requests of an election. An older connection may have been lost silently.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The `User-Agent`.
 const AGENT: &str = "Patroni/4.1.6";
 
 /// Why a request failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("'{url}' is not an address: {reason}")]
     Url { url: String, reason: String },
@@ -41,7 +43,7 @@ pub enum HttpError {
     Connect {
         /// host:port
         host: String,
-        error: std::io::Error,
+        error: Arc<std::io::Error>,
     },
     /// The TLS handshake failed. The request was certainly not sent.
     #[error("TLS with {host}: {error}")]
@@ -120,17 +122,34 @@ impl HttpResponse {
 /// The TLS context is built on the first HTTPS request, and is kept until one of its files changes.
 pub struct HttpClient {
     tls: ClientTls,
-    connector: Mutex<Option<Built>>,
+    built: Mutex<Option<Built>>,
     authorization: Option<HeaderValue>,
-    names: Option<Names>,
-    kept: Option<Kept>,
-    proxy: Option<HttpProxy>,
+    connector: Connector,
+    keeps_connections: bool,
 }
 
-/// A TLS context and the modification times of its files.
+/// What depends on the TLS files, with their modification times.
+#[derive(Clone)]
 struct Built {
     files: Vec<Option<SystemTime>>,
-    connector: Result<SslContext, String>,
+    /// Opens a connection for each request.
+    fresh: Connections,
+    /// Keeps one idle connection for each server.
+    kept: Connections,
+}
+
+type Connections = Client<Connector, Full<Bytes>>;
+
+fn connections(connector: Connector, idle: usize) -> Connections {
+    Client::builder(TokioExecutor::new()).pool_max_idle_per_host(idle).pool_idle_timeout(IDLE_TIMEOUT).build(connector)
+}
+
+/// The value of the header `Authorization`.
+pub(super) fn basic_auth(user: &str, password: &str) -> Option<HeaderValue> {
+    let encoded = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
+    let mut value = HeaderValue::from_str(&format!("Basic {encoded}")).ok()?;
+    value.set_sensitive(true);
+    Some(value)
 }
 
 struct Target {
@@ -147,52 +166,47 @@ impl HttpClient {
     /// Reads no files yet.
     #[must_use]
     pub fn new(options: HttpOptions) -> Self {
-        let authorization = options.basic_auth.and_then(|(user, password)| {
-            let encoded = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
-            let mut value = HeaderValue::from_str(&format!("Basic {encoded}")).ok()?;
-            value.set_sensitive(true);
-            Some(value)
-        });
-        Self { tls: options.tls, connector: Mutex::new(None), authorization, names: None, kept: None, proxy: None }
+        let authorization = options.basic_auth.and_then(|(user, password)| basic_auth(&user, &password));
+        Self {
+            tls: options.tls,
+            built: Mutex::default(),
+            authorization,
+            connector: Connector::default(),
+            keeps_connections: false,
+        }
     }
 
     /// Resolves host names through this cache.
     #[must_use]
     pub fn with_names(self, names: Names) -> Self {
-        Self { names: Some(names), ..self }
+        Self { connector: Connector { names: Some(names), ..self.connector }, ..self }
     }
 
     /// Sends all requests through this proxy.
     #[must_use]
     pub fn with_proxy(self, proxy: HttpProxy) -> Self {
-        Self { proxy: Some(proxy), ..self }
+        Self { connector: Connector { proxy: Some(proxy), ..self.connector }, ..self }
     }
 
     /// Reuses TLS connections for GET requests, which can be repeated if the server has closed one.
     #[must_use]
-    pub fn keeping_connections(self, clock: Clock) -> Self {
-        Self { kept: Some(Kept::new(clock)), ..self }
+    pub fn keeping_connections(self) -> Self {
+        Self { keeps_connections: true, ..self }
     }
 
     /// Fills the cache with the addresses for this URL, in the background.
     pub fn resolve_ahead(&self, url: &str) {
-        if let (Some(names), Ok(target)) = (&self.names, Target::parse(url)) {
+        if let (Some(names), Ok(target)) = (&self.connector.names, Target::parse(url)) {
             tokio::spawn(names.clone().resolve(target.host));
         }
     }
 
     /// A client that verifies chains and host names with this context, and sends no credentials.
     #[must_use]
-    pub fn with_connector(connector: SslContext) -> Self {
-        let built = Built { files: Vec::new(), connector: Ok(connector) };
-        Self {
-            tls: ClientTls::default(),
-            connector: Mutex::new(Some(built)),
-            authorization: None,
-            names: None,
-            kept: None,
-            proxy: None,
-        }
+    pub fn with_connector(context: SslContext) -> Self {
+        let client = Self::new(HttpOptions::default());
+        *client.built.lock() = Some(client.build(Vec::new(), Ok(context)));
+        client
     }
 
     /// Sends a request and reads the entire response. Dropping the future closes the connection.
@@ -244,7 +258,6 @@ impl HttpClient {
         let target = Target::parse(&url)?;
         let bad = |reason: String| HttpError::Url { url: url.clone(), reason };
         let host = HeaderValue::from_str(target.authority()).map_err(|error| bad(error.to_string()))?;
-        *message.uri_mut() = target.path().parse().map_err(|error: InvalidUri| bad(error.to_string()))?;
         let headers = message.headers_mut();
         headers.entry(HOST).or_insert(host);
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
@@ -265,55 +278,36 @@ impl HttpClient {
     }
 
     async fn exchange(&self, target: &Target, mut message: Request<Full<Bytes>>) -> Result<HttpResponse, HttpError> {
-        if let Some(HttpProxy(proxy)) = &self.proxy
-            && !target.https
-        {
-            *message.uri_mut() = target.uri.clone();
+        if !(self.keeps_connections && target.https && message.method() == Method::GET) {
+            return read(self.request(target, message).await?, target).await;
+        }
+        message.headers_mut().remove(CONNECTION);
+        let kept = self.built().kept;
+        let attempt = async |message| read(kept.request(message).await.map_err(|it| target.failed(&it))?, target).await;
+        match attempt(message.clone()).await {
+            // The server may have closed the idle connection.
+            Err(HttpError::Exchange { .. }) => attempt(message).await,
+            other => other,
+        }
+    }
+
+    /// Sends the message on a new connection, and waits for the head of the response.
+    async fn request(
+        &self,
+        target: &Target,
+        mut message: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, HttpError> {
+        if let Some(HttpProxy(proxy)) = self.connector.proxy.as_ref().filter(|_| !target.https) {
             message.headers_mut().extend(proxy.basic_auth().map(|login| (PROXY_AUTHORIZATION, login.clone())));
         }
-        let Some(kept) = self.kept.as_ref().filter(|_| target.https && message.method() == Method::GET) else {
-            return talk(&mut self.open(target).await?, message, target).await;
-        };
-        message.headers_mut().remove(CONNECTION);
-        let context = self.connector().map_err(HttpError::Tls)?;
-        if let Some(mut connection) = kept.take(&target.shown, &context)
-            && let Ok(response) = talk(&mut connection, message.clone(), target).await
-        {
-            kept.put(&target.shown, context, connection);
-            return Ok(response);
-        }
-        let mut connection = self.open(target).await?;
-        talk(&mut connection, message, target).await.inspect(|_| kept.put(&target.shown, context, connection))
-    }
-
-    async fn open(&self, target: &Target) -> Result<Connection, HttpError> {
-        let connect = |error| HttpError::Connect { host: target.shown.clone(), error };
-        let tcp = self.connect(target).await.map_err(connect)?;
-        tcp.set_nodelay(true).map_err(connect)?;
-        keep_alive(&tcp).map_err(connect)?;
-        let opened = match target.https {
-            true => Connection::over(self.handshake(target, tcp).await?).await,
-            false => Connection::over(tcp).await,
-        };
-        opened.map_err(|error| target.broken(&error))
-    }
-
-    async fn connect(&self, target: &Target) -> std::io::Result<TcpStream> {
-        if let Some(proxy) = &self.proxy {
-            return proxy.connect(&target.uri).await;
-        }
-        let Some(names) = self.names.clone().filter(|_| target.host.parse::<std::net::IpAddr>().is_err()) else {
-            return super::connect::connect((target.host.as_str(), target.port)).await;
-        };
-        let mut addresses = names.resolve(target.host.clone()).await?;
-        addresses.iter_mut().for_each(|address| address.set_port(target.port));
-        super::connect::connect(addresses.as_slice()).await
+        let fresh = if target.https { self.built().fresh } else { connections(self.connector.clone(), 0) };
+        fresh.request(message).await.map_err(|error| target.failed(&error))
     }
 
     fn message(&self, target: &Target, request: &HttpRequest<'_>) -> Result<Request<Full<Bytes>>, HttpError> {
         let mut message = Request::builder()
             .method(request.method.clone())
-            .uri(target.path())
+            .uri(&target.uri)
             .header(HOST, target.authority())
             .header(USER_AGENT, AGENT)
             .header(CONNECTION, "close");
@@ -328,33 +322,16 @@ impl HttpClient {
     }
 
     /// Renewed certificates take effect with the next connection, without a reload.
-    fn connector(&self) -> Result<SslContext, String> {
+    fn built(&self) -> Built {
         let files = self.tls.files().map(|file| file.metadata().and_then(|m| m.modified()).ok()).collect();
-        let mut built = self.connector.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*built {
-            Some(built) if built.files == files => built.connector.clone(),
-            _ => {
-                let connector = self.tls.connector().map_err(|e| e.to_string());
-                *built = Some(Built { files, connector: connector.clone() });
-                connector
-            }
-        }
+        let mut built = self.built.lock();
+        built.take_if(|built| built.files != files);
+        built.get_or_insert_with(|| self.build(files, self.tls.connector().map_err(|e| e.to_string()))).clone()
     }
 
-    async fn handshake(&self, target: &Target, tcp: TcpStream) -> Result<SslStream<TcpStream>, HttpError> {
-        let connector = self.connector().map_err(HttpError::Tls)?;
-        let failed = |error: String| HttpError::Handshake { host: target.shown.clone(), error };
-        let ssl = super::tls_client::session(&connector, &target.host, self.tls.verify == Verify::Full);
-        let ssl = ssl.map_err(|e| failed(e.to_string()))?;
-        let mut stream = SslStream::new(ssl, tcp).map_err(|e| failed(e.to_string()))?;
-        match Pin::new(&mut stream).connect().await {
-            Ok(()) => Ok(stream),
-            Err(error) => {
-                let reason = stream.ssl().verify_result();
-                let untrusted = reason != openssl::x509::X509VerifyResult::OK && self.tls.verify != Verify::None;
-                Err(failed(if untrusted { reason.to_string() } else { error.to_string() }))
-            }
-        }
+    fn build(&self, files: Vec<Option<SystemTime>>, context: Result<SslContext, String>) -> Built {
+        let connector = Connector { tls: Some((context, self.tls.verify)), ..self.connector.clone() };
+        Built { files, fresh: connections(connector.clone(), 0), kept: connections(connector, 1) }
     }
 }
 
@@ -385,44 +362,16 @@ impl Target {
         Ok(Self { uri, https, host, port, shown })
     }
 
-    fn broken(&self, error: &hyper::Error) -> HttpError {
-        HttpError::Exchange { host: self.shown.clone(), error: full_text(error) }
-    }
-
-    /// Path and query.
-    fn path(&self) -> &str {
-        self.uri.path_and_query().map_or("/", |path| path.as_str())
+    /// Only an error of the connector shows that the request was not sent.
+    fn failed(&self, error: &hyper_util::client::legacy::Error) -> HttpError {
+        let cause = std::error::Error::source(error).unwrap_or(error);
+        let unsent = cause.downcast_ref::<HttpError>().cloned();
+        unsent.unwrap_or_else(|| HttpError::Exchange { host: self.shown.clone(), error: full_text(cause) })
     }
 
     /// The host and port as written, without user info.
     fn authority(&self) -> &str {
         self.uri.authority().map_or("", |a| a.as_str().rsplit('@').next().unwrap_or_default())
-    }
-}
-
-/// Some requests, such as a switchover, have a long timeout. They end about 30 s after the server's host is lost.
-fn keep_alive(tcp: &TcpStream) -> std::io::Result<()> {
-    sockopt::set_socket_keepalive(tcp, true)?;
-    sockopt::set_tcp_keepidle(tcp, Duration::from_secs(10))?;
-    sockopt::set_tcp_keepintvl(tcp, Duration::from_secs(5))?;
-    Ok(sockopt::set_tcp_keepcnt(tcp, 4)?)
-}
-
-/// Sends the message and reads the response. The connection is driven in this task, so nothing outlives the request.
-async fn talk(
-    connection: &mut Connection,
-    message: Request<Full<Bytes>>,
-    target: &Target,
-) -> Result<HttpResponse, HttpError> {
-    let Connection { sender, driver } = connection;
-    let exchange = async {
-        sender.ready().await.map_err(|error| target.broken(&error))?;
-        read(sender.send_request(message).await.map_err(|error| target.broken(&error))?, target).await
-    };
-    tokio::select! {
-        biased;
-        result = exchange => result,
-        never = driver => match never {},
     }
 }
 

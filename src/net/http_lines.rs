@@ -1,6 +1,6 @@
 //! Reads a response line by line, while the server keeps it open.
 
-use super::{Connection, HttpClient, HttpError, HttpRequest, Target};
+use super::{HttpClient, HttpError, HttpRequest, Target};
 use crate::net::full_text;
 use bytes::BytesMut;
 use http_body_util::BodyExt;
@@ -17,7 +17,6 @@ pub struct HttpLines {
     pub status: u16,
     pub content_type: String,
     host: String,
-    connection: Connection,
     body: Incoming,
     codec: LinesCodec,
     buffer: BytesMut,
@@ -33,17 +32,11 @@ impl HttpClient {
         let message =
             self.message(&target, &HttpRequest { method: Method::GET, url, body: None, timeout: time_limit })?;
         let exchange = async {
-            let mut connection = self.open(&target).await?;
-            let response = tokio::select! {
-                response = connection.sender.send_request(message) => response.map_err(|error| target.broken(&error))?,
-                never = &mut connection.driver => match never {},
-            };
-            let (head, body) = response.into_parts();
+            let (head, body) = self.request(&target, message).await?.into_parts();
             Ok(HttpLines {
                 status: head.status.as_u16(),
                 content_type: head.headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or_default().into(),
                 host: target.shown.clone(),
-                connection,
                 body,
                 codec: LinesCodec::new_with_max_length(LINE_LIMIT),
                 buffer: BytesMut::new(),
@@ -73,12 +66,7 @@ impl HttpLines {
             if let Some(line) = self.codec.decode(&mut self.buffer)? {
                 return Ok(line);
             }
-            let frame = tokio::select! {
-                biased;
-                frame = self.body.frame() => frame,
-                never = &mut self.connection.driver => match never {},
-            };
-            let Some(frame) = frame else {
+            let Some(frame) = self.body.frame().await else {
                 return Ok(self.codec.decode_eof(&mut self.buffer)?.ok_or("the response has ended")?);
             };
             self.buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());

@@ -8,6 +8,7 @@ use std::io;
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
+#[derive(Clone)]
 pub struct HttpProxy(pub(super) Intercept);
 
 impl HttpProxy {

@@ -2,7 +2,6 @@
 
 mod connect;
 pub mod http;
-mod http_connection;
 mod http_proxy;
 mod idle;
 pub(crate) mod names;

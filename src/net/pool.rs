@@ -1,8 +1,7 @@
-//! An HTTP/1.1 client with persistent connections, for servers that get requests in every cycle.
+//! hyper-util's client with persistent connections that the kernel probes, for a DCS, which gets requests in every cycle.
 
 use super::names::Names;
 use super::tls::{LoadedTls, TlsError};
-use base64::Engine;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, HeaderValue};
@@ -60,12 +59,7 @@ impl HttpPool {
                 Connections::Tls(builder.build(HttpsConnector::with_connector(tcp, context)?))
             }
         };
-        let authorization = login.and_then(|(user, password)| {
-            let encoded = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
-            let mut value = HeaderValue::from_str(&format!("Basic {encoded}")).ok()?;
-            value.set_sensitive(true);
-            Some(value)
-        });
+        let authorization = login.and_then(|(user, password)| super::http::basic_auth(user, password));
         Ok(Self { client, authorization })
     }
 

@@ -57,7 +57,7 @@ impl PeerTransport for PeerHttp {
 /// only if it has a client certificate, and never verifies host names.
 #[must_use]
 pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
-    let client = HttpClient::new(options(settings)).with_names(NAMES.clone()).keeping_connections(Clock::system());
+    let client = HttpClient::new(options(settings)).with_names(NAMES.clone()).keeping_connections();
     Arc::new(PeerHttp { client, scope: settings.scope.clone() })
 }
 

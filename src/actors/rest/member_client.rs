@@ -23,12 +23,8 @@ impl MemberClient {
     fn client(&self, settings: &Arc<Settings>) -> Arc<HttpClient> {
         let mut built = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         built.take_if(|(used, _)| !Arc::ptr_eq(used, settings));
-        let build = || {
-            Arc::new(
-                HttpClient::new(HttpOptions { basic_auth: None, ..options(settings) })
-                    .keeping_connections(Clock::system()),
-            )
-        };
+        let build =
+            || Arc::new(HttpClient::new(HttpOptions { basic_auth: None, ..options(settings) }).keeping_connections());
         Arc::clone(&built.get_or_insert_with(|| (Arc::clone(settings), build())).1)
     }
 }

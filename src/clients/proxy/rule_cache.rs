@@ -1,7 +1,6 @@
 //! The pg_hba rules that each server's agent has last reported.
 
 use crate::clients::routes::Server;
-use crate::clock::Clock;
 use crate::config::hba::LoadedRules;
 use crate::net::{HttpClient, HttpOptions};
 use crate::types::Mono;
@@ -38,10 +37,10 @@ impl RuleCache {
         Rc::clone(self.sources.borrow_mut().entry(server.name.clone()).or_default())
     }
 
-    pub fn http(&self, options: &HttpOptions, clock: &Clock) -> Rc<HttpClient> {
+    pub fn http(&self, options: &HttpOptions) -> Rc<HttpClient> {
         let mut http = self.http.borrow_mut();
         http.take_if(|(former, _)| former != options);
-        let build = || Rc::new(HttpClient::new(options.clone()).keeping_connections(clock.clone()));
+        let build = || Rc::new(HttpClient::new(options.clone()).keeping_connections());
         Rc::clone(&http.get_or_insert_with(|| (options.clone(), build())).1)
     }
 }

@@ -116,7 +116,7 @@ impl Observer {
         let (store, scope, clock) = (config.store.map_err(text)?, config.scope.unwrap_or_default(), Clock::system());
         let dcs = dcs::connect_for_ctl(&store, &config.namespace, &scope, None, clock.clone()).map_err(text)?;
         let tls = ClientTls { ca_file: config.ctl.cacert, ..ClientTls::default() };
-        let http = HttpClient::new(HttpOptions { tls, basic_auth: None }).keeping_connections(clock.clone());
+        let http = HttpClient::new(HttpOptions { tls, basic_auth: None }).keeping_connections();
         Ok(Self { dcs, store, http, clock })
     }
 
