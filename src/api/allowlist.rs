@@ -6,9 +6,10 @@ use crate::net::names::{Lookup, system_lookup};
 use crate::types::Mono;
 use futures_util::future::join_all;
 use ipnet::{IpNet, ipv4_mask_to_prefix};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -142,7 +143,7 @@ impl Allowlist {
     }
 
     fn names(&self) -> MutexGuard<'_, HashMap<String, Known>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 }
 

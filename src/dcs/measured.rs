@@ -8,8 +8,9 @@ use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, 
 use crate::config::Store;
 use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Requests by `operation` and `result`: `ok`, `conflict`, `unreachable`, `unknown`, `refused`, `abandoned`.
@@ -38,7 +39,7 @@ impl Slowest {
 /// The duration in seconds of the slowest DCS request in this hour and the previous one, regardless of the result.
 #[must_use]
 pub fn slowest_recent(now: Mono) -> Option<f64> {
-    super::locked(&SLOWEST).recent(now)
+    SLOWEST.lock().recent(now)
 }
 
 /// A [`Dcs`] that records metrics.
@@ -82,7 +83,7 @@ struct Stopwatch<'a> {
 impl Drop for Stopwatch<'_> {
     fn drop(&mut self) {
         let took = self.clock.mono().since(self.started).as_secs_f64();
-        super::locked(&SLOWEST).note(self.clock.mono(), took);
+        SLOWEST.lock().note(self.clock.mono(), took);
         metrics::counter!(REQUESTS, "operation" => self.operation, "result" => self.result).increment(1);
         metrics::histogram!(DURATION, "operation" => self.operation).record(took);
     }

@@ -32,7 +32,7 @@ use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
 use key_value::{KeyValueDcs, KeyValueStore};
 use serde_json::{Map, Value};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The back ends that can be configured.
@@ -388,9 +388,4 @@ fn countdown(clock: &Clock, time_limit: Duration) -> impl Fn() -> Duration + Sen
     let clock = clock.clone();
     let started = clock.mono();
     move || time_limit.saturating_sub(clock.mono().since(started))
-}
-
-/// Locks a mutex and ignores poisoning. Only for data that a panic cannot leave half updated.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

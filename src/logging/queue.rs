@@ -6,8 +6,9 @@ use super::level::Level;
 use super::output::{Output, is_quiet, waits_for_the_next};
 use super::record::Record;
 use crate::config::settings::Log;
+use parking_lot::{Condvar, Mutex, RwLock};
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, TryLockError};
+use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_LIMIT: usize = 1000;
@@ -42,11 +43,6 @@ enum Writer {
     Ending,
 }
 
-/// A panic elsewhere must not silence the log.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     pub fn new(output: Output) -> Self {
         let state = State { limit: DEFAULT_LIMIT, ..State::default() };
@@ -58,15 +54,15 @@ impl Shared {
     }
 
     pub fn filter(&self) -> Arc<Filter> {
-        self.filter.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.filter.read().clone()
     }
 
     /// Applies the settings and returns warnings.
     pub fn configure(&self, log: &Log) -> Result<Vec<String>, LogError> {
         let filter = Filter::new(log);
-        let warnings = lock(&self.output).configure(log, &filter)?;
-        *self.filter.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(filter);
-        lock(&self.queue.state).limit = log.max_queue_size;
+        let warnings = self.output.lock().configure(log, &filter)?;
+        *self.filter.write() = Arc::new(filter);
+        self.queue.state.lock().limit = log.max_queue_size;
         Ok(warnings)
     }
 
@@ -74,28 +70,24 @@ impl Shared {
         // Do not wake the writer for a line that it would only hold back.
         let wakes = !waits_for_the_next(&record) || !is_quiet(&self.filter());
         if let Some(record) = self.queue.put(record, wakes) {
-            lock(&self.output).handle(record);
+            self.output.lock().handle(record);
         }
     }
 
     /// Whether this thread can emit a record now without deadlocking on itself.
     pub fn can_take(&self) -> bool {
-        let writes_itself = lock(&self.queue.state).writer == Writer::None;
-        if writes_itself {
-            !matches!(self.output.try_lock(), Err(TryLockError::WouldBlock))
-        } else {
-            std::thread::current().name() != Some(WRITER)
-        }
+        let writes_itself = self.queue.state.lock().writer == Writer::None;
+        if writes_itself { !self.output.is_locked() } else { std::thread::current().name() != Some(WRITER) }
     }
 
     #[cfg(test)]
-    pub fn output(&self) -> MutexGuard<'_, Output> {
-        lock(&self.output)
+    pub fn output(&self) -> parking_lot::MutexGuard<'_, Output> {
+        self.output.lock()
     }
 
     fn write_until_end(&self) {
         while let Some(record) = self.queue.take() {
-            lock(&self.output).handle(record);
+            self.output.lock().handle(record);
         }
     }
 }
@@ -103,7 +95,7 @@ impl Shared {
 impl Queue {
     /// Starts the writer thread, unless it is already running.
     pub fn start(shared: &Arc<Shared>) -> Result<(), LogError> {
-        let mut state = lock(&shared.queue.state);
+        let mut state = shared.queue.state.lock();
         if state.writer == Writer::None {
             let writer = shared.clone();
             std::thread::Builder::new()
@@ -116,16 +108,16 @@ impl Queue {
     }
 
     pub fn size(&self) -> usize {
-        lock(&self.state).records.len()
+        self.state.lock().records.len()
     }
 
     pub fn lost(&self) -> u64 {
-        lock(&self.state).lost
+        self.state.lock().lost
     }
 
     /// Queues a record, or returns it if there is no writer. Without `wakes`, it is written with the next record.
     fn put(&self, record: Record, wakes: bool) -> Option<Record> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.writer == Writer::None {
             return Some(record);
         }
@@ -153,7 +145,7 @@ impl Queue {
 
     /// Waits for a record. `None` once the queue is shut down and empty.
     fn take(&self) -> Option<Record> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         loop {
             if let Some(record) = state.records.pop_front() {
                 return Some(record);
@@ -164,13 +156,13 @@ impl Queue {
                 return None;
             }
             // Records and shutdown both wake the writer. A timeout would only add idle wake-ups.
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
     }
 
     /// Stops the writer after the queue is flushed.
     pub fn shutdown(&self, time_limit: Duration) -> Result<(), LogError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.writer == Writer::None {
             return Ok(());
         }
@@ -179,8 +171,7 @@ impl Queue {
         }
         state.writer = Writer::Ending;
         self.changed.notify_all();
-        let waited = self.changed.wait_timeout_while(state, time_limit, |state| state.writer != Writer::None);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.changed.wait_while_for(&mut state, |state| state.writer != Writer::None, time_limit);
         if state.writer == Writer::None { Ok(()) } else { Err(LogError::Stuck) }
     }
 }

@@ -1,9 +1,11 @@
 use super::*;
 use crate::net::tls::tests::{TestCert, self_signed};
-use crate::net::{ClientCertificates, KeyPair, ServerTls};
+use crate::net::{ClientCertificates, KeyPair, ServerTls, Verify};
 use serde_json::json;
+use std::pin::Pin;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_openssl::SslStream;
 
 fn client(tls: ClientTls) -> HttpClient {
     HttpClient::new(HttpOptions { tls, basic_auth: Some(("user".into(), "pass".into())) })
@@ -120,20 +122,57 @@ async fn over_tls(t: &TestCert, clients: ClientCertificates, tls: ClientTls) -> 
     response.map(|r| r.status).map_err(|e| e.to_string())
 }
 
+/// Responds with the number of the connection, and closes a connection instead of responding to its third request.
+async fn numbering_server(t: &TestCert) -> String {
+    let key_pair = KeyPair { cert: t.cert.clone(), key: Some(t.key.clone()), password: None };
+    let server = ServerTls { key_pair, ca_file: None, ciphers: None, clients: ClientCertificates::Ignored };
+    let (acceptor, listener) = (server.acceptor().unwrap().build(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let url = format!("https://{}/", listener.local_addr().unwrap());
+    let serve = |mut stream: SslStream<TcpStream>, number: u8| async move {
+        Pin::new(&mut stream).accept().await.ok()?;
+        let (response, mut request) = (format!("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n{number}"), [0; 4096]);
+        for _ in 0..2 {
+            stream.read(&mut request).await.ok().filter(|length| *length > 0)?;
+            stream.write_all(response.as_bytes()).await.ok()?;
+        }
+        stream.read(&mut request).await.ok()
+    };
+    tokio::spawn(async move {
+        for number in 1..10 {
+            let (stream, _) = listener.accept().await.unwrap();
+            let ssl = openssl::ssl::Ssl::new(acceptor.context()).unwrap();
+            tokio::spawn(serve(SslStream::new(ssl, stream).unwrap(), number));
+        }
+    });
+    url
+}
+
 #[tokio::test]
-async fn renewed_files_count_from_the_next_connection_on() {
+async fn only_a_get_reuses_a_connection_and_only_until_the_certificates_change() {
     let (old, new) = (self_signed(), self_signed());
-    let ca = old.dir.path().join("ca.pem");
+    let (url, ca) = (numbering_server(&old).await, old.dir.path().join("ca.pem"));
     std::fs::copy(&old.cert, &ca).unwrap();
-    let client = client(ClientTls { ca_file: Some(ca.clone()), verify: Verify::Chain, ..ClientTls::default() });
-    let first = client.connector().unwrap();
-    assert!(std::ptr::eq(&*first, &*client.connector().unwrap()), "built once");
+    let tls = ClientTls { ca_file: Some(ca.clone()), verify: Verify::Chain, ..ClientTls::default() };
+    let client = client(tls).keeping_connections();
+    for (method, connection) in [(Method::GET, "1"), (Method::POST, "2"), (Method::GET, "1"), (Method::GET, "3")] {
+        assert_eq!(client.send(HttpRequest { method, ..get(&url) }).await.unwrap().text(), connection);
+    }
     std::fs::copy(&new.cert, &ca).unwrap();
     let written = std::fs::File::open(&ca).unwrap();
     written.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(1_000_000)).unwrap();
-    assert!(!std::ptr::eq(&*first, &*client.connector().unwrap()), "rebuilt");
+    assert!(matches!(client.send(get(&url)).await, Err(HttpError::Handshake { .. })));
     std::fs::remove_file(&ca).unwrap();
-    assert!(client.connector().unwrap_err().contains("ca.pem"));
+    assert!(matches!(client.send(get(&url)).await, Err(HttpError::Tls(text)) if text.contains("ca.pem")));
+}
+
+#[tokio::test]
+async fn a_request_that_has_timed_out_closes_its_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let request = HttpRequest { timeout: Duration::from_millis(200), ..get(&url) };
+    assert!(matches!(client(ClientTls::default()).send(request).await, Err(HttpError::Timeout { .. })));
+    let read = async { listener.accept().await.unwrap().0.read_to_end(&mut Vec::new()).await };
+    tokio::time::timeout(Duration::from_secs(20), read).await.unwrap().unwrap();
 }
 
 #[tokio::test]

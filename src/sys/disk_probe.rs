@@ -2,9 +2,10 @@
 //! gains nothing.
 
 use crate::types::Mono;
+use parking_lot::Mutex;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// The request needs no login, so it causes at most one write in this time.
@@ -29,14 +30,14 @@ struct State {
 impl DiskProbe {
     /// Begins a write in the background. Returns how long ago the last completed one began.
     pub fn poll(&self, data_dir: PathBuf, now: Mono) -> Option<Duration> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         if state.pending_since.is_none() && now >= state.next_at {
             (state.pending_since, state.next_at) = (Some(now), now + INTERVAL);
             let shared = Arc::clone(&self.0);
             // The task reports through the state.
             drop(tokio::task::spawn_blocking(move || {
                 let result = write(&data_dir).inspect_err(|error| tracing::warn!("Could not write to pg_wal: {error}"));
-                let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut state = shared.lock();
                 (state.pending_since, state.written_at) = (None, result.ok().map(|()| now));
             }));
         }
@@ -45,7 +46,7 @@ impl DiskProbe {
 
     /// Whether a write has begun and does not complete.
     pub fn is_stalled(&self, now: Mono) -> bool {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         state.pending_since.is_some_and(|since| now.since(since) >= STALL_TIME)
     }
 }
@@ -68,7 +69,7 @@ mod tests {
         let (dir, probe) = (tempfile::tempdir().unwrap(), DiskProbe::default());
         let poll = async |seconds| {
             let age = probe.poll(dir.path().to_owned(), Mono(Duration::from_secs(seconds)));
-            while probe.0.lock().unwrap().pending_since.is_some() {
+            while probe.0.lock().pending_since.is_some() {
                 tokio::task::yield_now().await;
             }
             age.map(|age| age.as_secs())

@@ -2,12 +2,13 @@
 //!
 //! Nothing is sent if the variable is not set. Sending never blocks.
 
+use parking_lot::Mutex;
 use std::ffi::OsStr;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 /// Holds a path, or `@` and an abstract socket name.
 const VARIABLE: &str = "NOTIFY_SOCKET";
@@ -86,8 +87,8 @@ impl Manager {
         Ok(Self { socket, state: Mutex::default() })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
     }
 
     fn ready(&self) -> io::Result<()> {

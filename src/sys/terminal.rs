@@ -1,12 +1,12 @@
 //! Terminal handling for the command-line tools: hidden input, and Ctrl-C, which prints "Aborted!", restores the
 //! terminal and exits with code 1.
 
+use parking_lot::Mutex;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -89,12 +89,12 @@ impl Drop for Foreign {
 
 /// Saves the terminal settings for [`restore_echo`].
 fn echo_is_off(terminal: File, before: Termios) {
-    *ECHO_OFF.lock().unwrap_or_else(PoisonError::into_inner) = Some((terminal, before));
+    *ECHO_OFF.lock() = Some((terminal, before));
 }
 
 /// Restores the settings that [`echo_is_off`] saved, if any.
 fn restore_echo() {
-    if let Some((terminal, before)) = ECHO_OFF.lock().unwrap_or_else(PoisonError::into_inner).take()
+    if let Some((terminal, before)) = ECHO_OFF.lock().take()
         && let Err(error) = tcsetattr(&terminal, OptionalActions::Flush, &before)
     {
         tracing::debug!("failed to restore the terminal's echo: {error}");

@@ -4,11 +4,12 @@ use crate::api::own_metrics;
 use crate::diagnosis::incident::{Note, Observer, incidents, merge, parse_notes};
 use crate::ha::{CycleResult, View};
 use crate::sys::durable;
+use parking_lot::{Mutex, MutexGuard};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -121,7 +122,7 @@ impl IncidentLog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

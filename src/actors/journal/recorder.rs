@@ -6,9 +6,10 @@ use crate::actors::incidents::IncidentLog;
 use crate::api::Snapshot;
 use crate::api::ui::history::{Event, History, Latest};
 use crate::cluster::Cluster;
+use parking_lot::{Mutex, MutexGuard};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Without an event, samples are written after this many cycles.
@@ -130,7 +131,7 @@ impl Recorder {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

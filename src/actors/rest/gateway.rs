@@ -41,8 +41,9 @@ use crate::sys::watchdog::Standing;
 use crate::types::Mono;
 use actix::Recipient;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -135,8 +136,8 @@ impl RestGateway {
         self.lines.borrow().clone()
     }
 
-    fn cached(&self) -> std::sync::MutexGuard<'_, Option<TimedStatus>> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached(&self) -> parking_lot::MutexGuard<'_, Option<TimedStatus>> {
+        self.cached.lock()
     }
 
     fn global(&self) -> DynamicConfig {
@@ -206,7 +207,7 @@ impl Gateway for RestGateway {
         let (response, status) = oneshot::channel();
         self.lines().status.do_send(AskStatus { freshness, time_limit, response });
         let response = within(time_limit + STATUS_SLACK, status).await;
-        let mut unresponsive_at = self.unresponsive_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unresponsive_at = self.unresponsive_at.lock();
         match response {
             // Not cached: a standby that is too slow for an election can still pass health checks.
             Some(cached) if freshness == Freshness::Current => cached.map(|cached| cached.status),

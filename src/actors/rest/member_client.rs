@@ -2,11 +2,11 @@
 
 use crate::actors::peers::http::options;
 use crate::api::MemberRequest;
-use crate::clock::Clock;
 use crate::config::Settings;
 use crate::net::{HttpClient, HttpOptions, HttpResponse};
 use http_body_util::Full;
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// A client that is built on first use, and again when the settings have changed.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl MemberClient {
     }
 
     fn client(&self, settings: &Arc<Settings>) -> Arc<HttpClient> {
-        let mut built = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut built = self.0.lock();
         built.take_if(|(used, _)| !Arc::ptr_eq(used, settings));
         let build =
             || Arc::new(HttpClient::new(HttpOptions { basic_auth: None, ..options(settings) }).keeping_connections());

@@ -3,8 +3,9 @@
 use super::{Call, Refusal};
 use crate::api::{Facts, Reply, metrics, own_metrics};
 use crate::cluster::{Cluster, ClusterView, HistoryLine};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum wait for the DCS when the last cycle's view could be used instead.
@@ -19,7 +20,7 @@ pub struct Rendered {
 /// GET /cluster: the members, from a fresh read.
 pub async fn cluster(call: &Call<'_>) -> Result<Reply, Refusal> {
     let cluster = load(call).await?;
-    let mut last = call.app.rendered.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = call.app.rendered.cluster.lock();
     last.take_if(|(rendered, _)| !Arc::ptr_eq(rendered, &cluster));
     let (_, reply) = last.get_or_insert_with(|| {
         let mut view = ClusterView::of(&cluster).to_json();

@@ -16,10 +16,10 @@ use crate::membership::{self, MembershipError, State, pki};
 use crate::types::Mono;
 use actix_web::web::Payload;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ impl Attempts {
     /// Counts an attempt before its token is checked, so that concurrent requests cannot exceed the limit. Returns
     /// whether it is allowed.
     fn begin(&self, address: Option<IpAddr>, now: Mono) -> bool {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         recent.retain(|(_, at)| now.since(*at) < WINDOW);
         let is_allowed =
             recent.len() < IN_TOTAL && recent.iter().filter(|(of, _)| *of == address).count() < PER_ADDRESS;
@@ -49,7 +49,7 @@ impl Attempts {
     }
 
     fn withdraw(&self, address: Option<IpAddr>, begun: Mono) {
-        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.0.lock();
         if let Some(at) = recent.iter().position(|attempt| *attempt == (address, begun)) {
             recent.remove(at);
         }

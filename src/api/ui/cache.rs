@@ -2,8 +2,9 @@
 
 use crate::clock::Clock;
 use crate::types::Mono;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -76,7 +77,7 @@ impl<T: Clone + Send + Sync + 'static> Cache<T> {
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<String, Entry<T>>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

@@ -11,8 +11,9 @@ use crate::diagnosis::response::Response;
 use crate::net::HttpResponse;
 use crate::types::Mono;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -106,8 +107,7 @@ impl Collector {
 
     /// The findings for GET /metrics. A scrape does not wait for other members, so it starts the checks for the next one.
     pub fn last_findings(self: &Arc<Self>) -> Vec<Value> {
-        let (mut scraped, now) =
-            (self.scraped.lock().unwrap_or_else(PoisonError::into_inner), self.gateway.clock().mono());
+        let (mut scraped, now) = (self.scraped.lock(), self.gateway.clock().mono());
         let last = scraped.take().filter(|(started, _)| now.since(*started) < FINDINGS_EXPIRE);
         if !self.runs_checks() {
             return Vec::new();
@@ -117,7 +117,7 @@ impl Collector {
             let this = Arc::clone(self);
             tokio::task::spawn_local(async move {
                 let found = this.findings().await.unwrap_or_default();
-                *this.scraped.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, found));
+                *this.scraped.lock() = Some((now, found));
             });
         }
         let found = last.map(|(_, found)| found).unwrap_or_default();

@@ -1,10 +1,11 @@
 //! Brings the proxy's log lines and metrics to the agent, which owns the log file and /metrics.
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
@@ -37,7 +38,7 @@ pub struct Meters(Arc<Mutex<Series>>);
 
 impl Meters {
     fn cell(&self, key: &Key, kind: Kind) -> Arc<AtomicU64> {
-        Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry((key.clone(), kind)).or_default())
+        Arc::clone(self.0.lock().entry((key.clone(), kind)).or_default())
     }
 
     pub fn take_samples(&self) -> Vec<Sample> {
@@ -49,7 +50,7 @@ impl Meters {
                 Kind::Gauge => Value::Gauge(f64::from_bits(cell.load(Relaxed))),
             },
         };
-        let series = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let series = self.0.lock();
         series.iter().map(sample).filter(|sample| sample.value != Value::Increase(0)).collect()
     }
 }

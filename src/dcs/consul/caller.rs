@@ -4,8 +4,8 @@ use super::options::{Consistency, Options};
 use super::request::Request;
 use super::response::{Failure, judge};
 use crate::clock::Clock;
+use crate::dcs::DcsError;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries};
-use crate::dcs::{DcsError, locked};
 use crate::net::pool::{HttpPool, NoResponse};
 use crate::net::{Names, TlsError};
 use crate::types::Mono;
@@ -13,7 +13,8 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{HeaderMap, HeaderValue};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -98,7 +99,7 @@ impl Caller {
     }
 
     pub(super) fn access(&self) -> Arc<Access> {
-        Arc::clone(&locked(&self.access))
+        Arc::clone(&self.access.lock())
     }
 
     /// Retries until there is a response or the timeout is spent.
@@ -182,7 +183,7 @@ impl Caller {
     /// them. Returns when they are in use or have been superseded.
     pub(super) async fn adopt(&self, options: Options, trial: &Request) {
         let turn = {
-            let mut adoptions = locked(&self.adoptions);
+            let mut adoptions = self.adoptions.lock();
             *adoptions += 1;
             *adoptions
         };
@@ -196,10 +197,10 @@ impl Caller {
             Err(error) => return tracing::error!("Keeping the old Consul settings: {error}"),
         };
         let mut pause = FIRST_PAUSE;
-        while *locked(&self.adoptions) == turn {
+        while *self.adoptions.lock() == turn {
             let failure = match self.one_try(&access, TRIAL_TIMEOUT, trial).await {
                 Ok(_) => {
-                    *locked(&self.access) = access;
+                    *self.access.lock() = access;
                     return;
                 }
                 Err(failure) => failure.text(),

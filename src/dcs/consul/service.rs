@@ -3,11 +3,11 @@
 use super::caller::Caller;
 use super::options::ServiceOptions;
 use super::request::Request;
+use crate::dcs::countdown;
 use crate::dcs::failover::Retries;
-use crate::dcs::{countdown, locked};
 use crate::types::address::{UrlParts, bare, split_host_port};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// Keeps the registration from delaying the member key update.
@@ -62,7 +62,7 @@ impl Service {
     }
 
     pub(super) fn adopt(&self, options: ServiceOptions) {
-        let mut present = locked(&self.options);
+        let mut present = self.options.lock();
         if options.is_wanted && !present.is_wanted && self.name != self.scope {
             tracing::warn!("Using {} as consul service name instead of scope name {}", self.name, self.scope);
         }
@@ -81,7 +81,7 @@ impl Service {
         time_limit: Duration,
     ) {
         let left = countdown(&caller.clock, time_limit.min(TIMEOUT));
-        let options = locked(&self.options).clone();
+        let options = self.options.lock().clone();
         let mut registered = self.registered.lock().await;
         if std::mem::replace(&mut registered.outages, outages) != outages && !registered.service.is_null() {
             registered.service = json!(false);
@@ -104,7 +104,7 @@ impl Service {
         let result = caller.call(Retries::OneRound, left(), &request).await;
         let complaint = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         registered.service = if result.is_ok() { service } else { json!(false) };
-        let before = std::mem::replace(&mut *locked(&self.complaint), complaint.clone());
+        let before = std::mem::replace(&mut *self.complaint.lock(), complaint.clone());
         if !complaint.is_empty() && complaint != before {
             tracing::error!("Failed to update the Consul service {}: {complaint}", self.id);
         }

@@ -3,12 +3,12 @@
 use super::caller::Caller;
 use super::request::Request;
 use crate::dcs::failover::Retries;
-use crate::dcs::{DcsError, countdown, locked};
+use crate::dcs::{DcsError, countdown};
 use crate::types::Mono;
 use hyper::StatusCode;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
-use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -66,16 +66,16 @@ impl Sessions {
     }
 
     pub(super) fn set_ttl(&self, ttl: Duration) {
-        *locked(&self.wanted) = ttl;
+        *self.wanted.lock() = ttl;
     }
 
     pub(super) fn present(&self) -> Option<Session> {
-        locked(&self.present).clone()
+        self.present.lock().clone()
     }
 
     /// Forgets a session that Consul no longer has.
     pub(super) fn forget(&self, session: &Session) {
-        locked(&self.present).take_if(|present| present.id == session.id);
+        self.present.lock().take_if(|present| present.id == session.id);
     }
 
     /// Renews the session, unless that was done within `fresh`, or creates one. A session's TTL cannot be changed, so
@@ -90,7 +90,7 @@ impl Sessions {
         let waited = timeout(left(), self.turn.lock()).await;
         let mut count =
             waited.map_err(|_| DcsError::Unreachable("the renewal of the Consul session timed out".into()))?;
-        let wanted = *locked(&self.wanted);
+        let wanted = *self.wanted.lock();
         if let Some(session) = self.present().filter(|session| session.wanted == wanted) {
             if caller.clock.mono().since(session.renewed) < fresh {
                 return Ok(session);
@@ -99,7 +99,7 @@ impl Sessions {
                 caller.call(Retries::UntilTimeout, left(), &Request::session(&format!("renew/{}", session.id))).await?;
             if response.status != StatusCode::NOT_FOUND {
                 let session = Session { renewed: response.sent, ..session };
-                *locked(&self.present) = Some(session.clone());
+                *self.present.lock() = Some(session.clone());
                 return Ok(session);
             }
             tracing::warn!("Our session disappeared from Consul; creating a new one");
@@ -107,7 +107,7 @@ impl Sessions {
         }
         *count += 1;
         let session = self.begin(caller, wanted, *count, left()).await?;
-        *locked(&self.present) = Some(session.clone());
+        *self.present.lock() = Some(session.clone());
         Ok(session)
     }
 
@@ -119,7 +119,7 @@ impl Sessions {
         time_limit: Duration,
     ) -> Result<Session, DcsError> {
         let left = countdown(&caller.clock, time_limit);
-        let mut ttl = (wanted / GRACE).max(*locked(&self.minimum));
+        let mut ttl = (wanted / GRACE).max(*self.minimum.lock());
         let mut node = self.register_node(caller, left()).await?;
         loop {
             let mut session = json!({
@@ -146,7 +146,7 @@ impl Sessions {
                             minimum.as_secs_f64(),
                             (minimum * GRACE).as_secs_f64()
                         );
-                        *locked(&self.minimum) = minimum;
+                        *self.minimum.lock() = minimum;
                         ttl = minimum;
                         continue;
                     }
@@ -179,7 +179,7 @@ impl Sessions {
 
     /// Destroys the session, which deletes the keys bound to it.
     pub(super) async fn end(&self, caller: &Caller, time_limit: Duration) -> Result<(), DcsError> {
-        let Some(session) = locked(&self.present).take() else { return Ok(()) };
+        let Some(session) = self.present.lock().take() else { return Ok(()) };
         caller
             .call(Retries::OneRound, time_limit, &Request::session(&format!("destroy/{}", session.id)))
             .await

@@ -5,7 +5,6 @@ use super::request::Request;
 use super::response::{Failure, Node, nodes};
 use crate::cluster::Keys;
 use crate::dcs::key_value::ShouldWake;
-use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -52,7 +51,7 @@ struct State {
 
 pub(super) struct Watcher {
     keys: Keys,
-    seen: std::sync::Mutex<KnownVersions>,
+    seen: parking_lot::Mutex<KnownVersions>,
     /// Notified when one of our writes has finished.
     settled: Notify,
     state: Mutex<State>,
@@ -68,7 +67,7 @@ pub(super) struct Writing<'a> {
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
-        let mut seen = locked(&self.watcher.seen);
+        let mut seen = self.watcher.seen.lock();
         if let Some(at) = seen.writing.iter().position(|name| *name == self.name) {
             seen.writing.remove(at);
         }
@@ -81,7 +80,7 @@ impl Watcher {
     pub(super) fn new(keys: Keys) -> Self {
         Self {
             keys,
-            seen: std::sync::Mutex::default(),
+            seen: parking_lot::Mutex::default(),
             settled: Notify::new(),
             state: Mutex::default(),
             lost: Notify::new(),
@@ -91,13 +90,13 @@ impl Watcher {
 
     /// The watch may show our own change before the write returns. Until it returns, the change cannot be attributed.
     pub(super) fn writing(&self, name: &str) -> Writing<'_> {
-        locked(&self.seen).writing.push(name.to_owned());
+        self.seen.lock().writing.push(name.to_owned());
         Writing { watcher: self, name: name.to_owned() }
     }
 
     /// Records the version that we wrote, or 0 for a deletion.
     pub(super) fn note(&self, name: &str, version: u64) {
-        let mut seen = locked(&self.seen);
+        let mut seen = self.seen.lock();
         let Some(keys) = seen.keys.as_mut() else { return };
         if version > 0 {
             keys.insert(name.to_owned(), Known { version, is_there: true });
@@ -109,7 +108,7 @@ impl Watcher {
     /// Records a read of all keys at this index.
     pub(super) fn loaded(&self, nodes: &[Node], index: u64) {
         let present = self.versions(nodes);
-        let mut seen = locked(&self.seen);
+        let mut seen = self.seen.lock();
         if index < std::mem::replace(&mut seen.index, index) {
             // Consul has purged old deletions, or was recreated, so the known versions may be meaningless.
             seen.keys = None;
@@ -181,12 +180,12 @@ impl Watcher {
     async fn take(&self, present: &BTreeMap<String, u64>, index: u64, should_wake: ShouldWake<'_>) -> bool {
         loop {
             let settled = self.settled.notified();
-            if locked(&self.seen).writing.is_empty() {
+            if self.seen.lock().writing.is_empty() {
                 break;
             }
             settled.await;
         }
-        let changes = locked(&self.seen).keys.as_mut().map(|keys| compare(keys, present, index)).unwrap_or_default();
+        let changes = self.seen.lock().keys.as_mut().map(|keys| compare(keys, present, index)).unwrap_or_default();
         changes.iter().any(|(name, change)| should_wake(&self.keys.key(name), *change))
     }
 }

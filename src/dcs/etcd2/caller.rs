@@ -6,7 +6,7 @@ use crate::clock::Clock;
 use crate::dcs::etcd3::Discovery;
 use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation, TermGuard};
-use crate::dcs::{DcsError, ServerCluster, ServerClusters, StoreServer, locked};
+use crate::dcs::{DcsError, ServerCluster, ServerClusters, StoreServer};
 use crate::net::pool::{HttpPool, NoResponse};
 use crate::net::{ClientTls, KeyPair, Names, TlsError};
 use crate::types::Mono;
@@ -15,8 +15,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::Method;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderMap};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -116,15 +117,15 @@ impl Caller {
     }
 
     pub(super) fn rotation(&self) -> MutexGuard<'_, Rotation> {
-        locked(&self.rotation)
+        self.rotation.lock()
     }
 
     pub(super) fn last_response(&self) -> Mono {
-        *locked(&self.last_response)
+        *self.last_response.lock()
     }
 
     fn note_response(&self) {
-        *locked(&self.last_response) = self.clock.mono();
+        *self.last_response.lock() = self.clock.mono();
     }
 
     /// Tries the endpoints in turn until one responds or the timeout is spent.
@@ -159,7 +160,7 @@ impl Caller {
             let Some(endpoint) = self.rotation().current().map(str::to_owned) else {
                 return Err(DcsError::Unreachable("etcd: no host is known".to_owned()));
             };
-            let access = Arc::clone(&locked(&self.access));
+            let access = Arc::clone(&self.access.lock());
             let failure = match self.one_try(&access, &endpoint, time, effect, request).await {
                 Ok(response) => {
                     if first_failed.is_some_and(|failed| failed != endpoint) {
@@ -242,7 +243,7 @@ impl Caller {
 
     /// Opens a stream of changes.
     pub(super) async fn watch(&self, endpoint: &str, request: &Request) -> Result<hyper::Response<Incoming>, String> {
-        let access = Arc::clone(&locked(&self.access));
+        let access = Arc::clone(&self.access.lock());
         match self.open(&access, endpoint, request).await {
             Ok(response) => {
                 self.note_response();
@@ -259,7 +260,7 @@ impl Caller {
 
     /// Abandons a failed endpoint and moves on to the next one.
     pub(super) fn leave(&self, endpoint: &str) {
-        locked(&self.access).names.doubt();
+        self.access.lock().names.doubt();
         self.rotation().failed(endpoint);
         self.left.notify_waiters();
     }
@@ -269,7 +270,7 @@ impl Caller {
         let cluster = cluster_id(headers);
         let term = number(headers, "x-raft-term");
         let Some(cluster) = cluster.filter(|_| term > 0) else { return Ok(()) };
-        if locked(&self.guard).accept(cluster, term, self.clock.mono()) || effect == Effect::Write {
+        if self.guard.lock().accept(cluster, term, self.clock.mono()) || effect == Effect::Write {
             return Ok(());
         }
         Err(Failure::NotDone(format!("this Etcd node is stale: raft term {term}")))
@@ -285,7 +286,7 @@ impl Caller {
     /// Refreshes etcd's member list in the background when that is due.
     pub(super) fn refresh_endpoints(self: &Arc<Self>) {
         let now = self.clock.mono();
-        let mut looked = locked(&self.looked_around);
+        let mut looked = self.looked_around.lock();
         if !self.asks_members || looked.is_some_and(|at| now.since(at) < REFRESH_INTERVAL) {
             return;
         }
@@ -305,7 +306,7 @@ impl Caller {
 
     /// The body of a successful GET of this path.
     pub(super) async fn text(&self, endpoint: &str, path: &str, time_limit: Duration) -> Option<String> {
-        let access = Arc::clone(&locked(&self.access));
+        let access = Arc::clone(&self.access.lock());
         let url = format!("{endpoint}{path}");
         let asking = async {
             let response = self.exchange(&access, &Method::GET, &url, String::new()).await.ok()?;
@@ -328,7 +329,7 @@ impl Caller {
 
     /// Sends `request` to all configured servers, and returns their cluster IDs.
     pub(super) async fn server_clusters(&self, request: &Request, time_limit: Duration) -> ServerClusters {
-        let access = &Arc::clone(&locked(&self.access));
+        let access = &Arc::clone(&self.access.lock());
         let endpoints = self.rotation().configured();
         let identify = |endpoint: String| async move {
             let response = timeout(time_limit, self.open(access, &endpoint, request)).await.ok()?.ok()?;
@@ -341,11 +342,11 @@ impl Caller {
     /// Returns when they are in use or have been superseded.
     pub(super) async fn adopt(&self, etcd: EtcdSettings, trial: &Request) {
         let turn = {
-            let mut adoptions = locked(&self.adoptions);
+            let mut adoptions = self.adoptions.lock();
             *adoptions += 1;
             *adoptions
         };
-        let names = locked(&self.access).names.clone();
+        let names = self.access.lock().names.clone();
         // The disk may hang.
         let access = match tokio::task::spawn_blocking(move || Access::new(&etcd, names)).await {
             Ok(Ok(access)) => Arc::new(access),
@@ -355,11 +356,11 @@ impl Caller {
             Err(error) => return tracing::error!("Keeping the old Etcd settings: {error}"),
         };
         let mut pause = FIRST_PAUSE;
-        while *locked(&self.adoptions) == turn {
+        while *self.adoptions.lock() == turn {
             let endpoint = self.rotation().current().map(str::to_owned).unwrap_or_default();
             let failure = match self.one_try(&access, &endpoint, LOOK_TIMEOUT, Effect::Read, trial).await {
                 Ok(_) => {
-                    *locked(&self.access) = access;
+                    *self.access.lock() = access;
                     return;
                 }
                 Err(Failure::NotDone(text) | Failure::Lost(text) | Failure::Refused(text)) => text,

@@ -14,7 +14,7 @@ use super::key_value::{
     Entry, Expect, KeyValueStore, Release, Revisions, ShouldWake, changed_by_other, held_by, not_acquired,
     refused_write,
 };
-use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::{Store, StoreKind};
@@ -22,10 +22,11 @@ use crate::net::Names;
 use crate::types::Mono;
 use async_trait::async_trait;
 use caller::{Access, Caller, Response};
+use parking_lot::Mutex;
 use request::Request;
 use response::{Node, code};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use watch::Watcher;
 
@@ -105,7 +106,7 @@ impl Etcd2Store {
     async fn write(&self, retries: Retries, time_limit: Duration, request: Request) -> Result<Response, DcsError> {
         let response = self.caller.call(Effect::Write, retries, time_limit, &request).await?;
         if let Ok(node) = &response.node {
-            locked(&self.seen).note_own(node.modified);
+            self.seen.lock().note_own(node.modified);
         }
         Ok(response)
     }
@@ -126,7 +127,7 @@ impl Etcd2Store {
         let own = if leads {
             self.leader.load(Ordering::Acquire)
         } else {
-            locked(&self.member).as_ref().map_or(0, |member| member.created)
+            self.member.lock().as_ref().map_or(0, |member| member.created)
         };
         Entry {
             revision: Revision(if leads { node.created } else { node.modified }),
@@ -200,14 +201,14 @@ impl Etcd2Store {
 
     fn note_member(&self, name: &str, node: &Node, renewed: Mono, ttl: u64) {
         let (name, created, modified) = (name.to_owned(), node.created, node.modified);
-        *locked(&self.member) = Some(OwnMember { name, created, modified, renewed, ttl });
+        *self.member.lock() = Some(OwnMember { name, created, modified, renewed, ttl });
     }
 }
 
 #[async_trait]
 impl KeyValueStore for Etcd2Store {
     async fn read_all(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
-        let before = locked(&self.seen).revision();
+        let before = self.seen.lock().revision();
         let request = Request::get(self.keys.prefix()).with("recursive", "true");
         let response = self.caller.call(Effect::Read, Retries::UntilTimeout, time_limit, &request).await?;
         let nodes = match response.node {
@@ -215,7 +216,7 @@ impl KeyValueStore for Etcd2Store {
             Err(refusal) if refusal.code == code::KEY_NOT_FOUND => Vec::new(),
             Err(refusal) => return Err(refusal.unexpected()),
         };
-        locked(&self.seen).note_read(before, response.index);
+        self.seen.lock().note_read(before, response.index);
         self.caller.refresh_endpoints();
         Ok(nodes.into_iter().map(|node| self.entry(node)).collect())
     }
@@ -287,7 +288,7 @@ impl KeyValueStore for Etcd2Store {
         time_limit: Duration,
     ) -> Result<u64, DcsError> {
         let left = countdown(self.caller.clock(), time_limit);
-        let own = locked(&self.member).clone();
+        let own = self.member.lock().clone();
         if let Some(own) = own.as_ref().filter(|_| written_in == Some(self.session))
             && self.refresh_member(own, left()).await?
         {
@@ -314,7 +315,7 @@ impl KeyValueStore for Etcd2Store {
     }
 
     async fn end_session(&self, time_limit: Duration) -> Result<(), DcsError> {
-        let Some(own) = locked(&self.member).take() else { return Ok(()) };
+        let Some(own) = self.member.lock().take() else { return Ok(()) };
         let request = Request::delete(self.keys.member(&own.name)).with("prevIndex", own.modified);
         match self.write(Retries::OneRound, time_limit, request).await?.node {
             Err(refusal) if !refusal.is_condition() => Err(refusal.unexpected()),

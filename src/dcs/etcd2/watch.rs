@@ -4,7 +4,6 @@ use super::caller::{Caller, index};
 use super::request::Request;
 use super::response::{Event, Refusal, code};
 use crate::dcs::key_value::{Revisions, ShouldWake};
-use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use crate::sys::Alarm;
 use http_body_util::BodyExt;
@@ -64,12 +63,12 @@ impl Watcher {
     pub(super) async fn changed(
         &self,
         caller: &Caller,
-        seen: &std::sync::Mutex<Revisions>,
+        seen: &parking_lot::Mutex<Revisions>,
         should_wake: ShouldWake<'_>,
     ) {
         let mut state = self.state.lock().await;
         loop {
-            let replaced = locked(seen).replaced();
+            let replaced = seen.lock().replaced();
             if state.replaced != replaced {
                 // etcd was recreated or restored, so the old indexes are meaningless.
                 state.open = None;
@@ -99,7 +98,7 @@ impl Watcher {
                     };
                     caller.note_watch_event();
                     open.rest.extend_from_slice(&data);
-                    if take(&mut state, &locked(seen), should_wake) {
+                    if take(&mut state, &seen.lock(), should_wake) {
                         return;
                     }
                 }
@@ -116,12 +115,12 @@ impl Watcher {
     }
 
     /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Revisions>) -> bool {
+    async fn open(&self, state: &mut State, caller: &Caller, seen: &parking_lot::Mutex<Revisions>) -> bool {
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
         }
         let endpoint = caller.rotation().current().map(str::to_owned).unwrap_or_default();
-        let read = locked(seen).revision();
+        let read = seen.lock().revision();
         let next = (read > 0).then_some(read + 1).max((state.next > 0).then_some(state.next));
         let request = Request::watch(self.prefix.clone(), next);
         let error = match timeout(OPEN_TIMEOUT, caller.watch(&endpoint, &request)).await {

@@ -2,9 +2,9 @@
 
 use super::endpoint::Access;
 use super::error::Failure;
-use crate::dcs::locked;
 use etcd_client::Client;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -39,12 +39,12 @@ impl Accesses {
 
     /// The pending credentials.
     pub(super) fn offered(&self) -> Option<Arc<Access>> {
-        locked(&self.offered).clone()
+        self.offered.lock().clone()
     }
 
     /// Returns `None` if these credentials are already in use or pending.
     pub(super) fn offer(&self, access: Access) -> Option<Arc<Access>> {
-        let mut offered = locked(&self.offered);
+        let mut offered = self.offered.lock();
         if *self.in_force() == access {
             *offered = None;
             return None;
@@ -58,12 +58,12 @@ impl Accesses {
     }
 
     pub(super) fn is_offered(&self, access: &Arc<Access>) -> bool {
-        locked(&self.offered).as_ref().is_some_and(|offered| Arc::ptr_eq(offered, access))
+        self.offered.lock().as_ref().is_some_and(|offered| Arc::ptr_eq(offered, access))
     }
 
     /// Activates `access` if it is still the pending one, and returns whether it was.
     pub(super) fn put_in_force(&self, access: Arc<Access>) -> bool {
-        let mut offered = locked(&self.offered);
+        let mut offered = self.offered.lock();
         if !offered.as_ref().is_some_and(|o| Arc::ptr_eq(o, &access)) {
             return false;
         }

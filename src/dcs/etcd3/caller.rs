@@ -6,14 +6,15 @@ use super::discovery::Discovery;
 use super::error::Failure;
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation, TermGuard};
-use crate::dcs::{DcsError, StoreServer, locked};
+use crate::dcs::{DcsError, StoreServer};
 use crate::types::Mono;
 use etcd_client::{
     Client, DeleteResponse, Error, GetResponse, LeaseGrantResponse, PutResponse, ResponseHeader, StatusResponse,
     TxnResponse,
 };
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -140,19 +141,19 @@ impl Caller {
 
     /// The last accepted Raft term.
     pub(super) fn term(&self) -> u64 {
-        locked(&self.guard).term()
+        self.guard.lock().term()
     }
 
     pub(super) fn known_server(&self) -> MutexGuard<'_, Option<StoreServer>> {
-        locked(&self.server)
+        self.server.lock()
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, Cache> {
-        locked(&self.cache)
+        self.cache.lock()
     }
 
     pub(super) fn rotation(&self) -> MutexGuard<'_, Rotation> {
-        locked(&self.rotation)
+        self.rotation.lock()
     }
 
     /// Tries the endpoints in turn until one responds or the timeout is spent. `request` may be sent several times.
@@ -333,7 +334,7 @@ impl Caller {
 
     /// Drops all other clients, because they use the old credentials.
     pub(super) fn use_only(&self, endpoint: &str, client: &Client) {
-        for known in locked(&self.known).values_mut() {
+        for known in self.known.lock().values_mut() {
             known.client = None;
         }
         self.with_known(endpoint, |known| known.client = Some(client.clone()));
@@ -345,19 +346,19 @@ impl Caller {
         let Some(header) = header else { return Ok(self.with_known(endpoint, |known| known.term)) };
         let term = header.raft_term();
         // An advertised address such as "localhost" may lead to a different etcd cluster.
-        let foreign = locked(&self.guard).is_other_cluster(header.cluster_id());
+        let foreign = self.guard.lock().is_other_cluster(header.cluster_id());
         if foreign && !self.rotation().is_configured(endpoint) {
             return Err(Failure::NotDone("the server belongs to another Etcd cluster".to_owned()));
         }
         self.with_known(endpoint, |known| known.term = term);
-        if locked(&self.guard).accept(header.cluster_id(), term, self.clock.mono()) || effect == Effect::Write {
+        if self.guard.lock().accept(header.cluster_id(), term, self.clock.mono()) || effect == Effect::Write {
             return Ok(term);
         }
         Err(Failure::NotDone(format!("this Etcd node is stale: raft term {term}")))
     }
 
     fn with_known<T>(&self, endpoint: &str, use_it: impl FnOnce(&mut Known) -> T) -> T {
-        let mut all = locked(&self.known);
+        let mut all = self.known.lock();
         if let Some(known) = all.get_mut(endpoint) {
             return use_it(known);
         }

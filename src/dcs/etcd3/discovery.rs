@@ -3,11 +3,10 @@
 use super::settings::EtcdSettings;
 use crate::clock::Clock;
 use crate::dcs::failover::Rotation;
-use crate::dcs::locked;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, Verify, srv};
 use crate::types::Mono;
 use hickory_resolver::{config::NameServerConfig, net::NetError};
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -65,7 +64,7 @@ impl Discovery {
             let mut search = self.search.lock().await;
             let now = clock.mono();
             // The interval does not apply while no endpoint is known.
-            let rests = search.tried.is_some_and(|at| now.since(at) < SEARCH_EVERY) && !locked(rotation).is_empty();
+            let rests = search.tried.is_some_and(|at| now.since(at) < SEARCH_EVERY) && !rotation.lock().is_empty();
             if rests || search.found && enough {
                 return;
             }
@@ -73,7 +72,7 @@ impl Discovery {
             let found = self.endpoints().await;
             if !found.is_empty() {
                 search.found = true;
-                locked(rotation).named(found);
+                rotation.lock().named(found);
             }
         };
         if timeout(time_limit, looking).await.is_err() {
@@ -181,7 +180,7 @@ mod tests {
             while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
                 let query = Packet::parse(&buffer[..length]).unwrap();
                 let name = query.questions[0].qname.clone();
-                seen.lock().unwrap().push(name.to_string());
+                seen.lock().push(name.to_string());
                 let mut reply = Packet::new_reply(query.id());
                 reply.set_flags(PacketFlag::RESPONSE);
                 reply.questions.clone_from(&query.questions);
@@ -226,10 +225,10 @@ mod tests {
         let mut found = discovery(None).ask(&[server]).await;
         found.sort();
         assert_eq!(found, ["https://localhost:1", "https://localhost:2"]);
-        assert_eq!(asked.lock().unwrap().len(), 3);
+        assert_eq!(asked.lock().len(), 3);
         let (server, asked) = name_server(&[]).await;
         assert_eq!(discovery(None).ask(&[server]).await, Vec::<String>::new());
-        assert_eq!(asked.lock().unwrap().len(), 6);
+        assert_eq!(asked.lock().len(), 6);
     }
 
     #[tokio::test]
@@ -273,7 +272,7 @@ mod tests {
             assert!(end.is_err());
         }
         // The second call does not repeat the lookup.
-        assert_eq!(asked.lock().unwrap().len(), 2);
+        assert_eq!(asked.lock().len(), 2);
         assert!(caller.rotation().is_configured("http://localhost:7"));
         let all: Vec<String> = (0..3)
             .map(|_| {

@@ -4,12 +4,11 @@
 use super::channel;
 use super::error::{AUTH_NOT_ENABLED, Failure};
 use super::settings::EtcdSettings;
-use crate::dcs::locked;
 use crate::net::tls::LoadedTls;
 use crate::net::{ClientTls, KeyPair, Names, TlsError};
 use etcd_client::{Client, ConnectOptions};
+use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// Credentials and TLS settings.
@@ -73,11 +72,11 @@ impl Access {
         tracing::info!("Trying to authenticate on Etcd...");
         match client.update_user(Some(login.clone())).await {
             Ok(()) => {
-                locked(&self.open).remove(url);
+                self.open.lock().remove(url);
                 Ok(())
             }
             Err(error) if error.to_string().contains(AUTH_NOT_ENABLED) => {
-                locked(&self.open).insert(url.to_owned());
+                self.open.lock().insert(url.to_owned());
                 tracing::info!("Etcd authentication is not enabled");
                 Ok(())
             }
@@ -104,7 +103,7 @@ impl Access {
 
     /// Whether credentials are configured but this endpoint had authentication disabled at login.
     pub(super) fn lacks_token(&self, url: &str) -> bool {
-        locked(&self.open).contains(url)
+        self.open.lock().contains(url)
     }
 
     pub(super) fn has_tls(&self) -> bool {

@@ -18,7 +18,7 @@ mod write;
 
 use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{Entry, Expect, KeyValueStore, Release, Revisions, ShouldWake};
-use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -32,9 +32,10 @@ pub(super) use discovery::Discovery;
 use endpoint::Access;
 use etcd_client::{Client, GetOptions, GetResponse};
 use lock::plain;
+use parking_lot::Mutex;
 use session::Session;
 pub use settings::{EtcdSettings, KIND};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use watch::Watcher;
 use write::{item, revision_of};
@@ -125,7 +126,7 @@ impl Etcd3Store {
     /// The keys of the last read, if a small read shows that they have not changed. This does not rely on the watch.
     async fn confirm_last_read(&self, time_limit: Duration) -> Result<Option<Vec<Entry>>, DcsError> {
         let generation = self.caller.cache().generation();
-        let before = locked(&self.seen).revision();
+        let before = self.seen.lock().revision();
         let Some(last) = self.caller.cache().last_read() else { return Ok(None) };
         // etcd counts the keys before it applies this filter.
         let options =
@@ -143,7 +144,7 @@ impl Etcd3Store {
     /// Records a read. `generation` and `before` are the cache's generation and the known revision when it was sent.
     fn accept_read(&self, generation: u64, before: u64, items: Vec<Item>, reply: &Reply<GetResponse>) -> Vec<Entry> {
         let revision = revision_of(reply.response.header());
-        locked(&self.seen).note_read(before, revision);
+        self.seen.lock().note_read(before, revision);
         self.refresh_endpoints();
         let entries = self.entries(&items);
         self.caller.cache().fill(generation, items, revision, reply.sent);
@@ -153,7 +154,7 @@ impl Etcd3Store {
     /// Refreshes etcd's member list and version in the background when that is due.
     fn refresh_endpoints(&self) {
         let now = self.caller.clock().mono();
-        let mut looked = locked(&self.looked_around);
+        let mut looked = self.looked_around.lock();
         if looked.is_some_and(|at| now.since(at) < REFRESH_INTERVAL) {
             return;
         }
@@ -204,7 +205,7 @@ impl KeyValueStore for Etcd3Store {
 
     async fn read_now(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         let generation = self.caller.cache().generation();
-        let before = locked(&self.seen).revision();
+        let before = self.seen.lock().revision();
         let reply = self.range(GetOptions::new(), time_limit).await?;
         let items = reply.response.kvs().iter().map(item).collect();
         Ok(self.accept_read(generation, before, items, &reply))

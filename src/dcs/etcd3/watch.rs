@@ -6,7 +6,6 @@ use super::endpoint::Access;
 use super::error::Failure;
 use super::write::{item, version};
 use crate::dcs::key_value::{Revisions, ShouldWake};
-use crate::dcs::locked;
 use crate::dcs::wake::Change;
 use crate::sys::Alarm;
 use etcd_client::{Error, Event, EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
@@ -72,12 +71,12 @@ impl Watcher {
     pub(super) async fn changed(
         &self,
         caller: &Caller,
-        seen: &std::sync::Mutex<Revisions>,
+        seen: &parking_lot::Mutex<Revisions>,
         should_wake: ShouldWake<'_>,
     ) {
         let mut state = self.state.lock().await;
         loop {
-            let replaced = locked(seen).replaced();
+            let replaced = seen.lock().replaced();
             if state.replaced != replaced {
                 // etcd was recreated or restored, so the old revisions are meaningless.
                 state.open = None;
@@ -121,7 +120,7 @@ impl Watcher {
                 Turn::Message(Ok(Some(message))) => {
                     caller.note_response(&open.endpoint);
                     let events: Vec<_> = message.events().iter().filter_map(change_of).collect();
-                    let changed = take(&mut state, &events, &locked(seen), should_wake);
+                    let changed = take(&mut state, &events, &seen.lock(), should_wake);
                     caller.cache().apply(events);
                     if changed {
                         return;
@@ -161,13 +160,13 @@ impl Watcher {
     }
 
     /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &std::sync::Mutex<Revisions>) -> bool {
+    async fn open(&self, state: &mut State, caller: &Caller, seen: &parking_lot::Mutex<Revisions>) -> bool {
         caller.cache().set_watched(false);
         if state.broken {
             sleep(state.pause.max(MIN_PAUSE)).await;
         }
         let endpoint = caller.rotation().current().map(str::to_owned).unwrap_or_default();
-        let loaded = locked(seen).revision();
+        let loaded = seen.lock().revision();
         let mut options = WatchOptions::new().with_prefix();
         let start = state.next.max(if loaded > 0 { loaded + 1 } else { 0 });
         if start > 0 {

@@ -8,7 +8,7 @@ use super::session::KeepAlive;
 use crate::cluster::Revision;
 use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Expect, changed_by_other, refused_write};
-use crate::dcs::{DcsError, countdown, locked};
+use crate::dcs::{DcsError, countdown};
 use etcd_client::{
     Client, Compare, CompareOp, DeleteOptions, KeyValue, PutOptions, ResponseHeader, Txn, TxnOp, TxnResponse,
 };
@@ -28,7 +28,7 @@ impl Etcd3Store {
         let reply = self.caller.call(Effect::Write, retries, time_limit, request).await?;
         if reply.response.succeeded() {
             let revision = revision_of(reply.response.header());
-            locked(&self.seen).note_own(revision);
+            self.seen.lock().note_own(revision);
             self.caller.cache().note_write(revision);
         } else {
             self.caller.cache().clear();

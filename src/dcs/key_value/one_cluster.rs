@@ -1,9 +1,10 @@
 //! Keeps a member from creating its cluster's keys while the configured servers belong to separate clusters.
 
 use super::KeyValueStore;
-use crate::dcs::{DcsError, ServerClusters, locked};
+use crate::dcs::{DcsError, ServerClusters};
 use crate::types::Mono;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ pub(super) struct OneCluster {
 
 /// A split holds until all of its servers respond and agree. One that is unreachable may be the one with the keys.
 fn compare(split: &Mutex<ServerClusters>, found: ServerClusters) -> Result<(), String> {
-    let mut known = locked(split);
+    let mut known = split.lock();
     let all_respond = known.0.iter().all(|server| found.0.iter().any(|it| it.endpoint == server.endpoint));
     if known.is_split() && !found.is_split() && !all_respond {
         return Err(format!("{known}. If you have stopped one of them for good, reload or restart this agent."));
@@ -46,7 +47,7 @@ impl OneCluster {
         now: Mono,
         time_limit: Duration,
     ) -> Result<(), DcsError> {
-        if matches!(*locked(&self.state), State::Agreed(at) if now.since(at) < VALID_FOR) {
+        if matches!(*self.state.lock(), State::Agreed(at) if now.since(at) < VALID_FOR) {
             return Ok(());
         }
         if let Err(reason) = compare(&self.split, store.server_clusters(TIMEOUT.min(time_limit / 2)).await) {
@@ -54,19 +55,19 @@ impl OneCluster {
             store.use_next_server();
             return Err(DcsError::Refused(format!("Not initializing the cluster, because {reason}")));
         }
-        *locked(&self.state) = State::Agreed(now);
+        *self.state.lock() = State::Agreed(now);
         Ok(())
     }
 
     /// Call after a reload. The next read compares the servers again.
     pub(super) fn forget(&self) {
-        *locked(&self.state) = State::Unchecked;
-        *locked(&self.split) = ServerClusters::default();
+        *self.state.lock() = State::Unchecked;
+        *self.split.lock() = ServerClusters::default();
     }
 
     /// Call after a read with that key. An existing cluster keeps running, so the first call only logs the error.
     pub(super) fn report(&self, store: &Arc<dyn KeyValueStore>) {
-        let before = std::mem::replace(&mut *locked(&self.state), State::Initialized);
+        let before = std::mem::replace(&mut *self.state.lock(), State::Initialized);
         if matches!(before, State::Initialized) {
             return;
         }

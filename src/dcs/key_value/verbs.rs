@@ -13,12 +13,13 @@ use crate::cluster::{
 use crate::config::Store;
 use crate::dcs::failover::Retries;
 use crate::dcs::wake::Wakes;
-use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, ServerClusters, StoreEvent, StoreServer, countdown, locked};
+use crate::dcs::{Dcs, DcsError, FailoverRequest, Lease, ServerClusters, StoreEvent, StoreServer, countdown};
 use crate::types::{SystemId, Wall};
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A release gives up if the leader key changes this many times.
@@ -74,15 +75,15 @@ impl KeyValueDcs {
     }
 
     fn view(&self, entries: Vec<Entry>) -> Arc<Cluster> {
-        let cluster = locked(&self.parsed).update(&self.keys, entries);
+        let cluster = self.parsed.lock().update(&self.keys, entries);
         let name = self.name.as_deref().unwrap_or_default();
         let leader = cluster.leader.as_ref().filter(|leader| !name.is_empty() && leader.name == *name);
         if leader.is_some_and(|leader| !leader.own_session) {
             tracing::warn!("I am the leader but not owner of the {}", self.store.session_term());
         }
         self.leads.store(leader.is_some(), Ordering::Release);
-        locked(&self.written).loaded(&cluster, name);
-        *locked(&self.last_seen) = Some(self.clock.wall());
+        self.written.lock().loaded(&cluster, name);
+        *self.last_seen.lock() = Some(self.clock.wall());
         cluster
     }
 
@@ -115,10 +116,10 @@ impl Dcs for KeyValueDcs {
     }
 
     async fn touch_member(&self, data: &MemberData, time_limit: Duration) -> Result<(), DcsError> {
-        let (name, value) = (self.name()?, locked(&self.written).member_value(data));
-        let written_in = locked(&self.written).member_to_write(&value);
+        let (name, value) = (self.name()?, self.written.lock().member_value(data));
+        let written_in = self.written.lock().member_to_write(&value);
         let session = self.store.touch(name, &value, written_in, time_limit).await?;
-        locked(&self.written).member(session, value);
+        self.written.lock().member(session, value);
         Ok(())
     }
 
@@ -204,15 +205,15 @@ impl Dcs for KeyValueDcs {
 
     async fn write_status(&self, status: &Status, time_limit: Duration) -> Result<(), DcsError> {
         let left = countdown(&self.clock, time_limit);
-        let complete = locked(&self.written).status_to_write(status);
+        let complete = self.written.lock().status_to_write(status);
         if let Some(complete) = complete {
             self.put("status", &complete.to_json(), Expect::Anything, Retries::OneRound, left()).await?;
-            locked(&self.written).status(complete);
+            self.written.lock().status(complete);
         }
-        let optime = locked(&self.written).optime_to_write(status);
+        let optime = self.written.lock().optime_to_write(status);
         if let Some(lsn) = optime {
             self.put("optime/leader", &lsn.0.to_string(), Expect::Anything, Retries::OneRound, left()).await?;
-            locked(&self.written).optime(lsn);
+            self.written.lock().optime(lsn);
         }
         Ok(())
     }
@@ -251,9 +252,9 @@ impl Dcs for KeyValueDcs {
     }
 
     async fn write_failsafe(&self, map: &Map<String, Value>, time_limit: Duration) -> Result<(), DcsError> {
-        let Some(value) = locked(&self.written).failsafe_to_write(map) else { return Ok(()) };
+        let Some(value) = self.written.lock().failsafe_to_write(map) else { return Ok(()) };
         self.put("failsafe", &value, Expect::Anything, Retries::OneRound, time_limit).await?;
-        locked(&self.written).failsafe(value);
+        self.written.lock().failsafe(value);
         Ok(())
     }
 
@@ -302,7 +303,7 @@ impl Dcs for KeyValueDcs {
     }
 
     fn last_seen(&self) -> Option<Wall> {
-        *locked(&self.last_seen)
+        *self.last_seen.lock()
     }
 
     async fn check_write(&self, time_limit: Duration) -> Option<Result<(), DcsError>> {

@@ -14,9 +14,10 @@ use kube::client::{ClientBuilder, ConfigExt};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use openssl::x509::X509;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt;
 
@@ -74,14 +75,14 @@ impl Access {
     /// The `Authorization` header, if the token comes from a file.
     pub(super) fn token(&self) -> Option<HeaderValue> {
         let (file, now) = (self.token_file.as_ref()?, self.clock.mono());
-        let mut token = crate::dcs::locked(&self.token);
+        let mut token = self.token.lock();
         let (value, read) = token.as_mut()?;
         if now.since(*read) >= TOKEN_FRESH {
             *read = now;
             let (file, token) = (file.clone(), Arc::clone(&self.token));
             // The disk may hang. Use the old token until the new one is read.
             tokio::task::spawn_blocking(move || match read_token(&file) {
-                Ok(fresh) => crate::dcs::locked(&token).iter_mut().for_each(|token| token.0 = fresh.clone()),
+                Ok(fresh) => token.lock().iter_mut().for_each(|token| token.0 = fresh.clone()),
                 Err(error) => tracing::error!("Failed to refresh service account token: {error}"),
             });
         }
@@ -96,7 +97,7 @@ impl Access {
     /// A client for the configured server or a discovered one. The certificate is checked against the configured name,
     /// which the certificate of every API server of a cluster includes.
     pub(super) fn client(&self, server: &str) -> Result<Client, String> {
-        let mut clients = crate::dcs::locked(&self.clients);
+        let mut clients = self.clients.lock();
         if let Some(client) = clients.get(server) {
             return Ok(client.clone());
         }
@@ -186,7 +187,7 @@ mod tests {
         assert_eq!(shown(&access), "Bearer first");
         std::fs::write(&file, "second").unwrap();
         assert_eq!(shown(&access), "Bearer first");
-        let age = |access: &Access| access.token.lock().unwrap().as_mut().unwrap().1 = Mono::default();
+        let age = |access: &Access| access.token.lock().as_mut().unwrap().1 = Mono::default();
         age(&access);
         while shown(&access) != "Bearer second" {
             tokio::time::sleep(Duration::from_millis(1)).await;

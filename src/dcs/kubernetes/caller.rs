@@ -5,16 +5,17 @@ use super::exchange::{Failure, Request, Response, UNAVAILABLE, is_server_trouble
 use super::objects::{List, Object};
 use super::options::Options;
 use crate::clock::Clock;
+use crate::dcs::DcsError;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation};
-use crate::dcs::{DcsError, locked};
 use crate::net::full_text;
 use crate::types::Mono;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use http_body_util::{BodyExt, Limited};
 use hyper::Method;
 use kube::client::Body;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -48,12 +49,12 @@ impl Waits {
 
     fn note(&self, server: &str, now: Mono, wait: Duration) {
         let limit = if now < self.last_try { self.last_try } else { self.deadline };
-        locked(&self.until).insert(server.to_owned(), (now + wait).min(limit));
+        self.until.lock().insert(server.to_owned(), (now + wait).min(limit));
     }
 
     /// Like [`Attempts::next`], but pauses first if the server sent `Retry-After`.
     fn next(&self, attempts: &mut Attempts, server: Option<&str>, now: Mono) -> Next {
-        let until = server.and_then(|server| locked(&self.until).get(server).copied());
+        let until = server.and_then(|server| self.until.lock().get(server).copied());
         match until.filter(|until| *until > now && matches!(attempts.clone().next(now), Next::Try(_))) {
             Some(until) => Next::Pause(until.since(now)),
             None => attempts.next(now),
@@ -95,7 +96,7 @@ impl Caller {
     }
 
     pub(super) fn options(&self) -> Arc<Options> {
-        Arc::clone(&locked(&self.options))
+        Arc::clone(&self.options.lock())
     }
 
     /// Sends a request until it gets a response or the timeout is spent. The status codes in `also_again` are retried
@@ -111,7 +112,7 @@ impl Caller {
         also_again: &[u16],
         request: &(dyn Fn() -> Request + Send + Sync),
     ) -> Result<Response, DcsError> {
-        let mut attempts = Attempts::new(self.clock.mono(), time_limit, locked(&self.rotation).len(), retries);
+        let mut attempts = Attempts::new(self.clock.mono(), time_limit, self.rotation.lock().len(), retries);
         let (mut lost, mut is_first, mut last) = (false, true, "no time left".to_owned());
         let bad_end = |lost: bool, text: String, surely: fn(String) -> DcsError| {
             if lost && effect == Effect::Write { DcsError::Unknown(text) } else { surely(text) }
@@ -120,7 +121,7 @@ impl Caller {
         let mut open = FuturesUnordered::new();
         loop {
             let now = self.clock.mono();
-            let server = locked(&self.rotation).current().map(str::to_owned);
+            let server = self.rotation.lock().current().map(str::to_owned);
             let (wait, asked) = match waits.next(&mut attempts, server.as_deref(), now) {
                 Next::GiveUp if open.is_empty() => {
                     let text = format!("{UNAVAILABLE}{last}");
@@ -222,7 +223,7 @@ impl Caller {
 
     /// Returns the credentials, reading their files on first use.
     async fn access(&self) -> Result<Arc<Access>, String> {
-        let present = || locked(&self.access).clone();
+        let present = || self.access.lock().clone();
         if let Some(access) = present() {
             return Ok(access);
         }
@@ -236,31 +237,31 @@ impl Caller {
     }
 
     fn use_access(&self, access: &Arc<Access>) {
-        *locked(&self.rotation) = Rotation::new(vec![access.server()], 0);
-        *locked(&self.looked_around) = (None, Vec::new());
-        *locked(&self.read_at) = self.clock.mono();
-        *locked(&self.access) = Some(Arc::clone(access));
+        *self.rotation.lock() = Rotation::new(vec![access.server()], 0);
+        *self.looked_around.lock() = (None, Vec::new());
+        *self.read_at.lock() = self.clock.mono();
+        *self.access.lock() = Some(Arc::clone(access));
     }
 
     fn server(&self, access: &Access) -> String {
-        locked(&self.rotation).current().map_or_else(|| access.server(), str::to_owned)
+        self.rotation.lock().current().map_or_else(|| access.server(), str::to_owned)
     }
 
     /// Abandons a failed server and moves on to the next one, if any.
     fn leave(&self, server: &str) {
-        locked(&self.rotation).failed(server);
-        if let Some(access) = locked(&self.access).as_ref() {
+        self.rotation.lock().failed(server);
+        if let Some(access) = self.access.lock().as_ref() {
             access.doubt();
         }
     }
 
     /// Call after a failure: rereads the credential and certificate files, at most once per [`REFRESH_INTERVAL`].
     pub(super) fn renew_access(self: &Arc<Self>, trial: &str) {
-        let is_old = self.clock.mono().since(*locked(&self.read_at)) > REFRESH_INTERVAL;
-        if !is_old || locked(&self.access).is_none() {
+        let is_old = self.clock.mono().since(*self.read_at.lock()) > REFRESH_INTERVAL;
+        if !is_old || self.access.lock().is_none() {
             return;
         }
-        *locked(&self.read_at) = self.clock.mono();
+        *self.read_at.lock() = self.clock.mono();
         let (caller, trial) = (Arc::clone(self), trial.to_owned());
         tokio::spawn(async move {
             match caller.try_access(&caller.options(), &trial).await {
@@ -274,17 +275,17 @@ impl Caller {
     /// are used until then.
     pub(super) fn adopt(self: &Arc<Self>, options: Options, trial: &str) {
         let turn = {
-            let mut adoptions = locked(&self.adoptions);
+            let mut adoptions = self.adoptions.lock();
             *adoptions += 1;
             *adoptions
         };
         let (caller, trial, options) = (Arc::clone(self), trial.to_owned(), Arc::new(options));
         tokio::spawn(async move {
             let mut pause = FIRST_PAUSE;
-            while *locked(&caller.adoptions) == turn {
+            while *caller.adoptions.lock() == turn {
                 let error = match caller.try_access(&options, &trial).await {
                     Ok(access) => {
-                        *locked(&caller.options) = options;
+                        *caller.options.lock() = options;
                         return caller.use_access(&access);
                     }
                     Err(error) => error,
@@ -311,7 +312,7 @@ impl Caller {
     /// With `bypass_api_service`, refreshes the list of API servers in the background when that is due.
     pub(super) fn refresh_endpoints(self: &Arc<Self>) {
         let now = self.clock.mono();
-        let mut looked = locked(&self.looked_around);
+        let mut looked = self.looked_around.lock();
         if !self.options().bypass_api_service || looked.0.is_some_and(|at| now.since(at) < REFRESH_INTERVAL) {
             return;
         }
@@ -322,12 +323,12 @@ impl Caller {
             match caller.ask(Effect::Read, Retries::OneRound, LOOK_TIMEOUT, &[], &request).await {
                 Ok(response) => {
                     let servers = response.read::<Object>().map(|object| addresses(&object)).unwrap_or_default();
-                    let before = std::mem::replace(&mut locked(&caller.looked_around).1, servers.clone());
+                    let before = std::mem::replace(&mut caller.looked_around.lock().1, servers.clone());
                     if before != servers {
                         // Members start at different servers.
                         let mut servers = servers;
                         fastrand::shuffle(&mut servers);
-                        locked(&caller.rotation).named(servers);
+                        caller.rotation.lock().named(servers);
                     }
                 }
                 Err(DcsError::Refused(_)) => {
@@ -336,7 +337,7 @@ impl Caller {
                          namespace. Disabling 'bypass_api_service'."
                     );
                     let options = Options { bypass_api_service: false, ..(*caller.options()).clone() };
-                    *locked(&caller.options) = Arc::new(options);
+                    *caller.options.lock() = Arc::new(options);
                 }
                 Err(error) => tracing::debug!("API servers: {error}"),
             }
@@ -361,7 +362,7 @@ impl Caller {
         if opened.is_err() {
             self.leave(&server);
         }
-        if let Some(wait) = wait.filter(|_| locked(&self.rotation).current() == Some(&server)) {
+        if let Some(wait) = wait.filter(|_| self.rotation.lock().current() == Some(&server)) {
             sleep(wait.min(MAX_WATCH_WAIT)).await;
         }
         opened

@@ -28,7 +28,7 @@ fn caller(servers: &[&str]) -> Caller {
     let options = Options::of(&Store::new("kubernetes", json!({"labels": {}}).as_object().cloned().unwrap()));
     let caller = Caller::new(options, Clock::system());
     caller.use_access(&Arc::new(Access::to(servers[0], Clock::system())));
-    locked(&caller.rotation).named(servers.iter().map(|server| (*server).to_owned()).collect());
+    caller.rotation.lock().named(servers.iter().map(|server| (*server).to_owned()).collect());
     caller
 }
 

@@ -6,9 +6,10 @@ use super::caller::Caller;
 use super::exchange::{Failure, Request};
 use super::objects::Object;
 use super::{KubernetesStore, segment};
-use crate::dcs::{StoreEvent, locked};
+use crate::dcs::StoreEvent;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -36,7 +37,7 @@ impl Events {
 
     pub(super) async fn flush(&self) {
         // The task ends when its queue is closed and empty.
-        let task = locked(&self.task).take().map(|(_, task)| task);
+        let task = self.task.lock().take().map(|(_, task)| task);
         if let Some(task) = task {
             task.await.ok();
         }
@@ -45,7 +46,7 @@ impl Events {
 
 impl Drop for Events {
     fn drop(&mut self) {
-        if let Some((_, task)) = locked(&self.task).take() {
+        if let Some((_, task)) = self.task.lock().take() {
             task.abort();
         }
     }
@@ -55,8 +56,8 @@ impl KubernetesStore {
     /// Returns immediately.
     pub(super) fn queue_event(&self, event: &StoreEvent) {
         let Some(member) = &self.events.member else { return };
-        let Some(pod) = locked(&self.state).pods.get(member).cloned() else { return };
-        let mut task = locked(&self.events.task);
+        let Some(pod) = self.state.lock().pods.get(member).cloned() else { return };
+        let mut task = self.events.task.lock();
         let (queue, _) = task.get_or_insert_with(|| {
             let (queue, events) = mpsc::channel(QUEUE);
             let path = format!("/api/v1/namespaces/{}/events", segment(&self.namespace));

@@ -10,14 +10,14 @@ use super::objects::{Object, ObjectKind};
 use super::options::RoleLabels;
 use super::{KubernetesStore, segment};
 use crate::cluster::MemberData;
-use crate::dcs::locked;
 use crate::net::Names;
 use crate::net::pool::tcp_connector;
 use crate::types::Mono;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -37,7 +37,7 @@ pub(super) struct Expiry {
 
 impl Drop for Expiry {
     fn drop(&mut self) {
-        if let Some(task) = locked(&self.task).take() {
+        if let Some(task) = self.task.lock().take() {
             task.abort();
         }
     }
@@ -55,12 +55,12 @@ struct Check {
 impl KubernetesStore {
     /// Call after each write of the lock. Returns immediately.
     pub(super) fn expire_members(&self, leader: &str, lease_end: Mono) {
-        let mut task = locked(&self.expiry.task);
+        let mut task = self.expiry.task.lock();
         if task.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
         let pods: Vec<Object> = {
-            let state = locked(&self.state);
+            let state = self.state.lock();
             // The pods are read under the lease and changed only in these versions, so a later leader keeps its label.
             let holder = state.object(ObjectKind::Leader).and_then(|lock| lock.annotation("leader"));
             if holder != Some(leader) || self.caller.clock().mono() >= lease_end {
@@ -70,7 +70,7 @@ impl KubernetesStore {
             let members = others.filter(|pod| pod.annotation("status").is_some());
             members.filter(|pod| pod.readiness() == Some(false) || self.roles.show_leader(pod)).cloned().collect()
         };
-        locked(&self.expiry.unreachable).retain(|known, _| pods.iter().any(|pod| identity(pod) == *known));
+        self.expiry.unreachable.lock().retain(|known, _| pods.iter().any(|pod| identity(pod) == *known));
         if pods.is_empty() {
             return;
         }
@@ -78,7 +78,7 @@ impl KubernetesStore {
             caller: Arc::clone(&self.caller),
             pods_path: self.pods_path(),
             roles: self.roles.clone(),
-            ttl: *locked(&self.ttl),
+            ttl: *self.ttl.lock(),
             unreachable: Arc::clone(&self.expiry.unreachable),
         };
         let run = async move { join_all(pods.iter().map(|pod| check.run(pod))).await };
@@ -116,10 +116,10 @@ impl Check {
         let Some(url) = data.api_url.and_then(|url| url.parse::<hyper::Uri>().ok()) else { return false };
         let connector = tcp_connector(Names::system(self.caller.clock().clone()), PROBE_TIMEOUT);
         if matches!(timeout(PROBE_TIMEOUT, connector.oneshot(url)).await, Ok(Ok(_))) {
-            locked(&self.unreachable).remove(&identity(pod));
+            self.unreachable.lock().remove(&identity(pod));
             return false;
         }
-        now.since(*locked(&self.unreachable).entry(identity(pod)).or_insert(now)) >= self.ttl
+        now.since(*self.unreachable.lock().entry(identity(pod)).or_insert(now)) >= self.ttl
     }
 
     /// Removes the role labels and applies `metadata`, unless the pod has changed. Returns whether that was done.

@@ -6,9 +6,9 @@ use super::{KubernetesStore, record};
 use crate::cluster::Revision;
 use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Release, held_by, not_acquired};
-use crate::dcs::{DcsError, Lease, countdown, locked};
+use crate::dcs::{DcsError, Lease, countdown};
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
-use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
@@ -42,11 +42,11 @@ impl KubernetesStore {
         let left = countdown(self.caller.clock(), time_limit);
         let _turn = self.turn(left()).await?;
         // The decision to acquire is based on the last read. It is void if the leader object has changed since.
-        let read = *locked(&self.basis);
+        let read = *self.basis.lock();
         let present = match read {
             None => self.read_object(ObjectKind::Leader, left()).await?,
             Some(read) => {
-                let present = locked(&self.state).object(ObjectKind::Leader).cloned();
+                let present = self.state.lock().object(ObjectKind::Leader).cloned();
                 if present.as_ref().map_or(0, Object::version) != read {
                     return Err(not_acquired());
                 }
@@ -57,7 +57,7 @@ impl KubernetesStore {
             return Err(not_acquired());
         }
         let acquired = self.now();
-        let last_holder = locked(&self.observed).last_holder.clone();
+        let last_holder = self.observed.lock().last_holder.clone();
         let lease = match self.write_record(member, &acquired, present.as_ref(), left()).await? {
             Written::Done(lease) => lease,
             Written::Conflict => {
@@ -69,7 +69,7 @@ impl KubernetesStore {
                     return Err(not_acquired());
                 }
                 // An earlier attempt of this write succeeded, but its response was lost.
-                locked(&self.tenure).acquired = Some(acquired);
+                self.tenure.lock().acquired = Some(acquired);
                 self.renew_in_turn(member, left()).await?
             }
         };
@@ -85,7 +85,7 @@ impl KubernetesStore {
 
     async fn renew_in_turn(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {
         let left = countdown(self.caller.clock(), time_limit);
-        let known = locked(&self.state).object(ObjectKind::Leader).cloned();
+        let known = self.state.lock().object(ObjectKind::Leader).cloned();
         let mut present = if known.is_some() { known } else { self.read_object(ObjectKind::Leader, left()).await? };
         for _ in 0..TURNS {
             let holder = present.as_ref().and_then(|object| object.annotation("leader")).unwrap_or_default();
@@ -93,14 +93,14 @@ impl KubernetesStore {
                 return Err(held_by(holder));
             }
             // Taking over the lock from an earlier process of this member starts a new tenure.
-            let own = locked(&self.tenure).acquired.clone();
+            let own = self.tenure.lock().acquired.clone();
             let goes_on =
                 holder == member && present.as_ref().and_then(|o| o.annotation("acquireTime")) == own.as_deref();
             let acquired = own.filter(|_| goes_on).unwrap_or_else(|| self.now());
             if let Written::Done(lease) = self.write_record(member, &acquired, present.as_ref(), left()).await? {
                 return Ok(lease);
             }
-            tracing::warn!("Concurrent update of {}", locked(&self.state).name(ObjectKind::Leader));
+            tracing::warn!("Concurrent update of {}", self.state.lock().name(ObjectKind::Leader));
             present = self.read_object(ObjectKind::Leader, left()).await?;
         }
         Err(DcsError::Unknown("the leader object keeps changing".to_owned()))
@@ -114,7 +114,7 @@ impl KubernetesStore {
         present: Option<&Object>,
         time_limit: Duration,
     ) -> Result<Written, DcsError> {
-        let (ttl, last) = (*locked(&self.ttl), locked(&self.tenure).lease);
+        let (ttl, last) = (*self.ttl.lock(), self.tenure.lock().lease);
         // Other members apply a shorter TTL as soon as it is written, even if the response is lost. So our own lease is
         // shortened first, and the record in the next renewal.
         let ttl_seconds = ttl.max(last).as_secs().to_string();
@@ -135,7 +135,7 @@ impl KubernetesStore {
         if self.take_response(&response)?.is_none() {
             return Ok(Written::Conflict);
         }
-        *locked(&self.tenure) = Tenure { acquired: Some(acquired.to_owned()), lease: ttl };
+        *self.tenure.lock() = Tenure { acquired: Some(acquired.to_owned()), lease: ttl };
         self.point_slice(member, acquired);
         self.expire_members(member, response.sent + ttl);
         Ok(Written::Done(Lease { until: response.sent + ttl }))
@@ -162,7 +162,7 @@ impl KubernetesStore {
         over: Option<u64>,
         subsets: Option<Value>,
     ) -> Request {
-        let name = locked(&self.state).name(place).to_owned();
+        let name = self.state.lock().name(place).to_owned();
         let mut metadata = json!({"name": name, "namespace": self.namespace, "labels": self.labels});
         let (path, kind) = (self.objects_path(), if self.use_endpoints { "Endpoints" } else { "ConfigMap" });
         let is_new = over.is_none();
@@ -188,7 +188,7 @@ impl KubernetesStore {
     ) -> Result<Release, DcsError> {
         let left = countdown(self.caller.clock(), time_limit);
         let _turn = self.turn(left()).await?;
-        let known = locked(&self.state).object(ObjectKind::Leader).cloned();
+        let known = self.state.lock().object(ObjectKind::Leader).cloned();
         let mut present = if known.is_some() { known } else { self.read_object(ObjectKind::Leader, left()).await? };
         let mut perhaps_done = false;
         for _ in 0..TURNS {
@@ -214,7 +214,7 @@ impl KubernetesStore {
 
     /// When the current lock expires unless it is renewed.
     pub(super) fn lock_end(&self) -> Option<crate::types::Mono> {
-        locked(&self.observed).end(*locked(&self.ttl))
+        self.observed.lock().end(*self.ttl.lock())
     }
 
     pub(super) fn now(&self) -> String {

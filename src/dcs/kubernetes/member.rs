@@ -5,7 +5,7 @@ use super::options::RoleLabels;
 use super::{KubernetesStore, Resource};
 use crate::cluster::{MemberData, PgState, Role};
 use crate::dcs::failover::{Effect, Retries};
-use crate::dcs::{DcsError, countdown, locked};
+use crate::dcs::{DcsError, countdown};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ impl KubernetesStore {
         // The record of an expired lock remains until another member acquires the lock.
         let is_free = self.is_free();
         let (leads, present) = {
-            let state = locked(&self.state);
+            let state = self.state.lock();
             let leader = state.object(ObjectKind::Leader).and_then(|object| object.annotation("leader"));
             (leader == Some(member) && !is_free, state.pods.get(member).cloned())
         };
@@ -28,7 +28,7 @@ impl KubernetesStore {
                 |(name, value): (&String, &Value)| pod.metadata.labels.get(name).map(String::as_str) == value.as_str();
             pod.annotation("status") == Some(text) && labels.iter().all(has)
         };
-        let is_ours = locked(&self.member_written).as_deref() == Some(text);
+        let is_ours = self.member_written.lock().as_deref() == Some(text);
         if !(is_ours && present.as_ref().is_some_and(stands)) {
             let metadata = json!({"annotations": {"status": text}, "labels": labels});
             let path = format!("{}/{}", self.pods_path(), super::segment(member));
@@ -47,8 +47,8 @@ impl KubernetesStore {
                 tracing::warn!("The pod {member} has no label {name}={value}: the other members do not see it");
             }
             let now = self.caller.clock().mono();
-            locked(&self.state).answered(Resource::Pods, pod, now);
-            *locked(&self.member_written) = Some(text.to_owned());
+            self.state.lock().answered(Resource::Pods, pod, now);
+            *self.member_written.lock() = Some(text.to_owned());
         }
         self.make_config_service(left()).await;
         Ok(())

@@ -28,7 +28,7 @@ mod write;
 
 use super::failover::Retries;
 use super::key_value::{Entry, Expect, KeyValueStore, Release, ShouldWake};
-use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreEvent, countdown, locked};
+use super::{ClientRole, ConnectError, DcsError, Lease, Scope, StoreEvent, countdown};
 use crate::clock::Clock;
 use crate::cluster::{Keys, Revision};
 use crate::config::Store;
@@ -40,6 +40,7 @@ use lock::{Basis, LeaderWrites, Tenure};
 use objects::{Object, ObjectKind, Port, value};
 pub use options::{KIND, Options as KubernetesSettings};
 use options::{Options, RoleLabels};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use record::Observed;
 pub use rollout::Rollout;
@@ -47,7 +48,7 @@ pub use site::site;
 use slice::Slice;
 use state::{Resource, State};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use watch::{Bells, Watch};
@@ -175,7 +176,7 @@ impl KubernetesStore {
 
     /// Starts the watches unless they are running.
     fn watch(&self) {
-        let mut watches = locked(&self.watches);
+        let mut watches = self.watches.lock();
         if !watches.is_empty() {
             return;
         }
@@ -197,10 +198,10 @@ impl KubernetesStore {
     async fn list(&self, resource: Resource, time_limit: Duration) -> Result<(), DcsError> {
         let list = self.caller.list(&self.path(resource), Retries::UntilTimeout, time_limit).await?;
         let now = self.caller.clock().mono();
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.read(resource, list, now);
         if resource == Resource::Objects {
-            locked(&self.observed).note(state.object(ObjectKind::Leader), now);
+            self.observed.lock().note(state.object(ObjectKind::Leader), now);
         }
         Ok(())
     }
@@ -212,9 +213,9 @@ impl KubernetesStore {
     /// Returns the cached objects as keys, and marks all changes as read.
     fn entries(&self) -> Vec<Entry> {
         let is_free = self.is_free();
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.unread.clear();
-        *locked(&self.basis) = Some(state.object(ObjectKind::Leader).map_or(0, Object::version));
+        *self.basis.lock() = Some(state.object(ObjectKind::Leader).map_or(0, Object::version));
         let mut entries = Vec::new();
         for (place, object) in ObjectKind::ALL.into_iter().filter_map(|place| Some((place, state.object(place)?))) {
             for name in place.keys().iter().filter(|name| **name != "leader" || !is_free) {
@@ -224,7 +225,7 @@ impl KubernetesStore {
         for pod in state.pods.iter() {
             let Some(status) = pod.annotation("status") else { continue };
             let name = &pod.metadata.name;
-            let is_own = self.member.as_ref() == Some(name) && locked(&self.member_written).as_deref() == Some(status);
+            let is_own = self.member.as_ref() == Some(name) && self.member_written.lock().as_deref() == Some(status);
             entries.push(Entry {
                 key: self.keys.member(name),
                 value: status.as_bytes().to_vec(),
@@ -238,10 +239,7 @@ impl KubernetesStore {
     fn entry(&self, name: &str, value: String, object: &Object) -> Entry {
         let leads = name == "leader";
         let own = leads
-            && locked(&self.tenure)
-                .acquired
-                .as_deref()
-                .is_some_and(|own| object.annotation("acquireTime") == Some(own));
+            && self.tenure.lock().acquired.as_deref().is_some_and(|own| object.annotation("acquireTime") == Some(own));
         let revision = if leads { record::tenure(object) } else { Revision(object.version()) };
         Entry { key: self.keys.key(name), value: value.into_bytes(), revision, own_session: own }
     }
@@ -249,7 +247,7 @@ impl KubernetesStore {
 
 impl Drop for KubernetesStore {
     fn drop(&mut self) {
-        for watch in locked(&self.watches).drain(..) {
+        for watch in self.watches.lock().drain(..) {
             watch.abort();
         }
     }
@@ -318,7 +316,7 @@ impl KeyValueStore for KubernetesStore {
     }
 
     fn set_ttl(&self, ttl: Duration) {
-        *locked(&self.ttl) = ttl;
+        *self.ttl.lock() = ttl;
     }
 
     async fn acquire(&self, member: &str, time_limit: Duration) -> Result<Lease, DcsError> {

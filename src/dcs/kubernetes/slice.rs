@@ -9,11 +9,12 @@ use super::caller::Caller;
 use super::exchange::{Failure, Request};
 use super::objects::{Object, Port};
 use super::{KubernetesStore, segment};
-use crate::dcs::{countdown, locked};
+use crate::dcs::countdown;
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -114,7 +115,7 @@ impl Slice {
     /// that a missing permission does not leave the Service empty.
     pub(super) fn mark(&self, request: &mut Request, lock: Option<&Object>, is_endpoints: bool) {
         let Some(body) = &mut request.body else { return };
-        let works = if self.is_enabled { *locked(&self.writer.works) } else { Some(false) };
+        let works = if self.is_enabled { *self.writer.works.lock() } else { Some(false) };
         if self.is_enabled || is_marked(lock) {
             body["metadata"]["annotations"][MARK] = self.is_enabled.then_some(self.writer.name.as_str()).into();
             // A null is valid only in a patch.
@@ -126,7 +127,7 @@ impl Slice {
 
     /// Has the background task write this target.
     fn aim(&self, target: Target) {
-        let mut task = locked(&self.task);
+        let mut task = self.task.lock();
         if let Some((sender, _)) = &*task {
             sender.send_if_modified(|old| std::mem::replace(old, target.clone()) != target);
         } else {
@@ -149,7 +150,7 @@ impl Slice {
 
 impl Drop for Slice {
     fn drop(&mut self) {
-        if let Some((_, task)) = locked(&self.task).take() {
+        if let Some((_, task)) = self.task.lock().take() {
             task.abort();
         }
     }
@@ -177,7 +178,7 @@ impl KubernetesStore {
         if !self.slice.is_left_over.swap(false, Ordering::Relaxed) && !self.slice.is_enabled {
             return;
         }
-        let state = locked(&self.state);
+        let state = self.state.lock();
         let pod = state.pods.get(member);
         let endpoint = self.address(pod).filter(|_| self.slice.is_enabled).map(|address| {
             let mut endpoint = json!({"addresses": [address], "conditions": {"ready": true}});
@@ -219,7 +220,7 @@ impl Writer {
                 Ok(Step::Conflict) | Err(_) => {
                     let is_refused = matches!(step, Err(Failure::Refused(_)));
                     if is_refused {
-                        *locked(&self.works) = Some(false);
+                        *self.works.lock() = Some(false);
                     }
                     let next = (pause * 2).min(if is_refused { CHECK_INTERVAL } else { MAX_PAUSE });
                     Some(std::mem::replace(&mut pause, next))
@@ -261,7 +262,7 @@ impl Writer {
 
     fn done(&self, target: &Target) -> Step {
         if target.leader.is_some() {
-            *locked(&self.works) = Some(target.endpoint.is_some());
+            *self.works.lock() = Some(target.endpoint.is_some());
         }
         Step::Done
     }

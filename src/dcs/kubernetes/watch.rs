@@ -4,16 +4,17 @@ use super::exchange::UNAVAILABLE;
 use super::objects::{Object, ObjectKind};
 use super::state::{Resource, State};
 use super::{KubernetesStore, record::Observed};
+use crate::dcs::DcsError;
 use crate::dcs::failover::Retries;
 use crate::dcs::key_value::ShouldWake;
 use crate::dcs::kubernetes::caller::{BODY_LIMIT, Caller};
-use crate::dcs::{DcsError, locked};
 use crate::net::full_text;
 use crate::sys::Alarm;
 use crate::types::lease::scaled;
 use http_body_util::BodyExt;
 use kube::api::WatchEvent;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -99,7 +100,7 @@ impl Watch {
                 Err(error) => {
                     tracing::debug!("watch of {}: {error}", self.path);
                     self.caller.renew_access(&self.path);
-                    let mut state = locked(&self.state);
+                    let mut state = self.state.lock();
                     state.trouble = Some(error);
                     if std::mem::take(&mut state.cache(self.resource).is_kept) {
                         self.bells.lost.notify_one();
@@ -111,7 +112,7 @@ impl Watch {
                 pause = Duration::ZERO;
             }
             sleep(pause).await;
-            pause = (pause * 2).min(scaled(MAX_PAUSE, *locked(&self.ttl))).max(MIN_PAUSE);
+            pause = (pause * 2).min(scaled(MAX_PAUSE, *self.ttl.lock())).max(MIN_PAUSE);
         }
     }
 
@@ -121,15 +122,15 @@ impl Watch {
         if begins {
             let list = self.caller.list(&self.path, Retries::OneRound, OPEN_TIMEOUT).await;
             let list = list.map_err(|error| error.to_string())?;
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             state.begin(self.resource, list);
             state.is_back |= std::mem::take(is_broken);
             self.note_lock(&state);
         }
-        let from = locked(&self.state).cache(self.resource).delivered();
+        let from = self.state.lock().cache(self.resource).delivered();
         let path = format!("{}&watch=true&allowWatchBookmarks=true&resourceVersion={from}", self.path);
         let mut events = Events { body: self.caller.open_watch(path, OPEN_TIMEOUT).await?, unread: Vec::new() };
-        locked(&self.state).cache(self.resource).is_kept = true;
+        self.state.lock().cache(self.resource).is_kept = true;
         self.bells.cache_changed.notify_waiters();
         loop {
             let event = tokio::select! {
@@ -146,7 +147,7 @@ impl Watch {
     }
 
     fn take(&self, event: WatchEvent<Object>) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => state.on_event(self.resource, object),
             WatchEvent::Deleted(object) => state.on_deleted(self.resource, &object),
@@ -162,7 +163,7 @@ impl Watch {
 
     fn note_lock(&self, state: &State) {
         if self.resource == Resource::Objects {
-            locked(&self.observed).note(state.object(ObjectKind::Leader), self.caller.clock().mono());
+            self.observed.lock().note(state.object(ObjectKind::Leader), self.caller.clock().mono());
         }
     }
 }
@@ -181,14 +182,14 @@ impl KubernetesStore {
             }
         };
         timeout(time_limit, waiting).await.map_err(|_| {
-            let trouble = locked(&self.state).trouble.clone().unwrap_or_else(|| "no response yet".to_owned());
+            let trouble = self.state.lock().trouble.clone().unwrap_or_else(|| "no response yet".to_owned());
             DcsError::Unreachable(format!("{UNAVAILABLE}{}", trouble.trim_start_matches(UNAVAILABLE)))
         })
     }
 
     fn is_kept(&self) -> bool {
-        let (now, ttl) = (self.caller.clock().mono(), *locked(&self.ttl));
-        let mut state = locked(&self.state);
+        let (now, ttl) = (self.caller.clock().mono(), *self.ttl.lock());
+        let mut state = self.state.lock();
         if state.pods.is_stalled(now, ttl) || state.objects.is_stalled(now, ttl) {
             (state.pods.is_kept, state.objects.is_kept) = (false, false);
             self.bells.stalled.notify_waiters();
@@ -201,7 +202,7 @@ impl KubernetesStore {
         let waiting = async {
             loop {
                 let cache_changed = self.bells.cache_changed.notified();
-                if locked(&self.observed).holder().is_some() {
+                if self.observed.lock().holder().is_some() {
                     return;
                 }
                 cache_changed.await;
@@ -219,7 +220,7 @@ impl KubernetesStore {
             if self.has_change(should_wake) {
                 return;
             }
-            let end = self.lock_end().filter(|_| !locked(&self.observed).end_is_reported);
+            let end = self.lock_end().filter(|_| !self.observed.lock().end_is_reported);
             tokio::select! {
                 () = cache_changed => {}
                 () = async { alarm.until(end.unwrap_or_default()).await }, if end.is_some() => {}
@@ -229,11 +230,11 @@ impl KubernetesStore {
 
     fn has_change(&self, should_wake: ShouldWake<'_>) -> bool {
         let (unread, is_back) = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             (std::mem::take(&mut state.unread), std::mem::take(&mut state.is_back))
         };
         let has_ended = self.lock_end().is_some_and(|end| end <= self.caller.clock().mono());
-        let ends_now = has_ended && !std::mem::replace(&mut locked(&self.observed).end_is_reported, true);
+        let ends_now = has_ended && !std::mem::replace(&mut self.observed.lock().end_is_reported, true);
         is_back || ends_now || unread.iter().any(|unread| should_wake(&self.keys.key(&unread.key), unread.change))
     }
 }

@@ -8,7 +8,7 @@ use super::{KubernetesStore, Resource};
 use crate::cluster::Revision;
 use crate::dcs::failover::{Effect, Retries};
 use crate::dcs::key_value::{Expect, changed_by_other};
-use crate::dcs::{DcsError, countdown, locked};
+use crate::dcs::{DcsError, countdown};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ impl KubernetesStore {
         place: ObjectKind,
         time_limit: Duration,
     ) -> Result<Option<Object>, DcsError> {
-        let path = format!("{}/{}", self.objects_path(), locked(&self.state).name(place));
+        let path = format!("{}/{}", self.objects_path(), self.state.lock().name(place));
         let request = || Request::get(path.clone());
         let response = self.caller.ask(Effect::Read, Retries::UntilTimeout, time_limit, &[], &request).await?;
         if response.code == 404 {
             if place == ObjectKind::Leader {
-                locked(&self.observed).note(None, self.caller.clock().mono());
+                self.observed.lock().note(None, self.caller.clock().mono());
             }
             return Ok(None);
         }
@@ -55,10 +55,10 @@ impl KubernetesStore {
         let Some(place) = ObjectKind::of(name) else { return Ok(Revision(0)) };
         let left = countdown(self.caller.clock(), time_limit);
         let _turn = if place == ObjectKind::Leader { Some(self.turn(left()).await?) } else { None };
-        let mut present = locked(&self.state).object(place).cloned();
+        let mut present = self.state.lock().object(place).cloned();
         let leads = place == ObjectKind::Leader && self.holds(present.as_ref());
         // A former leader's map could admit a member that the present leader does not ask for consent.
-        if name == "failsafe" && !leads && locked(&self.tenure).acquired.is_some() {
+        if name == "failsafe" && !leads && self.tenure.lock().acquired.is_some() {
             return Err(changed_by_other(name));
         }
         let mut perhaps_done = false;
@@ -118,7 +118,7 @@ impl KubernetesStore {
     ) -> Result<(), DcsError> {
         let Some(place) = ObjectKind::of(name) else { return Ok(()) };
         // Only objects with our labels are watched, and a patch would add those to any other of that name.
-        let is_unknown = expect.is_none() && !self.use_endpoints && locked(&self.state).object(place).is_none();
+        let is_unknown = expect.is_none() && !self.use_endpoints && self.state.lock().object(place).is_none();
         if is_unknown && self.read_object(place, time_limit).await?.is_none() {
             return Ok(());
         }
@@ -145,24 +145,24 @@ impl KubernetesStore {
     /// Caches an object from a response.
     pub(super) fn note_object(&self, object: Object) {
         let now = self.caller.clock().mono();
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.answered(Resource::Objects, object, now);
-        locked(&self.observed).note(state.object(ObjectKind::Leader), now);
+        self.observed.lock().note(state.object(ObjectKind::Leader), now);
     }
 
     /// Whether this process holds the lock.
     fn holds(&self, leader: Option<&Object>) -> bool {
-        let tenure = locked(&self.tenure);
+        let tenure = self.tenure.lock();
         tenure.acquired.is_some()
             && leader.and_then(|object| object.annotation("acquireTime")) == tenure.acquired.as_deref()
     }
 
     /// Kubernetes removes Endpoints that have no Service of the same name.
     pub(super) async fn make_config_service(&self, time_limit: Duration) {
-        if !*locked(&self.wants_service) {
+        if !*self.wants_service.lock() {
             return;
         }
-        let name = locked(&self.state).name(ObjectKind::Config).to_owned();
+        let name = self.state.lock().name(ObjectKind::Config).to_owned();
         let metadata = json!({"name": name, "namespace": self.namespace, "labels": self.labels});
         let body = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"clusterIP": "None"}});
         let path = format!("/api/v1/namespaces/{}/services", super::segment(&self.namespace));
@@ -173,7 +173,7 @@ impl KubernetesStore {
             Err(DcsError::Refused(error)) => tracing::debug!("the service {name} was not created: {error}"),
             Err(error) => return tracing::error!("create_config_service failed: {error}"),
         }
-        *locked(&self.wants_service) = false;
+        *self.wants_service.lock() = false;
     }
 
     /// This member's address for the leader's Service.
@@ -186,7 +186,7 @@ impl KubernetesStore {
         if !self.use_endpoints {
             return None;
         }
-        let state = locked(&self.state);
+        let state = self.state.lock();
         let pod = state.pods.get(member);
         let ip = self.address(pod)?;
         let protocol = |port: &super::objects::Port| port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());

@@ -6,12 +6,13 @@ use super::settings::RaftSettings;
 use super::{Service, Transport, TransportError};
 use crate::clock::Clock;
 use crate::dcs::failover::{Attempts, Next, Retries};
-use crate::dcs::{DcsError, countdown, locked};
+use crate::dcs::{DcsError, countdown};
 use crate::types::Mono;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -82,7 +83,7 @@ impl Client {
 
     /// Begins with the partner on this host. It responds or refuses at once, whereas a lost host causes a timeout.
     pub(super) fn start_nearby(&mut self, address: &str) {
-        self.current = locked(&self.partners).iter().position(|partner| partner == address).unwrap_or_default().into();
+        self.current = self.partners.lock().iter().position(|partner| partner == address).unwrap_or_default().into();
         self.nearby = Some(address.to_owned());
     }
 
@@ -90,11 +91,11 @@ impl Client {
     pub(super) fn adopt(&self, raft: &RaftSettings) {
         self.own.iter().for_each(|own| own.adopt(raft));
         let own = raft.self_addr.iter().filter(|_| self.own.is_none());
-        *locked(&self.partners) = raft.partner_addrs.iter().chain(own).cloned().collect();
+        *self.partners.lock() = raft.partner_addrs.iter().chain(own).cloned().collect();
     }
 
     fn failed(&self) -> MutexGuard<'_, Option<Mono>> {
-        locked(&self.failed)
+        self.failed.lock()
     }
 
     fn is_in_doubt(&self) -> bool {
@@ -139,7 +140,7 @@ impl Client {
 
     /// The nodes in the order in which they are tried.
     fn places(&self) -> Vec<Target> {
-        let partners = locked(&self.partners).clone();
+        let partners = self.partners.lock().clone();
         let (before, from) = partners.split_at(self.current.load(Ordering::Relaxed).min(partners.len()));
         let mut places: Vec<Target> = from.iter().chain(before).cloned().map(Target::Partner).collect();
         if self.own.is_some() {
@@ -227,7 +228,7 @@ impl Client {
         match place {
             Target::Own => *self.failed() = None,
             Target::Partner(address) => {
-                let at = locked(&self.partners).iter().position(|partner| partner == address);
+                let at = self.partners.lock().iter().position(|partner| partner == address);
                 self.current.store(at.unwrap_or_default(), Ordering::Relaxed);
             }
         }
@@ -272,7 +273,7 @@ impl Client {
         match place {
             Target::Own => *self.failed() = Some(self.clock.mono()),
             Target::Partner(address) => {
-                let partners = locked(&self.partners);
+                let partners = self.partners.lock();
                 if let Some(at) = partners.iter().position(|partner| partner == address) {
                     self.current.store((at + 1) % partners.len(), Ordering::Relaxed);
                 }
@@ -299,7 +300,7 @@ mod tests {
     #[async_trait::async_trait]
     impl Transport for Asked {
         async fn ask(&self, address: &str, _: &Envelope) -> Result<Response, TransportError> {
-            locked(&self.0).push(address.to_owned());
+            self.0.lock().push(address.to_owned());
             let items = Response::Items { revision: 1, items: Default::default() };
             if address == "b" { Err(TransportError::NotSent("refused".to_owned())) } else { Ok(items) }
         }
@@ -336,7 +337,7 @@ mod tests {
             client.start_nearby(own);
             let read = Request::Read { prefix: String::new() };
             client.ask(read, Retries::OneRound, Duration::from_secs(60)).await.unwrap();
-            assert_eq!(*locked(&asked.0), expected);
+            assert_eq!(*asked.0.lock(), expected);
         }
     }
 }

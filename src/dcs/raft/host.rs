@@ -8,13 +8,14 @@ use super::settings::RaftSettings;
 use super::wire::Wire;
 use super::{Node, NodeOptions, Service, Transport};
 use crate::clock::Clock;
-use crate::dcs::{ConnectError, locked};
+use crate::dcs::ConnectError;
 use crate::sys::shortage;
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -75,7 +76,7 @@ pub(super) fn host(
     vote_after: Option<PathBuf>,
     clock: &Clock,
 ) -> Result<Arc<Host>, ConnectError> {
-    let mut hosts = locked(&HOSTS);
+    let mut hosts = HOSTS.lock();
     if let Some(host) = hosts.iter().find(|host| host.address == address) {
         host.adopt(raft);
         return Ok(Arc::clone(host));
@@ -87,7 +88,7 @@ pub(super) fn host(
 
 /// Closes all nodes of this process, waiting at most `time_limit` for each.
 pub(in crate::dcs) fn end_all(time_limit: Duration) {
-    let hosts = std::mem::take(&mut *locked(&HOSTS));
+    let hosts = std::mem::take(&mut *HOSTS.lock());
     for host in hosts {
         host.end(time_limit);
     }
@@ -139,7 +140,7 @@ impl Host {
     /// Closes the node and waits at most `time_limit` for its thread to exit.
     pub fn end(&self, time_limit: Duration) {
         self.stop.send_replace(true);
-        let ended = locked(&self.ended);
+        let ended = self.ended.lock();
         // Nothing is ever sent: the thread drops the sender when it exits.
         if ended.recv_timeout(time_limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             tracing::warn!("The Raft node did not close in time; it will check its file at the next start");

@@ -4,13 +4,13 @@ use super::Service;
 use super::protocol::{Envelope, Failure, Response};
 use super::security::{Frames, REMOVED, REVOKED, Security, Stranger, say};
 use crate::clock::Clock;
-use crate::dcs::locked;
 use crate::types::Mono;
 use crate::types::address::split_host_port;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -107,7 +107,7 @@ impl Door {
 
     fn may_warn(&self) -> bool {
         let now = self.clock.mono();
-        let mut warned = locked(&self.warned);
+        let mut warned = self.warned.lock();
         let may = warned.is_none_or(|at| now.since(at) >= WARN_EVERY);
         if may {
             *warned = Some(now);

@@ -4,14 +4,14 @@ use super::state::State;
 use super::storage::Storage;
 use super::types::{LogId, RaftSnapshot, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::clock::Clock;
-use crate::dcs::locked;
 use crate::types::Mono;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -60,7 +60,7 @@ impl Replica {
     }
 
     pub fn look<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&locked(&self.held).state)
+        look(&self.held.lock().state)
     }
 
     /// Signals after entries were applied.
@@ -75,19 +75,19 @@ impl Replica {
 
     /// When the next session expires unless it is renewed.
     pub fn next_deadline(&self) -> Option<Mono> {
-        locked(&self.held).deadlines.values().map(|deadline| deadline.at).min()
+        self.held.lock().deadlines.values().map(|deadline| deadline.at).min()
     }
 
     /// The expired sessions, each with the log index of its last renewal.
     pub fn overdue(&self) -> Vec<(u64, u64)> {
         let now = self.clock.mono();
-        let held = locked(&self.held);
+        let held = self.held.lock();
         held.deadlines.iter().filter(|(_, d)| d.at <= now).map(|(id, d)| (*id, d.renewal_index)).collect()
     }
 
     /// Replaces the state with a snapshot.
     fn adopt(&self, snapshot: &Snapshot) {
-        let mut held = locked(&self.held);
+        let mut held = self.held.lock();
         *held = Held {
             state: snapshot.state.clone(),
             applied: snapshot.meta.last_log_id,
@@ -100,7 +100,7 @@ impl Replica {
     }
 
     fn snapshot(&self) -> Snapshot {
-        let held = locked(&self.held);
+        let held = self.held.lock();
         let last_membership = held.membership.clone();
         let meta = SnapshotMeta { last_log_id: held.applied, last_membership };
         Snapshot { meta, state: held.state.clone() }
@@ -138,7 +138,7 @@ impl RaftStateMachine<Types> for Machine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let held = locked(&self.replica.held);
+        let held = self.replica.held.lock();
         Ok((held.applied, held.membership.clone()))
     }
 
@@ -147,7 +147,7 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         let entries: Vec<_> = entries.try_collect().await?;
-        let mut held = locked(&self.replica.held);
+        let mut held = self.replica.held.lock();
         let mut responses = Vec::new();
         for (entry, responder) in entries {
             held.applied = Some(entry.log_id);

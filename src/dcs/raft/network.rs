@@ -5,7 +5,6 @@ use super::state::State;
 use super::types::{LogId, RaftSnapshot, Snapshot, Types, Vote};
 use super::{Transport, TransportError};
 use crate::clock::Clock;
-use crate::dcs::locked;
 use crate::types::Mono;
 use openraft::BasicNode;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -14,11 +13,12 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -111,19 +111,19 @@ impl Network {
     /// A lost message must not delay the next heartbeats, but a partner that is always slow needs more time.
     fn append_timeout(&self, address: &str) -> Duration {
         let (least, most) = (self.heartbeat * 2 / 3, self.heartbeat * 2);
-        if locked(&self.timeouts).get(address).is_some_and(|times| *times >= MAX_TIMEOUTS) {
+        if self.timeouts.lock().get(address).is_some_and(|times| *times >= MAX_TIMEOUTS) {
             return most;
         }
-        locked(&self.delays).get(address).map_or(least, |delay| (*delay * 2).clamp(least, most))
+        self.delays.lock().get(address).map_or(least, |delay| (*delay * 2).clamp(least, most))
     }
 
     pub fn note_move(&self, node: NodeId, from: String, to: String) {
-        locked(&self.moves).insert(node, Move { from, to, until: self.clock.mono() + MOVE_TIMEOUT });
+        self.moves.lock().insert(node, Move { from, to, until: self.clock.mono() + MOVE_TIMEOUT });
     }
 
     /// Where to reach a node that the membership lists with this address.
     pub fn locate(&self, node: NodeId, listed: &str) -> String {
-        match locked(&self.moves).get(&node) {
+        match self.moves.lock().get(&node) {
             Some(moved) if moved.from == listed && self.clock.mono() < moved.until => moved.to.clone(),
             _ => listed.to_owned(),
         }
@@ -136,7 +136,7 @@ impl Network {
 
     /// Logs once when a partner becomes unreachable, and once when it recovers.
     fn note(&self, address: &str, result: Result<(), &Fault>) {
-        let mut timeouts = locked(&self.timeouts);
+        let mut timeouts = self.timeouts.lock();
         match result {
             Ok(()) if timeouts.remove(address) >= Some(MAX_TIMEOUTS) => {
                 tracing::info!("The Raft partner {address} responds again")
@@ -220,7 +220,7 @@ impl RaftNetworkV2<Types> for Line {
     ) -> Result<AppendResult<Types>, RpcError> {
         let (network, sent) = (&self.network, self.network.clock.mono());
         let response: Appended = self.ask(APPEND, &rpc, network.append_timeout(&self.address)).await?;
-        locked(&network.delays).insert(self.address.clone(), network.clock.mono().since(sent));
+        network.delays.lock().insert(self.address.clone(), network.clock.mono().since(sent));
         response.into_result(rpc.prev_log_id, rpc.last_log_id())
     }
 

@@ -8,11 +8,11 @@ use super::storage::{Storage, node_file};
 use super::work::work;
 use super::{Service, Transport};
 use crate::clock::Clock;
-use crate::dcs::locked;
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -111,7 +111,7 @@ impl Node {
     /// Requests the status of all nodes, with this timeout for each. `None` while this node is stopped or belongs to no
     /// store.
     pub async fn quorum(&self, timeout: Duration) -> Option<Quorum> {
-        let core = locked(&self.host.core).clone().ok()?;
+        let core = self.host.core.lock().clone().ok()?;
         let own = core.status();
         let mut statuses = join_all(own.members.iter().map(async |member| match member.node == own.node {
             true => Ok(own.clone()),
@@ -128,13 +128,13 @@ impl Node {
 
     /// Stops the node. Its file can be reopened immediately.
     pub async fn close(&self) {
-        let mut tasks = std::mem::take(&mut *locked(&self.tasks));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
-        let core = std::mem::replace(&mut *locked(&self.host.core), Err("it is closed".to_owned()));
+        let core = std::mem::replace(&mut *self.host.core.lock(), Err("it is closed".to_owned()));
         if let Ok(core) = core {
             core.close().await;
         }
-        let storage = locked(&self.host.storage).take();
+        let storage = self.host.storage.lock().take();
         if let Some(Err(error)) = storage.map(|storage| storage.close()) {
             tracing::warn!("The Raft file was not closed cleanly: {error}");
         }
@@ -148,7 +148,7 @@ impl Host {
             redb::Error::DatabaseAlreadyOpen => NodeError::InUse(self.path.clone()),
             error => failed(error.to_string()),
         })?;
-        *locked(&self.storage) = Some(storage.clone());
+        *self.storage.lock() = Some(storage.clone());
         let (options, clock) = (self.options.clone(), self.clock.clone());
         let core = Core::start(options, clock, Arc::clone(&self.transport), storage.clone()).await;
         let core = core.map(Arc::new).map_err(|reason| {
@@ -156,7 +156,7 @@ impl Host {
             drop(storage.close());
             failed(reason)
         })?;
-        *locked(&self.core) = Ok(Arc::clone(&core));
+        *self.core.lock() = Ok(Arc::clone(&core));
         Ok(core)
     }
 
@@ -164,13 +164,13 @@ impl Host {
         loop {
             let reason = work(&core).await;
             tracing::error!("The Raft node on {} is suspended: {reason}", self.path.display());
-            *locked(&self.core) = Err(reason);
+            *self.core.lock() = Err(reason);
             core.close().await;
             core = loop {
                 sleep(REOPEN).await;
                 match self.begin().await {
                     Ok(core) => break core,
-                    Err(error) => *locked(&self.core) = Err(error.to_string()),
+                    Err(error) => *self.core.lock() = Err(error.to_string()),
                 }
             };
             tracing::info!("The Raft node on {} has resumed", self.path.display());
@@ -181,7 +181,7 @@ impl Host {
 #[async_trait]
 impl Service for Host {
     async fn serve(&self, envelope: Envelope) -> Response {
-        let core = locked(&self.core).clone();
+        let core = self.core.lock().clone();
         match core {
             Ok(core) => core.respond(envelope).await,
             Err(reason) => Response::Failed(Failure::NotDone(format!("the Raft node is suspended: {reason}"))),

@@ -1,9 +1,8 @@
 //! Which voters of the embedded store are healthy, and how many more can fail.
 
 use super::protocol::{NodeStatus, StoreMember};
-use crate::dcs::locked;
 use futures_util::future::join_all;
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::time::Duration;
 
 /// Gauge: the number of unhealthy voters.
@@ -66,11 +65,11 @@ impl Quorum {
     /// The result of the last check by this process's node; `None` if it runs none.
     #[must_use]
     pub fn latest() -> Option<Self> {
-        locked(&LATEST).clone()
+        LATEST.lock().clone()
     }
 
     pub(super) fn export(&self) {
-        *locked(&LATEST) = Some(self.clone());
+        *LATEST.lock() = Some(self.clone());
         for (name, count) in [(VOTERS_DOWN, self.down.len()), (FAILURE_TOLERANCE, self.failure_tolerance())] {
             metrics::gauge!(name).set(u32::try_from(count).unwrap_or(u32::MAX));
         }

@@ -6,7 +6,6 @@
 use super::protocol::{Failure, Response};
 use super::settings::RaftSettings;
 use crate::config::settings::Secret;
-use crate::dcs::locked;
 use crate::net::tls::key_digest;
 use crate::net::{ClientCertificates, ClientTls, KeyPair, ServerTls, TlsError, Verify};
 use crate::sys::durable;
@@ -18,11 +17,12 @@ use openssl::pkey::PKey;
 use openssl::sign::Signer;
 use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslMethod, SslRef, SslVerifyMode, SslVersion};
 use openssl::x509::{X509Ref, X509VerifyResult};
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use subtle::ConstantTimeEq;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -160,7 +160,7 @@ impl Security {
     /// A file is unreadable or invalid. The old certificates stay in use.
     pub fn adopt(&self, raft: &RaftSettings) -> Result<(), TlsError> {
         let means = Arc::new(Means::new(raft, self.key)?);
-        *self.means.write().unwrap_or_else(PoisonError::into_inner) = means;
+        *self.means.write() = means;
         self.generation.fetch_add(1, Ordering::AcqRel);
         Ok(())
     }
@@ -173,10 +173,7 @@ impl Security {
     /// Whether a node has rejected the present key as revoked. Such a host neither sends nor serves requests, so that
     /// other removed hosts cannot form a majority with its vote.
     pub(super) fn is_removed(&self) -> bool {
-        self.in_force()
-            .own_key
-            .as_ref()
-            .is_some_and(|key| key.is_marked || locked(&self.rejected).contains(&key.digest))
+        self.in_force().own_key.as_ref().is_some_and(|key| key.is_marked || self.rejected.lock().contains(&key.digest))
     }
 
     /// The file that records the rejection of the present key, if it exists.
@@ -186,7 +183,7 @@ impl Security {
 
     /// After a restart, the node that has rejected the key may be unreachable.
     async fn remember_removal(&self, key: &OwnKey) {
-        if !locked(&self.rejected).insert(key.digest.clone()) {
+        if !self.rejected.lock().insert(key.digest.clone()) {
             return;
         }
         tracing::error!("A Raft node has rejected the connection: {REMOVED}");
@@ -213,7 +210,7 @@ impl Security {
     }
 
     fn in_force(&self) -> Arc<Means> {
-        self.means.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.means.read().clone()
     }
 
     /// The settings that must match on both sides.
@@ -373,7 +370,7 @@ fn ready(context: &SslContext, tcp: TcpStream) -> Result<SslStream<TcpStream>, E
 /// Derives the key from a password. The result is cached, because clients may be recreated.
 fn derived(password: &Secret) -> Result<Key, ErrorStack> {
     static LAST: Mutex<Option<(Secret, Key)>> = Mutex::new(None);
-    let mut last = locked(&LAST);
+    let mut last = LAST.lock();
     if let Some((_, key)) = last.as_ref().filter(|(known, _)| known == password) {
         return Ok(*key);
     }

@@ -6,7 +6,6 @@ use super::join_or_create::{NOT_JOINED, is_deferred};
 use super::network::{APPEND, Appended, SNAPSHOT, SentSnapshot, TRANSFER, VOTE};
 use super::protocol::{Applied, Command, Envelope, Failure, NodeId, Request, Response};
 use super::types::Types;
-use crate::dcs::locked;
 use crate::types::Mono;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
@@ -196,7 +195,7 @@ impl Core {
     /// a slow store slower still.
     async fn write_once(&self, command: &Command) -> Result<Applied, Failure> {
         let turn = {
-            let mut writing = locked(&self.writing);
+            let mut writing = self.writing.lock();
             writing.retain(|_, turn| Arc::strong_count(turn) > 1);
             Arc::clone(writing.entry(command.id).or_default())
         };

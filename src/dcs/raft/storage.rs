@@ -5,10 +5,10 @@
 
 use super::protocol::NodeId;
 use super::types::{Entry, LogId, Snapshot, Types, Vote};
-use crate::dcs::locked;
 use crate::sys::durable;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, RaftLogReader};
+use parking_lot::Mutex;
 use redb::{Database, Error, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,7 +16,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Log entries by index, as JSON.
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
@@ -93,8 +93,8 @@ impl Storage {
     /// # Errors
     /// The disk fails. The file is closed regardless.
     pub fn close(&self) -> Result<(), Error> {
-        let database = locked(&self.database).take();
-        locked(&self.appended).clear();
+        let database = self.database.lock().take();
+        self.appended.lock().clear();
         database.map_or(Ok(()), |database| Ok(database.close()?))
     }
 
@@ -152,15 +152,15 @@ impl Storage {
     }
 
     fn read<T>(&self, work: impl FnOnce(&redb::ReadTransaction) -> Result<T, Error>) -> Result<T, Error> {
-        let held = locked(&self.database);
+        let held = self.database.lock();
         let database = held.as_ref().ok_or(Error::DatabaseClosed)?;
         work(&database.begin_read()?)
     }
 
     fn change<T>(&self, work: impl FnOnce(&WriteTransaction) -> Result<T, Error>) -> Result<T, Error> {
-        let held = locked(&self.database);
+        let held = self.database.lock();
         let database = held.as_ref().ok_or(Error::DatabaseClosed)?;
-        locked(&self.appended).clear();
+        self.appended.lock().clear();
         let transaction = database.begin_write()?;
         let result = work(&transaction)?;
         transaction.commit()?;
@@ -212,7 +212,7 @@ impl Storage {
 
     /// The entries of a range, if it is within the last append.
     fn among_appended(&self, range: &impl RangeBounds<u64>) -> Option<Vec<Entry>> {
-        let appended = locked(&self.appended);
+        let appended = self.appended.lock();
         let (Bound::Included(start), Bound::Excluded(end)) = (range.start_bound(), range.end_bound()) else {
             return None;
         };
@@ -309,7 +309,7 @@ impl RaftLogStorage<Types> for Storage {
             Ok(())
         });
         done.map_err(io::Error::other)?;
-        *locked(&self.appended) = entries;
+        *self.appended.lock() = entries;
         callback.io_completed(Ok(()));
         Ok(())
     }

@@ -12,12 +12,13 @@ use crate::dcs::failover::Retries;
 use crate::dcs::key_value::{
     Entry, Expect, KeyValueStore, Release, ShouldWake, changed_by_other, held_by, not_acquired,
 };
-use crate::dcs::{DcsError, Lease, countdown, locked};
+use crate::dcs::{DcsError, Lease, countdown};
 use crate::types::Mono;
 use crate::types::lease::REGULAR_MIN_TTL;
 use async_trait::async_trait;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The limit of etcd. Much larger entries delay heartbeats and reads until the store stops responding.
@@ -118,7 +119,7 @@ impl RaftStore {
             return Err(DcsError::Unknown("unexpected response from Raft".to_owned()));
         };
         if renewal == Renewal::Yes {
-            *locked(&self.renewed) = Some(self.clock.mono());
+            *self.renewed.lock() = Some(self.clock.mono());
         }
         Ok((applied, Lease { until: sent + Duration::from_millis(ttl_ms) }))
     }
@@ -146,7 +147,7 @@ impl RaftStore {
     /// Whether the session was just renewed, in the same cycle.
     fn is_fresh(&self) -> bool {
         let moment = Duration::from_millis(self.ttl.load(Ordering::Acquire)) / 15;
-        locked(&self.renewed).is_some_and(|at| self.clock.mono().since(at) < moment)
+        self.renewed.lock().is_some_and(|at| self.clock.mono().since(at) < moment)
     }
 
     fn entry(&self, item: Item) -> Entry {

@@ -18,7 +18,7 @@ struct Slow {
 
 impl Slow {
     fn carry_out(&self, command: &Command) -> Applied {
-        locked(&self.state).apply(self.index.fetch_add(1, Ordering::Relaxed), command)
+        self.state.lock().apply(self.index.fetch_add(1, Ordering::Relaxed), command)
     }
 }
 
@@ -27,13 +27,13 @@ impl Service for Slow {
     async fn serve(&self, envelope: Envelope) -> Response {
         match envelope.request {
             Request::Read { prefix } => {
-                let state = locked(&self.state);
+                let state = self.state.lock();
                 Response::Items { revision: state.revision(), items: state.items(&prefix) }
             }
             Request::Write(command)
                 if matches!(command.action, Action::Delete { .. }) && self.holds_back.load(Ordering::Relaxed) =>
             {
-                locked(&self.held_back).push(command);
+                self.held_back.lock().push(command);
                 Response::Failed(Failure::Unknown("the response is lost".to_owned()))
             }
             Request::Write(command) => Response::Applied(self.carry_out(&command)),
@@ -75,7 +75,7 @@ async fn a_release_that_arrives_late_does_not_take_a_reacquired_lock() {
     slow.holds_back.store(true, Ordering::Relaxed);
     assert!(matches!(store.release_leader(TIME_LIMIT).await, Err(DcsError::Unknown(_))));
     store.renew_leader(TIME_LIMIT).await.unwrap();
-    let late = locked(&slow.held_back).pop().unwrap();
+    let late = slow.held_back.lock().pop().unwrap();
     assert_eq!(slow.carry_out(&late), Err(Refusal::Changed));
     assert!(store.load(TIME_LIMIT).await.unwrap().leader.as_ref().is_some_and(|leader| leader.own_session));
 }

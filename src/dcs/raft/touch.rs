@@ -3,10 +3,10 @@
 use super::machine::Replica;
 use super::options::NodeOptions;
 use crate::clock::Clock;
-use crate::dcs::locked;
 use crate::types::Mono;
 use crate::types::lease::REGULAR_MIN_TTL;
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -67,7 +67,7 @@ impl Touch {
     /// Records a contact at this time.
     pub fn felt(&self, at: Mono) {
         let lasts = self.lasts();
-        let mut signs = locked(&self.signs);
+        let mut signs = self.signs.lock();
         let is_back = signs.last.is_none_or(|last| at.since(last) > lasts);
         if signs.latest.is_some_and(|latest| at.since(latest) > self.outage) {
             signs.back = Some(at);
@@ -82,7 +82,7 @@ impl Touch {
 
     /// Records that the leader has exited, so there is no need to wait for the timeout.
     pub fn lost(&self) {
-        locked(&self.signs).last = None;
+        self.signs.lock().last = None;
         self.ends.send_replace(());
     }
 
@@ -93,12 +93,12 @@ impl Touch {
 
     /// The time of the last contact.
     pub fn last(&self) -> Option<Mono> {
-        locked(&self.signs).last
+        self.signs.lock().last
     }
 
     /// When the last outage ended.
     pub fn back(&self) -> Option<Mono> {
-        locked(&self.signs).back
+        self.signs.lock().back
     }
 
     /// Whether the node is in contact with the majority now.

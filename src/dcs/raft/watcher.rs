@@ -4,9 +4,8 @@ use super::client::Client;
 use super::protocol::{self, Kind, Request, Response};
 use crate::dcs::failover::Retries;
 use crate::dcs::key_value::ShouldWake;
-use crate::dcs::locked;
 use crate::dcs::wake::Change;
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -49,7 +48,7 @@ impl Watcher {
 
     /// Records a read at this revision.
     pub(super) fn read(&self, revision: u64) {
-        let mut read = locked(&self.read);
+        let mut read = self.read.lock();
         *read = (*read).max(Some(revision));
     }
 
@@ -79,7 +78,7 @@ impl Watcher {
     }
 
     async fn listen(&self, client: &Client, state: &mut State, should_wake: ShouldWake<'_>) -> Result<bool, String> {
-        let read = *locked(&self.read);
+        let read = *self.read.lock();
         let Some(read) = read else {
             // Watch from the current revision.
             let request = Request::Read { prefix: self.prefix.clone() };
@@ -102,6 +101,6 @@ impl Watcher {
             Kind::Modified => Change::Modified,
             Kind::Deleted => Change::Deleted,
         };
-        change.writer != self.writer && Some(change.revision) > *locked(&self.read) && should_wake(&change.key, kind)
+        change.writer != self.writer && Some(change.revision) > *self.read.lock() && should_wake(&change.key, kind)
     }
 }

@@ -7,16 +7,16 @@ use super::protocol::{Envelope, Request, Response};
 use super::security::{Frames, REMOVED, Security, say};
 use super::{Transport, TransportError};
 use crate::clock::Clock;
-use crate::dcs::locked;
 use crate::net::Names;
 use crate::types::Mono;
 use crate::types::address::split_host_port;
 use async_trait::async_trait;
 use futures_util::{FutureExt, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -68,7 +68,7 @@ impl Wire {
     }
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Kept>>> {
-        locked(&self.kept)
+        self.kept.lock()
     }
 
     /// Takes an idle connection that is still open.

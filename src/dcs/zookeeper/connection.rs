@@ -4,11 +4,11 @@ use super::encoding::Malformed;
 use super::protocol::{self, Reply, Request};
 use super::sasl;
 use crate::clock::Clock;
-use crate::dcs::locked;
 use crate::types::Mono;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -147,7 +147,7 @@ impl Connection {
     pub async fn ask(&self, requests: &[Request]) -> Result<Vec<Reply>, String> {
         let mut responses = Vec::with_capacity(requests.len());
         {
-            let mut state = locked(&self.shared.state);
+            let mut state = self.shared.state.lock();
             if let Some(reason) = &state.broken {
                 return Err(reason.clone());
             }
@@ -170,7 +170,7 @@ impl Connection {
     }
 
     pub fn broken(&self) -> Option<String> {
-        locked(&self.shared.state).broken.clone()
+        self.shared.state.lock().broken.clone()
     }
 
     /// Marks the connection as broken and fails the pending requests.
@@ -180,7 +180,7 @@ impl Connection {
 
     /// Keeps the session alive with pings until this time.
     pub fn keep_until(&self, moment: Mono) {
-        locked(&self.shared.state).keep_until = moment;
+        self.shared.state.lock().keep_until = moment;
         self.shared.kept.notify_one();
     }
 
@@ -193,7 +193,7 @@ impl Connection {
     /// before this time plus its timeout. A later request may be known only to the server of this connection, and is
     /// lost if that server fails.
     pub fn known_alive_at(&self) -> Mono {
-        let state = locked(&self.shared.state);
+        let state = self.shared.state.lock();
         let now = self.shared.clock.mono();
         let known = state.last_contact.iter().rev().find(|sent| now.since(**sent) >= REPORTED_AFTER);
         known.copied().unwrap_or(self.shared.opened)
@@ -204,7 +204,7 @@ impl Connection {
         loop {
             let rung = self.shared.bell.notified();
             {
-                let mut state = locked(&self.shared.state);
+                let mut state = self.shared.state.lock();
                 if let Some(path) = state.events.pop_front() {
                     return Some(path);
                 }
@@ -219,7 +219,7 @@ impl Connection {
 
 impl Shared {
     fn end(&self, reason: &str) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.broken.get_or_insert_with(|| reason.to_owned());
         state.waiting.clear();
         drop(state);
@@ -228,7 +228,7 @@ impl Shared {
     }
 
     fn take(&self, reply: Reply) -> Result<(), Malformed> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         match reply.number {
             protocol::EVENT => {
                 if let Some(path) = protocol::event(&reply)? {
@@ -330,7 +330,7 @@ async fn send(mut output: WriteHalf<Stream>, mut frames: mpsc::UnboundedReceiver
 
 /// Sends pings while they are wanted, and ends the connection if one times out.
 async fn keep_alive(frames: mpsc::UnboundedSender<Vec<u8>>, shared: Arc<Shared>, every: Duration) {
-    let is_wanted = || locked(&shared.state).keep_until > shared.clock.mono();
+    let is_wanted = || shared.state.lock().keep_until > shared.clock.mono();
     loop {
         if !is_wanted() {
             shared.kept.notified().await;
@@ -340,10 +340,10 @@ async fn keep_alive(frames: mpsc::UnboundedSender<Vec<u8>>, shared: Arc<Shared>,
         if !is_wanted() {
             continue;
         }
-        locked(&shared.state).pings.push_back(shared.clock.mono());
+        shared.state.lock().pings.push_back(shared.clock.mono());
         drop(frames.send(protocol::ping()));
         let answered = async {
-            while !locked(&shared.state).pings.is_empty() {
+            while !shared.state.lock().pings.is_empty() {
                 shared.kept.notified().await;
             }
         };

@@ -1,12 +1,11 @@
 //! Gets the list of ZooKeeper servers from Exhibitor, which supervises them.
 
 use crate::clock::Clock;
-use crate::dcs::locked;
 use crate::net::{HttpClient, HttpOptions, HttpRequest};
 use crate::types::Mono;
 use hyper::Method;
+use parking_lot::Mutex;
 use serde::Deserialize;
-use std::sync::Mutex;
 use std::time::Duration;
 
 const PATH: &str = "/exhibitor/v1/cluster/list";
@@ -51,14 +50,14 @@ impl Exhibitor {
 
     pub fn is_due(&self) -> bool {
         let now = self.clock.mono();
-        locked(&self.state).next.is_none_or(|next| now >= next)
+        self.state.lock().next.is_none_or(|next| now >= next)
     }
 
     /// Returns the servers if a poll is due and the list has changed.
     pub async fn servers(&self, time_limit: Duration) -> Option<Vec<String>> {
         let now = self.clock.mono();
         let hosts = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             if state.next.is_some_and(|next| now < next) {
                 return None;
             }
@@ -71,7 +70,7 @@ impl Exhibitor {
         let mut named: Vec<String> =
             list.servers.iter().map(|host| format!("{}:{}", bracketed(host), list.port)).collect();
         named.sort();
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.next = Some(now + self.settings.interval);
         if named == state.servers || named.is_empty() {
             return None;

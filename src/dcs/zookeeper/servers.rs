@@ -5,14 +5,15 @@ use super::exhibitor::Exhibitor;
 use super::options::Options;
 use super::protocol::{Reply, Request};
 use crate::clock::Clock;
+use crate::dcs::countdown;
 use crate::dcs::failover::Rotation;
-use crate::dcs::{countdown, locked};
 use crate::net::tls::LoadedTls;
 use crate::net::{Names, TlsError, Verify};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::net::sockopt;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -77,13 +78,13 @@ impl Servers {
     }
 
     pub fn rotation(&self) -> MutexGuard<'_, Rotation> {
-        locked(&self.rotation)
+        self.rotation.lock()
     }
 
     /// Takes the credentials and rereads the certificate files. Returns whether they have changed.
     pub fn adopt(&self, options: &Options) -> Result<bool, TlsError> {
         let access = Access::new(options)?;
-        let mut accesses = locked(&self.accesses);
+        let mut accesses = self.accesses.lock();
         let is_new = accesses
             .first()
             .is_none_or(|present| present.tls != access.tls || present.options.logins != access.options.logins);
@@ -123,7 +124,7 @@ impl Servers {
         }
         let server = self.rotation().current().map(str::to_owned);
         let server = server.ok_or_else(|| OpenError::Failed("no ZooKeeper server is known".to_owned()))?;
-        let accesses = locked(&self.accesses).clone();
+        let accesses = self.accesses.lock().clone();
         let mut last = OpenError::Failed(format!("{server}: no time left"));
         for (at, access) in accesses.iter().enumerate() {
             let opening = async {
@@ -172,7 +173,7 @@ impl Servers {
 
     /// Keeps any newer one that a reload has added in the meantime.
     fn forget_older_than(&self, access: &Arc<Access>) {
-        let mut accesses = locked(&self.accesses);
+        let mut accesses = self.accesses.lock();
         if let Some(at) = accesses.iter().position(|known| Arc::ptr_eq(known, access)) {
             accesses.truncate(at + 1);
         }

@@ -4,7 +4,6 @@ use super::protocol::{Refusal, Reply, Request, Stat};
 use super::session::{Held, Session};
 use crate::cluster::Keys;
 use crate::dcs::key_value::ShouldWake;
-use crate::dcs::locked;
 use crate::dcs::wake::{Change, WATCHED};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +46,7 @@ pub(super) struct Watcher {
     keys: Keys,
     /// Without the chroot.
     known_as: Keys,
-    seen: std::sync::Mutex<KnownVersions>,
+    seen: parking_lot::Mutex<KnownVersions>,
     /// Notified when one of our writes has finished.
     settled: Notify,
     state: Mutex<State>,
@@ -62,7 +61,7 @@ pub(super) struct Writing<'a> {
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
-        let mut seen = locked(&self.watcher.seen);
+        let mut seen = self.watcher.seen.lock();
         if let Some(at) = seen.writing.iter().position(|name| *name == self.name) {
             seen.writing.remove(at);
         }
@@ -76,7 +75,7 @@ impl Watcher {
         Self {
             keys,
             known_as,
-            seen: std::sync::Mutex::default(),
+            seen: parking_lot::Mutex::default(),
             settled: Notify::new(),
             state: Mutex::default(),
             lost: Notify::new(),
@@ -86,13 +85,13 @@ impl Watcher {
     /// The event for our own change arrives before the write returns. Until it returns, the change cannot be
     /// attributed.
     pub fn writing(&self, name: &str) -> Writing<'_> {
-        locked(&self.seen).writing.push(name.to_owned());
+        self.seen.lock().writing.push(name.to_owned());
         Writing { watcher: self, name: name.to_owned() }
     }
 
     /// Records the zxid of our write, or `None` for a deletion.
     pub fn note(&self, name: &str, transaction: Option<i64>) {
-        let mut seen = locked(&self.seen);
+        let mut seen = self.seen.lock();
         let Some(changed) = seen.changed.as_mut() else { return };
         match transaction {
             Some(transaction) => drop(changed.insert(name.to_owned(), transaction)),
@@ -106,7 +105,7 @@ impl Watcher {
         let named = nodes.filter_map(|(path, stat)| Some((path.strip_prefix(&prefix)?.to_owned(), stat.changed)));
         let changed: BTreeMap<String, i64> = named.collect();
         let members = changed.keys().filter_map(|name| name.strip_prefix("members/")).map(str::to_owned).collect();
-        let mut seen = locked(&self.seen);
+        let mut seen = self.seen.lock();
         (seen.changed, seen.members) = (Some(changed), members);
     }
 
@@ -189,12 +188,12 @@ impl Watcher {
     async fn is_new(&self, name: &str, present: Option<i64>, should_wake: ShouldWake<'_>) -> bool {
         loop {
             let settled = self.settled.notified();
-            if !locked(&self.seen).writing.iter().any(|written| written == name) {
+            if !self.seen.lock().writing.iter().any(|written| written == name) {
                 break;
             }
             settled.await;
         }
-        let mut seen = locked(&self.seen);
+        let mut seen = self.seen.lock();
         let Some(known) = seen.changed.as_mut() else { return false };
         let change = match (known.get(name).copied(), present) {
             (before, now) if before >= now && now.is_some() || before == now => return false,
@@ -212,7 +211,7 @@ impl Watcher {
 
     fn have_members_changed(&self, present: Vec<String>, should_wake: ShouldWake<'_>) -> bool {
         let present: BTreeSet<String> = present.into_iter().collect();
-        let mut seen = locked(&self.seen);
+        let mut seen = self.seen.lock();
         if seen.changed.is_none() {
             return false;
         }

@@ -7,6 +7,7 @@ use crate::cluster::{GuardState, Postmaster, Revision};
 use crate::fencing::Fencing;
 use crate::sys::{self, detach::spawn_detached};
 use crate::types::Mono;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use rustix::net::{
@@ -14,7 +15,7 @@ use rustix::net::{
 };
 use std::io;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 
@@ -168,7 +169,7 @@ impl GuardLine {
 impl Inner {
     fn facts(&self) -> MutexGuard<'_, Facts> {
         // A panicking thread can only have changed individual fields, each of which is valid.
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.facts.lock()
     }
 
     /// Sends the order if it has changed.

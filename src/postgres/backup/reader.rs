@@ -8,10 +8,11 @@ use crate::postgres::PgError;
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::upgrade::layout::remove;
 use crate::types::Lsn;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Segments for one run of `pg_waldump`.
 const BATCH: u64 = 8;
@@ -102,7 +103,7 @@ impl Reader<'_> {
             let program = self.installation.program("pg_waldump").read_lines(move |line| {
                 let record = wal::record(line).filter(|(lsn, _)| range.contains(lsn));
                 let selected = record.and_then(|(lsn, description)| Some((lsn, select(description)?)));
-                shared.lock().unwrap_or_else(PoisonError::into_inner).extend(selected);
+                shared.lock().extend(selected);
             });
             let bounds = [format!("--start={}", archive.start_of(start)), format!("--end={}", archive.start_of(stop))];
             let program = program.arg("--path").arg(&dir).arg(format!("--timeline={}", archive.timeline)).args(bounds);
@@ -115,7 +116,7 @@ impl Reader<'_> {
             start = if stop == end { end } else { stop - 1 };
         }
         on_disk("remove the fetched WAL", move || remove(&dir)).await?;
-        let found = std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
+        let found = std::mem::take(&mut *found.lock());
         if damage.is_some() {
             // An outage of the repository is no damage.
             self.repository.read_stanza().await?;

@@ -10,9 +10,10 @@ use crate::postgres::data_dir::history;
 use crate::postgres::process::task_activity::Activity;
 use crate::sys::durable;
 use crate::types::{Timeline, Wall};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 pub(super) struct Survey {
     pub catalog: Catalog,
@@ -149,9 +150,9 @@ impl<'a> Contents<'a> {
     pub async fn list(&self, empty: Archive, oldest: &str, activity: &Activity) -> Result<Archive, PgError> {
         let shared = Arc::new(Mutex::new(empty));
         let filled = Arc::clone(&shared);
-        let add = move |path: &str| filled.lock().unwrap_or_else(PoisonError::into_inner).add(path).unwrap_or_default();
+        let add = move |path: &str| filled.lock().add(path).unwrap_or_default();
         self.repository.walk((&self.stanza.archive, oldest), activity, add).await?;
-        let mut archive = shared.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut archive = shared.lock().clone();
         archive.runs.reverse();
         Ok(archive)
     }

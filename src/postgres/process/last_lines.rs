@@ -1,8 +1,9 @@
 //! Repeats the end of a failed program's output at level ERROR, because a higher `log.level` than INFO hides the rest.
 
 use crate::types::secrets;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const LINES: usize = 10;
 const LONGEST_LINE: usize = 1000;
@@ -13,7 +14,7 @@ pub(super) struct LastLines(Arc<Mutex<VecDeque<String>>>);
 
 impl LastLines {
     pub(super) fn push(&self, line: &str) {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         if lines.len() == LINES {
             lines.pop_front();
         }
@@ -21,7 +22,7 @@ impl LastLines {
     }
 
     pub(super) fn text(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).make_contiguous().join("\n")
+        self.0.lock().make_contiguous().join("\n")
     }
 }
 

@@ -3,7 +3,8 @@
 use crate::clock::Clock;
 use crate::postgres::process::progress::ProgressReader;
 use crate::types::Mono;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Each change is written to the DCS, or printed.
@@ -40,7 +41,7 @@ impl Activity {
     }
 
     fn state(&self) -> MutexGuard<'_, (String, Mono)> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(in crate::postgres) fn clock(&self) -> &Clock {
