@@ -1,64 +1,32 @@
-//! The rules, by topic, and their order.
+//! The rules and their order. The directories follow the life of a member: `start`, `follow`, `elect`, `promote`, `lead`
+//! and `replicate`, then `fail` or `step_down`, and `repair` before it follows again. `operation` and `every_cycle` apply
+//! at any time.
 
-mod abandoned;
-mod ancestry;
-mod archive;
-mod attachment;
-mod bootstrap;
-mod by_hand;
-mod candidates;
-mod cut_off;
-mod data_dir;
-mod dcs_unreachable;
-mod demote;
-mod diverged;
-mod election_log;
-mod failover;
-mod failsafe;
-mod former_primary;
-mod full_disk;
-mod history;
-mod jobs;
-mod last_copy;
-mod leader;
-mod link_check;
-mod lock;
-mod logical;
-mod long_action;
-mod long_recovery;
-mod member_key;
-mod missing_wal;
+mod elect;
+mod every_cycle;
+mod fail;
+mod follow;
+mod lead;
 mod operation;
-mod pause;
-mod poll;
-mod postmaster;
-mod promotion;
-mod race;
-mod recover;
-mod release;
-mod replica;
-mod requests;
-mod restart;
-mod restored;
-mod retention;
-mod senders;
-mod slots;
-mod starting;
-mod stop;
-mod sync;
-mod sync_blocked;
-mod sync_primary;
-mod sync_priority;
-mod sync_quorum;
-mod sync_reconnect;
-mod takeover;
-mod timelines;
-mod unresponsive;
-mod wal_stall;
+mod promote;
+mod repair;
+mod replicate;
+mod start;
+mod step_down;
 
 use super::cycle::{Cycle, EarlyExit, StageResult, Step};
 use super::invariant::Violation;
 use super::{Cause, Decision, Level, Round, View};
+use elect::race;
+use every_cycle::{jobs, long_action, member_key, pause, requests};
+use fail::dcs_unreachable;
+use follow::{archive, replica};
+use lead::{leader, lock};
+use promote::by_hand;
+use repair::diverged;
+use replicate::{logical, slots};
+use start::{bootstrap, data_dir, recover, restored, starting};
+use step_down::{demote, restart, stop};
 
 /// A stage of the cycle. The first stage that returns a rule ends the cycle.
 struct Stage {

@@ -1,7 +1,7 @@
 //! The state of synchronous replication: which standbys are eligible, which are synchronous, and the value of
 //! `synchronous_standby_names` (the list).
 //!
-//! The rules that act on it are in `rules/sync*.rs`. The steps of quorum mode come from [`super::quorum`].
+//! The rules that act on it are in `rules/replicate/`. The steps of quorum mode come from [`super::quorum`].
 
 pub mod appearance;
 pub mod names;

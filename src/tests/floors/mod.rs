@@ -192,7 +192,7 @@ fn one_function_releases_the_leader_lock() {
     files.retain(is_no_test);
     let count = |text: String| text.matches("release_leader(").count() + text.matches("ReleaseLeader").count();
     let places = files.iter().flat_map(|file| vec![file; count(std::fs::read_to_string(file).unwrap())]);
-    assert_eq!(Vec::from_iter(places), [&root.join("release.rs")]);
+    assert_eq!(Vec::from_iter(places), [&root.join("lead/release.rs")]);
 }
 
 /// The directories of `src/postgres`. Each may use those before it.

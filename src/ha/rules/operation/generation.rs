@@ -8,8 +8,8 @@ use crate::cluster::operation::{EarlierUpgrade, TaskState, UpgradeStep, UpgradeT
 use crate::cluster::{DataDir, Operation, SavedUpgrade, StopMode};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
-use crate::ha::rules::diverged;
-use crate::ha::rules::release;
+use crate::ha::rules::lead::release;
+use crate::ha::rules::repair::diverged;
 use crate::ha::{Cause, Decision, Job, JobKind};
 
 /// `Some`: nothing else may be done in this cycle.

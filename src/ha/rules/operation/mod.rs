@@ -16,7 +16,8 @@ use crate::config::{patch, permanent_slots_key};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::{DemoteMode, OperationMemory, ServerClaim};
-use crate::ha::rules::{candidates, demote};
+use crate::ha::rules::elect::candidates;
+use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, Command, Decision};
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -146,7 +147,7 @@ fn keep_lock(cycle: &mut Cycle<'_>) -> StageResult {
 
 fn demote_primary(cycle: &mut Cycle<'_>) -> StageResult {
     let must_stop = cycle.facts.is_primary || cycle.view.writes().need_lock();
-    if !must_stop || super::pause::leaves_server_alone(cycle) {
+    if !must_stop || super::every_cycle::pause::leaves_server_alone(cycle) {
         return Ok(None);
     }
     demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;

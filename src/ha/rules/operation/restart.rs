@@ -11,7 +11,7 @@ use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::{is_in_service, turns};
 use crate::ha::request::RestartFilter;
-use crate::ha::rules::restart;
+use crate::ha::rules::step_down::restart;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use super::{RETRY, time_in, write};
 use crate::cluster::operation::{Direction, OperationKind, RestoreStep, SwitchStep, UpgradeStep};
 use crate::cluster::{Operation, StopMode};
 use crate::ha::cycle::{Cycle, StageResult, Step};
-use crate::ha::rules::demote;
+use crate::ha::rules::step_down::demote;
 use crate::ha::{Decision, Job, JobPhase, JobReport};
 use std::time::Duration;
 

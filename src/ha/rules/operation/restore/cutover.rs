@@ -5,7 +5,8 @@ use crate::cluster::operation::{Restore, RestoreStep, RestoreWork};
 use crate::cluster::{Operation, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::rules::operation::{keep_lock, replacement, shutdown_checkpoint, write};
-use crate::ha::rules::{demote, recover};
+use crate::ha::rules::start::recover;
+use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, Job};
 use std::time::Duration;
 

@@ -11,8 +11,11 @@ use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rewind::RewindState;
+use crate::ha::rules::lead::release;
 use crate::ha::rules::operation::{hold, replacement};
-use crate::ha::rules::{demote, diverged, recover, release};
+use crate::ha::rules::repair::diverged;
+use crate::ha::rules::start::recover;
+use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, Decision, Job, upstream};
 use std::time::Duration;
 

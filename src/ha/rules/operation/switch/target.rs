@@ -4,7 +4,7 @@ use super::{LONG_TIMEOUT, Other, POLL, QUICK_POLL, Record, result_timeout, set_s
 use crate::cluster::operation::{StopPoint, SwitchStep};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::permanent_slots::fits_cluster;
-use crate::ha::rules::demote;
+use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, call};
 use crate::types::Lsn;
 use serde_json::{Value, json};

@@ -6,8 +6,8 @@ use crate::cluster::PeerStatus;
 use crate::cluster::operation::Upgrade;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::memory::ReplayTrial;
+use crate::ha::rules::elect::poll;
 use crate::ha::rules::operation::POLL;
-use crate::ha::rules::poll;
 
 const WAITING: &str = "the primary keeps running while this standby replays";
 

@@ -5,8 +5,8 @@ use super::{Record, held, hold, is_synchronous, note, start_primary, stop_server
 use crate::cluster::operation::{MemberProgress, UpgradeStep, UpgradeWork};
 use crate::cluster::{PgState, Status, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
-use crate::ha::rules::demote::{self, Resigned};
 use crate::ha::rules::operation::{RETRY, shutdown_checkpoint};
+use crate::ha::rules::step_down::demote::{self, Resigned};
 use crate::ha::{Cause, Command, Job};
 use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;

@@ -20,7 +20,7 @@ use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{ServerClaim, StartEvent};
 use crate::ha::rewind::RewindState;
-use crate::ha::rules::sync;
+use crate::ha::rules::replicate::sync;
 use crate::ha::{Cause, Decision, Job};
 use std::time::Duration;
 

@@ -9,8 +9,8 @@ use crate::cluster::{Member, PgState, Role, StopMode};
 use crate::ha::Job;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
+use crate::ha::rules::lead::release;
 use crate::ha::rules::operation::{POLL, RETRY, replacement};
-use crate::ha::rules::release;
 use std::time::Duration;
 
 /// Includes the shutdown of the primary, or the expiry of its lease.

@@ -1,0 +1,306 @@
+//! The leader race: this member runs the election and acts on its result. docs/internals/rules.md gives the reasons.
+
+use super::{candidates, election_log, poll};
+use crate::cluster::membership::Membership;
+use crate::cluster::{Branch, NodeStatus, PeerStatus, Upstream};
+use crate::config::settings::SynchronousMode;
+use crate::ha::call::{self, Failure};
+use crate::ha::cycle::{Cycle, EarlyExit, Lease, StageResult, Step};
+use crate::ha::election::{Election, ElectionResult, Obstacle, Occasion, Request, Verdict, elect};
+use crate::ha::rules::fail::failsafe;
+use crate::ha::rules::follow::{attachment, replica};
+use crate::ha::rules::lead::leader;
+use crate::ha::rules::promote::takeover;
+use crate::ha::rules::step_down::demote::{self, Resigned};
+use crate::ha::takeover::Origin;
+use crate::ha::{Cause, Command, Decision, Event, Victory, upstream};
+use crate::types::lease::scaled;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Members are polled again before a promotion if their responses are older than this.
+const RESPONSES_HOLD: Duration = Duration::from_secs(3);
+/// How soon an election without a new leader is repeated. Positions change while standbys replay.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// What this member does after an election. No standby changes its upstream, so a primary that still runs keeps them.
+#[derive(PartialEq, Eq)]
+enum Action {
+    /// With the election, if a standby has won it.
+    TakeLock(Option<Box<Victory>>),
+    StandBack,
+}
+
+/// Applies when no member holds the lock.
+pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
+    cycle.memory.candidacy.unfenced_primary = None;
+    if !cycle.facts.unlocked {
+        cycle.memory.race.since = None;
+        cycle.memory.race.has_missed_reads = false;
+        return Ok(None);
+    }
+    if let Some(left) = backoff(cycle) {
+        cycle.wake_within(left);
+        return Ok(Some(Decision::RaceBackoff(left.as_secs_f64().round() as u64)));
+    }
+    let mut action = take_part(cycle)?;
+    if action == Action::StandBack {
+        return stand_back(cycle).map(Some);
+    }
+    let Some(lease) = cycle.acquire()? else {
+        cycle.memory.takeover = None;
+        cycle.reload()?;
+        // The watch does not report a change that has been read, so the vote for the winner cannot wait for a wake-up.
+        attachment::bookkeeping(cycle);
+        return replica::follow(cycle, Decision::LostRaceDemoted, Decision::LostRaceFollowing).map(Some);
+    };
+    // No earlier agent has begun a promotion under this lock.
+    cycle.memory.promotion.was_down = false;
+    // Another member can have led while a slow DCS was granting the lock.
+    let max_age = scaled(RESPONSES_HOLD, cycle.view.global.ttl);
+    if lease.took > max_age && !cycle.facts.is_primary {
+        // The age includes the probe, whose own timeout is no reason to repeat it.
+        cycle.has_probe_timed_out &= lease.took <= max_age + Command::PROBE_TIMEOUT;
+        action = take_part(cycle)?;
+    }
+    let Action::TakeLock(victory) = action else {
+        cycle.warn("The DCS was slow, and I am not the healthiest node any more: releasing the leader key");
+        return match demote::resign(cycle, None, Cause::LockLost)? {
+            Resigned::Now => stand_back(cycle).map(Some),
+            Resigned::AfterStop => Ok(Some(Decision::NotHealthiestDemoted)),
+        };
+    };
+    if let Some(victory) = victory {
+        cycle.emit(Event::Elected(victory));
+    }
+    won(cycle, lease).map(Some)
+}
+
+/// Never ends the cycle. An agent that starts in an existing cluster and sees no other member gives the others one
+/// `loop_wait` to publish their keys, which may all have expired during an outage of the DCS. With a short lease it
+/// waits one `ttl`.
+pub fn await_members(cycle: &mut Cycle<'_>) -> StageResult {
+    if cycle.memory.candidacy.members_awaited.is_none() && cycle.view.cluster.is_ok() {
+        let cluster = &cycle.cluster;
+        let global = &cycle.view.global;
+        let exists = cluster.initialize.as_ref().is_some_and(|text| !text.is_empty())
+            || cluster.history.as_ref().is_some_and(|history| !history.lines.is_empty());
+        let alone = cluster.members.iter().all(|m| m.name == cycle.me());
+        let wait = if global.has_short_lease() { global.ttl } else { global.loop_wait };
+        cycle.memory.candidacy.members_awaited =
+            Some(cycle.view.now + if exists && alone { wait } else { Duration::ZERO });
+    }
+    Ok(None)
+}
+
+/// Whether this member skips the election for a reason that only it knows.
+fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
+    let facts = &cycle.facts;
+    let is_chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
+    if cycle.memory.candidacy.no_race_until.is_some_and(|until| cycle.view.now < until) {
+        cycle.info("backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily");
+        return Ok(true);
+    }
+    let awaits_operator = facts.paused && !is_chosen;
+    let may_not_lead = facts.nofailover || awaits_operator;
+    let stays_standby = !facts.is_primary && may_not_lead;
+    if facts.starting || stays_standby {
+        return Ok(true);
+    }
+    if facts.paused {
+        let mine = facts.system_id.map(|id| id.to_string());
+        let initialize = cycle.cluster.initialize.as_deref().filter(|text| !text.is_empty());
+        return Ok(initialize.is_some() && initialize != mine.as_deref());
+    }
+    if crate::ha::rules::operation::restore::precedes_restore(cycle) {
+        cycle.info("This member has not reached the timeline of the last restore, so it cannot become the leader");
+        return Ok(true);
+    }
+    let Some(until) = cycle.memory.candidacy.members_awaited.filter(|until| cycle.view.now < *until && !is_chosen)
+    else {
+        return Ok(false);
+    };
+    cycle.info("No other member was registered when this agent started, waiting for their keys before the leader race");
+    cycle.wake_at(until);
+    let is_current = cycle.view.status.as_ref().is_none_or(|status| status.timeline >= cycle.facts.cluster_timeline);
+    if cycle.facts.is_primary && is_current {
+        Err(EarlyExit::End(Box::new(Decision::AwaitingMembers)))
+    } else {
+        Ok(true)
+    }
+}
+
+fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
+    cycle.memory.takeover = None;
+    if abstains(cycle)? {
+        return Ok(Action::StandBack);
+    }
+    let view = cycle.view;
+    let Some(status) = &view.status else { return Err(EarlyExit::End(Box::new(Decision::ServerSilent))) };
+    let members = poll::members(cycle);
+    let responses = poll::all_responses(cycle, &members, status)?;
+
+    let cluster = Arc::clone(&cycle.cluster);
+    let last_led = cycle.memory.last_led.clone();
+    let former_leader = last_led.as_ref().and_then(|led| led.leader_name()).map(|name| name.as_str());
+    let elapsed = view.now.since(*cycle.memory.race.since.get_or_insert(view.now));
+    let request = Request::due(&cluster, &view.global, view.wall);
+    let occasion = Occasion::Vacancy { former_leader, elapsed };
+    let election = Election { cluster: &cluster, global: &view.global, responses: &responses, request, occasion };
+    let result = elect(&election);
+    election_log::race(cycle, &election, &result);
+    let Some(own) = result.candidate(cycle.me()) else { return Ok(Action::StandBack) };
+    if let Verdict::Undecided { left, .. } = own.verdict {
+        cycle.wake_within(RETRY.min(left));
+        return Err(EarlyExit::End(Box::new(Decision::AwaitingMembers)));
+    }
+    if own.obstacle() == Some(Obstacle::NotInFailsafeMap) && request.is_some_and(|it| it.candidate == Some(cycle.me()))
+    {
+        failsafe::advise_forced(cycle, &responses);
+    }
+    let has_failed_to_catch_up = own.must_catch_up && cycle.memory.race.no_catch_up_until > Some(view.now);
+    let has_won = result.winners().contains(&own.name) && !has_failed_to_catch_up;
+    if cycle.facts.is_primary {
+        return Ok(if has_won { Action::TakeLock(None) } else { Action::StandBack });
+    }
+    if !has_won || !failsafe::may_race(cycle, &responses) || finds_unfenced_primary(cycle, &responses)? {
+        // A vacancy that lasts is checked at the normal interval.
+        if elapsed < view.global.regular_ttl() {
+            cycle.wake_within(scaled(RETRY, view.global.ttl));
+        }
+        return Ok(Action::StandBack);
+    }
+    let origin = if own.must_catch_up { Origin::ElectedToCatchUp } else { Origin::Elected };
+    cycle.memory.sync.ahead = result.ahead_of(cycle.me());
+    let victory = Box::new(victory(&election, result, cycle.me()));
+    takeover::begin(cycle, origin, members, responses);
+    Ok(Action::TakeLock(Some(victory)))
+}
+
+fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory {
+    let locate = |peer: &PeerStatus| election.cluster.lineage().locate_member(peer);
+    let own = election.responses.iter().find(|peer| peer.name == me).and_then(locate);
+    // Nothing shows that an unproven timeline has the commits after the published position.
+    let is_unproven = own.is_some_and(|own| matches!(own.branch, Branch::Unproven(..)));
+    let is_manual_failover = election.request.is_some_and(|request| request.leader.is_none());
+    let is_chosen =
+        |request: Request<'_>| election.responses.iter().any(|peer| peer.name == me && request.selects(peer));
+    let is_forced = is_manual_failover && election.request.is_some_and(is_chosen);
+    Victory {
+        cause: election.request.map(|_| if is_manual_failover { Cause::ManualFailover } else { Cause::Switchover }),
+        is_synchronous: election.mode() != SynchronousMode::Off && !is_forced && !is_unproven,
+        furthest: election.responses.iter().filter(|peer| locate(peer).is_some()).map(|peer| peer.position).max(),
+        result,
+    }
+}
+
+/// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too or the cluster was
+/// paused. So its server is probed.
+fn finds_unfenced_primary(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> Result<bool, EarlyExit> {
+    let servers = servers_without_agent(cycle, responses);
+    if servers.is_empty() || cycle.has_probe_timed_out {
+        return Ok(false);
+    }
+    let outcomes = match cycle.early_probe.take() {
+        Some(outcome) => vec![outcome],
+        None => cycle.ask(Vec::from_iter(servers.iter().cloned().map(call::is_writable)))?,
+    };
+    cycle.has_probe_timed_out = outcomes.iter().any(|outcome| matches!(outcome, Err(Failure::Unknown(_))));
+    let Some((primary, _)) = servers.into_iter().zip(outcomes).find(|(_, outcome)| *outcome == Ok(true)) else {
+        return Ok(false);
+    };
+    election_log::unfenced(cycle, &primary.name);
+    // Patroni leaves a primary whose agent has stopped in maintenance mode to the operator, and its users rely on that.
+    let was_paused = poll::former_leader(cycle).is_some_and(|former| former.data.pause == Some(true));
+    if was_paused && cycle.cluster.enrolled().is_none() {
+        return Ok(false);
+    }
+    cycle.memory.candidacy.unfenced_primary = Some(primary.name);
+    Ok(true)
+}
+
+/// The server of the former leader, if its agent does not respond. An agent that has started since does not know that
+/// leader, but a cluster from `patroni init` lists its servers.
+fn servers_without_agent(cycle: &Cycle<'_>, responses: &[PeerStatus]) -> Vec<Upstream> {
+    if let Some(former) = poll::former_leader(cycle) {
+        let is_unreachable = responses.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
+        let is_suspect = former.data.guard.is_some() && is_unreachable;
+        return if is_suspect { Vec::from_iter(upstream::to_member(former, cycle.view)) } else { Vec::new() };
+    }
+    let servers = cycle.cluster.enrolled().into_iter().flat_map(Membership::regular_servers);
+    let is_silent = |name: &str| !responses.iter().any(|peer| peer.name == name && peer.answered);
+    servers.filter(|(name, _)| is_silent(name)).filter_map(|(name, host)| upstream::to_enrolled(name, host)).collect()
+}
+
+/// How much longer a standby delays the leader race, because only the primary's agent may be hung. It waits while WAL
+/// arrives, up to `primary_race_backoff`. It always waits for the first `loop_wait` of that, because the key may have
+/// expired right after the previous cycle.
+fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
+    let global = &cycle.view.global;
+    let wanted = global.primary_race_backoff;
+    let chosen = candidates::request(cycle).is_some_and(|request| request.candidate.or(request.site).is_some());
+    let before = cycle.view.memory.position?;
+    if wanted.is_zero() || chosen || cycle.facts.paused || cycle.facts.is_primary || global.standby_cluster.is_some() {
+        return None;
+    }
+    let since = *cycle.memory.candidacy.backing_off_since.get_or_insert(cycle.view.now);
+    let left = wanted.saturating_sub(cycle.view.now.since(since));
+    let moves = cycle.view.status.as_ref().is_some_and(NodeStatus::is_streaming) && cycle.facts.position > Some(before);
+    let is_first_cycle = left > wanted.saturating_sub(global.loop_wait);
+    let waits = moves || is_first_cycle;
+    (waits && !left.is_zero()).then_some(left)
+}
+
+fn stand_back(cycle: &mut Cycle<'_>) -> Step {
+    let is_requested = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
+    // A requested candidate need not have the most WAL, and a `nofailover` member can be ahead of the winner.
+    let is_excluded = cycle.facts.nofailover && !cycle.facts.paused;
+    if is_requested || is_excluded {
+        cycle.memory.rewind.arm(cycle.facts.wants_repair);
+    }
+    match cycle.facts.nofailover {
+        true => replica::follow(cycle, Decision::NotAllowedDemoted, Decision::NotAllowedFollowing),
+        false => replica::follow(cycle, Decision::NotHealthiestDemoted, Decision::NotHealthiestFollowing),
+    }
+}
+
+fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
+    failsafe::end(cycle);
+    settle_request(cycle);
+    if cycle.in_standby_cluster() {
+        // The standby leader follows the remote server from now on.
+        cycle.reload()?;
+        return replica::follow(cycle, Decision::DemotingCluster, Decision::AcquiredStandbyLock);
+    }
+    leader::enforce(cycle, lease, Decision::AcquiredLock)
+}
+
+/// Clears the `failover` key, unless a primary has taken its lock back and still has to hand over.
+fn settle_request(cycle: &mut Cycle<'_>) {
+    let Some(key) = cycle.cluster.failover.clone().filter(|key| !key.is_empty()) else { return };
+    let me = cycle.me();
+    let expect = Some(key.revision);
+    let is_primary = cycle.facts.is_primary;
+    let is_running = key.candidate.as_deref().is_some_and(|name| cycle.cluster.member(name).is_some());
+    let is_open = match key.leader.as_deref() {
+        Some(leader) => leader == me && !cycle.facts.paused,
+        None => is_running && key.candidate.as_deref() != Some(me),
+    };
+    if is_primary && is_open {
+        return;
+    }
+    let request = candidates::request(cycle).filter(|request| request.candidate.is_some() && !is_running);
+    if let Some(action) = request.map(Request::action)
+        && is_primary
+        && cycle.facts.paused
+    {
+        cycle.warn(format!("{action}: removing failover key because failover candidate is not running"));
+    } else if cycle.facts.paused && !cycle.in_standby_cluster() && key.leader.is_some() && key.candidate.is_some() {
+        cycle.info("Updating failover key after acquiring leader lock...");
+        // Without its time a scheduled request would be due at once.
+        let crate::cluster::Failover { candidate, scheduled_text: scheduled_at, .. } = key;
+        return cycle.defer(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at, expect });
+    }
+    cycle.info("Cleaning up failover key after acquiring leader lock...");
+    cycle.defer(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });
+}

@@ -1,0 +1,45 @@
+//! Maintenance mode.
+
+use crate::ha::Decision;
+use crate::ha::cycle::{Cycle, StageResult};
+use crate::ha::rewind::RewindState;
+use crate::ha::rules::lead::release;
+
+/// Handles entering and leaving maintenance mode. Never ends the cycle.
+pub fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
+    if cycle.facts.paused {
+        cycle.disable_watchdog();
+    } else if cycle.memory.pause.was_paused {
+        // The operator may have changed anything meanwhile, so divergence and the checkpoint are checked again.
+        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.pause.has_switched_over = false;
+        cycle.memory.repair.remove_data = false;
+    }
+    let memory = &mut cycle.memory.pause;
+    memory.is_left_stopped =
+        !cycle.facts.running && (cycle.facts.paused || memory.was_paused && memory.is_left_stopped);
+    memory.was_paused = cycle.facts.paused;
+    Ok(None)
+}
+
+/// Maintenance mode cannot suspend a promotion that has begun. It ends under the lock, or the server is stopped.
+pub fn leaves_server_alone(cycle: &Cycle<'_>) -> bool {
+    cycle.facts.paused && !cycle.is_promoting()
+}
+
+/// A stopped server in pause is left alone, unless it was stopped for a switchover and has to be rewound.
+pub fn stopped(cycle: &mut Cycle<'_>) -> StageResult {
+    if cycle.facts.running || !cycle.facts.paused {
+        return Ok(None);
+    }
+    if cycle.facts.has_lock {
+        release::now(cycle, None)?;
+        return Ok(Some(Decision::PausedReleasedNotRunning));
+    }
+    if !cycle.memory.pause.has_switched_over {
+        return Ok(Some(Decision::PausedNotRunning));
+    }
+    let is_rewound = cycle.memory.rewind == RewindState::Success;
+    let awaits_repair = cycle.memory.rewind.is_needed() && cycle.facts.can_repair;
+    Ok(if is_rewound || awaits_repair { None } else { Some(Decision::PausedNotRunning) })
+}

@@ -1,0 +1,58 @@
+//! An asynchronous primary that cannot reach the DCS may be partitioned from all members. Another member then takes
+//! over, and the commits that this primary acknowledges until its lease expires are lost.
+//!
+//! To prevent that, commits wait for any one standby until the DCS responds. If a standby is reachable, this costs a
+//! round trip. Otherwise no commit is acknowledged: it completes when the network recovers, or its connection is closed
+//! when the server stops.
+
+use crate::cluster::{ReplicationConnection, SyncNames};
+use crate::config::settings::SynchronousMode;
+use crate::ha::Command;
+use crate::ha::call;
+use crate::ha::cycle::{Cycle, EarlyExit};
+use crate::ha::rules::replicate::sync;
+use crate::ha::sync::appearance::Changed;
+use crate::ha::sync::senders::Context;
+
+/// Makes commits wait for a standby. Skipped if no other member was streaming, because none could confirm them.
+pub fn hold_commits(cycle: &mut Cycle<'_>) {
+    let view = cycle.view;
+    let Some(status) = view.status.as_ref().filter(|s| !s.in_recovery && s.synchronous_standby_names.is_empty()) else {
+        return;
+    };
+    if sync::mode(cycle) != SynchronousMode::Off {
+        return;
+    }
+    let Some(cluster) = cycle.memory.last_led.clone() else { return };
+    let renamed = Changed::of(&cluster, cycle.facts.version);
+    let me = cycle.me();
+    let context = Context { cluster: &cluster, global: &view.global, version: cycle.facts.version, me, now: view.now };
+    let is_member = |row: &ReplicationConnection| {
+        let name = renamed.member(&row.application_name);
+        let is_fit = cluster.member(name).is_some_and(|member| member.data.replication_fault.is_none());
+        name != me && is_fit && context.fits_slot(row, name)
+    };
+    let streams = status.replication.iter().any(|row| row.state == "streaming" && is_member(row));
+    if !streams || cycle.in_standby_cluster() {
+        return;
+    }
+    cycle.info("The DCS is unreachable: commits wait for a standby until it responds, so that a failover loses none");
+    cycle.memory.sync.owned = true;
+    cycle.defer(Command::SetSyncNames(SyncNames::Own(sync::ANY.to_owned())));
+}
+
+/// A standby restores the `synchronous_standby_names` that it overrode as a primary. A primary does so after it has
+/// renewed its lease.
+pub fn end_on_standby(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
+    let held = |s: &crate::cluster::NodeStatus| s.in_recovery && s.synchronous_standby_names == sync::ANY;
+    let ours = cycle.memory.sync.owned || !cycle.memory.sync.given_back;
+    let held = ours && cycle.view.status.as_ref().is_some_and(held);
+    if held
+        && sync::mode(cycle) == SynchronousMode::Off
+        && cycle.job.is_none()
+        && cycle.ask(call::set_sync_names(SyncNames::Users))?.is_ok()
+    {
+        (cycle.memory.sync.owned, cycle.memory.sync.given_back) = (false, true);
+    }
+    Ok(())
+}

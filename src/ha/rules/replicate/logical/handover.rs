@@ -1,0 +1,114 @@
+//! A switchover waits until its candidate has copies of the logical slots. The primary serves clients meanwhile.
+
+use super::{copies, originals, record, usable};
+use crate::cluster::{Failover, Member, PeerStatus, SwitchoverState};
+use crate::config::settings::SynchronousMode;
+use crate::ha::cycle::Cycle;
+use crate::ha::memory::Handover;
+use crate::ha::rules::replicate::sync;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// An older agent, and a member that does not stream, never reports any copies.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long commits may wait for a candidate that restarts, before another standby becomes the synchronous one.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(in crate::ha::rules) enum Copies {
+    Ready,
+    Wait,
+    /// The request must name this member, which then copies the slots.
+    Name(String),
+    TimedOut,
+}
+
+/// The usable slots that the member could not serve.
+fn lacked_by(cycle: &Cycle<'_>, member: &Member) -> Vec<String> {
+    let slots = originals(cycle).filter(|_| cycle.view.global.use_slots).unwrap_or_default();
+    let entries = record::entries(cycle, &slots);
+    let lacked = usable(&entries).map(|(name, _)| name).filter(|name| !member.has_copy_of(name));
+    lacked.filter(|name| slots.iter().any(|slot| slot.name == **name)).cloned().collect()
+}
+
+/// For a switchover that could begin now with one of the `eligible` members.
+pub(in crate::ha::rules) fn begin(cycle: &mut Cycle<'_>, key: &Failover, eligible: &[&PeerStatus]) -> Copies {
+    if key.leader.is_none() || cycle.memory.slots.logical.handover.is_some() {
+        return Copies::Ready;
+    }
+    let is_ready =
+        |peer: &PeerStatus| cycle.cluster.member(&peer.name).is_none_or(|it| lacked_by(cycle, it).is_empty());
+    let mut successors = eligible.iter().filter(|peer| key.candidate.as_ref().is_none_or(|name| *name == peer.name));
+    let Some(candidate) = key.candidate.clone() else {
+        let rank =
+            |it: &&&PeerStatus| (it.site == cycle.view.me.site, it.tags.failover_priority(), is_ready(it), it.replayed);
+        let best = eligible.iter().max_by_key(rank).filter(|_| !successors.all(|peer| is_ready(peer)));
+        return best.map_or(Copies::Ready, |best| Copies::Name(best.name.clone()));
+    };
+    if successors.all(|peer| is_ready(peer)) && copier(cycle).is_none() {
+        return Copies::Ready;
+    }
+    cycle.info(format!("The switchover waits until {candidate} has copies of the logical slots"));
+    let was_synchronous = cycle.cluster.sync.matches(&candidate, false);
+    cycle.memory.slots.logical.handover = Some(Handover { candidate, since: cycle.view.now, was_synchronous });
+    cycle.memory.switchover = Some(SwitchoverState::CopyingSlots);
+    Copies::Wait
+}
+
+fn copier<'c>(cycle: &'c Cycle<'_>) -> Option<&'c str> {
+    cycle.cluster.status.logical.as_ref()?.copier.as_deref()
+}
+
+/// Comes before the other checks of a switchover, which would refuse a candidate that is restarting.
+pub(in crate::ha::rules) fn proceed(cycle: &mut Cycle<'_>) -> Copies {
+    let cluster = Arc::clone(&cycle.cluster);
+    let Some(handover) = cycle.memory.slots.logical.handover.clone() else { return Copies::Ready };
+    let Some(member) = cluster.member(&handover.candidate) else { return Copies::Ready };
+    let (name, waited) = (&handover.candidate, cycle.view.now.since(handover.since));
+    let lacked = lacked_by(cycle, member).join(", ");
+    let is_silent = member.data.logical_slots.is_empty() && copier(cycle) != Some(name);
+    if is_silent && !lacked.is_empty() && waited >= REPORT_TIMEOUT.max(cycle.view.global.loop_wait * 3) {
+        cycle.warn(format!("{name} does not report copies of logical slots, so these may be lost: {lacked}"));
+        return Copies::Ready;
+    }
+    let is_back = copies::is_streaming(member) && (!handover.was_synchronous || cluster.sync.matches(name, false));
+    // The next primary needs the other standbys too.
+    let is_restarting = copier(cycle).is_some_and(|copier| copier == name || waited < RESTART_TIMEOUT);
+    if lacked.is_empty() && (is_back && !is_restarting || waited >= TIMEOUT) {
+        return Copies::Ready;
+    }
+    if waited < TIMEOUT {
+        cycle.memory.switchover = Some(SwitchoverState::CopyingSlots);
+        return Copies::Wait;
+    }
+    cycle.warn(format!(
+        "Cancelling the switchover: after {} s, {name} has no usable copy of these logical slots: {lacked}. Run \
+         `patronictl doctor`. To give up a slot, drop it or add it to ignore_slots",
+        TIMEOUT.as_secs()
+    ));
+    cycle.memory.switchover = Some(SwitchoverState::LacksSlots);
+    Copies::TimedOut
+}
+
+/// With `synchronous_mode: on`, a standby that is replaced does not become synchronous again, and cannot be promoted.
+pub(in crate::ha::rules) fn holds_sync_list(cycle: &Cycle<'_>) -> bool {
+    let memory = &cycle.memory.slots.logical;
+    let is_restarting = |it: &Handover| it.was_synchronous && copier(cycle) == Some(&it.candidate);
+    sync::mode(cycle) == SynchronousMode::On
+        && memory.handover.as_ref().is_some_and(is_restarting)
+        && memory.turn_since.is_some_and(|since| cycle.view.now.since(since) < RESTART_TIMEOUT)
+}
+
+/// Ends the wait if its request or the lock is gone.
+pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
+    if cycle.view.cluster.is_err() && cycle.facts.is_leader {
+        return;
+    }
+    let key = cycle.cluster.failover.as_ref().filter(|key| key.leader.is_some() && key.scheduled_at.is_none());
+    let candidate = key.and_then(|key| key.candidate.as_ref());
+    let memory = &mut cycle.memory;
+    let ended = memory.slots.logical.handover.take_if(|it| !cycle.facts.has_lock || candidate != Some(&it.candidate));
+    if ended.is_some() && memory.switchover == Some(SwitchoverState::CopyingSlots) {
+        memory.switchover = (!cycle.facts.has_lock).then_some(SwitchoverState::Interrupted);
+    }
+}

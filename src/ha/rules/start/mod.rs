@@ -1,0 +1,7 @@
+//! A member gets its data directory, and starts its server.
+
+pub(super) mod bootstrap;
+pub(super) mod data_dir;
+pub(super) mod recover;
+pub(super) mod restored;
+pub(super) mod starting;
