@@ -11,6 +11,7 @@ extern crate self as patroni; // tests share their fixtures with those in tests/
 
 pub mod actors;
 pub mod api;
+pub mod client_config;
 pub mod clients;
 pub mod clock;
 pub mod cluster;
@@ -25,6 +26,7 @@ pub mod logging;
 pub mod membership;
 pub mod net;
 pub mod postgres;
+pub mod reports;
 pub mod setup;
 pub mod sys;
 pub mod types;

@@ -3,11 +3,12 @@
 
 use crate::api::Freshness;
 pub use crate::api::Verdict;
-use crate::cluster::{Cluster, FailsafeCall, NodeStatus};
+use crate::cluster::{Cluster, NodeStatus};
 use crate::config::Settings;
 use crate::dcs::DcsError;
 use crate::dcs::StoreEvent;
 use crate::ha::{Command, Outcome, Request, Response, ServerReport};
+use crate::reports::FailsafeCall;
 use crate::types::Mono;
 use actix::{Message, Recipient};
 use std::sync::Arc;
@@ -197,7 +198,7 @@ pub struct SettingsChanged(pub Arc<Settings>);
 
 /// Logs in to these servers of another cluster, by host and port.
 #[derive(Debug, Message)]
-#[rtype(result = "Vec<crate::cluster::ServerProbe>")]
+#[rtype(result = "Vec<crate::reports::ServerProbe>")]
 pub struct ProbeServers(pub Vec<(String, u16)>);
 
 /// An entry for the DCS's event log.
@@ -213,7 +214,7 @@ pub struct ReportTo(pub Recipient<Report>);
 /// The membership actor's report. It starts a cycle.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
-pub struct HostReported(pub Box<crate::cluster::host::HostReport>);
+pub struct HostReported(pub Box<crate::reports::host::HostReport>);
 
 /// Completes when the recipient uses the settings that it was last sent, and the files that they name.
 #[derive(Clone, Copy, Debug, Message)]

@@ -2,8 +2,9 @@
 
 use super::facts::long_checkpoint;
 use super::{Facts, Snapshot};
-use crate::cluster::bulletin::{Bulletin, Listed};
-use crate::cluster::{Certificates, Cluster, Operation, PgState, Role};
+use crate::client_config::Certificates;
+use crate::cluster::{Cluster, Operation, PgState, Role};
+use crate::reports::bulletin::{Bulletin, Listed};
 use crate::types::Mono;
 use std::sync::Arc;
 use std::time::Duration;

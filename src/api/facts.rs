@@ -1,10 +1,11 @@
 //! The agent's state for one request: a snapshot and the server's last status, read once for both status code and body.
 
 use super::Snapshot;
-use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, Progress, ReplicationFault, Role};
+use crate::cluster::{Cluster, MemberTags, NodeStatus, PgState, ReplicationFault, Role};
 use crate::config::settings::SynchronousMode;
 use crate::ha::JobPhase;
 use crate::ha::shutdown::LONG_CHECKPOINT;
+use crate::reports::Progress;
 use crate::types::{Lsn, Mono, Timeline};
 use serde_json::{Map, Value};
 use std::ops::Range;

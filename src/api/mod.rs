@@ -33,11 +33,7 @@ pub use snapshot::Snapshot;
 
 use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
 use crate::cluster::membership::Membership;
-use crate::cluster::sessions::{Listing, SessionInfo};
-use crate::cluster::{
-    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, ServerProbe,
-    WorkerEvent,
-};
+use crate::cluster::{Cluster, Groups, NodeStatus, Operation, PeerStatus, Revision};
 use crate::config::hba::LoadedRules;
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::diagnosis::doctor::DcsReport;
@@ -45,6 +41,8 @@ use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Request, Response};
 use crate::net::HttpResponse;
+use crate::reports::sessions::{Listing, SessionInfo};
+use crate::reports::{Checkup, FailsafeCall, Progress, ServerProbe, WorkerEvent};
 use crate::types::Lsn;
 use async_trait::async_trait;
 use serde_json::{Map, Value};

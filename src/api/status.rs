@@ -1,8 +1,9 @@
 //! Builds the status that `/patroni` and the health checks return, and that members read in the leader race.
 
 use super::Facts;
-use crate::cluster::{AgentInfo, MemberStatus, Progress, ReplicationConnection, ReplicationRow, ScheduleTime, Xlog};
+use crate::cluster::{ReplicationConnection, ScheduleTime};
 use crate::config::settings::SynchronousMode;
+use crate::reports::{AgentInfo, MemberStatus, Progress, ReplicationRow, Xlog};
 use serde_json::json;
 
 /// `logger_queue_size` is shown only above this number of queued log lines, which a quiet cycle writes.

@@ -13,7 +13,7 @@ fn status(facts: &Facts) -> Map<String, Value> {
 #[test]
 fn progress_is_shown_only_while_there_is_some() {
     assert!(!status(&standby()).contains_key("progress"));
-    let progress = Progress { work: crate::cluster::Work::BaseBackup, bytes: 1 << 20, total_bytes: Some(4 << 20) };
+    let progress = Progress { work: crate::reports::Work::BaseBackup, bytes: 1 << 20, total_bytes: Some(4 << 20) };
     let shown = status(&Facts { progress: Some(progress), ..standby() });
     let wanted = json!({"work": "base backup", "bytes": 1_048_576, "total_bytes": 4_194_304, "percent": 25});
     assert_eq!(shown.get("progress"), Some(&wanted));

@@ -7,7 +7,7 @@ use super::bulletin::bulletin;
 use super::call::Target;
 use super::{Freshness, Gateway, Snapshot};
 use crate::cluster::Role;
-use crate::cluster::bulletin::Bulletin;
+use crate::reports::bulletin::Bulletin;
 use actix_web::web::Bytes;
 use futures_util::Stream;
 use rustix::process::{Resource, getrlimit};

@@ -25,10 +25,10 @@ pub use process::{Exit, PROXY_COMMAND, run_proxy};
 
 use crate::api::Snapshot;
 use crate::clock::Clock;
-use crate::cluster::sessions::{Listing, SessionInfo};
 use crate::config::Settings;
 use crate::config::hba::{Gap, LoadedRules};
 use crate::net::HttpOptions;
+use crate::reports::sessions::{Listing, SessionInfo};
 use crate::types::Mono;
 use access::{Access, ServerRules};
 use pgbouncer::Pools;

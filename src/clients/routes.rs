@@ -3,11 +3,11 @@
 use super::remote::{self, Remote};
 use super::report::{Report, STREAMING};
 use super::view::{ClientSettings, Handover, Input, RunningOperation, View};
-use crate::cluster::bulletin::Listed;
 use crate::cluster::operation::{RemoteServer, Side};
 use crate::cluster::{Member, MemberData, PgState, Role, host_and_port};
 use crate::config::python;
 use crate::config::settings::Proxy;
+use crate::reports::bulletin::Listed;
 use crate::types::{Lsn, Mono, UnchangedLsn};
 use std::collections::BTreeMap;
 use std::sync::Arc;

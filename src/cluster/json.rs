@@ -20,7 +20,7 @@ pub fn compact(value: &Value) -> String {
 }
 
 /// The fields of a struct as a [`compact`] object, without those that are null or empty.
-pub(super) fn object(value: &impl Serialize) -> String {
+pub fn object(value: &impl Serialize) -> String {
     let Ok(Value::Object(mut fields)) = serde_json::to_value(value) else { return "{}".to_owned() };
     fields.retain(|_, value| match value {
         Value::Null => false,
@@ -67,12 +67,12 @@ impl Formatter for AsciiOnly {
 }
 
 /// A non-empty string.
-pub(super) fn text(value: Option<&Value>) -> Option<String> {
+pub fn text(value: Option<&Value>) -> Option<String> {
     value.and_then(Value::as_str).filter(|s| !s.is_empty()).map(str::to_owned)
 }
 
 /// An integer, also if it was written as a string or a float.
-pub(super) fn integer(value: Option<&Value>) -> Option<i64> {
+pub fn integer(value: Option<&Value>) -> Option<i64> {
     match value? {
         // LSNs are too large to be converted through f64.
         Value::Number(number) if number.is_i64() => number.as_i64(),
@@ -81,7 +81,7 @@ pub(super) fn integer(value: Option<&Value>) -> Option<i64> {
 }
 
 /// An LSN in any notation that `integer` accepts.
-pub(super) fn position(value: Option<&Value>) -> Option<Lsn> {
+pub fn position(value: Option<&Value>) -> Option<Lsn> {
     // The upper half of the LSN range does not fit in i64.
     value?.as_u64().or_else(|| integer(value).and_then(|n| u64::try_from(n).ok())).map(Lsn)
 }

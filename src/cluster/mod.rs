@@ -7,42 +7,29 @@ mod arbitrary;
 pub mod archive;
 pub mod archive_gaps;
 pub mod backup;
-pub mod bulletin;
-mod checkup;
-mod citus;
-mod client_uri;
 mod conn_url;
 pub mod defaults;
 mod dynamic;
 mod failover;
-mod failsafe;
 mod guard;
-mod haproxy;
 mod history;
-pub mod host;
-mod json;
+pub(crate) mod json;
 mod json_text;
 mod keys;
 mod lineage;
 mod load;
-mod local_string;
 mod logical_slots;
 mod member;
 mod member_id;
 mod member_json;
-mod member_status;
 pub mod membership;
 mod name_set;
 mod node;
 pub mod operation;
 mod peer;
-mod probe;
-mod progress;
-mod promote_signal;
 pub mod purpose;
 mod queries;
 mod schedule;
-pub mod sessions;
 mod sites;
 mod slot;
 mod slot_kind;
@@ -52,32 +39,20 @@ mod strict;
 mod sync;
 pub mod sync_list;
 mod tags;
-pub mod targets;
 mod timeline;
 mod upgrade_files;
 mod view;
-mod wal_sender;
 
-pub use bulletin::connect_command;
-pub use checkup::{
-    CertificateFile, Checkup, Disk, HostCheckup, HostProblem, HostProblemKind, ServerCheckup, ServiceCheckup, SlotUse,
-    Versions, VipCheckup,
-};
-pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
-pub use client_uri::{Application, Driver, Target, Via, client_uri, connection_string};
 pub use conn_url::conn_kwargs;
 pub use dynamic::Modes;
 pub use failover::{Failover, SwitchoverState};
-pub use failsafe::{FailsafeAnswer, FailsafeCall, FailsafeCallError};
 pub use guard::GuardState;
-pub use haproxy::{Haproxy, HaproxyConfig};
 pub use history::{History, HistoryLine};
 pub use json::compact as compact_json;
 pub use json_text::json_text;
 pub use keys::Keys;
 pub use lineage::{Branch, Lineage, SenderWal, TimelineOrigin, WalEnd, WalPosition};
 pub use load::{Groups, RawKey, groups_from_keys};
-pub use local_string::{Certificates, FIXED_LISTS, LocalString};
 pub use logical_slots::{
     CopyState, LogicalPlan, LogicalSlot, SlotCopies, SlotDefinition, SlotEntry, SlotRecord, SlotState,
 };
@@ -86,7 +61,6 @@ pub use member::{
     ScheduledRestartData,
 };
 pub use member_id::MemberId;
-pub use member_status::{AgentInfo, MemberStatus, PageStatus, ReplicationRow, Xlog};
 pub use name_set::NameSet;
 pub use node::{
     ArchiveAccess, CallbackEvent, CommitWait, ControlData, ControlState, DataDir, NodeStatus, Postmaster,
@@ -95,9 +69,6 @@ pub use node::{
 };
 pub use operation::Operation;
 pub use peer::{PeerStatus, WAL_PAGE};
-pub use probe::{ServerIdentity, ServerProbe, ServerState};
-pub use progress::{Progress, Work};
-pub use promote_signal::PromoteSignal;
 pub use schedule::ScheduleTime;
 pub use slot::{SlotCopy, SlotPlan, SlotProof, SlotReport, WantedSlot};
 pub use slot_kind::SlotKind;
@@ -108,7 +79,6 @@ pub use sync::SyncState;
 pub use timeline::{PublishedTimeline, TimelineState};
 pub use upgrade_files::{Milestone, RestoreDirectory, SavedRestore, SavedSwitch, SavedUpgrade, UpgradeFiles};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
-pub use wal_sender::{SenderProcess, SenderProgress, WalSender};
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};
 use serde::{Deserialize, Serialize};

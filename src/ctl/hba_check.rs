@@ -2,9 +2,10 @@
 
 use super::context::Context;
 use super::{CtlError, ask};
-use crate::cluster::{Checkup, Cluster};
+use crate::cluster::Cluster;
 use crate::config::hba::{Change, Review, Unlisted};
 use crate::net::Names;
+use crate::reports::Checkup;
 use crate::types::PgVersion;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;

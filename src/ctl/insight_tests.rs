@@ -1,5 +1,5 @@
 use super::tests::World;
-use crate::cluster::{Progress, Work};
+use crate::reports::{Progress, Work};
 use serde_json::{Value, json};
 
 fn json_of(world: &World, arguments: &str) -> (Value, Option<String>) {

@@ -3,8 +3,9 @@
 use super::ask;
 use super::context::Context;
 use super::groups::Clusters;
-use crate::cluster::{Member, PgState, Progress};
+use crate::cluster::{Member, PgState};
 pub use crate::diagnosis::units::progress as text;
+use crate::reports::Progress;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::time::Duration;

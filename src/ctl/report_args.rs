@@ -50,7 +50,7 @@ pub struct Dsn {
     pub uri: bool,
     /// Like --uri, but with the syntax, timeouts and keepalives of this driver
     #[arg(long)]
-    pub driver: Option<crate::cluster::Driver>,
+    pub driver: Option<crate::client_config::Driver>,
     /// Like --uri, but for the port whose sessions survive a switchover
     #[arg(long, conflicts_with = "role")]
     pub sessions: bool,

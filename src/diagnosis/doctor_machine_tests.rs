@@ -121,7 +121,7 @@ fn a_delayed_standby_is_broken_when_the_primary_retains_only_later_wal() {
             (status.replication_state, status.xlog.as_mut().unwrap().replayed_location) = (None, Some(Lsn(1_000_000)));
             server(w, 1).wal_bytes = Some(2_000_000);
             server(w, 0).slots =
-                vec![crate::cluster::SlotUse { name: "b".into(), held: Some(held), ..Default::default() }];
+                vec![crate::reports::SlotUse { name: "b".into(), held: Some(held), ..Default::default() }];
         })
     };
     assert_eq!(with_retained(7_000_000), [""; 0]);

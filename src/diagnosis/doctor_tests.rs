@@ -2,11 +2,12 @@
 mod machines;
 
 use super::*;
-use crate::cluster::{CertificateFile, Disk, Leader, MemberData, PgState, Revision, ServerCheckup, SlotUse, Status};
+use crate::cluster::{Leader, MemberData, PgState, Revision, Status};
 use crate::config::settings::SynchronousMode;
 use crate::dcs::{DcsError, StoreServer};
 use crate::ha::election::Obstacle;
 use crate::ha::forecast::{Candidate, Standstill};
+use crate::reports::{CertificateFile, Disk, ServerCheckup, SlotUse};
 use crate::types::Lsn;
 use serde_json::Map;
 

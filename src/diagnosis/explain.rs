@@ -2,10 +2,11 @@
 
 use super::succession::{loss, reason, successor};
 use super::units::span;
-use crate::cluster::{Cluster, ClusterView, Member, MemberStatus, Operation};
+use crate::cluster::{Cluster, ClusterView, Member, Operation};
 use crate::ha::explanation::Explanation;
 use crate::ha::forecast::{Candidate, Standstill, Succession};
 use crate::ha::site_loss::SiteLoss;
+use crate::reports::MemberStatus;
 use crate::types::Wall;
 use jiff::ZonedDateTime;
 use serde_json::{Map, Value, json};

@@ -1,9 +1,9 @@
 //! The requests behind the checks that both `patronictl doctor` and the agents make.
 
 use super::doctor::DcsReport;
-use crate::cluster::CertificateFile;
 use crate::dcs::Dcs;
 use crate::net::tls::shown_expiry;
+use crate::reports::CertificateFile;
 use std::time::Duration;
 
 /// Queries the servers of the DCS, and makes a test write.

@@ -1,7 +1,8 @@
 //! A response from a member's REST API.
 
-use crate::cluster::{MemberStatus, PeerStatus};
+use crate::cluster::PeerStatus;
 use crate::net::http::HttpResponse;
+use crate::reports::MemberStatus;
 use crate::types::Wall;
 use jiff::SignedDuration;
 use serde::de::DeserializeOwned;

@@ -42,7 +42,7 @@ pub fn span(length: Duration) -> String {
 
 /// Such as `base backup 1.0 MB of 2.0 MB (50%)`.
 #[must_use]
-pub fn progress(progress: &crate::cluster::Progress) -> String {
+pub fn progress(progress: &crate::reports::Progress) -> String {
     let done = format!("{} {}", progress.work.as_str(), bytes(progress.bytes));
     match (progress.total_bytes, progress.percent()) {
         (Some(total), Some(percent)) => format!("{done} of {} ({percent}%)", bytes(total)),

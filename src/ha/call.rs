@@ -1,13 +1,14 @@
 //! Pairs each [`Command`] whose outcome a rule reads with the type of its result.
 
 use super::{Command, Job, JobId, Outcome};
-use crate::cluster::host::HostTask;
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::{RestoreReport, RestoreTask, TaskState, UpgradeTask};
 use crate::cluster::{
-    ArchiveAccess, Cluster, FailsafeCall, History, NodeStatus, Operation, PeerStatus, PendingRestart, Revision,
-    SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineStart, TimelineState, Upstream,
+    ArchiveAccess, Cluster, History, NodeStatus, Operation, PeerStatus, PendingRestart, Revision, SenderWal, SlotPlan,
+    SlotReport, Status, SyncNames, SyncState, TimelineStart, TimelineState, Upstream,
 };
+use crate::reports::FailsafeCall;
+use crate::reports::host::HostTask;
 use crate::types::{Lsn, SystemId, Timeline};
 use serde_json::{Map, Value};
 use std::sync::Arc;

@@ -6,7 +6,8 @@
 //! - Rows are added and removed on all primaries at once. After the address of a primary has changed, that fails until
 //!   Citus has synchronized its metadata, so it is deferred to a later round.
 
-use crate::cluster::{Cluster, Member, NodeAddress, NodeRow, NodeStep, Role, host_and_port};
+use crate::cluster::{Cluster, Member, Role, host_and_port};
+use crate::reports::{NodeAddress, NodeRow, NodeStep};
 use std::collections::BTreeSet;
 
 /// The addresses that the coordinator should have for a group.

@@ -1,14 +1,15 @@
 //! The commands that the rules can issue, and their outcomes.
 
 use super::{Job, JobId};
-use crate::cluster::host::HostTask;
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::{RestoreReport, RestoreTask, TaskState, UpgradeTask};
 use crate::cluster::{
-    ArchiveAccess, CallbackEvent, Cluster, FailsafeAnswer, FailsafeCall, History, MemberData, NodeStatus, Operation,
-    PeerStatus, PendingRestart, Revision, Role, SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState,
-    TimelineStart, TimelineState, Upstream,
+    ArchiveAccess, CallbackEvent, Cluster, History, MemberData, NodeStatus, Operation, PeerStatus, PendingRestart,
+    Revision, Role, SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineStart, TimelineState,
+    Upstream,
 };
+use crate::reports::host::HostTask;
+use crate::reports::{FailsafeAnswer, FailsafeCall};
 use crate::types::{Lsn, Mono, SystemId, Timeline};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,9 @@
 //! How a stop continues after its signal. The job collects the facts and calls [`next_step`], which needs neither a
 //! cycle nor the DCS. docs/internals/rules.md has the same rules as a table.
 
+use crate::cluster::StopMode;
 use crate::cluster::archive::ARCHIVER_TIMEOUT;
-use crate::cluster::{StopMode, WalSender};
+use crate::reports::WalSender;
 use std::time::Duration;
 
 /// New clients wait through a shorter checkpoint, because the stop would end their sessions at once.

@@ -2,12 +2,13 @@
 
 use super::memory::FailsafeCaller;
 use super::{Command, JobEnd, JobReport, Memory, Outcome, PendingRequest};
-use crate::cluster::host::HostReport;
 use crate::cluster::operation::Restored;
 use crate::cluster::{
-    Cluster, GuardState, MemberTags, NodeStatus, PendingRestart, PgState, PromoteSignal, Readiness, Role, ServerFacts,
+    Cluster, GuardState, MemberTags, NodeStatus, PendingRestart, PgState, Readiness, Role, ServerFacts,
 };
 use crate::config::DynamicConfig;
+use crate::reports::PromoteSignal;
+use crate::reports::host::HostReport;
 use crate::types::{Mono, PgVersion, Wall};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 
 use super::pki::{self, Signer};
 use super::{MembershipError, Secrets, read};
-use crate::cluster::host::{HostReport, Order};
 use crate::cluster::membership::{Authority, Certificate, Enrolled, Membership, Phase, Rotated, Rotation};
+use crate::reports::host::{HostReport, Order};
 use crate::types::Wall;
 use crate::types::digest::random_hex;
 use serde::{Deserialize, Serialize};

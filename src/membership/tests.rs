@@ -3,12 +3,12 @@
 use super::join::{Applicant, Reception};
 use super::token::{DEFAULT_TTL, JoinToken};
 use super::*;
-use crate::cluster::host::{HostReport, HostWork};
 use crate::cluster::membership::{Enrolled, Membership, Phase, Ports, Rotated};
 use crate::cluster::operation::{OperationKind, OperationState, Rotate};
 use crate::cluster::{Cluster, Leader, Operation, Revision};
 use crate::config::yaml;
 use crate::ha::membership::{Me, Task, next_task, orders};
+use crate::reports::host::{HostReport, HostWork};
 use crate::types::Wall;
 use serde_json::Value;
 use std::sync::Arc;

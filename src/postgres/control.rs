@@ -6,12 +6,12 @@ use super::process::task_activity::Activity;
 use super::{Cancel, LeaderPoint, PgError, RewindEnd, ShutdownPoint, StartAs, mpp};
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
-    ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Readiness, Role, SenderProcess,
-    SenderProgress, SenderWal, ServerCheckup, ServerFacts, ServerProbe, SlotCopy, SlotPlan, SlotReport, StopMode,
-    SyncNames, TimelineStart, Upstream, WalFlush, WalSender, WantedSlot,
+    ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Readiness, Role, SenderWal,
+    ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, TimelineStart, Upstream, WalFlush, WantedSlot,
 };
 use crate::config::Settings;
 use crate::net::HttpOptions;
+use crate::reports::{SenderProcess, SenderProgress, ServerCheckup, ServerProbe, WalSender};
 use crate::types::{Lsn, PgVersion, Timeline};
 use async_trait::async_trait;
 use std::path::PathBuf;
@@ -142,7 +142,7 @@ pub trait PostgresControl: ServerAccess + CallbackControl + StopControl + DataCo
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError>;
 
     /// Whether the promotion of this postmaster has been requested, by this agent or an earlier one.
-    async fn promote_signal(&self, postmaster: Postmaster) -> Option<crate::cluster::PromoteSignal>;
+    async fn promote_signal(&self, postmaster: Postmaster) -> Option<crate::reports::PromoteSignal>;
 
     /// Whether [`Self::archive_placeholders`] should run, according to the last status. Does no I/O.
     fn placeholders_due(&self) -> bool;

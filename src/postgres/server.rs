@@ -30,10 +30,11 @@ use super::{
 };
 use crate::clock::Clock;
 use crate::cluster::{
-    ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Progress, Readiness, Role,
-    SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream,
+    ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Readiness, Role, SenderWal,
+    ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream,
 };
 use crate::config::Settings;
+use crate::reports::{Progress, ServerCheckup};
 use crate::types::{Lsn, PgVersion, Timeline};
 use async_trait::async_trait;
 use std::rc::Rc;
@@ -301,7 +302,7 @@ impl PostgresControl for Server {
         self.promotion.send(&self.instance, &self.timeline_files, timeline).await
     }
 
-    async fn promote_signal(&self, postmaster: Postmaster) -> Option<crate::cluster::PromoteSignal> {
+    async fn promote_signal(&self, postmaster: Postmaster) -> Option<crate::reports::PromoteSignal> {
         self.promotion.signal_of(&self.instance, postmaster).await
     }
 

@@ -12,9 +12,10 @@ use super::{
     uncancelled, upgrade,
 };
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
-use crate::cluster::{Postmaster, SenderProcess, SenderProgress, SlotCopy, StopMode, Upstream, WalSender, WantedSlot};
+use crate::cluster::{Postmaster, SlotCopy, StopMode, Upstream, WantedSlot};
 use crate::config::backup::Origin;
 use crate::net::HttpOptions;
+use crate::reports::{SenderProcess, SenderProgress, WalSender};
 use crate::types::{Lsn, Timeline};
 use async_trait::async_trait;
 use std::path::PathBuf;
@@ -176,7 +177,7 @@ impl OperationControl for Server {
         backup::restore::run((&self.instance, &self.control), task, activity, &cancel).await
     }
 
-    async fn probe_remote(&self, host: &str, port: u16) -> crate::cluster::ServerProbe {
+    async fn probe_remote(&self, host: &str, port: u16) -> crate::reports::ServerProbe {
         super::connection::remote_probe::probe(&self.instance, host, port).await
     }
 

@@ -6,7 +6,7 @@ use patroni::actors::messages::HearPrimary;
 use patroni::actors::peers::{PeerResponse, PeerTransport};
 use patroni::api::status::status;
 use patroni::api::{Facts, ForElection, Verdict};
-use patroni::cluster::FailsafeCall;
+use patroni::reports::FailsafeCall;
 use patroni::types::Mono;
 use serde_json::Value;
 use std::sync::Arc;

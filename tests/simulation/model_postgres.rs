@@ -8,8 +8,7 @@ use super::world::{Inner, World};
 use async_trait::async_trait;
 use patroni::cluster::{
     ArchiveAccess, CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster,
-    PromoteSignal, Readiness, Role, SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream,
-    WalFlush,
+    Readiness, Role, SenderWal, ServerFacts, SlotPlan, SlotReport, SyncNames, Upstream, WalFlush,
 };
 use patroni::config::Settings;
 use patroni::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
@@ -17,6 +16,7 @@ use patroni::postgres::{
     CallbackControl, Cancel, LeaderPoint, MonitorControl, PgError, PostgresControl, ServerAccess, SessionEnd,
     SlotControl, StartAs, SyncControl,
 };
+use patroni::reports::{PromoteSignal, ServerCheckup};
 use patroni::types::{Lsn, PgVersion, Timeline};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,11 +5,12 @@
 //! deadline.
 
 use super::{HearWorker, Shared};
-use crate::cluster::{Cluster, Groups, NodeStep, WorkerChange, WorkerEvent};
+use crate::cluster::{Cluster, Groups};
 use crate::config::Citus;
 use crate::ha::citus_nodes::{GroupNodes, Hold, has_primary, steps, suspend};
 use crate::postgres::mpp::NodeTable;
 use crate::postgres::{CitusControl, PgError};
+use crate::reports::{NodeStep, WorkerChange, WorkerEvent};
 use crate::sys::Alarm;
 use crate::types::Mono;
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! Notifications from the leader of a worker group to the leader of the coordinator.
 
 use super::Shared;
-use crate::cluster::{WorkerChange, WorkerEvent};
+use crate::reports::{WorkerChange, WorkerEvent};
 use crate::types::address::api_endpoint;
 use std::sync::Arc;
 use std::time::Duration;

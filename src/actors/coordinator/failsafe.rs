@@ -3,9 +3,10 @@
 
 use super::Coordinator;
 use crate::actors::messages::{HearPrimary, Verdict};
-use crate::cluster::{FailsafeCall, Role};
+use crate::cluster::Role;
 use crate::ha::Command;
 use crate::ha::memory::FailsafeCaller;
+use crate::reports::FailsafeCall;
 use crate::types::Mono;
 use actix::Handler;
 

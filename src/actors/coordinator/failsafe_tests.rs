@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::actors::messages::{HearPrimary, Verdict};
-use crate::cluster::{FailsafeAnswer, FailsafeCall, Leader, Postmaster, Role};
+use crate::cluster::{Leader, Postmaster, Role};
 use crate::dcs::DcsError;
+use crate::reports::{FailsafeAnswer, FailsafeCall};
 use crate::types::Lsn;
 use std::sync::Mutex;
 
@@ -29,7 +30,7 @@ impl Fixture {
 
     fn server(&mut self, role: Role, standby: bool) {
         self.report.role = role;
-        self.report.promote_signal = (role == Role::Promoted).then_some(crate::cluster::PromoteSignal::Pending);
+        self.report.promote_signal = (role == Role::Promoted).then_some(crate::reports::PromoteSignal::Pending);
         self.report.facts.postmaster = Some(Postmaster { pid: 100, start_ticks: 1 });
         self.report.facts.recovery_files = standby;
     }

@@ -1,7 +1,6 @@
 //! The agent's own description for the rules, built from its settings and the address that the server listens on.
 
 use crate::cluster::MemberTags;
-use crate::cluster::host::HostReport;
 use crate::cluster::membership::Ports;
 use crate::config::Settings;
 use crate::config::python::truth;
@@ -10,6 +9,7 @@ use crate::dcs::raft::RaftSettings;
 use crate::ha::Me;
 use crate::postgres::configuration::restore_gate;
 use crate::postgres::connection::listening::Listening;
+use crate::reports::host::HostReport;
 use crate::types::address::{netloc, split_host_port};
 use serde_json::{Map, Value};
 

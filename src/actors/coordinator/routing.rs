@@ -189,7 +189,7 @@ pub(super) fn timeout_outcome(command: &Command) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::FailsafeCall;
+    use crate::reports::FailsafeCall;
 
     #[test]
     fn calls_in_fail_safe_mode_have_their_time_whatever_retry_timeout_is() {

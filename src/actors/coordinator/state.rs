@@ -3,9 +3,9 @@
 use super::schedule::Schedule;
 use crate::actors::config_store::Conditions;
 use crate::clock::Clock;
-use crate::cluster::host::HostReport;
 use crate::cluster::{ClusterConfig, Postmaster};
 use crate::ha::{JobEnd, Me};
+use crate::reports::host::HostReport;
 use crate::sys::Alarm;
 use crate::types::{Lsn, Mono};
 use actix::SpawnHandle;

@@ -6,12 +6,13 @@ use crate::actors::messages::{
     ApiServed, Ask, ClusterLoaded, Executed, Observed, SettingsChanged, StatusResponse, Wake,
 };
 use crate::api::Snapshot;
-use crate::cluster::{Cluster, FailsafeAnswer, FailsafeCall, NodeStatus, Revision};
+use crate::cluster::{Cluster, NodeStatus, Revision};
 use crate::fencing::NoFence;
 use crate::ha::{
     Command, CycleResult, Decision, Job, JobEnd, JobId, JobResult, LogLine, Outcome, Request, Response, ResponseKind,
     ServerReport,
 };
+use crate::reports::{FailsafeAnswer, FailsafeCall};
 use crate::test_settings::settings;
 use crate::types::Wall;
 use actix::{Addr, Handler};

@@ -1,8 +1,8 @@
 //! The monitor's part of GET /doctor. One checkup runs at a time, and concurrent requests share its result.
 
 use super::PostgresMonitor;
-use crate::cluster::ServerCheckup;
 use crate::postgres::MonitorControl;
+use crate::reports::ServerCheckup;
 use crate::types::Mono;
 use actix::{Context, Handler, Message};
 use std::cell::{Cell, RefCell};

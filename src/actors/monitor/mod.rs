@@ -9,10 +9,11 @@ use super::messages::{AskStatus, QueryStatus, StatusOutcome, StatusResponse, Tim
 use super::monitor::checkup::Waiters;
 use crate::api::Freshness;
 use crate::clock::Clock;
-use crate::cluster::{NodeStatus, ServerCheckup};
+use crate::cluster::NodeStatus;
 use crate::ha::sync::stalls::Stalls;
 use crate::ha::sync::waits::Waits;
 use crate::postgres::{MonitorControl, PgError};
+use crate::reports::ServerCheckup;
 use crate::types::Mono;
 use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, SpawnHandle};
 use std::rc::Rc;

@@ -4,8 +4,9 @@ pub mod http;
 
 use super::messages::{Execute, Executed};
 use crate::clock::Clock;
-use crate::cluster::{FailsafeAnswer, MemberId, Operation, PeerStatus};
+use crate::cluster::{MemberId, Operation, PeerStatus};
 use crate::ha::{Command, Outcome};
+use crate::reports::FailsafeAnswer;
 use crate::types::Lsn;
 use crate::types::address::api_endpoint;
 use actix::{Actor, Context, Handler, Message};

@@ -19,11 +19,7 @@ use crate::clients;
 use crate::clock::Clock;
 use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
 use crate::cluster::membership::Membership;
-use crate::cluster::sessions::{Listing, SessionInfo};
-use crate::cluster::{
-    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, Operation, PeerStatus, Progress, Revision, Role, ServerCheckup,
-    ServerProbe, WorkerChange, WorkerEvent,
-};
+use crate::cluster::{Cluster, Groups, NodeStatus, Operation, PeerStatus, Revision, Role};
 use crate::config::DynamicConfig;
 use crate::config::hba::LoadedRules;
 use crate::config::settings::{VerifyClient, WatchdogMode};
@@ -37,6 +33,8 @@ use crate::net::HttpResponse;
 use crate::postgres::PgError;
 use crate::postgres::backup::{Repository, jobs, kept};
 use crate::postgres::instance::Instance;
+use crate::reports::sessions::{Listing, SessionInfo};
+use crate::reports::{Checkup, FailsafeCall, Progress, ServerCheckup, ServerProbe, WorkerChange, WorkerEvent};
 use crate::sys::watchdog::Standing;
 use crate::types::Mono;
 use actix::Recipient;

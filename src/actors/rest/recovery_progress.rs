@@ -2,8 +2,9 @@
 //! the segment.
 
 use crate::api::Snapshot;
-use crate::cluster::{ControlData, PgState, Progress, Work};
+use crate::cluster::{ControlData, PgState};
 use crate::postgres::process::titles::replayed_segment;
+use crate::reports::{Progress, Work};
 use crate::sys;
 use crate::types::Lsn;
 

@@ -7,10 +7,7 @@ use crate::api::{Freshness, MemberRequest, Snapshot, Verdict};
 use crate::clock::Clock;
 use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
 use crate::cluster::membership::Membership;
-use crate::cluster::sessions::{Listing, SessionInfo};
-use crate::cluster::{
-    Checkup, Cluster, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, ServerProbe, WorkerEvent,
-};
+use crate::cluster::{Cluster, Groups, NodeStatus, PeerStatus, Revision};
 use crate::config::hba::LoadedRules;
 use crate::dcs::{DcsError, FailoverRequest};
 use crate::diagnosis::doctor::DcsReport;
@@ -18,6 +15,8 @@ use crate::diagnosis::incident::Note;
 use crate::ha::explanation::Explanation;
 use crate::ha::{Request, Response};
 use crate::net::HttpResponse;
+use crate::reports::sessions::{Listing, SessionInfo};
+use crate::reports::{Checkup, FailsafeCall, Progress, ServerProbe, WorkerEvent};
 use crate::test_settings::settings;
 use crate::types::Wall;
 use actix::Addr;

@@ -2,13 +2,11 @@
 
 use super::scripted_postgres::{ScriptedPostgres, not_scripted};
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
-use crate::cluster::{
-    ControlState, Postmaster, SenderProcess, SenderProgress, ServerProbe, SlotCopy, StopMode, Upstream, WalSender,
-    WantedSlot,
-};
+use crate::cluster::{ControlState, Postmaster, SlotCopy, StopMode, Upstream, WantedSlot};
 use crate::net::HttpOptions;
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{Cancel, DataControl, OperationControl, PgError, RewindEnd, ShutdownPoint, StartAs, StopControl};
+use crate::reports::{SenderProcess, SenderProgress, ServerProbe, WalSender};
 use crate::types::{Lsn, Timeline};
 use async_trait::async_trait;
 use std::path::PathBuf;

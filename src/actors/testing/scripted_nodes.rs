@@ -1,8 +1,8 @@
 //! A node table for the actor tests. A transaction changes a copy, which replaces the table on commit.
 
-use crate::cluster::{NodeRow, NodeStep};
 use crate::postgres::mpp::NodeTable;
 use crate::postgres::{CitusControl, PgError};
+use crate::reports::{NodeRow, NodeStep};
 use async_trait::async_trait;
 use std::cell::RefCell;
 use std::rc::Rc;

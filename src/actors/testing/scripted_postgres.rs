@@ -2,14 +2,14 @@
 
 use crate::cluster::{
     ArchiveAccess, CallbackEvent, ControlData, ControlState, DataDir, History, NodeStatus, PendingRestart, Postmaster,
-    Readiness, Role, SenderWal, ServerCheckup, ServerFacts, SlotPlan, SlotReport, SyncNames, TimelineStart, Upstream,
-    WalFlush,
+    Readiness, Role, SenderWal, ServerFacts, SlotPlan, SlotReport, SyncNames, TimelineStart, Upstream, WalFlush,
 };
 use crate::config::Settings;
 use crate::postgres::{
     CallbackControl, Cancel, LeaderPoint, MonitorControl, PgError, PostgresControl, ServerAccess, SlotControl, StartAs,
     SyncControl,
 };
+use crate::reports::ServerCheckup;
 use crate::types::{Lsn, Mono, PgVersion, Timeline};
 use async_trait::async_trait;
 use std::cell::{Cell, RefCell};
@@ -323,8 +323,8 @@ impl PostgresControl for ScriptedPostgres {
         Ok(())
     }
 
-    async fn promote_signal(&self, _: Postmaster) -> Option<crate::cluster::PromoteSignal> {
-        self.was_called("promote").then_some(crate::cluster::PromoteSignal::Pending)
+    async fn promote_signal(&self, _: Postmaster) -> Option<crate::reports::PromoteSignal> {
+        self.was_called("promote").then_some(crate::reports::PromoteSignal::Pending)
     }
 
     async fn pre_promote(&self, mut cancel: Cancel) -> Result<(), PgError> {

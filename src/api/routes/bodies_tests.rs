@@ -1,9 +1,10 @@
 //! Every request body is either parsed or rejected.
 
 use super::bodies::{Action, SwitchoverRequest, reinitialization, restart};
-use crate::cluster::{FailsafeCall, PeerStatus};
+use crate::cluster::PeerStatus;
 use crate::config::{self, DynamicConfig};
 use crate::ha::Request;
+use crate::reports::FailsafeCall;
 use crate::types::Wall;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};

@@ -4,7 +4,7 @@ use super::{Call, Refusal};
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::{Reply, Verdict};
-use crate::cluster::FailsafeCall;
+use crate::reports::FailsafeCall;
 use actix_web::web::Payload;
 
 /// GET: the members that a primary without DCS access must call, as last read from the DCS. 502 without a `failsafe`

@@ -61,7 +61,7 @@ pub async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
 
 /// GET /targets. After an error, Prometheus keeps the targets that it has.
 pub async fn targets(call: &Call<'_>) -> Result<Reply, Refusal> {
-    Ok(Reply::json(200, &crate::cluster::targets::targets(&*latest(call).await?, &call.snapshot.settings.scope)))
+    Ok(Reply::json(200, &crate::client_config::targets::targets(&*latest(call).await?, &call.snapshot.settings.scope)))
 }
 
 /// GET /metrics.

@@ -38,10 +38,10 @@ use super::tls::Secured;
 use super::ui::collect::Collector;
 use super::ui::origin;
 use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, health, lenient, own_metrics, status};
-use crate::cluster::WorkerEvent;
 use crate::cluster::{MemberId, NodeStatus, PgState, Role};
 use crate::config::settings::RestApi;
 use crate::ha::{Request, Response, ResponseKind};
+use crate::reports::WorkerEvent;
 use crate::sys::disk_probe::WAL_DISK;
 use actix_web::http::{Method, header};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -139,7 +139,7 @@ pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<
 /// The head of the response to a watcher.
 pub fn stream_head(app: &App) -> HttpResponse {
     let (extra, server) = headers(&app.gateway.snapshot().settings.restapi);
-    let reply = Reply { content_type: Some(crate::cluster::bulletin::CONTENT_TYPE), ..Reply::bare(200) };
+    let reply = Reply { content_type: Some(crate::reports::bulletin::CONTENT_TYPE), ..Reply::bare(200) };
     reply.into_response(&extra, server.as_deref())
 }
 

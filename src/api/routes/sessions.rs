@@ -3,7 +3,7 @@
 use super::{Call, Refusal};
 use crate::api::Reply;
 use crate::api::allowlist::MembersCount;
-use crate::cluster::sessions::Listing;
+use crate::reports::sessions::Listing;
 
 /// It needs the login, because it names users and addresses, and a check runs statements in their sessions.
 pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {

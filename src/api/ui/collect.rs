@@ -3,12 +3,13 @@
 use super::cache::{Cache, Timing};
 use super::{origin, overview};
 use crate::api::{Facts, Freshness, Gateway, MemberRequest, facts, status};
-use crate::cluster::{Cluster, Groups, Member, MemberStatus, PageStatus};
+use crate::cluster::{Cluster, Groups, Member};
 use crate::dcs::raft::quorum::Quorum;
 use crate::diagnosis::doctor::DcsReport;
 use crate::diagnosis::incident::{FindingReports, incidents};
 use crate::diagnosis::response::Response;
 use crate::net::HttpResponse;
+use crate::reports::{MemberStatus, PageStatus};
 use crate::types::Mono;
 use futures_util::future::join_all;
 use parking_lot::Mutex;

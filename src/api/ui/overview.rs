@@ -3,8 +3,9 @@
 //! Fields are picked one by one: connection strings and the values of parameters may hold passwords.
 
 use super::origin;
-use crate::cluster::{Cluster, ClusterView, Driver, MemberStatus, MemberTags, MemberView, PeerStatus};
-use crate::cluster::{ReplicationRow, connection_string};
+use crate::client_config::Driver;
+use crate::client_config::connection_string;
+use crate::cluster::{Cluster, ClusterView, MemberTags, MemberView, PeerStatus};
 use crate::diagnosis::backups::BackupStatus;
 use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, MemberReport, Severity};
 use crate::diagnosis::response::Response;
@@ -13,6 +14,8 @@ use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Succession, succession};
 use crate::ha::site_loss::{SiteLoss, Voters, site_losses};
 use crate::ha::sync::appearance;
+use crate::reports::MemberStatus;
+use crate::reports::ReplicationRow;
 use crate::types::{Lsn, Wall};
 use clap::ValueEnum;
 use serde_json::{Value, json};
@@ -75,7 +78,7 @@ pub fn group(
         "group": number,
         "leader": cluster.leader_name(),
         "position": position.0,
-        "connect": crate::cluster::connect_command(cluster),
+        "connect": crate::reports::connect_command(cluster),
         "uri": connection_string(cluster, Driver::Libpq),
         "drivers": Driver::value_variants().iter().filter_map(for_driver).collect::<Vec<_>>(),
         "paused": view.pause,

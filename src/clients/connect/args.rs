@@ -1,8 +1,8 @@
 //! The options of `patroni connect`, and what follows from them.
 
+use crate::client_config::{Application, Certificates, Driver, LocalString, Target, Via};
 use crate::clients::view::ClientSettings;
 use crate::cluster::membership::API_PORT;
-use crate::cluster::{Application, Certificates, Driver, LocalString, Target, Via};
 use crate::config::hba::{Network, Unlisted};
 use crate::config::loose;
 use crate::config::settings::{Balance, Proxy};

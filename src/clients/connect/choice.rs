@@ -5,7 +5,7 @@ use crate::clients::remote;
 use crate::clients::routes::{Routes, Server};
 use crate::clients::view::ClientSettings;
 use crate::cluster::Role;
-use crate::cluster::bulletin::{Bulletin, Listed};
+use crate::reports::bulletin::{Bulletin, Listed};
 use crate::types::Mono;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use super::memory::Memory;
 use crate::clients::metrics::RESPONDING;
 use crate::clients::proxy::Shared;
 use crate::clients::routes::{Routes, Server};
-use crate::cluster::bulletin::Bulletin;
+use crate::reports::bulletin::Bulletin;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io::ErrorKind;

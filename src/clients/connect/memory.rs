@@ -1,9 +1,9 @@
 //! What `patroni connect` remembers across its restarts.
 
 use super::args::ConnectArguments;
-use crate::cluster::Certificates;
-use crate::cluster::bulletin::Listed;
+use crate::client_config::Certificates;
 use crate::cluster::operation::RemoteServer;
+use crate::reports::bulletin::Listed;
 use crate::sys::durable;
 use crate::types::digest::{hex, sha256};
 use serde::{Deserialize, Serialize};

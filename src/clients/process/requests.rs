@@ -3,7 +3,7 @@
 use super::channel::{self, REQUEST, SLOTS};
 use crate::clients::proxy::Shared;
 use crate::clients::sessions::protocol::startup::CancelKey;
-use crate::cluster::sessions::SessionInfo;
+use crate::reports::sessions::SessionInfo;
 use crate::types::Mono;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};

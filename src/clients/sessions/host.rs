@@ -1,10 +1,10 @@
 //! What the session port needs from the proxy around it.
 
 use super::protocol::startup::CancelKey;
-use crate::cluster::sessions::Obstacle;
 use crate::config::hba::{Login, Transport};
 use crate::net::IdleConnections;
 use crate::postgres::connection::conninfo::Conninfo;
+use crate::reports::sessions::Obstacle;
 use crate::types::Mono;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use super::protocol::scram::Keys;
 use super::protocol::tracker::Tracker;
 use super::registry::Entry;
 use super::state::{Catalog, State, StateError};
-use crate::cluster::sessions::{Obstacle, Reason};
+use crate::reports::sessions::{Obstacle, Reason};
 use crate::types::Mono;
 use std::collections::BTreeSet;
 use std::io;

@@ -9,7 +9,7 @@ use super::protocol::startup::{self, CancelKey};
 use super::registry::{Group, Registry};
 use super::state::Catalog;
 use super::verifiers::Verifiers;
-use crate::cluster::sessions::{Reason, SessionInfo};
+use crate::reports::sessions::{Reason, SessionInfo};
 use crate::types::Mono;
 use openssl::ssl::Ssl;
 use std::cell::RefCell;

@@ -2,7 +2,7 @@
 
 use super::host::Target;
 use super::protocol::startup::CancelKey;
-use crate::cluster::sessions::SessionInfo;
+use crate::reports::sessions::SessionInfo;
 use crate::types::Mono;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;

@@ -6,7 +6,7 @@
 use super::backend::{Backend, Batch, Defaults, Failure, OWN_STATEMENT};
 use super::protocol::frames::{Fields, Malformed};
 use super::protocol::sql;
-use crate::cluster::sessions::{Obstacle, Reason};
+use crate::reports::sessions::{Obstacle, Reason};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -1,6 +1,6 @@
 //! Warnings about the member that would take over, and the wait for its replay. Nothing here refuses a switchover.
 
-use crate::cluster::{Checkup, Cluster, Member, PeerStatus};
+use crate::cluster::{Cluster, Member, PeerStatus};
 use crate::ctl::ask;
 use crate::ctl::context::Context;
 use crate::dcs::FailoverRequest;
@@ -9,6 +9,7 @@ use crate::diagnosis::handover;
 use crate::diagnosis::response::Response;
 use crate::diagnosis::units::bytes;
 use crate::ha::election::Request;
+use crate::reports::Checkup;
 use std::time::Duration;
 
 /// The checks delay a switchover by at most this time.

@@ -1,6 +1,6 @@
 //! `patronictl doctor`.
 
-use crate::cluster::{CertificateFile, Checkup, Cluster, HostCheckup};
+use crate::cluster::Cluster;
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::console::Console;
@@ -15,6 +15,7 @@ use crate::diagnosis::response::Response;
 use crate::ha::forecast::succession;
 use crate::ha::site_loss::site_losses;
 use crate::net::tls::{Holds, expiry};
+use crate::reports::{CertificateFile, Checkup, HostCheckup};
 use futures_util::future::join_all;
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! `patronictl dsn`.
 
-use crate::cluster::targets::scrape_config;
-use crate::cluster::{Application, Driver, Haproxy, Target, Via, host_and_port};
+use crate::client_config::targets::scrape_config;
+use crate::client_config::{Application, Driver, Haproxy, Target, Via};
+use crate::cluster::host_and_port;
 use crate::ctl::CtlError;
 use crate::ctl::context::Context;
 use crate::ctl::report_args::Dsn;

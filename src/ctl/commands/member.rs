@@ -84,7 +84,7 @@ async fn remove(
     context.console.line(&format!("{name} was removed."));
     if let Some(entry) = entry.filter(|entry| !entry.is_witness()) {
         if !entry.is_reporting() {
-            context.console.line(&format!("{} that name it must be printed again.", crate::cluster::FIXED_LISTS));
+            context.console.line(&format!("{} that name it must be printed again.", crate::client_config::FIXED_LISTS));
         }
         let cluster = context.load(scope).await?;
         let authority = if rest.authority.is_some() { " and `patronictl rotate certificates --authority`" } else { "" };

@@ -1,8 +1,9 @@
 //! `patronictl member set`.
 
 use super::{config, operation};
+use crate::client_config::FIXED_LISTS;
 use crate::cluster::purpose::{MemberRole, Purpose, PurposeChange};
-use crate::cluster::{Cluster, FIXED_LISTS, STRICT_FROM};
+use crate::cluster::{Cluster, STRICT_FROM};
 use crate::ctl::context::Context;
 use crate::ctl::member_args::Member;
 use crate::ctl::{CtlError, config_check};

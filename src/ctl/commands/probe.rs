@@ -1,8 +1,9 @@
 //! What `demote-cluster` and `promote-cluster` find on the remote servers before they ask for confirmation.
 
-use crate::cluster::{Cluster, ServerProbe, slot_name};
+use crate::cluster::{Cluster, slot_name};
 use crate::ctl::context::Context;
 use crate::diagnosis::units::bytes;
+use crate::reports::ServerProbe;
 use crate::types::Lsn;
 use hyper::Method;
 use serde::Deserialize;
@@ -81,7 +82,7 @@ fn findings(probed: &Probed, system_id: Option<&str>, demotes: bool, slot: Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{ServerIdentity, ServerState};
+    use crate::reports::{ServerIdentity, ServerState};
     use crate::types::Timeline;
 
     #[test]

@@ -1,11 +1,11 @@
 //! `patronictl sessions`, and the part of `switchover --dry-run` that concerns the session port.
 
 use crate::cluster::Member;
-use crate::cluster::sessions::{Listing, SessionInfo};
 use crate::ctl::context::Context;
 use crate::ctl::output::Rows;
 use crate::ctl::report_args::Sessions;
 use crate::ctl::{CtlError, ask};
+use crate::reports::sessions::{Listing, SessionInfo};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;

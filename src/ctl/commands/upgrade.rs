@@ -2,13 +2,14 @@
 
 use super::operation::{self, confirm};
 use crate::cluster::operation::{Direction, Participant, Upgrade, UpgradeStep};
-use crate::cluster::{Checkup, Cluster, Operation};
+use crate::cluster::{Cluster, Operation};
 use crate::ctl::context::Context;
 use crate::ctl::output::ReportFormat;
 use crate::ctl::{CtlError, ask, operation_args};
 use crate::diagnosis::doctor::stale_indexes;
 use crate::diagnosis::units::bytes;
 use crate::ha::permanent_slots;
+use crate::reports::Checkup;
 use hyper::Method;
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,6 @@
 //! `patronictl wait`.
 
-use crate::cluster::{Cluster, Member, MemberStatus};
+use crate::cluster::{Cluster, Member};
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, TIMEOUT};
 use crate::ctl::context::Context;
@@ -10,6 +10,7 @@ use crate::diagnosis::response::Response;
 use crate::diagnosis::succession::{reason, successor};
 use crate::ha::forecast::{Standstill, succession};
 use crate::ha::operation::is_in_service;
+use crate::reports::MemberStatus;
 use std::time::Duration;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;

@@ -2,9 +2,10 @@
 
 use super::defaults::least_wal_limit;
 use super::{Check, ClusterReport, Findings, MemberReport};
-use crate::cluster::host::AdoptionCheckup;
 use crate::cluster::membership::{Membership, WAL_LIMIT};
-use crate::cluster::{ServerCheckup, slot_name};
+use crate::cluster::slot_name;
+use crate::reports::ServerCheckup;
+use crate::reports::host::AdoptionCheckup;
 
 pub const CLIENT_CA_REMEDY: &str = "Give the members certificates from the clients' CA. Never use a file with both \
     CAs: a certificate from either would log in under its common name";
@@ -101,7 +102,7 @@ mod tests {
     use super::super::tests::{server, set_status, sick};
     use super::*;
     use crate::cluster::membership::{Enrolled, Ports};
-    use crate::cluster::{Disk, SlotUse};
+    use crate::reports::{Disk, SlotUse};
     use serde_json::json;
 
     fn slot(name: &str, held: u64) -> SlotUse {

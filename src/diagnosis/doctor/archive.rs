@@ -1,10 +1,10 @@
 //! Checks that WAL is archived, and that the archive has no gap.
 
 use super::{Check, ClusterReport, Findings, Severity};
-use crate::cluster::ServerCheckup;
 use crate::cluster::archive::ArchiveGap;
 use crate::cluster::archive_gaps;
 use crate::diagnosis::units::span;
+use crate::reports::ServerCheckup;
 use std::time::Duration;
 
 const STALL_CRITICAL: Duration = Duration::from_secs(300);

@@ -2,10 +2,10 @@
 //! is the operator's choice.
 
 use super::{Check, ClusterReport, Findings};
-use crate::cluster::ServerCheckup;
 use crate::cluster::defaults::{KEEPALIVES, RECOVERY_LIMIT, SHORT_TTL, memory_sizes, timing, wal_sizes};
 use crate::cluster::membership::{Membership, WAL_LIMIT, wal_limit};
 use crate::ha::{WatchdogReport, short_leases};
+use crate::reports::ServerCheckup;
 
 pub(super) fn examine(report: &ClusterReport<'_>, membership: &Membership, out: &mut Findings) {
     let Some(config) = report.cluster.config.as_ref() else { return };

@@ -1,8 +1,8 @@
 //! Checks whether each host can serve the databases as the leader's does, and runs the versions that are installed.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
-use crate::cluster::{HostCheckup, HostProblemKind as Kind};
 use crate::diagnosis::units::server_version;
+use crate::reports::{HostCheckup, HostProblemKind as Kind};
 use std::collections::BTreeSet;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
@@ -126,7 +126,7 @@ fn installed(member: &MemberReport<'_>, out: &mut Findings) {
 mod tests {
     use super::super::tests::{server, sick};
     use super::*;
-    use crate::cluster::{HostProblem, Versions};
+    use crate::reports::{HostProblem, Versions};
     use crate::types::PgVersion;
 
     fn found(hosts: [&HostCheckup; 2]) -> Vec<String> {

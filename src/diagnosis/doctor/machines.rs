@@ -1,8 +1,8 @@
 //! Checks clocks, DCS latency, disks, certificates and watchdogs.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
-use crate::cluster::{CertificateFile, Checkup, Disk};
 use crate::diagnosis::units::{bytes, span};
+use crate::reports::{CertificateFile, Checkup, Disk};
 use std::time::Duration;
 
 /// Seconds by which clocks may differ.

@@ -1,10 +1,11 @@
 //! Checks the leader, the members, replication, failover readiness and versions.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
-use crate::cluster::{HistoryLine, MemberStatus, ReplicationFault, slot_name};
+use crate::cluster::{HistoryLine, ReplicationFault, slot_name};
 use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::bytes;
 use crate::ha::forecast::Standstill;
+use crate::reports::MemberStatus;
 use crate::types::{Lsn, Timeline, Wall};
 use std::collections::BTreeMap;
 use std::time::Duration;

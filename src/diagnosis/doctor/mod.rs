@@ -29,10 +29,11 @@ pub use host::takeover_warnings;
 pub use service::Commits;
 
 use super::response::{Response, by_date, exact};
-use crate::cluster::{Checkup, Cluster, Member, MemberStatus};
+use crate::cluster::{Cluster, Member};
 use crate::config::DynamicConfig;
 use crate::ha::forecast::Succession;
 use crate::ha::site_loss::SiteLoss;
+use crate::reports::{Checkup, MemberStatus};
 use crate::types::Wall;
 use indexmap::{IndexMap, IndexSet};
 use serde::Serialize;
@@ -128,7 +129,7 @@ pub struct MemberReport<'a> {
     /// The response to GET /doctor; `None` if the agent does not support it.
     pub checkup: Option<Checkup>,
     /// The certificate that its REST API presents; `None` without TLS.
-    pub shown: Option<crate::cluster::CertificateFile>,
+    pub shown: Option<crate::reports::CertificateFile>,
     /// The lower and upper bound of its clock offset from ours, in seconds.
     pub clock: Option<(f64, f64)>,
 }
@@ -194,7 +195,7 @@ pub struct ClusterReport<'a> {
     /// The state of the DCS itself.
     pub dcs: DcsReport,
     /// Certificates of `patronictl` itself.
-    pub own_certificates: Vec<crate::cluster::CertificateFile>,
+    pub own_certificates: Vec<crate::reports::CertificateFile>,
     pub now: Wall,
 }
 

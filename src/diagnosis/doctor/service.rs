@@ -1,9 +1,9 @@
 //! Checks whether applications can log in and commit.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
-use crate::cluster::MemberStatus;
 use crate::config::settings::{STRICT_REMEDY, SynchronousMode};
 use crate::ha::sync::names;
+use crate::reports::MemberStatus;
 use serde::Serialize;
 
 const BLOCKS_DIRECT_CLIENTS: &str =

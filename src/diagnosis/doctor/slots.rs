@@ -1,10 +1,11 @@
 //! Checks what replication slots retain, and whether they survive a failover.
 
 use super::{Check, ClusterReport, Findings, MemberReport};
-use crate::cluster::{SlotUse, slot_name};
+use crate::cluster::slot_name;
 use crate::config::settings::STRICT_PLACEHOLDER_NAME;
 use crate::diagnosis::units::bytes;
 use crate::ha::permanent_slots;
+use crate::reports::SlotUse;
 
 /// Bytes of WAL that a slot may retain.
 const WAL_WARNING: u64 = 1 << 30;

@@ -1,7 +1,7 @@
 //! Checks whether each member would start again, and would post to the webhook as the leader.
 
 use super::{Check, ClusterReport, Findings};
-use crate::cluster::host::StartupCheckup;
+use crate::reports::host::StartupCheckup;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let servers = || report.members.iter().filter_map(|it| Some((it.name(), &it.checkup.as_ref()?.server)));

@@ -1,7 +1,7 @@
 //! The virtual IP address: one member has it, and another can take it.
 
 use super::{Check, ClusterReport, Findings, Severity};
-use crate::cluster::VipCheckup;
+use crate::reports::VipCheckup;
 
 const CHECK: Check = Check::VirtualIp;
 

@@ -7,11 +7,11 @@ mod rotation;
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::host::{HostReport, HostWork, Order};
 use crate::cluster::membership::{Certificate, Enrolled, Membership, Ports};
 use crate::cluster::operation::{OperationKind, OperationState, abridged};
 use crate::cluster::{Cluster, Operation};
 use crate::config::DynamicConfig;
+use crate::reports::host::{HostReport, HostWork, Order};
 use crate::types::Wall;
 use std::time::Duration;
 

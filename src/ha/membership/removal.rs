@@ -2,13 +2,13 @@
 //! is revoked after that, so that it can still read that it has to stop.
 
 use super::{Me, NO_LEADER, Step, Task, global, lagging};
-use crate::cluster::host::HostWork;
 use crate::cluster::membership::{Enrolled, Membership};
 use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalStep};
 use crate::cluster::{Cluster, Member, Operation, PgState, STRICT_FROM, slot_name};
 use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::refusal::MembershipRefusal;
+use crate::reports::host::HostWork;
 use std::time::Duration;
 
 /// The first state, or the reason for a refusal.

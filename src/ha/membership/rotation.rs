@@ -2,12 +2,12 @@
 //! so any two members accept each other at any time.
 
 use super::{Me, NO_LEADER, Step, Task};
-use crate::cluster::host::HostWork;
 use crate::cluster::membership::{Enrolled, Membership, Phase, Rotated, Rotation};
 use crate::cluster::operation::{OperationKind, OperationState, Rotate};
 use crate::cluster::{Cluster, Operation};
 use crate::config::DynamicConfig;
 use crate::ha::refusal::MembershipRefusal;
+use crate::reports::host::HostWork;
 use crate::types::Wall;
 
 /// The first state, or the reason for a refusal.

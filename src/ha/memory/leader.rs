@@ -1,6 +1,6 @@
 //! The state of a member that holds the leader lock, or competes for it.
 
-use crate::cluster::FailsafeCall;
+use crate::reports::FailsafeCall;
 use crate::types::{Lsn, Mono, Timeline, UnchangedLsn};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,12 @@
 //! The checks before a switch between two clusters, and its first record. The steps are in `rules::operation::switch`.
 
 use crate::cluster::operation::{OperationState, OtherCluster, Side, Switch, SwitchStep};
-use crate::cluster::{Cluster, NodeStatus, ServerProbe, SlotKind, slot_name};
+use crate::cluster::{Cluster, NodeStatus, SlotKind, slot_name};
 use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::permanent_slots::{fits_cluster, is_valid_name, kind};
 use crate::ha::refusal::SwitchRefusal;
+use crate::reports::ServerProbe;
 
 /// The most WAL that the target may have left to replay. Writes stop for as long as that takes.
 const MAX_LAG: u64 = 16 << 20;

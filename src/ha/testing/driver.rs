@@ -7,6 +7,7 @@ use crate::ha::{
     Command, CycleResult, Decision, Job, JobId, JobKind, MAX_ROUNDS, Outcome, Response, ResponseKind, Round, View,
     decide,
 };
+use crate::reports::FailsafeAnswer;
 use crate::types::{Lsn, Timeline};
 use std::sync::Arc;
 

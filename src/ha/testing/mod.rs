@@ -14,6 +14,7 @@ use super::{
 use crate::cluster::*;
 use crate::config::{DynamicConfig, StandbyCluster};
 use crate::ha::takeover::{Origin, Stage, Takeover};
+use crate::reports::PromoteSignal;
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use indexmap::IndexMap;
 use std::sync::Arc;

@@ -4,6 +4,7 @@ use crate::cluster::*;
 use crate::ha::memory::ProcessEnd;
 use crate::ha::testing::*;
 use crate::ha::{Command, Exit, Job, JobKind, JobPhase, JobResult, Outcome, View};
+use crate::reports::host;
 
 fn nothing() -> View {
     view().empty().cluster_with(|c| {

@@ -4,6 +4,7 @@ use crate::cluster::*;
 use crate::ha::memory::FailsafeCaller;
 use crate::ha::testing::*;
 use crate::ha::{Command, Decision, JobKind, JobPhase, Outcome, View};
+use crate::reports::FailsafeCall;
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use serde_json::json;

@@ -6,6 +6,7 @@ use crate::ha::memory::{Archiving, DemoteMode, Demotion, FailsafeCaller, Process
 use crate::ha::rewind::RewindState;
 use crate::ha::testing::*;
 use crate::ha::{Command, Exit, Job, JobId, JobPhase, JobResult, Outcome, Request, View};
+use crate::reports::{FailsafeAnswer, FailsafeCall};
 use crate::types::{Lsn, Timeline};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -60,7 +61,7 @@ fn topics() -> Vec<Vec<Change>> {
     fn c(f: impl Fn(View) -> View + Send + Sync + 'static) -> Change {
         std::sync::Arc::new(f)
     }
-    use crate::cluster::PromoteSignal::Unconfirmed;
+    use crate::reports::PromoteSignal::Unconfirmed;
     let same = || c(|v| v);
     let states = [
         ControlState::ShutDown,

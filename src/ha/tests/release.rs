@@ -1,8 +1,9 @@
 //! Whether the server can write, and what that means for the release of the lock.
 
-use crate::cluster::{ControlState, PromoteSignal, Readiness, Role, StopMode};
+use crate::cluster::{ControlState, Readiness, Role, StopMode};
 use crate::ha::testing::*;
 use crate::ha::{Decision, Job, JobKind, JobPhase, Outcome, Proof, View, Why, Writes};
+use crate::reports::PromoteSignal;
 use crate::types::{Lsn, Timeline};
 
 fn silent(view: View) -> View {

@@ -1,9 +1,10 @@
 //! The table of a stop's escalations, which has the same rows as the one in docs/internals/rules.md.
 
-use crate::cluster::{SenderProcess, StopMode, WalSender};
+use crate::cluster::StopMode;
 use crate::ha::shutdown::Escalation::{Archiver, CrashRecovery, NoProgress, Timeout};
 use crate::ha::shutdown::StopStep::{EndSender, Escalate, Wait};
 use crate::ha::shutdown::{ArchiverFacts, SPARE_TIMEOUT, SenderFacts, StopFacts, StopStep, next_step};
+use crate::reports::{SenderProcess, WalSender};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_hours(24);

@@ -2,13 +2,12 @@
 //! checkpoint is at 900.
 
 use crate::cluster::operation::*;
-use crate::cluster::{
-    ControlState, NodeStatus, PgState, Revision, Role, ServerIdentity, ServerProbe, ServerState, UpgradeFiles,
-};
+use crate::cluster::{ControlState, NodeStatus, PgState, Revision, Role, UpgradeFiles};
 use crate::ha::operation::switch::{SwitchFacts, obstacles};
 use crate::ha::operation::{Action, act};
 use crate::ha::testing::*;
 use crate::ha::{Command, JobKind, Outcome, View};
+use crate::reports::{ServerIdentity, ServerProbe, ServerState};
 use crate::types::{Lsn, SystemId, Timeline};
 use Side::{Source, Target};
 use SwitchStep::{Checkpoint, Follow, Hold, Prepare, Promote, Ready, Revert, Stop, Stopped};

@@ -4,8 +4,9 @@ use super::replication::{ReplicationSession, leader_login, member_connection};
 use super::session::Session;
 use super::sql_error::SqlError;
 use super::{conninfo::Conninfo, options::SessionOptions};
-use crate::cluster::{ServerIdentity, ServerProbe, ServerState, Upstream};
+use crate::cluster::Upstream;
 use crate::postgres::instance::Instance;
+use crate::reports::{ServerIdentity, ServerProbe, ServerState};
 
 const IN_RECOVERY: &str = "SELECT pg_catalog.pg_is_in_recovery()";
 const SLOTS: &str = "SELECT slot_name, slot_type = 'logical' FROM pg_catalog.pg_replication_slots ORDER BY 1";

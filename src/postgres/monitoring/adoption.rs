@@ -1,11 +1,11 @@
 //! The part of a checkup about what an adopted server had before. It reads files, so it may block.
 
-use crate::cluster::host::AdoptionCheckup;
 use crate::config::{Settings, hba};
 use crate::net::tls::certificates_in;
 use crate::postgres::configuration::{conf_file, parameters};
 use crate::postgres::data_dir::volumes;
 use crate::postgres::debian;
+use crate::reports::host::AdoptionCheckup;
 use std::path::PathBuf;
 
 pub(super) fn look(settings: &Settings) -> AdoptionCheckup {

@@ -2,7 +2,6 @@
 
 use super::logins::Logins;
 use super::{host, service, startup};
-use crate::cluster::{CertificateFile, Disk, ServerCheckup, SlotUse, VipCheckup};
 use crate::config::backup::discards;
 use crate::config::settings::RoleSettings;
 use crate::config::{Config, Settings, hba};
@@ -16,6 +15,7 @@ use crate::postgres::instance::Instance;
 use crate::postgres::provision::{interrupted, rewind_marker};
 use crate::postgres::slots::reconcile::Slots;
 use crate::postgres::timelines::archiver;
+use crate::reports::{CertificateFile, Disk, ServerCheckup, SlotUse, VipCheckup};
 use crate::sys::vip;
 use crate::types::PgVersion;
 use indexmap::IndexMap;

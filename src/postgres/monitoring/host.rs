@@ -1,13 +1,13 @@
 //! The part of a checkup about what the databases need from this host: locales, collation versions and libraries.
 
 use super::logins::Logins;
-use crate::cluster::{HostCheckup, HostProblem, HostProblemKind as Kind};
 use crate::config::parameters::{is_recovery, on_command_line};
 use crate::config::published::held_secrets;
 use crate::postgres::configuration::{parameters, values};
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
+use crate::reports::{HostCheckup, HostProblem, HostProblemKind as Kind};
 use crate::types::Mono;
 use crate::types::digest::sha256;
 use crate::types::quantity::parse_bool;

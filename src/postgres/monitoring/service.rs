@@ -1,11 +1,11 @@
 //! The part of a checkup about logins, commits and installed versions.
 
-use crate::cluster::{ServiceCheckup, Versions};
 use crate::config::settings::Postgresql;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
 use crate::postgres::provision::password;
+use crate::reports::{ServiceCheckup, Versions};
 use crate::types::PgVersion;
 use std::path::Path;
 use std::time::Duration;

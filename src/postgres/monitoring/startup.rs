@@ -1,11 +1,11 @@
 //! The part of a checkup about whether the member would start again. It reads files, so it may block.
 
-use crate::cluster::host::StartupCheckup;
 use crate::config::membership::CONFIG_FILE;
 use crate::config::settings::CustomMethod;
 use crate::config::{Config, ConfigError};
 use crate::postgres::data_dir::volumes;
 use crate::postgres::process::program;
+use crate::reports::host::StartupCheckup;
 use crate::sys::unit;
 use std::fs;
 use std::path::{Path, PathBuf};

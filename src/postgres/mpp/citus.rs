@@ -1,7 +1,6 @@
 //! Citus: creates the extension in a new cluster and maintains `pg_dist_node`.
 
 use super::NodeTable;
-use crate::cluster::{NodeAddress, NodeRow, NodeStep};
 use crate::config::Citus;
 use crate::postgres::PgError;
 use crate::postgres::connection::conninfo::{add_user, quote};
@@ -9,6 +8,7 @@ use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::{Row, Session, identifier, literal};
 use crate::postgres::instance::Instance;
+use crate::reports::{NodeAddress, NodeRow, NodeStep};
 use crate::types::address::split_host_port;
 use async_trait::async_trait;
 use indexmap::IndexMap;

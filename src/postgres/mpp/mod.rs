@@ -5,7 +5,7 @@ mod citus;
 
 use super::PgError;
 use super::instance::Instance;
-use crate::cluster::{NodeRow, NodeStep};
+use crate::reports::{NodeRow, NodeStep};
 use async_trait::async_trait;
 use std::time::Duration;
 

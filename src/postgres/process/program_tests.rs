@@ -47,7 +47,7 @@ async fn lines_about_progress_go_to_the_board_and_nowhere_else() {
     );
     let program = sh(&script).keep_output().tell_progress(&board, Work::BaseBackup);
     let watching = async {
-        let reported = |p: &Option<crate::cluster::Progress>| p.is_some_and(|p| p.percent() == Some(25));
+        let reported = |p: &Option<crate::reports::Progress>| p.is_some_and(|p| p.percent() == Some(25));
         let progress = seen.wait_for(reported).await.map(|p| *p).unwrap();
         std::fs::write(&read, "").unwrap();
         progress

@@ -1,6 +1,6 @@
 //! Parses the `--progress` output of pg_basebackup and pg_rewind.
 
-use crate::cluster::{Progress, Work};
+use crate::reports::{Progress, Work};
 use std::sync::Arc;
 use tokio::sync::watch;
 

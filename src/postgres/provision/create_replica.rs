@@ -1,7 +1,7 @@
 //! Clones another member by trying the replica creation methods in order, including pg_basebackup.
 
 use super::{backup_targets, checksums};
-use crate::cluster::{DataDir, Upstream, Work};
+use crate::cluster::{DataDir, Upstream};
 use crate::config::settings::CustomMethod;
 use crate::postgres::configuration::backups::restore_backups;
 use crate::postgres::connection::replication::ReplicationSession;
@@ -15,6 +15,7 @@ use crate::postgres::process::program::{self, Program, pause};
 use crate::postgres::process::progress::ProgressBoard;
 use crate::postgres::programs;
 use crate::postgres::{Cancel, PgError};
+use crate::reports::Work;
 use crate::types::PgVersion;
 use serde_json::{Map, Value};
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::archive::{archive_ready, missing_segment, restore_segment};
 use super::{checksums, interrupted, rewind_marker, single_user};
-use crate::cluster::{ControlState, Upstream, Work};
+use crate::cluster::{ControlState, Upstream};
 use crate::postgres::configuration::guc;
 use crate::postgres::configuration::places::postgresql_conf;
 use crate::postgres::configuration::restore_gate;
@@ -21,6 +21,7 @@ use crate::postgres::process::program::{self, Finished, Program};
 use crate::postgres::process::progress::ProgressBoard;
 use crate::postgres::process::{last_lines, postmaster};
 use crate::postgres::{Cancel, PgError, RewindEnd};
+use crate::reports::Work;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tracing::{error, info, warn};

@@ -14,10 +14,11 @@ use super::{
     activate, block_on, default_server, files, mounts, old_service, originals, pending, programs, repeat, say, text,
     vip,
 };
+use crate::client_config::{Target, client_uri};
 use crate::clock::Clock;
+use crate::cluster::Cluster;
 use crate::cluster::defaults::{self, EMBEDDED_TTL, REGULAR_TTL, SHORT_TTL, sizes_in};
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
-use crate::cluster::{Cluster, Target, client_uri, connect_command};
 use crate::config::backup::DISCARD;
 use crate::config::hba::Unlisted;
 use crate::config::{CtlConfig, environment, yaml};
@@ -26,6 +27,7 @@ use crate::diagnosis::backups::BackupStatus;
 use crate::ha::{WatchdogReport, short_leases};
 use crate::membership::token::{self, DEFAULT_TTL, JoinToken};
 use crate::membership::{self, MembershipError, OwnFiles, Secrets, Stage, State, authority_file, pki};
+use crate::reports::connect_command;
 use crate::types::digest::random_hex;
 use serde_json::{Value, json};
 use std::path::Path;

@@ -73,7 +73,7 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     };
     say(format!("{} is now a {role} of {}.", state.name, state.scope));
     if role == "member" {
-        say(format!("{} lack it until they are printed again.", crate::cluster::FIXED_LISTS));
+        say(format!("{} lack it until they are printed again.", crate::client_config::FIXED_LISTS));
     }
     if args.adopt {
         block_on(wal_limit::restore(&args.host.config).map(Ok))?;

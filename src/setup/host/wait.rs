@@ -2,7 +2,7 @@
 
 use super::{say, text};
 use crate::clock::Clock;
-use crate::cluster::{Checkup, Cluster, Member, PgState, Progress, Role, ServerCheckup, Work};
+use crate::cluster::{Cluster, Member, PgState, Role};
 use crate::config::{CtlConfig, Store};
 use crate::dcs::raft::protocol::StoreMember;
 use crate::dcs::raft::{Nodes, RaftSettings};
@@ -11,6 +11,7 @@ use crate::diagnosis::units;
 use crate::ha::membership::{lagging, orders};
 use crate::ha::operation::is_in_service;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest};
+use crate::reports::{Checkup, Progress, ServerCheckup, Work};
 use crate::types::Lsn;
 use std::path::Path;
 use std::sync::Arc;

@@ -7,10 +7,11 @@ use crate::wal::Position;
 use crate::world::Inner;
 use async_trait::async_trait;
 use patroni::cluster::operation::{NewCluster, RestoreReport, RestoreTask, TaskReport, UpgradeTask, UpgradeWork};
-use patroni::cluster::{ControlState, DataDir, Operation, ServerProbe, UpgradeFiles};
+use patroni::cluster::{ControlState, DataDir, Operation, UpgradeFiles};
 use patroni::net::HttpOptions;
 use patroni::postgres::process::task_activity::Activity;
 use patroni::postgres::{Cancel, OperationControl, PgError};
+use patroni::reports::ServerProbe;
 use patroni::types::{Lsn, Mono, PgVersion, SystemId, Timeline};
 
 const FIRST_MAJOR: u32 = 15;

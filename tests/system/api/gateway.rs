@@ -6,11 +6,7 @@ use patroni::api::ui::history::{Event, History, Latest};
 use patroni::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
 use patroni::cluster::backup::{ArchiveMark, Backup, BackupState, Catalog, Window};
-use patroni::cluster::sessions::{Listing, SessionInfo};
-use patroni::cluster::{
-    Checkup, Cluster, Failover, FailsafeCall, Groups, NodeStatus, PeerStatus, Progress, Revision, Role, ServerCheckup,
-    ServerProbe, WorkerEvent,
-};
+use patroni::cluster::{Cluster, Failover, Groups, NodeStatus, PeerStatus, Revision, Role};
 use patroni::config::hba::LoadedRules;
 use patroni::dcs::{DcsError, FailoverRequest};
 use patroni::diagnosis::doctor::DcsReport;
@@ -18,6 +14,8 @@ use patroni::diagnosis::incident::Note;
 use patroni::ha::explanation::Explanation;
 use patroni::ha::{Request, Response, ResponseKind};
 use patroni::net::HttpResponse;
+use patroni::reports::sessions::{Listing, SessionInfo};
+use patroni::reports::{Checkup, FailsafeCall, Progress, ServerCheckup, ServerProbe, WorkerEvent};
 use serde_json::{Map, Value};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

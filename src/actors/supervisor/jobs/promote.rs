@@ -1,9 +1,10 @@
 //! Promotion of a standby.
 
 use super::JobContext;
-use crate::cluster::{ControlState, Postmaster, PromoteSignal, Role, WorkerChange};
+use crate::cluster::{ControlState, Postmaster, Role};
 use crate::ha::{JobPhase, JobResult};
 use crate::postgres::PgError;
+use crate::reports::{PromoteSignal, WorkerChange};
 use crate::types::Timeline;
 use std::time::Duration;
 use tracing::{info, warn};

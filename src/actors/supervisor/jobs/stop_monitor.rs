@@ -2,10 +2,11 @@
 //! other observations nor the decision.
 
 use super::{JobContext, STEP_TIMEOUT};
-use crate::cluster::{ControlState, Postmaster, SenderProgress, StopMode, WalSender, slot_name};
+use crate::cluster::{ControlState, Postmaster, StopMode, slot_name};
 use crate::ha::JobPhase;
 use crate::ha::shutdown::{ArchiverFacts, StopFacts};
 use crate::postgres::ShutdownPoint;
+use crate::reports::{SenderProgress, WalSender};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;

@@ -12,11 +12,12 @@ use crate::actors::messages::{RoleSettingsChanged, ServerMoved, Wake};
 use crate::actors::tasks::Tasks;
 use crate::clock::Clock;
 use crate::cluster::operation::{RestoreReport, RestoreTask, TaskReport, UpgradeTask};
-use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Role, ServerFacts, WorkerChange};
+use crate::cluster::{DataDir, PendingRestart, PgState, Postmaster, Readiness, Role, ServerFacts};
 use crate::config::{PgRole, Settings};
 use crate::ha::{JobKind, ServerReport};
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{PgError, PostgresControl, StartAs};
+use crate::reports::WorkerChange;
 use crate::types::lease;
 use crate::types::{Mono, PgVersion};
 use actix::Recipient;
@@ -67,7 +68,7 @@ pub(super) struct Server {
     /// The last `SetSlotSafety`.
     pub slot_safety: RefCell<std::collections::BTreeMap<String, bool>>,
     /// The last fast stop of a running server, with the WAL senders that it found.
-    pub clean_stop: RefCell<Option<(Postmaster, Option<Vec<crate::cluster::WalSender>>)>>,
+    pub clean_stop: RefCell<Option<(Postmaster, Option<Vec<crate::reports::WalSender>>)>>,
     pub candidates: candidates::Probes,
     inner: RefCell<Inner>,
     looking: Cell<bool>,

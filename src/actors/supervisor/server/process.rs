@@ -2,9 +2,10 @@
 
 use super::{JOB_LOOK_TIMEOUT, LOOK_TIMEOUT, PROBE_TIMEOUT, Server, bounded};
 use crate::actors::messages::Wake;
-use crate::cluster::{ControlState, DataDir, PgState, Postmaster, PromoteSignal, Readiness, ServerFacts, StopMode};
+use crate::cluster::{ControlState, DataDir, PgState, Postmaster, Readiness, ServerFacts, StopMode};
 use crate::ha::JobKind;
 use crate::postgres::process::activity::unchanged_for;
+use crate::reports::PromoteSignal;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::timeout;

@@ -3,7 +3,7 @@ use super::scram::{Challenge, Keys, Response, ScramError, Verifier};
 use super::startup::{self, Opening};
 use super::tracker::{LONGEST_STATEMENT, Tracker};
 use super::{held, sql};
-use crate::cluster::sessions::Reason;
+use crate::reports::sessions::Reason;
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use proptest::prelude::*;
 

@@ -7,7 +7,7 @@ use super::code::{self, Code};
 use super::frames::{Fields, Frame, Framer, Malformed, error_field, message, take};
 use super::sql::{self, Findings};
 use super::startup::LONGEST_NAME;
-use crate::cluster::sessions::Reason;
+use crate::reports::sessions::Reason;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Longer messages pass without being examined in full.

@@ -1,7 +1,7 @@
 //! Failsafe mode: a primary that cannot reach the DCS keeps running while every member that could replace it consents.
 //! Members that have consented do not join the leader race.
 
-use crate::cluster::{FailsafeCall, PeerStatus, host_and_port};
+use crate::cluster::{PeerStatus, host_and_port};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::failsafe::{may_be_primary, unaware_primary, unaware_primary_advice};
@@ -11,6 +11,7 @@ use crate::ha::rules::replicate::slots;
 use crate::ha::rules::step_down::demote;
 use crate::ha::sync::appearance::Changed;
 use crate::ha::{Cause, Command, Decision, JobKind, Level, Outcome};
+use crate::reports::FailsafeCall;
 use crate::types::lease::REGULAR_MIN_TTL;
 use indexmap::IndexMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The cycle of the member that holds the leader lock.
 
 use super::{release, retention};
-use crate::cluster::{Member, PgState, PromoteSignal, Role};
+use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
@@ -13,6 +13,7 @@ use crate::ha::rules::promote::{history, promotion};
 use crate::ha::rules::replicate::sync_primary;
 use crate::ha::rules::step_down::demote::{self, Resigned};
 use crate::ha::{Cause, Command, Decision, Level, Why, Writes};
+use crate::reports::PromoteSignal;
 use std::time::Duration;
 
 pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {

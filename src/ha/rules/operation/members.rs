@@ -2,7 +2,6 @@
 //! needs no server, so it runs after the other stages and never delays them. A witness runs it alone.
 
 use super::{RETRY, hand_over, time_in, write};
-use crate::cluster::host::{HostTask, HostWork};
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::TaskState;
 use crate::cluster::{DataDir, Role};
@@ -10,6 +9,7 @@ use crate::ha::MAX_ROUNDS;
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::membership::{self, Me, Task};
+use crate::reports::host::{HostTask, HostWork};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::client::Client;
 use crate::cluster::clients::{client, reload, wait_metric};
 use crate::cluster::harness::{Cluster, NodeOptions, shell};
 use crate::common::process::{self, free_ports};
-use patroni::cluster::sessions::SessionInfo;
+use patroni::reports::sessions::SessionInfo;
 use serde_json::{Value, json};
 
 /// The port is that of the first member.

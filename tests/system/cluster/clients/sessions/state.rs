@@ -3,7 +3,7 @@
 use super::client::{Client, SYNC, execute, parse, query};
 use super::fixture::Fixture;
 use patroni::clients::sessions::protocol::frames::message;
-use patroni::cluster::sessions::Reason;
+use patroni::reports::sessions::Reason;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The user, the commands before the move, a command after it, and its result.

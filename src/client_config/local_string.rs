@@ -1,6 +1,7 @@
 //! The connection string for a proxy on the application's host: `patroni connect` or HAProxy.
 
-use super::{Application, Cluster, Driver, Target};
+use super::{Application, Driver, Target};
+use crate::cluster::Cluster;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The body of GET /patroni and of the health checks. Field order and formats must match Patroni's.
 
-use super::{ReplicationFault, SwitchoverState, TimelineStart};
+use crate::cluster::{ReplicationFault, SwitchoverState, TimelineStart};
 use crate::types::{Lsn, PgVersion, Timeline};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

@@ -1,6 +1,6 @@
 //! A member's host: whether it would start again and, after `patroni init`, its membership directory and the work on it.
 
-use super::membership::{Certificate, Membership, Ports, Rotated};
+use crate::cluster::membership::{Certificate, Membership, Ports, Rotated};
 use serde::{Deserialize, Serialize};
 
 /// The membership actor's report.

@@ -1,6 +1,6 @@
 //! Events exchanged between the members of a Citus cluster, and the rows of `pg_dist_node`.
 
-use super::json;
+use crate::cluster::json;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Connection strings for applications.
 
-use super::{Cluster, Member, host_and_port};
+use crate::cluster::{Cluster, Member, host_and_port};
 use crate::types::address::join;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value, json};

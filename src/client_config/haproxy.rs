@@ -1,7 +1,8 @@
 //! A configuration for HAProxy on the application's host, and the string with which the application connects to it.
 
-use super::membership::{API_PORT, Membership};
-use super::{Application, Certificates, Cluster, Driver, LocalString, host_and_port};
+use super::{Application, Certificates, Driver, LocalString};
+use crate::cluster::membership::{API_PORT, Membership};
+use crate::cluster::{Cluster, host_and_port};
 use crate::types::address::{join, split_host_port};
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,9 +1,10 @@
 //! What a member tells the proxies of `patroni connect`: one line of GET /leader?watch=true.
 //! Proxies of other versions read it too, so fields may only be added.
 
-use super::membership::API_PORT;
-use super::operation::RemoteServer;
-use super::{Certificates, Cluster, Role, host_and_port};
+use crate::client_config::Certificates;
+use crate::cluster::membership::API_PORT;
+use crate::cluster::operation::RemoteServer;
+use crate::cluster::{Cluster, Role, host_and_port};
 use crate::types::address::{UrlParts, join};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The WAL senders of the local server, as a stop observes them.
 
-use super::WAL_PAGE;
+use crate::cluster::WAL_PAGE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SenderProcess {

@@ -1,6 +1,6 @@
 //! The members as targets for Prometheus.
 
-use super::Cluster;
+use crate::cluster::Cluster;
 use crate::types::address::{UrlParts, join};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The `POST /failsafe` request that a primary sends when it cannot reach the DCS, and the members' responses.
 
-use super::json;
+use crate::cluster::json;
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
 use super::*;
+use crate::client_config::{Target, Via};
 use crate::cluster::membership::{Authority, Certificate, Enrolled, Ports};
-use crate::cluster::{Keys, RawKey, Revision, Target, Via};
+use crate::cluster::{Keys, RawKey, Revision};
 use clap::ValueEnum as _;
 use serde_json::json;
 
