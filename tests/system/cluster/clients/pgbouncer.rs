@@ -22,7 +22,7 @@ pub fn pooler(
     let ini = format!(
         "[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\npool_mode = transaction\n\
              auth_type = md5\nauth_file = users\nadmin_users = postgres\nserver_login_retry = 1\nso_reuseport = 1\n\
-             %include databases\n"
+             query_wait_timeout = 0\n%include databases\n"
     );
     std::fs::create_dir(&dir).unwrap();
     for (name, text) in [("ini", ini.as_str()), ("users", "\"postgres\" \"super\"\n"), ("databases", "")] {
