@@ -1,6 +1,6 @@
 //! The report of `patronictl explain`, built from the DCS and the members' responses.
 
-use super::succession::{loss, reason, successor};
+use super::succession::{loss, place_in_line, reason, successor};
 use super::units::span;
 use crate::cluster::{Cluster, ClusterView, Member, Operation};
 use crate::ha::explanation::Explanation;
@@ -156,10 +156,13 @@ impl ClusterExplanation<'_> {
     fn prospects(&self) -> Vec<String> {
         let succession = &self.succession;
         let mut lines = vec![successor(succession)];
-        for Candidate { name, obstacle, position } in &succession.candidates {
+        for candidate @ Candidate { name, obstacle, position } in &succession.candidates {
             let place = position.filter(|p| p.0 > 0).map_or(String::new(), |p| format!(" (WAL position {p})"));
             lines.push(match obstacle {
                 None => format!("{name} is eligible{place}."),
+                Some(_) if let Some((rank, why)) = place_in_line(succession, candidate) => {
+                    format!("{name} is {rank}{place}: {why}.")
+                }
                 Some(obstacle) => format!("{name} is not eligible{place}: {}.", reason(*obstacle)),
             });
         }

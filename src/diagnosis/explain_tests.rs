@@ -164,6 +164,19 @@ fn prospects_name_the_reason_why_nobody_takes_over() {
 }
 
 #[test]
+fn a_standby_that_only_lacks_the_vote_of_the_successor_is_in_line() {
+    let (cluster, mut succession) = (cluster(), succession());
+    let obstacle = Some(Obstacle::NoQuorum { votes: 1, quorum: 1 });
+    let behind = |name: &str, lsn| Candidate { name: name.to_owned(), obstacle, position: Some(Lsn(lsn)) };
+    succession.candidates.extend([behind("d", 0x2FA0), behind("e", 0x2F00)]);
+    let lines = explained(&cluster, succession.clone()).prospects();
+    assert_eq!(lines[3], "d is second in line (WAL position 0/2FA0): it is 96 bytes behind b.");
+    assert_eq!(lines[4], "e is further back in line (WAL position 0/2F00): it is 256 bytes behind b.");
+    let without_successor = explained(&cluster, Succession { next: None, ..succession }).prospects();
+    assert!(without_successor[3].starts_with("d is not eligible"), "{without_successor:?}");
+}
+
+#[test]
 fn the_member_for_a_manual_failover_is_named() {
     let (cluster, standstill) =
         (Cluster { leader: None, ..cluster() }, Some(Standstill::NoQuorum { votes: 1, quorum: 1 }));

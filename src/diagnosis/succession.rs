@@ -2,7 +2,7 @@
 
 use super::units::bytes;
 use crate::ha::election::{Obstacle, Verdict};
-use crate::ha::forecast::{Standstill, Succession};
+use crate::ha::forecast::{Candidate, Standstill, Succession};
 
 /// Which member would take over, or why none would.
 #[must_use]
@@ -61,6 +61,22 @@ pub fn loss(succession: &Succession) -> Vec<String> {
         }
     }));
     lines
+}
+
+/// The place of a standby that only has less WAL than the successor, and the reason. In quorum mode such a standby
+/// lacks the successor's vote. That is no fault: under load, one of the standbys is always a little behind.
+#[must_use]
+pub fn place_in_line(succession: &Succession, candidate: &Candidate) -> Option<(&'static str, String)> {
+    let lacks_only_votes = |it: &Candidate| matches!(it.obstacle, Some(Obstacle::NoQuorum { .. }));
+    let next = succession.candidates.iter().find(|it| Some(&it.name) == succession.next.as_ref())?;
+    let behind = next.position?.ahead_of(candidate.position?);
+    if behind == 0 || !lacks_only_votes(candidate) {
+        return None;
+    }
+    let in_line = succession.candidates.iter().filter(|it| it.obstacle.is_none() || lacks_only_votes(it));
+    let is_second = in_line.filter(|it| it.position > candidate.position).count() == 1;
+    let place = if is_second { "second in line" } else { "further back in line" };
+    Some((place, format!("it is {} behind {}", bytes(behind), next.name)))
 }
 
 /// Why a member cannot take over.

@@ -10,7 +10,7 @@ use crate::diagnosis::backups::BackupStatus;
 use crate::diagnosis::doctor::{self, Check, ClusterReport, DcsReport, MemberReport, Severity};
 use crate::diagnosis::response::Response;
 use crate::diagnosis::sites;
-use crate::diagnosis::succession::{reason, successor};
+use crate::diagnosis::succession::{place_in_line, reason, successor};
 use crate::ha::forecast::{Succession, succession};
 use crate::ha::site_loss::{SiteLoss, Voters, site_losses};
 use crate::ha::sync::appearance;
@@ -150,6 +150,7 @@ fn member(
     let wanted = tags.replicatefrom().filter(|name| cluster.member(name).is_some());
     let upstream = sender.map(|(name, _)| name).or(wanted).or(cluster.leader_name().map(|name| name.as_str()));
     let candidate = succession.candidates.iter().find(|candidate| candidate.name == view.name);
+    let in_line = candidate.and_then(|candidate| place_in_line(succession, candidate));
     json!({
         "name": view.name,
         "role": view.role,
@@ -167,6 +168,7 @@ fn member(
         "upstream": upstream.filter(|_| !view.is_leader()),
         "sync_state": sender.and_then(|(_, row)| row.sync_state.as_ref()),
         "obstacle": candidate.and_then(|candidate| candidate.obstacle).map(reason),
+        "in_line": in_line.map(|(place, why)| format!("{place}: {why}")),
         "replication_fault": status.replication_fault,
         "pending_restart": status.pending_restart == Some(true),
         "scheduled_restart": view.scheduled_restart.as_ref().map(|restart| &restart.schedule),

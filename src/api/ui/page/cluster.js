@@ -108,6 +108,10 @@ function memberNotes(group, member) {
   const { progress } = member, decision = member.latest?.decision, leads = member.name === group.leader;
   const isUnusual = decision && (decision.kind !== 'other' || member.state !== 'streaming');
   const note = (tone, text) => h('div.muted', { 'data-key': tone }, iconed(tone, text));
+  const prospect = () => {
+    if (member.in_line) return note('ok', capital(member.in_line));
+    return member.obstacle ? note('unknown', `Cannot take over: ${member.obstacle}`) : note('ok', 'Can take over');
+  };
   return [
     !leads && member.server_role === 'primary' && member.lsn && note('critical', 'Runs as a primary without the leader key'),
     member.replication_fault && note('critical', FAULTS[member.replication_fault] ?? member.replication_fault),
@@ -116,8 +120,7 @@ function memberNotes(group, member) {
     member.awaits_delay && note('ok', 'Replay waits for its delay'),
     member.pending_restart && note('warning', 'A restart is pending'),
     member.scheduled_restart && note('unknown', `Restart scheduled for ${member.scheduled_restart}`),
-    !leads && member.reachable
-      && (member.obstacle ? note('unknown', `Cannot take over: ${member.obstacle}`) : note('ok', 'Can take over')),
+    !leads && member.reachable && prospect(),
   ];
 }
 
