@@ -104,6 +104,9 @@ pub struct Explain {
 pub struct Doctor {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
+    /// Also list the checks that have passed. This is the default unless the output is a terminal
+    #[arg(long)]
+    pub all: bool,
     /// Warn when the cluster has fewer members
     #[arg(long, value_name = "NUMBER")]
     pub expect: Option<usize>,

@@ -1,5 +1,7 @@
 #[path = "doctor_machine_tests.rs"]
 mod machines;
+#[path = "doctor_report_tests.rs"]
+mod reports;
 
 use super::*;
 use crate::cluster::{Leader, MemberData, PgState, Revision, Status};
@@ -73,6 +75,7 @@ fn checkup() -> Checkup {
 pub(super) fn sick(change: impl FnOnce(&mut ClusterReport<'_>)) -> Vec<String> {
     let cluster = cluster();
     let mut report = ClusterReport {
+        name: "batman",
         sites: Vec::new(),
         cluster: &cluster,
         global: DynamicConfig::default(),
@@ -216,6 +219,7 @@ fn absent(change: impl FnOnce(&mut Cluster)) -> Vec<String> {
     let mut found = Vec::new();
     sick(|w| {
         let report = ClusterReport {
+            name: "batman",
             cluster: &cluster,
             members: Vec::new(),
             expected: None,
@@ -300,6 +304,7 @@ fn the_succession_is_examined() {
         let found = sick(|w| {
             let mut findings = Findings::default();
             let report = ClusterReport {
+                name: "batman",
                 cluster,
                 members: Vec::new(),
                 expected: None,
@@ -407,7 +412,7 @@ fn the_worst_finding_gives_the_exit_code_and_the_first_line() {
         assert_eq!(worst(&findings).code(), code, "{findings:?}");
     }
     let both = [critical, fine];
-    let shown = text("batman", &[(String::new(), both.to_vec())]);
+    let shown = text("batman", &[(String::new(), both.to_vec())], Listed::All);
     let wanted = "CRITICAL: cluster batman: 2 checks, 1 critical, 0 warning, 0 unknown\nCRITICAL  disk of a: full\n          Run.\n\
                   OK        disk of a: full\n";
     assert_eq!(shown, wanted);
@@ -432,30 +437,6 @@ fn short_leases_are_checked_against_members_and_store() {
         assert!(has("WARNING ttl a: the member does not support short_leases, so ttl is 20"), "{found:?}");
         assert_eq!(has("took 1.200 s, which allows a ttl of 5 or more"), is_too_short, "{found:?}");
     }
-}
-
-#[test]
-fn a_name_cannot_forge_a_line() {
-    let (mut findings, name) = (Findings::default(), "a\r\nCRITICAL  \x1b[2J");
-    findings.add(Severity::Warning, Check::Passwords, None, name, name);
-    let report = text("c", &[(String::new(), findings.0)]);
-    assert_eq!(report.matches(char::is_control).collect::<String>(), "\n\n\n");
-}
-
-#[test]
-fn a_long_series_of_like_findings_is_grouped() {
-    let finding = |number: usize| Finding {
-        subject: None,
-        check: Check::Slot,
-        member: Some(format!("m{}", number % 30)),
-        severity: if number == 0 { Severity::Critical } else { Severity::Ok },
-        text: format!("slot {number}"),
-        advice: String::new(),
-    };
-    let report = text("c", &[(String::new(), (0..9000).map(finding).collect())]);
-    assert!(report.starts_with("CRITICAL: cluster c: 9000 checks, 1 critical") && report.contains("m0: slot 0\n"));
-    assert!(report.lines().count() == 6 && report.contains("slot: 8996 more like these on 30 members"), "{report}");
-    assert_eq!(text("c", &[(String::new(), (0..12).map(finding).collect())]).lines().count(), 13);
 }
 
 #[test]

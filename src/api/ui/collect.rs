@@ -194,7 +194,7 @@ impl Collector {
         let now = self.gateway.clock().wall();
         let late = || Response { result: Err("timed out".to_owned()), asked: now, answered: now };
         let statuses: Vec<Response> = statuses.into_iter().map(|response| response.unwrap_or_else(late)).collect();
-        overview::group(group, cluster, &statuses, &checkups, dcs, now)
+        overview::group(&self.gateway.snapshot().settings.scope, group, cluster, &statuses, &checkups, dcs, now)
     }
 
     /// The clusters by Citus group, and whether the list is complete. This member's group comes from the last cycle,

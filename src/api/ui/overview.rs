@@ -27,6 +27,7 @@ type Statuses<'a> = BTreeMap<&'a str, MemberStatus>;
 
 /// `responses` and `checkups` are in the order of `cluster.members`.
 pub fn group(
+    scope: &str,
     number: Option<u32>,
     cluster: &Cluster,
     responses: &[Response],
@@ -47,6 +48,7 @@ pub fn group(
         MemberReport::new(member, response, checkup.as_ref().filter(|_| response.is_there()))
     });
     let report = ClusterReport {
+        name: scope,
         succession: succession(cluster, &global, written, &peers).with_voters(cluster, voters),
         sites: site_losses(cluster, &global, written, &peers, voters),
         members: reports.collect(),

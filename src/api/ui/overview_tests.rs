@@ -41,7 +41,7 @@ fn shown(statuses: [Value; 3]) -> Value {
         asked: now,
         answered: now,
     });
-    group(None, &cluster, &responses, &[None, None, None], DcsReport::default(), now)
+    group("batman", None, &cluster, &responses, &[None, None, None], DcsReport::default(), now)
 }
 
 #[test]

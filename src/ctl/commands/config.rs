@@ -65,7 +65,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     if !args.quiet {
         access.effects.iter().for_each(|effect| context.console.complain(effect));
     }
-    let mut problems = check(&stored.data, &data, version);
+    let mut problems = check(&name, &stored.data, &data, version);
     problems.extend(access.gaps.into_iter().map(|gap| match gap.advice {
         Some(advice) => format!("pg_hba: {}. {advice}", gap.text),
         None => format!("pg_hba: {}", gap.text),
@@ -105,12 +105,17 @@ pub(super) async fn server_version(context: &Context<'_>, cluster: &Cluster) -> 
 }
 
 /// Warns of the restart that a change needs, and returns its problems.
-fn check(before: &Map<String, Value>, after: &Map<String, Value>, version: Option<PgVersion>) -> Vec<String> {
+fn check(
+    cluster: &str,
+    before: &Map<String, Value>,
+    after: &Map<String, Value>,
+    version: Option<PgVersion>,
+) -> Vec<String> {
     let changed = config_check::changed_parameters(before, after);
     let restarts = config_check::restarts(&changed, version).join(", ");
     if !restarts.is_empty() {
         tracing::warn!(
-            "A restart is needed for {restarts}: run patronictl restart CLUSTER --rolling --pending afterwards"
+            "A restart is needed for {restarts}: run patronictl restart {cluster} --rolling --pending afterwards"
         );
     }
     config_check::problems(before, after, version)

@@ -8,7 +8,7 @@ use crate::ctl::context::Context;
 use crate::ctl::output::ReportFormat;
 use crate::ctl::report_args::Doctor;
 use crate::diagnosis::doctor::{
-    ClusterReport, DcsReport, MemberReport, Severity, examine, no_report, report, text, worst,
+    ClusterReport, DcsReport, Listed, MemberReport, Severity, examine, no_report, report, text, worst,
 };
 use crate::diagnosis::probes::{self, shown_certificate};
 use crate::diagnosis::response::Response;
@@ -49,7 +49,8 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
         tokio::join!(checked, join_all(clusters.iter().map(|(_, cluster)| ask_members(context, cluster))));
     let mut examined = Vec::new();
     for ((group, cluster), responses) in clusters.iter().zip(responses) {
-        let mut report = ClusterReport { expected: args.expect, ..gather(context, cluster, responses, store, &dcs) };
+        let mut report =
+            ClusterReport { expected: args.expect, ..gather(context, &name, cluster, responses, store, &dcs) };
         check_remaining_databases(context, &mut report.members).await;
         examined.push((group, examine(&report)));
     }
@@ -57,7 +58,9 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     match args.format {
         ReportFormat::Pretty => {
             let parts: Vec<_> = examined.into_iter().map(|(group, f)| (clusters.heading(group), f)).collect();
-            context.console.write(&text(&name, &parts));
+            // Scripts read the lines of the checks that have passed too.
+            let listed = if args.all || !context.console.is_terminal() { Listed::All } else { Listed::Problems };
+            context.console.write(&text(&name, &parts, listed));
         }
         ReportFormat::Json => {
             let reports = examined.into_iter().map(|(group, findings)| (group, report(&name, &findings))).collect();
@@ -104,6 +107,7 @@ async fn ask_members(context: &Context<'_>, cluster: &Cluster) -> Responses {
 
 fn gather<'c>(
     context: &Context<'_>,
+    name: &'c str,
     cluster: &'c Cluster,
     (statuses, checkups, shown): Responses,
     store: Duration,
@@ -121,6 +125,7 @@ fn gather<'c>(
         succession: succession(cluster, &global, None, &peers).with_voters(cluster, &voters),
         sites: site_losses(cluster, &global, None, &peers, &voters),
         members: members.iter().copied().zip(statuses.iter().zip(&checkups).zip(shown)).map(member_report).collect(),
+        name,
         cluster,
         expected: None,
         global,

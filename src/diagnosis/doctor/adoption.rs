@@ -37,7 +37,7 @@ pub fn wal_limit_for(membership: &Membership, servers: &[&ServerCheckup]) -> Opt
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in &report.members {
-        pending(member, out);
+        pending(report.name, member, out);
         let Some(server) = member.checkup.as_ref().map(|checkup| &checkup.server) else { continue };
         files(Some(member.name()), &server.startup.adoption, out);
     }
@@ -54,13 +54,13 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 }
 
 /// `settings` reports `wal_log_hints`.
-fn pending(member: &MemberReport<'_>, out: &mut Findings) {
+fn pending(cluster: &str, member: &MemberReport<'_>, out: &mut Findings) {
     let reasons = member.status.as_ref().ok().and_then(|status| status.pending_restart_reason.as_ref());
     for (name, check) in [("archive_mode", Check::Archiving), ("wal_level", Check::Settings)] {
         let value = member.setting(name).filter(|_| reasons.is_some_and(|it| it.contains_key(name)));
         if let Some((value, effect)) = value.and_then(|value| Some((value, until_restart(name, value)?))) {
             let text = format!("{name} is {value} until it is restarted: {effect}");
-            let advice = format!("Run `patronictl restart CLUSTER {}`.", member.name());
+            let advice = format!("Run `patronictl restart {cluster} {}`.", member.name());
             out.warning(check, Some(member.name()), text, &advice);
         }
     }

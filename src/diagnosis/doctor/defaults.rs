@@ -44,8 +44,8 @@ pub(super) fn examine(report: &ClusterReport<'_>, membership: &Membership, out: 
     if let Some(least) = memory.iter().min().filter(|_| is_unsized && memory.len() == membership.servers().count()) {
         let sizes = memory_sizes(*least).into_iter().chain(least_wal_limit(servers()).into_iter().flat_map(wal_sizes));
         let options = sizes.filter(|(name, _)| lacks_parameter(name)).map(|(name, size)| format!("-p {name}={size}MB"));
-        let note = "shared_buffers takes effect with `patronictl restart CLUSTER --rolling`.";
-        advise("the memory parameters are not sized for the hosts", options.collect(), note);
+        let note = format!("shared_buffers takes effect with `patronictl restart {} --rolling`.", report.name);
+        advise("the memory parameters are not sized for the hosts", options.collect(), &note);
     }
 }
 

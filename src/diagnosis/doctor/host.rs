@@ -13,7 +13,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         compare(member.name.as_str(), host, leader, &all, out);
     }
     for member in &report.members {
-        installed(member, out);
+        installed(report.name, member, out);
     }
 }
 
@@ -100,17 +100,13 @@ fn missing_secrets<'h>(
     }
 }
 
-fn installed(member: &MemberReport<'_>, out: &mut Findings) {
+fn installed(cluster: &str, member: &MemberReport<'_>, out: &mut Findings) {
     let Some(versions) = member.checkup.as_ref().map(|checkup| &checkup.server.versions) else { return };
     let running_server = member.server_version();
     let installed_server = versions.installed_server.map(|version| server_version(version.0.into()));
+    let restart = format!("Run `patronictl restart {cluster} --rolling`, without --pending.");
     for (program, running, installed, advice) in [
-        (
-            "PostgreSQL",
-            &running_server,
-            &installed_server,
-            "Run `patronictl restart CLUSTER --rolling`, without --pending.",
-        ),
+        ("PostgreSQL", &running_server, &installed_server, restart.as_str()),
         ("agent", &versions.running_agent, &versions.installed_agent, "Restart its agent."),
     ] {
         if let (Some(running), Some(installed)) = (running, installed)

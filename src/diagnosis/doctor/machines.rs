@@ -29,8 +29,12 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         match &member_report.checkup {
             Some(checkup) => machine(report, member_report, checkup, out),
             None if member_report.status.is_ok() => {
-                let text =
-                    "the agent (Python Patroni or an older version) does not report disks, slots and certificates";
+                let text = match member_report.runs_python() {
+                    true => {
+                        "the agent (Python Patroni or an older version) does not report disks, slots and certificates"
+                    }
+                    false => "the agent has not reported its disks, slots and certificates in time",
+                };
                 out.ok(Check::Machine, name, format!("not checked: {text}"));
             }
             None => {}

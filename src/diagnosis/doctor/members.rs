@@ -23,7 +23,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         if Some(&member_report.member.name) != report.cluster.leader_name() || report.global.standby_cluster.is_some() {
             replication(report, member_report, out);
         }
-        pending_restart(member_report, out);
+        pending_restart(report, member_report, out);
         foreign_standbys(member_report, out);
     }
     succession(report, out);
@@ -74,8 +74,9 @@ fn presence(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &
     match member_report.state() {
         Some("start failed") if is_rewinding && can_copy => {
             let advice = format!(
-                "Unless its log shows that pg_rewind is running again, run `patronictl reinit CLUSTER {}`, which \
+                "Unless its log shows that pg_rewind is running again, run `patronictl reinit {} {}`, which \
                  replaces its data.",
+                report.name,
                 member_report.name()
             );
             out.add(severity, Check::Member, name, "pg_rewind was interrupted, so PostgreSQL cannot start", &advice);
@@ -238,15 +239,17 @@ fn foreign_standbys(primary: &MemberReport<'_>, out: &mut Findings) {
     }
 }
 
-fn pending_restart(member_report: &MemberReport<'_>, out: &mut Findings) {
+fn pending_restart(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out: &mut Findings) {
     let Ok(status) = &member_report.status else { return };
     if status.pending_restart != Some(true) {
         return;
     }
     let names: Vec<&str> = status.pending_restart_reason.iter().flatten().map(|(name, _)| name.as_str()).collect();
     let text = format!("changed parameters require a restart: {}", names.join(", "));
-    let advice = "Run `patronictl restart CLUSTER --pending --rolling`. With Python members, omit --rolling.";
-    out.warning(Check::PendingRestart, Some(member_report.name()), text, advice);
+    // Python Patroni cannot take part in a rolling restart.
+    let rolling = if report.members.iter().any(MemberReport::runs_python) { "" } else { " --rolling" };
+    let advice = format!("Run `patronictl restart {} --pending{rolling}`.", report.name);
+    out.warning(Check::PendingRestart, Some(member_report.name()), text, &advice);
 }
 
 fn succession(report: &ClusterReport<'_>, out: &mut Findings) {

@@ -158,6 +158,11 @@ impl<'a> MemberReport<'a> {
         self.member.name.as_str()
     }
 
+    /// Only this implementation publishes `reserves_timelines`.
+    fn runs_python(&self) -> bool {
+        self.member.data.reserves_timelines != Some(true)
+    }
+
     fn state(&self) -> Option<&str> {
         self.status.as_ref().ok()?.state.as_deref()
     }
@@ -179,6 +184,8 @@ impl<'a> MemberReport<'a> {
 
 /// The input of the checks.
 pub struct ClusterReport<'a> {
+    /// The cluster's name, for the commands in the advice.
+    pub name: &'a str,
     pub cluster: &'a Cluster,
     /// The settings from the dynamic configuration.
     pub global: DynamicConfig,
@@ -263,9 +270,17 @@ pub fn grouped(findings: &[Finding]) -> Vec<Finding> {
     out
 }
 
+/// Which checks the text report lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listed {
+    All,
+    /// The checks that have passed are only counted.
+    Problems,
+}
+
 /// The text report. Its first line is a summary for monitoring. Each part has a heading, which may be empty.
 #[must_use]
-pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
+pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)], listed: Listed) -> String {
     let all = || parts.iter().flat_map(|(_, findings)| findings);
     let count = |severity| all().filter(|f| f.severity == severity).count();
     let mut out = format!(
@@ -277,12 +292,20 @@ pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)]) -> String {
         count(Severity::Unknown)
     );
     for (heading, findings) in parts {
-        out += heading;
-        for Finding { check, member, severity, text, advice, .. } in &grouped(findings) {
+        let mut findings = grouped(findings);
+        findings.retain(|finding| listed == Listed::All || finding.severity != Severity::Ok);
+        if !findings.is_empty() {
+            out += heading;
+        }
+        for Finding { check, member, severity, text, advice, .. } in &findings {
             let subject = member.as_ref().map_or_else(|| check.to_string(), |name| format!("{check} of {name}"));
             let advice = if advice.is_empty() { String::new() } else { format!("\n{:9} {advice}", "") };
             out += &format!("{:<9} {subject}: {text}{advice}\n", severity.name());
         }
+    }
+    let passed = count(Severity::Ok);
+    if listed == Listed::Problems && passed > 0 {
+        out += &format!("{:<9} {passed} of {} checks passed; --all lists them\n", Severity::Ok.name(), all().count());
     }
     out
 }

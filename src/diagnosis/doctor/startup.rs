@@ -9,8 +9,10 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for (name, server) in servers() {
         startup(Some(name), &server.startup, out);
         if let (Some((other, _)), Some(false)) = (with_webhook, server.has_webhook) {
-            let advice =
-                format!("Copy the section webhook from the file of {other}, and run `patronictl reload CLUSTER`.");
+            let advice = format!(
+                "Copy the section webhook from the file of {other}, and run `patronictl reload {}`.",
+                report.name
+            );
             let text = "it has no webhook, so nothing is posted while it is the leader";
             out.warning(Check::Webhook, Some(name), text, &advice);
         }

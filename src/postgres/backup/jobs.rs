@@ -113,7 +113,8 @@ pub async fn register(
         _ => {}
     }
     if session.query("SHOW archive_mode").await?.first().and_then(|row| row.text(0)) != Some("on") {
-        return failure("archive_mode needs a restart; run patronictl restart CLUSTER --rolling --pending");
+        let scope = &instance.settings().scope;
+        return failure(format!("archive_mode needs a restart; run patronictl restart {scope} --rolling --pending"));
     }
     Ok(())
 }

@@ -114,7 +114,7 @@ fn the_doctor_finds_what_is_wrong() {
     assert!(
         code >= 1
             && text.contains("Violated the rule")
-            && text.contains("Run `patronictl restart CLUSTER --pending --rolling`"),
+            && text.contains("Run `patronictl restart batman --pending --rolling`"),
         "{code}: {text}"
     );
 

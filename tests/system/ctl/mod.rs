@@ -377,6 +377,18 @@ fn a_terminal_gets_colours_a_pager_and_a_clean_screen() {
 }
 
 #[apply(system_test)]
+fn doctor_shows_a_terminal_only_the_problems() {
+    let fixture = Fixture::set();
+    let piped = fixture.perform(OURS, &scenario("doctor batman"));
+    let passed = piped["output"].as_str().unwrap().matches("\nOK ").count();
+    assert!(passed > 1, "{piped}");
+    for (arguments, lines) in [("doctor batman", 1), ("doctor batman --all", passed)] {
+        let (code, shown) = Session::start(&fixture, OURS, &scenario(arguments)).end();
+        assert_eq!((json!(code), shown.matches("\nOK ").count()), (piped["code"].clone(), lines), "{shown}");
+    }
+}
+
+#[apply(system_test)]
 fn a_password_is_not_shown() {
     let fixture = Fixture::set();
     let mut session = Session::start(&fixture, OURS, &scenario("query nosuch --password -c 'select 1'"));
