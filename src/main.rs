@@ -40,23 +40,31 @@ const BLOCKING_THREADS: usize = 4;
 
 /// Each command has a parser of its own, so clap cannot list them.
 const COMMANDS: &str = "\
-Commands:
+Get started:
+  demo                  Run a whole cluster on this machine
   init                  Create a cluster with this host as its first member
   join                  Add this host to a cluster that init created
   connect               Run a proxy to the cluster on the application's host
-  leave                 Reset a removed host, so that it can join again
-  recover               Continue on this host after the loss of the majority
+
+Change this host or its cluster:
   set-address           Give this host a new address
   set-session-port      Open a port whose sessions survive a switchover
   set-tls-files         Use your own certificate files from other paths
   set-unlisted-clients  Set how strictly the proxy applies pg_hba
   set-vip               Give the cluster a virtual IP address
-  vip                   Run the service for the virtual IP address
-  demo                  Run a whole cluster on this machine
+
+Repair a host:
+  recover               Continue on this host after the loss of the majority
+  leave                 Reset a removed host, so that it can join again
+
+Check and debug:
   health                Check that the local agent is alive
-  replay                Run recorded cycles through the HA rules again
-  rollout               Replace the outdated pods of a cluster on Kubernetes
   test-webhook          Send a test message to the webhook
+  replay                Run recorded cycles through the HA rules again
+
+Helpers for services and scripts:
+  vip                   Run the service for the virtual IP address
+  rollout               Replace the outdated pods of a cluster on Kubernetes
   aws                   Tag the EC2 instance with its role, as a callback
   barman                Restore from Barman, or switch its configuration
   wale_restore          Create a standby from a WAL-E backup

@@ -10,7 +10,7 @@ use super::report_args::{
     Doctor, Dsn, Explain, History, Incidents, List, Sessions, ShowConfig, Topology, Version, Wait,
 };
 use super::select::RoleChoice;
-use super::usage;
+use super::{help, usage};
 use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -85,7 +85,9 @@ impl Cli {
                 }
             })
         }
-        click_compat(Self::command()).mut_subcommands(|command| click_compat(with_group(command)))
+        let root = Self::command();
+        let template = help::template(&root);
+        click_compat(root.help_template(template)).mut_subcommands(|command| click_compat(with_group(command)))
     }
 }
 

@@ -14,6 +14,7 @@ mod edit;
 mod error;
 mod groups;
 mod hba_check;
+mod help;
 mod log;
 mod member_args;
 mod operation_args;

@@ -31,7 +31,9 @@ pub fn text(error: &Error, root: &Command, arguments: &[String]) -> String {
         ErrorKind::InvalidSubcommand => {
             let name = context(ContextKind::InvalidSubcommand);
             let names: Vec<String> = root.get_subcommands().map(|c| c.get_name().to_owned()).collect();
-            format!("No such command '{name}'.{}", suggestions(&name, &names))
+            // Many tools call their overview `status`. By its spelling, that would lead to `restart`.
+            let hint = if name == "status" { " Did you mean 'list'?".to_owned() } else { suggestions(&name, &names) };
+            format!("No such command '{name}'.{hint}")
         }
         ErrorKind::MissingSubcommand => "Missing command.".to_owned(),
         ErrorKind::MissingRequiredArgument => missing(command, &context(ContextKind::InvalidArg)),

@@ -185,3 +185,9 @@ pub fn check_invariants(logs: impl IntoIterator<Item = impl AsRef<Path>>) {
         assert_eq!(text.lines().find(|line| line.contains("violates an invariant")), None);
     }
 }
+
+/// The commands that a program's `--help` lists. Options begin with a hyphen, and continuation lines with more spaces.
+pub fn commands_in(help: &str) -> Vec<&str> {
+    let entries = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    entries.filter(|name| name.starts_with(|c: char| c.is_ascii_lowercase())).collect()
+}

@@ -295,15 +295,7 @@ fn help_and_shell_completion_are_complete() {
     };
     let (code, help, _) = run(&["--help"]);
     assert_eq!(code, Some(0));
-    let commands: Vec<&str> = help
-        .lines()
-        .skip_while(|l| *l != "Commands:")
-        .skip(1)
-        .take_while(|l| l.starts_with("  "))
-        // Continuation lines are indented further.
-        .filter(|l| !l.starts_with("   "))
-        .filter_map(|l| l.split_whitespace().next())
-        .collect();
+    let commands = process::commands_in(&help);
     assert!(commands.len() >= 20, "{help}");
     for part in ["--config-file", "--dcs-url", "--insecure", "PATRONICTL_CONFIG_FILE", "DCS_URL", "LOGLEVEL"] {
         assert!(help.contains(part), "{part}: {help}");

@@ -19,10 +19,8 @@ fn the_repository_has_one_package_with_programs() {
 fn the_manual_page_has_all_commands() {
     let help = run(Command::new(env!("CARGO_BIN_EXE_patronictl")).arg("--help"));
     let page = std::fs::read_to_string(root().join("deploy/debian/man/patronictl.1")).unwrap().replace('\\', "");
-    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    let commands: Vec<&str> = commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
-    let missing: Vec<&&str> =
-        commands.iter().filter(|name| !name.is_empty() && !page.contains(&format!("\n.B {name}\n"))).collect();
+    let commands = crate::common::process::commands_in(&help);
+    let missing: Vec<&&str> = commands.iter().filter(|name| !page.contains(&format!("\n.B {name}\n"))).collect();
     assert!(commands.len() > 20 && missing.is_empty(), "{missing:?}");
 }
 

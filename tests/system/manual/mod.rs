@@ -196,7 +196,8 @@ fn options_of_the_agent() {
         rows.iter().filter(|row| !row[0].starts_with("`replay")).flat_map(|row| options(&row[0])).collect();
     assert_eq!(listed, known);
     let first_word = |text: &str| text.split_whitespace().next().unwrap().to_owned();
-    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let commands = crate::common::process::commands_in(&help).into_iter();
+    assert!(help.contains("\n\nGet started:\n  demo "), "{help}");
     let names = rows.iter().flat_map(|row| row[0].split('`').skip(1).step_by(2)).filter(|name| !name.starts_with('-'));
     assert_eq!(commands.map(first_word).collect::<BTreeSet<_>>(), names.map(first_word).collect::<BTreeSet<_>>());
 }
