@@ -158,6 +158,8 @@ fn reading_commands_print() {
     }
     assert_eq!(world.error("dsn -m x", ""), "Error: Can not find a suitable member");
     assert_eq!(world.run("version", "").0, "patronictl version 4.1.6\n");
+    let own = format!("patronictl {} in Rust, behaving as Patroni 4.1.6\n", crate::OWN_VERSION);
+    assert!(world.errors.0.lock().unwrap().ends_with(own.as_bytes()));
     let versions = world.run("version batman", "").0;
     assert_eq!(versions.lines().last(), Some("b: Patroni 4.1.6 PostgreSQL 15.18"));
 }

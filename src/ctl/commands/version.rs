@@ -14,6 +14,9 @@ pub async fn run(context: &mut Context<'_>, args: &Version) -> Result<(), CtlErr
     context.console.set_format(args.format);
     if is_pretty {
         context.console.line(&format!("patronictl version {}", crate::PATRONI_VERSION));
+        // Scripts expect Patroni's text on standard output.
+        let (own, patroni) = (crate::OWN_VERSION, crate::PATRONI_VERSION);
+        context.console.complain(&format!("patronictl {own} in Rust, behaving as Patroni {patroni}"));
     }
     let mut members = Vec::new();
     if let Some(name) = &args.cluster_name {

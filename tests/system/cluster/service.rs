@@ -250,7 +250,7 @@ fn versions_are_reported() {
     let cluster = Cluster::new("version");
     let ask = |arguments: &str| shell(&cluster.dir, &format!("{}/bin/{arguments}", cluster.dir.display()));
     assert_eq!(ask("patroni --version"), (0, "patroni 4.1.6\n".to_owned()));
-    assert_eq!(ask("patronictl version"), (0, "patronictl version 4.1.6\n".to_owned()));
+    assert_eq!(ask("patronictl version 2>/dev/null"), (0, "patronictl version 4.1.6\n".to_owned()));
 }
 
 #[apply(system_test)]

@@ -307,6 +307,8 @@ fn errors_of(text: &str) -> Value {
     let own = ["is not accessible", "Failing over to DCS", "Listing members"];
     let logged = regex_lite::Regex::new("^<time of 23 letters> - [A-Z]+ - ").unwrap();
     let lines = text.lines().filter(|l| !logged.is_match(l) || own.iter().any(|o| l.contains(o)));
+    // `version` adds the version of this implementation.
+    let lines = lines.filter(|l| !l.contains(" in Rust, behaving as Patroni "));
     // The password prompt without a terminal.
     if !text.contains("Password: ") {
         return json!(lines.collect::<Vec<_>>());
