@@ -427,7 +427,7 @@ impl<'a> Cycle<'a> {
 fn default_action(job: &Job) -> &'static str {
     match job {
         Job::StartPrimary { .. } => "starting primary after failure",
-        Job::Follow { .. } => "restarting after failure",
+        Job::Follow { .. } => super::sentence::STANDBY_START,
         Job::Stop { .. } => "stop",
         Job::Restart { .. } => "restart",
         Job::PreparePromotion { .. } | Job::Promote { .. } => "promote",

@@ -1,6 +1,6 @@
 //! The response to GET /explain: what a member is doing and why, derived from its latest cycles.
 
-use super::plain::plain;
+use super::plain::{plain, reworded};
 use super::{CycleResult, Decision, Outcome, View};
 use crate::types::{Mono, Wall};
 use serde::{Deserialize, Serialize};
@@ -79,7 +79,7 @@ fn corrected(rule: &Decision, sentence: String) -> String {
     if let Decision::RewindPending(leader) = rule {
         format!("waiting to run pg_rewind from {leader}")
     } else {
-        sentence
+        reworded(&sentence)
     }
 }
 

@@ -90,6 +90,17 @@ fn a_real_decision_can_be_explained_and_read_back() {
 }
 
 #[test]
+fn the_start_of_a_standby_is_not_called_a_failure() {
+    let job = || "restarting after failure".to_owned();
+    for rule in [Decision::JobInProgress(job()), Decision::LeaderDuringJob(job())] {
+        let end = finish(rule.clone(), &crate::ha::sentence::sentence(&rule, "a", false));
+        let Explanation { doing, sentence, .. } = Explanation::new(&view(), &end, Vec::new(), true);
+        assert!(end.sentence.contains(&job()), "the log keeps Patroni's sentence");
+        assert!([doing, sentence].iter().all(|text| text.contains("starting PostgreSQL as a standby")), "{rule:?}");
+    }
+}
+
+#[test]
 fn rules_with_parts_have_a_reason_too() {
     let text = || "x".to_owned();
     for rule in [

@@ -1,7 +1,14 @@
 //! The description of each rule for `patronictl explain` and `/ui`. The log sentences are in `sentence.rs`.
 
 use super::Decision;
+use super::sentence::STANDBY_START;
 use Decision as D;
+
+/// The text with the start of a standby under a name that does not suggest a failure.
+#[must_use]
+pub(super) fn reworded(text: &str) -> String {
+    text.replace(STANDBY_START, "starting PostgreSQL as a standby")
+}
 
 /// What the member is doing, as a predicate, and why.
 #[must_use]
@@ -34,7 +41,7 @@ pub(super) fn plain(rule: &Decision) -> (String, String) {
         }
         fixed => (doing, why(fixed).to_owned()),
     };
-    (doing, why)
+    (reworded(&doing), reworded(&why))
 }
 
 fn doing(rule: &Decision) -> &'static str {

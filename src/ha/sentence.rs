@@ -2,6 +2,9 @@
 
 use super::Decision;
 
+/// Patroni's name for every start as a standby, including that of a normal boot.
+pub(super) const STANDBY_START: &str = "restarting after failure";
+
 /// The sentence of a rule for the member `me`; a paused cluster puts `PAUSE: ` before it. Empty: no line.
 #[must_use]
 pub fn sentence(rule: &Decision, me: &str, paused: bool) -> String {

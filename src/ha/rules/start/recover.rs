@@ -210,7 +210,7 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     let timeout = lease.map(|_| cycle.view.global.primary_start_timeout).filter(|timeout| !timeout.is_zero());
     let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
     let job = Job::Follow { upstream: whom, role, timeout };
-    let refused = cycle.start("restarting after failure", job)?.err();
+    let refused = cycle.start(crate::ha::sentence::STANDBY_START, job)?.err();
     if refused.is_none() {
         cycle.memory.start.recovering = true;
         cycle.memory.callbacks.start_event = Some(event);
