@@ -26,6 +26,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LONGEST_RETRY: Duration = Duration::from_millis(500);
+const OUT_OF_TIME: &str = "the check ran out of time; repeat it, or raise proxy.hold_timeout";
 
 /// The time of a hold or a check, the database and the user. One user's session does not read for another's.
 type CatalogKey = (Mono, String, String);
@@ -92,9 +93,13 @@ impl SessionPort {
         drop(timeout(self.options().hold_timeout, unanswered.emptied()).await);
         let mut sessions = Vec::new();
         for entry in self.registry.all() {
-            entry.check.take();
+            let mut info = entry.info.borrow().clone();
+            // The proxy takes over the server connection only between transactions, so it is not waiting for one.
+            if entry.check.take().is_some() && entry.backend.borrow().is_none() {
+                info.obstacle = Some(Reason::Unreadable.with(OUT_OF_TIME));
+            }
             entry.wake.notify_one();
-            sessions.push(entry.info.borrow().clone());
+            sessions.push(info);
         }
         sessions
     }

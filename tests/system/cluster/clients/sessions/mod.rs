@@ -23,6 +23,11 @@ fn sessions_continue_with_their_state_or_are_closed() {
 
     let [mut open, mut idle, mut listener] = [(); 3].map(|()| fixture.session());
     fixture.reload(&json!({"proxy": {"hold_timeout": 2, "move_listeners": null}}));
+    let slow = idle.must("SELECT pg_backend_pid()").parse().unwrap();
+    process::kill("STOP", slow);
+    let (_, text) = fixture.cluster.ctl(&["sessions", "--check"]);
+    process::kill("CONT", slow);
+    assert!(text.contains("the check ran out of time") && !text.contains("a transaction"), "{text}");
     listener.must("LISTEN news");
     open.must("BEGIN; INSERT INTO log (note) VALUES ('open')");
     fixture.assert_forecast(&[
