@@ -1,6 +1,8 @@
 //! Parses a request: path, endpoint, query and JSON body.
 
 use super::Reply;
+use super::uploads::{UploadError, Uploads};
+use crate::config::yaml::MAX_DEPTH;
 use actix_web::http::header::CONTENT_LENGTH;
 use actix_web::{HttpRequest, web};
 use serde_json::{Map, Value};
@@ -10,6 +12,7 @@ use std::time::Duration;
 const BODY_LIMIT: usize = 4 << 20;
 /// A parsed value takes about a hundred bytes, however short its text is.
 const MAX_VALUES: usize = 100_000;
+const EVICTED: &str = "Too many large request bodies are arriving at once; send this request again";
 
 /// The path and query of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,10 +60,12 @@ pub enum Body {
 /// Reads the body as a JSON object.
 ///
 /// # Errors
-/// The error reply: 411 without a length, 400 for anything but an object, 408 on timeout, 413 if it is too large.
-pub async fn read_json(
+/// The error reply: 411 without a length, 400 for anything but an object, 413 if it is too large, and 408 if it has not
+/// arrived before the timeout or before newer bodies need its memory.
+pub(super) async fn read_json(
     request: &HttpRequest,
     payload: web::Payload,
+    uploads: &Uploads,
     body: Body,
     timeout: Duration,
 ) -> Result<Map<String, Value>, Box<Reply>> {
@@ -75,11 +80,10 @@ pub async fn read_json(
     if length > BODY_LIMIT {
         return Err(Box::new(Reply::error(413)));
     }
-    let read = tokio::time::timeout(timeout, payload.to_bytes_limited(BODY_LIMIT)).await;
-    let bytes = match read {
-        Ok(Ok(Ok(bytes))) => bytes,
-        Ok(Ok(Err(_))) => return Err(Box::new(Reply::error(400))),
-        Ok(Err(_)) => return Err(Box::new(Reply::error(413))),
+    let bytes = match tokio::time::timeout(timeout, uploads.read(payload, length)).await {
+        Ok(Ok(bytes)) => bytes,
+        Ok(Err(UploadError::Broken)) => return Err(Box::new(Reply::error(400))),
+        Ok(Err(UploadError::Evicted)) => return Err(Box::new(Reply::explained(408, EVICTED))),
         Err(_) => return Err(Box::new(Reply::error(408))),
     };
     if bytes.iter().filter(|byte| b",[{".contains(byte)).nth(MAX_VALUES).is_some() {
@@ -91,10 +95,14 @@ pub async fn read_json(
 /// Parses a body as a JSON object.
 ///
 /// # Errors
-/// The body is invalid JSON, is not an object, or is an empty object although [`Body::Required`].
+/// The body is invalid JSON, is nested too deeply, is not an object, or is an empty object although [`Body::Required`].
 pub fn parse_object(bytes: &[u8], body: Body) -> Result<Map<String, Value>, String> {
     const MARK: &[u8] = "\u{feff}".as_bytes();
     match serde_json::from_slice(bytes.strip_prefix(MARK).unwrap_or(bytes)) {
+        // `patronictl edit-config` could not read such a configuration again, because it edits YAML.
+        Ok(value) if depth(&value) > MAX_DEPTH => {
+            Err(format!("The body has more than {MAX_DEPTH} nested objects and arrays; send a flatter one"))
+        }
         Ok(Value::Object(map)) if body == Body::Optional || !map.is_empty() => Ok(map),
         Ok(Value::Object(_)) => Err("The JSON object in the body is empty".to_owned()),
         Ok(_) => Err("The body is not a JSON object".to_owned()),
@@ -102,6 +110,15 @@ pub fn parse_object(bytes: &[u8], body: Body) -> Result<Map<String, Value>, Stri
             tracing::warn!("Bad request: {error}");
             Err(format!("The body is not valid JSON: {error}"))
         }
+    }
+}
+
+/// The number of nested collections. The parser has bounded it, and with it this recursion.
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+        _ => 0,
     }
 }
 
@@ -130,6 +147,15 @@ mod tests {
         assert!(parse_object(deep.as_bytes(), Body::Required).is_err());
         let broken = parse_object(b"{\"ttl\": 20,\n \"a\" 1}", Body::Required).unwrap_err();
         assert_eq!(broken, "The body is not valid JSON: expected `:` at line 2 column 6");
+    }
+
+    #[test]
+    fn a_body_may_be_nested_as_deeply_as_yaml() {
+        for (depth, is_accepted) in [(MAX_DEPTH, true), (MAX_DEPTH + 1, false)] {
+            let text = format!("{}[1]{}", "{\"a\": ".repeat(depth - 1), "}".repeat(depth - 1));
+            assert_eq!(crate::config::yaml::load(&text, "body").is_ok(), is_accepted);
+            assert_eq!(parse_object(text.as_bytes(), Body::Required).is_ok(), is_accepted);
+        }
     }
 
     proptest::proptest! {

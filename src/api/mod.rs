@@ -21,6 +21,7 @@ pub mod status;
 mod stream;
 mod tls;
 pub mod ui;
+mod uploads;
 mod watch;
 
 pub use facts::{Facts, ForElection};

@@ -47,8 +47,14 @@ impl Reply {
     /// 400 for an invalid body, with the reason.
     #[must_use]
     pub fn bad_body(reason: &str) -> Self {
+        Self::explained(400, reason)
+    }
+
+    /// The error page for this code, with the reason instead of the standard explanation.
+    #[must_use]
+    pub fn explained(code: u16, reason: &str) -> Self {
         let reason = reason.replace('&', "&amp;").replace('<', "&lt;");
-        Self::error_page(400, explain(400).0, &reason)
+        Self::error_page(code, explain(code).0, &reason)
     }
 
     /// 501 for a method that this path does not support.

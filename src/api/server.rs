@@ -61,6 +61,7 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
         allowlist,
         rendered: Default::default(),
         join_attempts: Default::default(),
+        uploads: Default::default(),
     };
     let runtime =
         shortage::runtime(tokio::runtime::Builder::new_current_thread().max_blocking_threads(2)).map_err(failed)?;

@@ -37,6 +37,7 @@ use super::call::{self, Body, Target};
 use super::tls::Secured;
 use super::ui::collect::Collector;
 use super::ui::origin;
+use super::uploads::Uploads;
 use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, health, lenient, own_metrics, status};
 use crate::cluster::{MemberId, NodeStatus, PgState, Role};
 use crate::config::settings::RestApi;
@@ -88,6 +89,7 @@ pub struct App {
     /// Cached response bodies.
     pub rendered: info::Rendered,
     pub join_attempts: join::Attempts,
+    pub uploads: Uploads,
 }
 
 /// The context of one request.
@@ -310,7 +312,8 @@ impl Call<'_> {
     }
 
     async fn json(&self, payload: web::Payload, body: Body) -> Result<Map<String, Value>, Refusal> {
-        call::read_json(self.request, payload, body, self.snapshot.settings.restapi.request_timeout).await
+        let timeout = self.snapshot.settings.restapi.request_timeout;
+        call::read_json(self.request, payload, &self.app.uploads, body, timeout).await
     }
 
     fn header(&self, name: &str) -> Option<&str> {

@@ -9,7 +9,7 @@ mod scalar;
 mod surrogates;
 
 pub use emitter::{dump, dump_narrow};
-pub use reader::{KeyLocation, YamlError, load, load_as_written, load_with_places};
+pub use reader::{KeyLocation, MAX_DEPTH, YamlError, load, load_as_written, load_with_places};
 
 #[cfg(test)]
 mod corpus_tests;

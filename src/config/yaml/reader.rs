@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use std::collections::HashMap;
 
 /// Nested collections deeper than this are refused.
-const MAX_DEPTH: usize = 100;
+pub const MAX_DEPTH: usize = 100;
 /// The maximum size of a document with its aliases expanded, in MiB. Memory use is a small multiple of it.
 const MAX_EXPANDED_MIB: usize = 16;
 /// The size charged for each key and value, in addition to its text.

@@ -71,3 +71,25 @@ fn a_slow_client_gets_the_configured_time() {
         assert_eq!(response, wanted, "{sent}");
     }
 }
+
+#[apply(system_test)]
+fn unfinished_bodies_give_way_to_newer_ones() {
+    use std::io::Write as _;
+    let mut snapshot = snapshot();
+    std::sync::Arc::make_mut(&mut snapshot.settings).restapi.request_timeout = std::time::Duration::from_secs(600);
+    let server = start(&Fake::new(snapshot));
+    let address = server.addresses()[0];
+    let body = |size: usize| r#"{"ttl":40}"#.to_owned() + &" ".repeat(size - 10);
+    let request = |size| client::request("PATCH", "/config", Some(&body(size)), &[]);
+    let begin = |size| {
+        let (mut stream, request) = (std::net::TcpStream::connect(address).unwrap(), request(size));
+        stream.set_read_timeout(Some(std::time::Duration::from_secs(20))).unwrap();
+        stream.write_all(request.strip_suffix(' ').unwrap().as_bytes()).unwrap();
+        stream
+    };
+    let [small, oldest, _slow @ ..] = [60_000, 4 << 20, 4 << 20, 4 << 20, 4 << 20, 4 << 20].map(begin);
+    let response = client::talk(oldest, "");
+    assert!(response.starts_with("HTTP/1.1 408") && response.contains("send this request again"), "{response}");
+    assert_eq!(client::Reply::parse(&client::raw(address, &request(4 << 20))).code, 200);
+    assert_eq!(client::Reply::parse(&client::talk(small, " ")).code, 200);
+}
