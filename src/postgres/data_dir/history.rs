@@ -61,13 +61,7 @@ impl HistoryFiles {
     /// Lists the files. A missing directory has none.
     pub fn list(wal_dir: &Path) -> io::Result<Self> {
         let mut files = Self::default();
-        let entries = match std::fs::read_dir(wal_dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(files),
-            entries => entries?,
-        };
-        for entry in entries {
-            let entry = entry?;
-            let Some(timeline) = entry.file_name().to_str().and_then(timeline_of) else { continue };
+        for (timeline, entry) in entries(wal_dir)? {
             match holds_placeholder(&entry) {
                 Ok(true) => files.placeholders.push(timeline),
                 Ok(false) => files.real.push(timeline),
@@ -75,8 +69,6 @@ impl HistoryFiles {
                 Err(error) => return Err(error),
             }
         }
-        files.real.sort_unstable();
-        files.placeholders.sort_unstable();
         Ok(files)
     }
 
@@ -85,6 +77,34 @@ impl HistoryFiles {
     pub fn newest(&self) -> Timeline {
         self.real.last().copied().unwrap_or_default()
     }
+
+    /// Like [`Self::newest`], but does not examine the older files. PostgreSQL never removes a history file, so there can
+    /// be thousands, and a standby asks in every cycle.
+    pub fn newest_in(wal_dir: &Path) -> io::Result<Timeline> {
+        for (timeline, entry) in entries(wal_dir)?.into_iter().rev() {
+            match holds_placeholder(&entry) {
+                Ok(false) => return Ok(timeline),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(Timeline(0))
+    }
+}
+
+/// The history files in ascending order.
+fn entries(wal_dir: &Path) -> io::Result<Vec<(Timeline, std::fs::DirEntry)>> {
+    let all = match std::fs::read_dir(wal_dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        all => all?,
+    };
+    let mut found = Vec::new();
+    for entry in all {
+        let entry = entry?;
+        found.extend(entry.file_name().to_str().and_then(timeline_of).map(|timeline| (timeline, entry)));
+    }
+    found.sort_unstable_by_key(|(timeline, _)| *timeline);
+    Ok(found)
 }
 
 fn holds_placeholder(entry: &std::fs::DirEntry) -> io::Result<bool> {

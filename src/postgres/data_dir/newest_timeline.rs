@@ -6,7 +6,7 @@ use crate::postgres::instance::Instance;
 use crate::types::Timeline;
 use std::cell::RefCell;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -75,23 +75,18 @@ async fn look(
 /// A separate WAL disk may hang, so it is read in another thread, one read at a time.
 async fn in_wal(wal_dir: PathBuf, reading: &Arc<AtomicBool>) -> io::Result<Timeline> {
     if !wal_dir.is_symlink() {
-        return in_files(&wal_dir);
+        return HistoryFiles::newest_in(&wal_dir);
     }
     let reading = Arc::clone(reading);
     if reading.swap(true, Ordering::SeqCst) {
         return Err(io::Error::other("the previous read has not finished"));
     }
     let look = tokio::task::spawn_blocking(move || {
-        let found = in_files(&wal_dir);
+        let found = HistoryFiles::newest_in(&wal_dir);
         reading.store(false, Ordering::SeqCst);
         found
     });
     tokio::time::timeout(TIMEOUT, look).await.map_err(|_| io::Error::other("the disk does not respond"))??
-}
-
-/// The newest timeline with a real history file, or 0.
-fn in_files(wal_dir: &Path) -> io::Result<Timeline> {
-    Ok(HistoryFiles::list(wal_dir)?.newest())
 }
 
 #[cfg(test)]
@@ -155,6 +150,8 @@ mod tests {
         {
             std::fs::write(wal.join(name), "x").unwrap();
         }
+        // An older file is not examined. This one could not be read.
+        std::os::unix::fs::symlink("00000002.history", wal.join("00000002.history")).unwrap();
         // A placeholder.
         std::fs::write(wal.join("0000000D.history"), "").unwrap();
         assert_eq!(
