@@ -6,9 +6,11 @@
 use super::first_record::{Layout, crc_of_promotion};
 use crate::cluster::TimelineStart;
 use crate::postgres::data_dir::history::{self, HistoryFiles};
+use crate::postgres::data_dir::names::is_segment;
 use crate::postgres::files;
 use crate::types::Timeline;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -55,7 +57,10 @@ pub fn advance(data_dir: &Path, stored: Stored) -> io::Result<()> {
 
 /// The newest timeline after `after` whose first record is in the WAL directory.
 pub fn in_wal(wal_dir: &Path, layout: &Layout, after: Timeline) -> io::Result<Option<TimelineStart>> {
-    for timeline in HistoryFiles::list(wal_dir)?.real.into_iter().rev().take_while(|timeline| *timeline > after) {
+    let newer = HistoryFiles::list(wal_dir)?.real.into_iter().rev().take_while(|timeline| *timeline > after);
+    // History files are never removed, and each repeats all earlier ones. Reading thousands would take seconds.
+    let with_segments = timelines_with_segments(wal_dir)?;
+    for timeline in newer.filter(|timeline| with_segments.contains(timeline)) {
         let text = fs::read(wal_dir.join(history::file_name(timeline)))?;
         let Some(parent) = history::parse(&String::from_utf8_lossy(&text)).pop() else { continue };
         let mut bytes = Vec::new();
@@ -74,9 +79,33 @@ pub fn in_wal(wal_dir: &Path, layout: &Layout, after: Timeline) -> io::Result<Op
     Ok(None)
 }
 
+fn timelines_with_segments(wal_dir: &Path) -> io::Result<BTreeSet<Timeline>> {
+    let mut found = BTreeSet::new();
+    let entries = match fs::read_dir(wal_dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name();
+        let segment = name.to_str().filter(|name| is_segment(name));
+        found.extend(segment.and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok()).map(Timeline));
+    }
+    Ok(found)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_history_of_a_timeline_without_segments_is_not_read() {
+        let (dir, layout) = (tempfile::tempdir().unwrap(), Layout::new(8192, 16 << 20).unwrap());
+        // Reading this file fails. The link is too long for a placeholder.
+        std::os::unix::fs::symlink("x".repeat(100), dir.path().join("0000001A.history")).unwrap();
+        assert_eq!(in_wal(dir.path(), &layout, Timeline(1)).unwrap(), None);
+        fs::write(dir.path().join("0000001A0000000000000001"), "").unwrap();
+        assert!(in_wal(dir.path(), &layout, Timeline(1)).is_err());
+    }
 
     #[test]
     fn only_a_later_timeline_replaces_the_identity() {
