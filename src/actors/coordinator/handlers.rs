@@ -271,7 +271,7 @@ impl Handler<ReadJournal> for Coordinator {
     type Result = ();
 
     fn handle(&mut self, msg: ReadJournal, _ctx: &mut Self::Context) {
-        if msg.response.send(self.journal.lines()).is_err() {
+        if msg.response.send(self.journal.explain()).is_err() {
             tracing::debug!("the request for the journal was abandoned");
         }
     }

@@ -101,11 +101,11 @@ pub struct AgentDone(pub Exit);
 #[rtype(result = "()")]
 pub struct CheckActors;
 
-/// Requests the recorded cycles as JSON lines, oldest first.
+/// Requests the explanation of the latest cycle, if one has run.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReadJournal {
-    pub response: tokio::sync::oneshot::Sender<Vec<Arc<str>>>,
+    pub response: tokio::sync::oneshot::Sender<Option<crate::ha::explanation::Explanation>>,
 }
 
 pub struct Coordinator {

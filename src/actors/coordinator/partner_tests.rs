@@ -87,9 +87,9 @@ fn a_request_reaches_the_rules_at_once_and_gets_its_response() {
         fixture.coordinator.do_send(Ask { request: Request::CancelRestart, response: sender });
         fixture.gather().await;
         assert_eq!(answered.await.unwrap().text, "as you wish");
-        let (sender, lines) = oneshot::channel();
+        let (sender, explanation) = oneshot::channel();
         fixture.coordinator.do_send(ReadJournal { response: sender });
-        assert_eq!(lines.await.unwrap().len(), 2);
+        assert_eq!(explanation.await.unwrap().unwrap().cycle, 2);
     });
 }
 

@@ -1,72 +1,51 @@
 //! Builds an explanation from the journal.
 
-use super::Record;
-use crate::ha::Decision;
-use crate::ha::explanation::{Explanation, Past};
-use crate::types::Wall;
-use serde::Deserialize;
+use super::Journal;
+use crate::ha::explanation::Explanation;
 
-/// Number of earlier cycles that are examined. Older ones are no longer relevant.
-const LOOK_BACK: usize = 100;
 /// Number of earlier decisions that are shown.
 const MAX_EARLIER: usize = 10;
 
-/// The fields that are read from an earlier cycle.
-#[derive(Deserialize)]
-struct Brief {
-    view: BriefView,
-    finish: BriefFinish,
-}
-
-#[derive(Deserialize)]
-struct BriefView {
-    cycle: u64,
-    wall: Wall,
-}
-
-#[derive(Deserialize)]
-struct BriefFinish {
-    rule: Decision,
-    sentence: String,
-}
-
-/// Explains the last cycle of a journal (JSON lines, oldest first). `None` if no cycle has run yet.
-#[must_use]
-pub fn explain<L: AsRef<str>>(lines: &[L]) -> Option<Explanation> {
-    let (last, earlier) = lines.split_last()?;
-    let record: Record = serde_json::from_str(last.as_ref())
-        .map_err(|error| tracing::warn!("the last cycle cannot be explained: {error}"))
-        .ok()?;
-    let brief = |line: &L| serde_json::from_str::<Brief>(line.as_ref()).ok();
-    let seen = earlier.get(earlier.len().saturating_sub(LOOK_BACK)..).unwrap_or_default();
-    let seen: Vec<Brief> = seen.iter().filter_map(brief).collect();
-    let complete = seen.first().map_or(record.view.cycle, |brief| brief.view.cycle) == 1;
-    let history = seen.into_iter().map(|b| Past::new(b.view.wall, &b.finish.rule, b.finish.sentence));
-    let mut explanation = Explanation::new(&record.view, &record.finish, history.collect(), complete);
-    explanation.before.drain(..explanation.before.len().saturating_sub(MAX_EARLIER));
-    Some(explanation)
+impl Journal {
+    /// Explains the latest cycle. `None` if no cycle has run yet.
+    #[must_use]
+    pub fn explain(&self) -> Option<Explanation> {
+        let record = self.latest.as_ref()?;
+        let earlier = || self.decisions.iter().filter(|(cycle, _)| *cycle != record.view.cycle);
+        let complete = earlier().next().map_or(record.view.cycle, |(cycle, _)| *cycle) == 1;
+        let history = earlier().map(|(_, past)| past.clone()).collect();
+        let mut explanation = Explanation::new(&record.view, &record.finish, history, complete);
+        explanation.before.drain(..explanation.before.len().saturating_sub(MAX_EARLIER));
+        Some(explanation)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::journal::Journal;
     use crate::actors::journal::replay::tests::record;
-    use crate::ha::Outcome;
+    use crate::cluster::{Cluster, History};
+    use crate::ha::{Decision, Outcome};
+    use crate::types::Wall;
+    use std::sync::Arc;
 
     #[test]
     fn the_last_cycle_is_explained_by_those_before_it() {
-        assert!(explain::<&str>(&[]).is_none());
-        assert!(explain(&["no cycle"]).is_none());
         let mut journal = Journal::in_memory();
+        assert!(journal.explain().is_none());
+        // The size of the cluster's state must not displace earlier decisions.
+        let line = r#"[1,50331744,"no recovery target specified","2026-11-20T10:00:00.123456+00:00","b"]"#;
+        let history = History::parse(format!("[{}]", [line; 2000].join(",")).as_bytes()).map(Arc::new);
+        let cluster = Arc::new(Cluster { history, ..Cluster::default() });
         let at = |minute: u64| format!("2026-05-01T12:{minute:02}:00Z").parse::<Wall>().unwrap();
         let mut decided = |minute, rule: Decision| {
             let mut record = record(minute, Outcome::Ok);
             record.view.wall = at(minute);
+            record.view.cluster = Ok(Arc::clone(&cluster));
             record.finish.sentence = format!("{rule:?}");
             record.finish.rule = rule;
             journal.record(record);
-            explain(&journal.lines()).unwrap()
+            journal.explain().unwrap()
         };
         for minute in 1..=20 {
             decided(minute, Decision::StillStarting(60 - minute));

@@ -1,6 +1,7 @@
 //! The journal file. Only its owner can read it, and secrets are masked, because it gets attached to bug reports.
 
 use crate::types::secrets;
+use serde::Serialize;
 use serde_json::Value;
 use std::fs::File;
 use std::io::{self, Write};
@@ -24,12 +25,12 @@ impl JournalFile {
         Ok(Self { path, file, size })
     }
 
-    pub fn write(&mut self, line: &str) -> io::Result<()> {
+    pub fn write(&mut self, record: &impl Serialize) -> io::Result<()> {
         if self.size > FILE_BYTES {
             std::fs::rename(&self.path, previous(&self.path))?;
             *self = Self::open(self.path.clone())?;
         }
-        let mut record = serde_json::from_str(line)?;
+        let mut record = serde_json::to_value(record)?;
         mask(&mut record, "", false);
         let line = format!("{record}\n");
         self.file.write_all(line.as_bytes())?;

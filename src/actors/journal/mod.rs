@@ -1,11 +1,11 @@
 //! The cycle journal: records the inputs, commands and decision of each cycle, so that it can be replayed.
 //!
-//! A bounded in-memory ring holds the cycles in which something changed, the quiet cycle before each, and the latest
-//! cycle. If `PATRONI_JOURNAL_DIR` is set, they are also written to `patroni.journal` in that directory (two files of
-//! 10 MB). The [`recorder`] keeps a summary of the last day for the page at /ui.
+//! It keeps the cycles in which something changed, and the quiet cycle before each. If `PATRONI_JOURNAL_DIR` is set, they
+//! are written to `patroni.journal` in that directory (two files of 10 MB). Memory holds only their decisions and the
+//! latest cycle, for GET /explain. The [`recorder`] keeps a summary of the last day for the page at /ui.
 
 mod events;
-pub mod explain;
+mod explain;
 mod file;
 mod history_file;
 pub mod recorder;
@@ -14,6 +14,7 @@ mod store_events;
 
 use super::messages::Report;
 use crate::api::Snapshot;
+use crate::ha::explanation::Past;
 use crate::ha::{Command, CycleResult, View};
 use actix::Recipient;
 use file::JournalFile;
@@ -29,10 +30,9 @@ use tokio::sync::watch;
 /// The environment variable that names the directory of the journal's files.
 pub const DIRECTORY_VARIABLE: &str = "PATRONI_JOURNAL_DIR";
 
-/// Limits of the ring, which keep the agent's memory use small.
-const MOST_LINES: usize = 500;
-const MOST_BYTES: usize = 256 * 1024;
-/// Maximum number of lines queued for the file.
+/// Number of decisions that are kept in memory. Older ones are no longer relevant.
+const MOST_DECISIONS: usize = 100;
+/// Maximum number of cycles queued for the file.
 const QUEUE: usize = 64;
 
 /// One cycle. It includes the dynamic configuration, whose secrets are masked in the file.
@@ -66,12 +66,12 @@ impl Record {
 #[derive(Debug, Default)]
 pub struct Journal {
     is_disabled: bool,
-    ring: VecDeque<Arc<str>>,
-    bytes: usize,
-    latest: Option<Record>,
-    /// The latest record is not in the ring.
+    /// The decisions of the kept cycles, each with the number of its cycle, oldest first.
+    decisions: VecDeque<(u64, Past)>,
+    latest: Option<Arc<Record>>,
+    /// The latest cycle has not been kept.
     latest_is_quiet: bool,
-    file: Option<SyncSender<Arc<str>>>,
+    file: Option<SyncSender<Arc<Record>>>,
     directory: Option<PathBuf>,
     recorder: Option<Arc<Recorder>>,
     store_events: StoreEvents,
@@ -90,16 +90,17 @@ impl Journal {
         Self { is_disabled: true, ..Self::default() }
     }
 
-    /// A journal that also writes to this directory. A separate thread writes, because the disk may hang.
+    /// A journal that also writes to this directory. A separate thread encodes and writes the cycles, because each
+    /// contains the whole state of the cluster, and the disk may hang.
     ///
     /// # Errors
     /// The directory is not writable, or the thread cannot be started.
     pub fn in_directory(directory: &Path) -> std::io::Result<Self> {
         let mut file = JournalFile::open(directory.join("patroni.journal"))?;
-        let (sender, lines) = sync_channel::<Arc<str>>(QUEUE);
+        let (sender, records) = sync_channel::<Arc<Record>>(QUEUE);
         std::thread::Builder::new().name("journal".to_owned()).spawn(move || {
-            for line in lines {
-                if let Err(error) = file.write(&line) {
+            for record in records {
+                if let Err(error) = file.write(&record) {
                     tracing::warn!("the journal could not be written: {error}");
                 }
             }
@@ -131,13 +132,14 @@ impl Journal {
             return;
         }
         if let Some(recorder) = &self.recorder {
-            recorder.cycle(self.latest.as_ref(), &record);
+            recorder.cycle(self.latest.as_deref(), &record);
         }
         if let Some(reports) = &self.reports {
             for event in self.store_events.of_cycle(&record) {
                 reports.do_send(Report(event));
             }
         }
+        let record = Arc::new(record);
         if self.latest.as_ref().is_some_and(|before| record.is_quiet_after(before)) {
             self.latest_is_quiet = true;
             self.latest = Some(record);
@@ -153,31 +155,16 @@ impl Journal {
         self.latest = Some(record);
     }
 
-    /// The cycles as JSON lines, oldest first, always including the latest.
-    #[must_use]
-    pub fn lines(&self) -> Vec<Arc<str>> {
-        let latest = self.latest.as_ref().filter(|_| self.latest_is_quiet).and_then(to_line);
-        self.ring.iter().cloned().chain(latest).collect()
-    }
-
-    fn keep(&mut self, record: &Record) {
-        let Some(line) = to_line(record) else { return };
+    fn keep(&mut self, record: &Arc<Record>) {
         if let Some(file) = &self.file
-            && let Err(TrySendError::Full(_)) = file.try_send(line.clone())
+            && let Err(TrySendError::Full(_)) = file.try_send(Arc::clone(record))
         {
             metrics::counter!(crate::api::own_metrics::JOURNAL_LINES_LOST).increment(1);
         }
-        self.bytes += line.len();
-        self.ring.push_back(line);
-        while self.ring.len() > MOST_LINES || (self.bytes > MOST_BYTES && self.ring.len() > 1) {
-            self.bytes -= self.ring.pop_front().map_or(0, |l| l.len());
+        let Record { view, finish, .. } = &**record;
+        if self.decisions.len() == MOST_DECISIONS {
+            self.decisions.pop_front();
         }
+        self.decisions.push_back((view.cycle, Past::new(view.wall, &finish.rule, finish.sentence.clone())));
     }
-}
-
-fn to_line(record: &Record) -> Option<Arc<str>> {
-    serde_json::to_string(record)
-        .map_err(|error| tracing::warn!("a cycle could not be recorded: {error}"))
-        .ok()
-        .map(Arc::from)
 }

@@ -62,8 +62,8 @@ pub(in crate::actors) fn record(cycle: u64, outcome: Outcome) -> Record {
 }
 
 fn numbers(journal: &Journal) -> Vec<u64> {
-    let number = |line: &Arc<str>| serde_json::from_str::<Record>(line).unwrap().view.cycle;
-    journal.lines().iter().map(number).collect()
+    let quiet = journal.latest.iter().filter(|_| journal.latest_is_quiet).map(|record| record.view.cycle);
+    journal.decisions.iter().map(|(cycle, _)| *cycle).chain(quiet).collect()
 }
 
 #[test]
@@ -95,22 +95,19 @@ fn what_a_leader_reports_in_each_cycle_is_no_event() {
 }
 
 #[test]
-fn the_ring_is_bounded() {
+fn the_decisions_in_memory_are_bounded() {
     let mut journal = Journal::in_memory();
     for cycle in 1..=2000 {
         journal.record(record(cycle, Outcome::Failed(format!("{cycle}"))));
     }
-    let lines = journal.lines();
-    assert!(lines.len() <= 500 && lines.iter().map(|l| l.len()).sum::<usize>() <= 300_000);
+    assert_eq!(numbers(&journal).len(), 100);
     assert_eq!(numbers(&journal).last(), Some(&2000));
 }
 
 #[test]
 fn a_recorded_cycle_is_decided_in_the_same_way_again() {
-    let mut journal = Journal::in_memory();
-    journal.record(record(1, Outcome::Ok));
-    journal.record(record(2, Outcome::Conflict));
-    let text = journal.lines().join("\n") + "\nno cycle\n";
+    let lines = [record(1, Outcome::Ok), record(2, Outcome::Conflict)].map(|it| serde_json::to_string(&it).unwrap());
+    let text = lines.join("\n") + "\nno cycle\n";
     let mut out = Vec::new();
     let sum = replay(text.as_bytes(), None, decide, &mut out).unwrap();
     assert_eq!(sum, Replayed { cycles: 2, different: 0, unreadable: 1 });

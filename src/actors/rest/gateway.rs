@@ -8,7 +8,6 @@ use crate::actors::client_manager::{AskHbaGaps, AskLoadedRules, PausePools};
 use crate::actors::config_store::ReloadLocal;
 use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{CheckStore, ReadStore, StoreWrite, WriteStore};
-use crate::actors::journal::explain;
 use crate::actors::journal::recorder::Recorder;
 use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, TimedStatus};
 use crate::actors::monitor::checkup::AskCheckup;
@@ -251,10 +250,9 @@ impl Gateway for RestGateway {
     }
 
     async fn explain(&self) -> Option<Explanation> {
-        let (response, lines) = oneshot::channel();
+        let (response, explanation) = oneshot::channel();
         self.lines().journal.do_send(ReadJournal { response });
-        // Parsed on the API's thread, so that it does not delay the coordinator.
-        explain::explain(&within(JOURNAL_TIMEOUT, lines).await?)
+        within(JOURNAL_TIMEOUT, explanation).await?
     }
 
     fn history(&self) -> History {
