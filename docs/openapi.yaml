@@ -304,7 +304,7 @@ paths:
                   rule: {type: string, description: The rule that ended the cycle}
                   since: {type: string, format: date-time, description: Since when this rule has ended every cycle}
                   since_is_known: {type: boolean, description: False if the rule may have applied even earlier}
-                  sentence: {type: string, description: The summary line in the log}
+                  sentence: {type: string, description: 'The summary line in the log, reworded where the words of Patroni would mislead'}
                   doing: {type: string}
                   why: {type: string}
                   facts: {type: object, additionalProperties: true, description: The inputs of the decision}
@@ -1146,13 +1146,13 @@ components:
         application/json:
           schema: {type: object}
     NoStore: {description: 'The DCS is unreachable'}
-    BadBody: {description: 'The body is not a JSON object or contains an invalid value; the response gives the details'}
+    BadBody: {description: 'The body is not a JSON object, has more than 100 levels or contains an invalid value; the response gives the details'}
     NoPassword:
       description: The password is missing or wrong
       headers:
         WWW-Authenticate: {schema: {type: string}}
     NotAllowed: {description: 'The client address or the origin is not allowed, or a client certificate is required'}
-    SlowBody: {description: 'The body did not arrive in time'}
+    SlowBody: {description: 'The body did not arrive in time, or before newer bodies needed its memory'}
     NoLength: {description: 'Content-Length is missing'}
     LargeBody: {description: 'The body is larger than 4 MiB, or has more than 100,000 values'}
   schemas:
