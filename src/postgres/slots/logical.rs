@@ -79,8 +79,9 @@ impl LogicalMemory {
             self.incomplete.clear();
             self.unproven = plan.logical().filter(there).map(|wanted| (wanted.name.clone(), None)).collect();
         }
-        self.unproven.retain(|name, _| plan.logical().filter(there).any(|wanted| wanted.name == *name));
-        self.complete.retain(|name| plan.logical().filter(there).any(|wanted| wanted.name == *name));
+        let present: BTreeSet<&String> = plan.logical().filter(there).map(|wanted| &wanted.name).collect();
+        self.unproven.retain(|name, _| present.contains(name));
+        self.complete.retain(|name| present.contains(name));
         self.spent.retain(|name, _| plan.wanted(name).is_some());
         self.slots = plan.logical().filter_map(|wanted| is_there(slots, wanted)).cloned().collect();
         let failed = std::mem::take(&mut self.to_copy);
