@@ -251,7 +251,7 @@ fn run_agent(configfile: Option<&Path>) -> ExitCode {
     log.catch_panics();
     let _lock = match configfile.map(setup::host::repair::admit_agent).transpose() {
         Ok(lock) => lock,
-        Err(reason) => return fail(&reason),
+        Err(reason) => return fail(&format!("{reason:#}")),
     };
     if let Some(code) = configfile.and_then(|path| instead_of_agent(path, &log)) {
         return code;

@@ -2,7 +2,7 @@
 
 use super::default_server::POSTGRES_PORT;
 use super::machine::Machine;
-use super::{block_on, programs, release, say, text, tls};
+use super::{block_on, programs, release, say, tls};
 use crate::config::parameters;
 use crate::config::settings::PgUser;
 use crate::membership::{REPLICATION_USER, REWIND_USER, State};
@@ -13,6 +13,7 @@ use crate::postgres::connection::session::Session;
 use crate::postgres::data_dir::volumes;
 use crate::postgres::debian;
 use crate::postgres::provision::users;
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use indexmap::IndexMap;
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt as _;
@@ -96,23 +97,23 @@ impl Server {
     }
 }
 
-async fn read(conn: &Conninfo) -> Result<Server, String> {
+async fn read(conn: &Conninfo) -> Result<Server> {
     let port = conn.get("port").map_or("", String::as_str);
     let session = Session::open(conn, &SessionOptions::unlimited()).await.map_err(|error| {
         let user = conn.get("user").map_or("", String::as_str);
         match error.is(CANNOT_CONNECT_NOW) {
             true => {
-                format!("{error}. Wait until the server has started. A standby needs hot_standby = on, and a restart")
+                anyhow!("{error:#}. Wait until the server has started. A standby needs hot_standby = on, and a restart")
             }
-            false => format!(
-                "{error}. The server must run on port {port} (see --port), and admit the superuser {user} by `peer`"
+            false => anyhow!(
+                "{error:#}. The server must run on port {port} (see --port), and admit the superuser {user} by `peer`"
             ),
         }
     })?;
     let rows = async |sql: &str| {
-        let rows = session.query_within(sql, TIMEOUT).await.map_err(text)?;
+        let rows = session.query_within(sql, TIMEOUT).await?;
         let cell = |row: &crate::postgres::connection::session::Row, at| row.text(at).unwrap_or_default().to_owned();
-        Ok::<_, String>(rows.iter().map(|row| (cell(row, 0), cell(row, 1), cell(row, 2))).collect::<Vec<_>>())
+        anyhow::Ok(rows.iter().map(|row| (cell(row, 0), cell(row, 1), cell(row, 2))).collect::<Vec<_>>())
     };
     let shown = "SELECT name, pg_catalog.current_setting(name), '' FROM pg_catalog.pg_settings \
                  UNION ALL SELECT 'in_recovery', pg_catalog.pg_is_in_recovery()::text, ''";
@@ -204,7 +205,7 @@ fn obstacle_to_release(machine: &Machine<'_>, server: &Server, cluster: &debian:
 }
 
 /// The rules of pg_hba.conf or pg_ident.conf.
-fn rules(text: &str) -> Result<Vec<String>, String> {
+fn rules(text: &str) -> Result<Vec<String>> {
     let joined = text.replace("\\\n", "");
     let lines = joined.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let check = |line: &str| {
@@ -214,9 +215,9 @@ fn rules(text: &str) -> Result<Vec<String>, String> {
             words.iter().any(|word| word.starts_with("127.") || word.starts_with("::1") || *word == "localhost");
         let needs_no_proof = words.iter().skip(3).any(|word| ["trust", "ident"].contains(word));
         if line.starts_with("include") || rule.split([' ', '\t', ',']).any(|word| word.starts_with('@')) {
-            Err(format!("the other members would lack the file in '{line}'; put its contents in place of it"))
+            Err(anyhow!("the other members would lack the file in '{line}'; put its contents in place of it"))
         } else if line.starts_with("host") && needs_no_proof && !is_loopback {
-            Err(format!("'{line}' could admit every client of the proxy; require a password there"))
+            Err(anyhow!("'{line}' could admit every client of the proxy; require a password there"))
         } else {
             Ok(line.replace('\t', " "))
         }
@@ -224,7 +225,7 @@ fn rules(text: &str) -> Result<Vec<String>, String> {
     lines.map(check).collect()
 }
 
-pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopted, String> {
+pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopted> {
     let port = machine.args.port.unwrap_or(POSTGRES_PORT);
     let mut conn: Conninfo =
         [("port", port.to_string()), ("user", machine.user.clone()), ("dbname", "postgres".into())]
@@ -236,21 +237,21 @@ pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopt
     let server = machine.as_user(|| block_on(read(&conn)))?;
     let data_dir = Path::new(server.get("data_directory"));
     let config_dir = Path::new(server.get("config_file")).parent().unwrap_or(data_dir).to_owned();
-    let refuse = |reason: String| format!("the server on port {port} cannot be adopted: {reason}");
+    let refuse = |reason: Error| reason.context(format!("the server on port {port} cannot be adopted"));
     if let Some(reason) = obstacle(&server, role, &config_dir, machine.args.cert_file.is_some()) {
-        return Err(refuse(reason));
+        return Err(refuse(anyhow!(reason)));
     }
     let debian = debian::Cluster::of(&config_dir, data_dir);
     if let Some(cluster) = &debian
         && let Some(reason) = machine.as_user(|| Ok(obstacle_to_release(machine, &server, cluster)))?
     {
-        return Err(refuse(reason));
+        return Err(refuse(anyhow!(reason)));
     }
     // An interrupted run may have moved it.
     let config_dir = debian.as_ref().map_or(config_dir, |cluster| cluster.config_dir().to_owned());
     let rules_of = |file: &str| {
-        let text = machine.as_user(|| crate::membership::read(&config_dir.join(file)).map_err(text))?;
-        rules(&text).map_err(|reason| refuse(format!("{file}: {reason}")))
+        let text = machine.as_user(|| crate::membership::read(&config_dir.join(file)).map_err(Error::from))?;
+        rules(&text).context(file.to_owned()).map_err(refuse)
     };
     let written = server.written.iter().map(|(name, value, _)| (name.as_str(), value.as_str()));
     // The agent puts the controlled parameters on the command line, so they need the values that are in effect.
@@ -274,7 +275,7 @@ pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopt
         })
         .map_err(refuse)?;
     let mut warnings = if role == Role::Primary { warnings_of_primary(&server) } else { Vec::new() };
-    let bin_dir = crate::setup::running::programs_of(data_dir)?;
+    let bin_dir = crate::setup::running::programs_of(data_dir).map_err(Error::msg)?;
     say(format!("PostgreSQL {} in {}; address {address}", server.get("server_version"), data_dir.display()));
     let local = json!({"listen": listen(server.get("listen_addresses"), address, port), "data_dir": data_dir,
         "config_dir": debian.as_ref().map_or(&config_dir, |cluster| &cluster.released), "bin_dir": bin_dir,
@@ -316,29 +317,29 @@ fn listen(current: &str, address: &str, port: u16) -> String {
 }
 
 /// Changes a configuration file, and keeps its permissions. A missing one is created.
-pub fn edit(file: &Path, change: impl FnOnce(&str) -> String) -> Result<(), String> {
-    let old = if file.exists() { crate::membership::read(file).map_err(text)? } else { String::new() };
+pub fn edit(file: &Path, change: impl FnOnce(&str) -> String) -> Result<()> {
+    let old = if file.exists() { crate::membership::read(file)? } else { String::new() };
     edit_bytes(file, |_| change(&old).into_bytes())
 }
 
 /// The operator's files can have any encoding.
-fn edit_bytes(file: &Path, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<(), String> {
+fn edit_bytes(file: &Path, change: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<()> {
     let (old, mode) = match file.metadata().and_then(|meta| Ok((std::fs::read(file)?, meta.mode() & 0o777))) {
         Ok(found) => found,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => (Vec::new(), 0o600),
-        Err(error) => return Err(format!("{}: {error}", file.display())),
+        Err(error) => bail!("{}: {error:#}", file.display()),
     };
-    crate::postgres::files::write(file, &change(&old), mode).map_err(text)
+    crate::postgres::files::write(file, &change(&old), mode).map_err(Error::from)
 }
 
 /// An earlier agent has left this file. While it exists, the next one would include it and overwrite postgresql.conf.
-fn set_aside_unused_base(config_dir: &Path) -> Result<(), String> {
+fn set_aside_unused_base(config_dir: &Path) -> Result<()> {
     const BASE: &str = "postgresql.base.conf";
-    let (base, main) = (config_dir.join(BASE), std::fs::read(config_dir.join("postgresql.conf")).map_err(text)?);
+    let (base, main) = (config_dir.join(BASE), std::fs::read(config_dir.join("postgresql.conf"))?);
     if !base.exists() || conf_file::parse(&String::from_utf8_lossy(&main)).iter().any(|(_, it)| it.ends_with(BASE)) {
         return Ok(());
     }
-    crate::sys::durable::rename(&base, &base.with_added_extension("unused")).map_err(|e| format!("{BASE}: {e}"))
+    crate::sys::durable::rename(&base, &base.with_added_extension("unused")).context(BASE)
 }
 
 pub fn without_sync_names(content: &[u8]) -> Vec<u8> {
@@ -350,15 +351,15 @@ pub fn without_sync_names(content: &[u8]) -> Vec<u8> {
 }
 
 /// The first value of the result, or an empty string.
-pub async fn value(session: &Session, sql: &str) -> Result<String, String> {
-    let rows = session.query_within(sql, TIMEOUT).await.map_err(text)?;
+pub async fn value(session: &Session, sql: &str) -> Result<String> {
+    let rows = session.query_within(sql, TIMEOUT).await?;
     Ok(rows.first().and_then(|row| row.text(0)).unwrap_or_default().to_owned())
 }
 
 /// The superuser's connection to a member's running server.
-pub fn connection(state: &State, data_dir: &Path) -> Result<Conninfo, String> {
+pub fn connection(state: &State, data_dir: &Path) -> Result<Conninfo> {
     let file = crate::membership::read(&data_dir.join("postmaster.pid"));
-    let file = file.map_err(|_| "PostgreSQL is not running; start the agent first")?;
+    let file = file.map_err(|_| anyhow!("PostgreSQL is not running; start the agent first"))?;
     let place = ["port", "host"].into_iter().zip(file.lines().skip(3));
     let login = [("user", state.membership.superuser.as_str()), ("dbname", "postgres")];
     let password = state.secrets.superuser_password.as_deref().map(|password| ("password", password));
@@ -394,13 +395,15 @@ impl Adopted {
     }
 
     /// The originals must have been saved. Each step can be repeated. Returns where the configuration files are afterwards.
-    pub fn prepare(&self, machine: &Machine<'_>) -> Result<&Path, String> {
+    pub fn prepare(&self, machine: &Machine<'_>) -> Result<&Path> {
         machine.as_user(|| {
             if self.role == Role::Primary {
                 block_on(async {
-                    let session = Session::open(&self.conn, &SessionOptions::unlimited()).await.map_err(text)?;
+                    let session = Session::open(&self.conn, &SessionOptions::unlimited()).await?;
                     let role = |name: &str| PgUser { username: Some(name.to_owned()), ..PgUser::default() };
-                    users::create_in(&session, &role(REPLICATION_USER), Some(&role(REWIND_USER))).await.map_err(text)
+                    users::create_in(&session, &role(REPLICATION_USER), Some(&role(REWIND_USER)))
+                        .await
+                        .map_err(Error::from)
                 })?;
             }
             set_aside_unused_base(&self.config_dir)?;
@@ -413,7 +416,9 @@ impl Adopted {
                 edit_bytes(&self.data_dir().join(AUTO_CONF), without_sync_names)?;
             }
             match self.start_conf() {
-                Some((file, manual)) => crate::postgres::files::write(&file, manual.as_bytes(), 0o644).map_err(text),
+                Some((file, manual)) => {
+                    crate::postgres::files::write(&file, manual.as_bytes(), 0o644).map_err(Error::from)
+                }
                 None => Ok(()),
             }
         })?;
@@ -441,7 +446,7 @@ mod tests {
         let kept = ["local all all trust", "host all all 127.0.0.1/32 trust", "host all  all all md5 # trust"];
         assert_eq!(rules(text).unwrap(), kept);
         for bad in ["host all all 10.0.0.0/8 trust", "hostssl all all all ident", "include x", "local a,@b all peer"] {
-            assert!(rules(bad).unwrap_err().contains(bad), "{bad}");
+            assert!(rules(bad).unwrap_err().to_string().contains(bad), "{bad}");
         }
     }
 

@@ -2,9 +2,10 @@
 
 use super::machine::is_root;
 use super::service::{is_enabled_and_active, run, unit_text};
-use super::{block_on, say, text};
+use super::{block_on, say};
 use crate::clients::connect::{ConnectArguments, DEFAULT_PORT};
 use crate::sys::{durable, unit};
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use clap::ValueEnum;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -14,10 +15,10 @@ const UNIT: &str = include_str!("../../../deploy/systemd/patroni-connect.service
 const EXAMPLE: &str = " db1,db2,db3 --ca-file /etc/patroni-connect/ca.crt\n";
 
 /// Installs and starts the service. A second run with other options replaces it.
-pub fn install(given: &ConnectArguments) -> Result<(), String> {
-    given.check().map_err(|error| format!("{error:#}"))?;
+pub fn install(given: &ConnectArguments) -> Result<()> {
+    given.check().map_err(|error| anyhow!("{error:#}"))?;
     if !is_root() || !Path::new("/run/systemd/system").is_dir() {
-        return Err("--install needs root and systemd; use sudo, or omit it to run in the foreground".to_owned());
+        bail!("--install needs root and systemd; use sudo, or omit it to run in the foreground");
     }
     let name = match given.listen.port() {
         DEFAULT_PORT => "patroni-connect".to_owned(),
@@ -27,21 +28,21 @@ pub fn install(given: &ConnectArguments) -> Result<(), String> {
     let ca_file = given.ca_file.as_ref().map(|_| PathBuf::from(format!("/etc/{name}/ca.crt")));
     let mut installed = given.clone();
     installed.ca_file = ca_file;
-    let unit = service(&installed, &std::env::current_exe().map_err(text)?)?;
+    let unit = service(&installed, &std::env::current_exe()?)?;
     if let Some((from, to)) = given.ca_file.as_ref().zip(installed.ca_file.as_ref()) {
-        update(to, &fs::read(from).map_err(|error| format!("cannot read {}: {error}", from.display()))?)?;
+        update(to, &fs::read(from).with_context(|| format!("cannot read {}", from.display()))?)?;
     }
     let has_changed = update(Path::new(&format!("/etc/systemd/system/{name}.service")), unit.as_bytes())?;
     if has_changed || !is_enabled_and_active(&name) {
         run("systemctl", &["daemon-reload"])?;
         run("systemctl", &["enable", &name])?;
-        run("systemctl", &["restart", &name]).map_err(|error| format!("{error}; see `journalctl -u {name}`"))?;
+        run("systemctl", &["restart", &name]).map_err(|error| anyhow!("{error:#}; see `journalctl -u {name}`"))?;
         say(format!("Started {name}.service"));
     }
-    match block_on(installed.instructions()) {
+    match block_on(async { installed.instructions().await.map_err(Error::msg) }) {
         Ok(lines) => lines.iter().for_each(say),
         Err(problem) => say(format!(
-            "WARNING: the cluster cannot be reached: {problem}. The service keeps trying, and then prints the \
+            "WARNING: the cluster cannot be reached: {problem:#}. The service keeps trying, and then prints the \
              connection strings to `journalctl -u {name}`."
         )),
     }
@@ -49,7 +50,7 @@ pub fn install(given: &ConnectArguments) -> Result<(), String> {
 }
 
 /// Returns whether the file had another content.
-fn update(file: &Path, content: &[u8]) -> Result<bool, String> {
+fn update(file: &Path, content: &[u8]) -> Result<bool> {
     if fs::read(file).is_ok_and(|present| present == content) {
         return Ok(false);
     }
@@ -60,13 +61,13 @@ fn update(file: &Path, content: &[u8]) -> Result<bool, String> {
         }
         durable::replace(file, content, 0o644)
     };
-    write().map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+    write().with_context(|| format!("cannot write {}", file.display()))?;
     say(format!("Wrote {}", file.display()));
     Ok(true)
 }
 
 /// The text of the unit.
-fn service(it: &ConnectArguments, program: &Path) -> Result<String, String> {
+fn service(it: &ConnectArguments, program: &Path) -> Result<String> {
     let networks: Vec<String> = it.allowlist.iter().map(ToString::to_string).collect();
     let options = [
         ("ca-file", it.ca_file.as_ref().map(|file| file.display().to_string())),
@@ -84,13 +85,13 @@ fn service(it: &ConnectArguments, program: &Path) -> Result<String, String> {
     ];
     let options = options.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
     let words = std::iter::once(it.members.join(",")).chain(options).chain(it.spread.then(|| "--spread".to_owned()));
-    let word = |text: String| unit::argument(&text).ok_or_else(|| format!("{text:?} cannot be written in a unit"));
+    let word = |text: String| unit::argument(&text).with_context(|| format!("{text:?} cannot be written in a unit"));
     let (mut line, mut credentials) = (words.map(word).collect::<Result<Vec<_>, _>>()?.join(" "), String::new());
     // systemd reads these files as root, and gives the service a copy.
     for (name, file) in [("cert", &it.cert_file), ("key", &it.key_file)] {
         let Some(file) = file else { continue };
         let path = file.to_str().filter(|path| path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)));
-        let path = path.ok_or_else(|| format!("--{name}-file needs a path of letters, digits, '.', '_' and '-'"))?;
+        let path = path.with_context(|| format!("--{name}-file needs a path of letters, digits, '.', '_' and '-'"))?;
         line += &format!(" --{name}-file=${{CREDENTIALS_DIRECTORY}}/{name}");
         credentials += &format!("LoadCredential={name}:{path}\n");
     }

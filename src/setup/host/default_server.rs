@@ -8,6 +8,7 @@ use crate::config::membership::CONFIG_FILE;
 use crate::membership::State;
 use crate::postgres::configuration::conf_file;
 use crate::sys::durable;
+use anyhow::{Context as _, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -83,7 +84,7 @@ pub fn select(machine: &Machine<'_>, state: &State) -> bool {
     let before = fs::read(MAP).ok();
     say(match new_map(machine, port).map(|map| durable::replace(Path::new(MAP), map.as_bytes(), 0o644)) {
         Some(Ok(())) => format!("`psql` now connects to this server by default, on port {port} ({MAP})"),
-        Some(Err(error)) => format!("WARNING: cannot write {MAP}: {error}. Connect with `psql -p {port}`"),
+        Some(Err(error)) => format!("WARNING: cannot write {MAP}: {error:#}. Connect with `psql -p {port}`"),
         None => format!("WARNING: `psql` without options does not connect to {}; use `psql -p {port}`", state.scope),
     });
     fs::read(MAP).ok() != before
@@ -103,12 +104,11 @@ pub fn warn_of_red_hat_units() {
 }
 
 /// Undoes [`select`].
-pub fn restore(machine: &Machine<'_>) -> Result<(), String> {
+pub fn restore(machine: &Machine<'_>) -> Result<()> {
     let Some(map) = fs::read_to_string(MAP).ok().filter(|map| may_change(machine) && map.contains(MARK)) else {
         return Ok(());
     };
-    durable::replace(Path::new(MAP), without_own_line(&map).as_bytes(), 0o644)
-        .map_err(|error| format!("{MAP}: {error}"))
+    durable::replace(Path::new(MAP), without_own_line(&map).as_bytes(), 0o644).context(MAP)
 }
 
 #[cfg(test)]

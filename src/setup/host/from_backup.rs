@@ -3,7 +3,7 @@
 
 use super::args::BackupArguments;
 use super::machine::Machine;
-use super::{say, text};
+use super::say;
 use crate::clock::Clock;
 use crate::cluster::backup::Target;
 use crate::config::backup::{Policy, ScratchParameters, Secrets, add_options, detached, names};
@@ -15,6 +15,7 @@ use crate::postgres::backup::copy::{Request, Roles, major_for};
 use crate::postgres::backup::{Installation, Repository, config_file, interruptible};
 use crate::postgres::process::task_activity::Activity;
 use crate::types::Timeline;
+use anyhow::{Error, Result, bail};
 use serde_json::{Map, Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -34,20 +35,20 @@ pub struct Source {
 
 impl Source {
     /// Reads the repository. `None` without `--from-backup`.
-    pub fn examine(args: &BackupArguments, machine: &Machine<'_>) -> Result<Option<Self>, String> {
+    pub fn examine(args: &BackupArguments, machine: &Machine<'_>) -> Result<Option<Self>> {
         let Some(repo) = &args.from_backup else { return Ok(None) };
         let now = Clock::system().wall().to_zoned_datetime(jiff::tz::TimeZone::system());
-        let target = Target::parse_time(args.to.as_deref().unwrap_or("latest"), &now)?;
-        let secrets = Secrets::collect(args.secrets_file.as_deref())?;
+        let target = Target::parse_time(args.to.as_deref().unwrap_or("latest"), &now).map_err(Error::msg)?;
+        let secrets = Secrets::collect(args.secrets_file.as_deref()).map_err(Error::msg)?;
         let section =
             json!({"repo": repo, "stanza": args.stanza, "encrypt": secrets.0.contains_key(Secrets::PASSPHRASE)});
         let mut section = section.as_object().cloned().unwrap_or_default();
-        add_options(&mut section, &args.option)?;
+        add_options(&mut section, &args.option).map_err(Error::msg)?;
         let policy = Policy::parse(&section, "any");
         if !policy.problems.is_empty() {
-            return Err(policy.problems.join("; "));
+            bail!(policy.problems.join("; "));
         }
-        policy.check_secrets(&secrets)?;
+        policy.check_secrets(&secrets).map_err(Error::msg)?;
         let (kept, label) = names::kept_or_label(args.backup.as_deref());
         let mut source = Self {
             policy,
@@ -56,16 +57,16 @@ impl Source {
             timeline: args.timeline.map(Timeline),
             kept: None,
             backup: label.map(str::to_owned),
-            overrides: ScratchParameters::of_arguments(&args.scratch_parameter)?,
+            overrides: ScratchParameters::of_arguments(&args.scratch_parameter).map_err(Error::msg)?,
             major: 0,
         };
         let stanzas = source.with_repository(machine, async |repository| repository.stanzas().await)?;
         // After an earlier restore, the stanza with the cluster's name is not the one with its newest data.
         source.policy.stanza = match (stanzas.as_slice(), &args.stanza) {
-            ([], _) => return Err(format!("{repo} has no backups; if it is a directory, check that it is mounted")),
+            ([], _) => bail!("{repo} has no backups; if it is a directory, check that it is mounted"),
             ([only], None) if only.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) => only.clone(),
             (all, Some(name)) if all.contains(name) => name.clone(),
-            (all, _) => return Err(format!("{repo} has the stanzas {}; choose one with --stanza", all.join(", "))),
+            (all, _) => bail!("{repo} has the stanzas {}; choose one with --stanza", all.join(", ")),
         };
         source.kept = kept.map(str::to_owned);
         source.major = source.with_repository(machine, async |repository| {
@@ -81,9 +82,9 @@ impl Source {
         &self,
         machine: &Machine<'_>,
         work: impl AsyncFnOnce(&Repository) -> Result<T, PgError> + Send,
-    ) -> Result<T, String> {
+    ) -> Result<T> {
         machine.as_user(|| {
-            let temporary = crate::sys::temporary::private_directory().map_err(text)?;
+            let temporary = crate::sys::temporary::private_directory()?;
             let dir = temporary.path();
             let result = interruptible(async |cancel| {
                 let path = dir.join("pgbackrest.conf");
@@ -92,18 +93,12 @@ impl Source {
                 let repository = Repository::new(Path::new("pgbackrest"), path, &self.policy, &cancel);
                 work(&self.kept.as_ref().map(|name| repository.of_kept(name)).unwrap_or(repository)).await
             });
-            temporary.close().map_err(text).and(result.map_err(text))
+            temporary.close().map_err(Error::from).and(result.map_err(Error::from))
         })
     }
 
     /// Fills the data directory, and returns the dynamic configuration for it.
-    pub fn restore(
-        &self,
-        machine: &Machine<'_>,
-        state: &State,
-        local: &Value,
-        defaults: &Value,
-    ) -> Result<Value, String> {
+    pub fn restore(&self, machine: &Machine<'_>, state: &State, local: &Value, defaults: &Value) -> Result<Value> {
         let path = |key: &str| Path::new(local.get(key).and_then(Value::as_str).unwrap_or_default());
         let user = |name: &str| PgUser { username: Some(name.to_owned()), ..PgUser::default() };
         let superuser_password = state.secrets.superuser_password.clone();

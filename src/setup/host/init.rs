@@ -11,8 +11,7 @@ use super::sizing::{Capacity, merge};
 use super::template::{ExternalDcs, Template};
 use super::wait::{Observer, TIME_LIMIT};
 use super::{
-    activate, block_on, default_server, files, mounts, old_service, originals, pending, programs, repeat, say, text,
-    vip,
+    activate, block_on, default_server, files, mounts, old_service, originals, pending, programs, repeat, say, vip,
 };
 use crate::client_config::{Target, client_uri};
 use crate::clock::Clock;
@@ -29,6 +28,7 @@ use crate::membership::token::{self, DEFAULT_TTL, JoinToken};
 use crate::membership::{self, MembershipError, OwnFiles, Secrets, Stage, State, authority_file, pki};
 use crate::reports::connect_command;
 use crate::types::digest::random_hex;
+use anyhow::{Error, Result, anyhow, bail};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use std::sync::Arc;
 /// Applications log in with a password over TLS, from any address.
 const PG_HBA: [&str; 2] = ["local all all peer", "hostssl all all all scram-sha-256"];
 
-pub fn run(args: &InitArguments) -> Result<Outcome, String> {
+pub fn run(args: &InitArguments) -> Result<Outcome> {
     let machine = Machine::new(&args.host)?;
     machine.require_user()?;
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
@@ -52,17 +52,14 @@ pub fn run(args: &InitArguments) -> Result<Outcome, String> {
             }
             for name in args.alt_name.iter().filter(|name| !state.membership.alt_names.contains(name)) {
                 if args.host.no_start {
-                    return Err(format!("--alt-name {name} is added by the running cluster; omit --no-start"));
+                    bail!("--alt-name {name} is added by the running cluster; omit --no-start");
                 }
                 say(format!("{name} is to be added to the servers' certificates"));
             }
             Some(state)
         }
         Some(state) => {
-            return Err(format!(
-                "this host is a member of {}; for another cluster, use --config and --dir",
-                state.scope
-            ));
+            bail!("this host is a member of {}; for another cluster, use --config and --dir", state.scope);
         }
         None => create(args, &machine, &service)?,
     };
@@ -79,7 +76,7 @@ pub fn run(args: &InitArguments) -> Result<Outcome, String> {
             result = finish(&machine, &state, &service, args) => result,
             // A restore has replaced the default action of the signal.
             Ok(()) = tokio::signal::ctrl_c(), if args.backup.from_backup.is_some() => {
-                Err("interrupted; the agent keeps running, and this command can be run again".to_owned())
+                Err(anyhow!("interrupted; the agent keeps running, and this command can be run again"))
             }
         }
     })?;
@@ -88,7 +85,7 @@ pub fn run(args: &InitArguments) -> Result<Outcome, String> {
 }
 
 /// Checks the host and writes its files. `None` after a dry run.
-fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Result<Option<State>, String> {
+fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Result<Option<State>> {
     let address = args.host.address.clone().map_or_else(network::own_address, Ok)?;
     let own = machine.own_files(&address)?;
     if let Some(address) = args.vip
@@ -101,7 +98,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     if let Some(dcs) = &dcs
         && !read_cluster(machine, dcs, &args.name)?.is_empty()
     {
-        return Err(format!("the DCS has a cluster named {} already; choose another --name", args.name));
+        bail!("the DCS has a cluster named {} already; choose another --name", args.name);
     }
     let adopted = args.adopt.then(|| adopt::examine(machine, &address, adopt::Role::Primary)).transpose()?;
     let source = Source::examine(&args.backup, machine)?;
@@ -139,8 +136,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     let _lock = files::lock(machine)?;
     let entry =
         Enrolled { address, names: machine.host_names(), ports, site: args.host.site.clone(), ..Enrolled::default() };
-    let mut state =
-        first_state(args, machine, entry, own.map(|(files, certificate, _)| (files, certificate))).map_err(text)?;
+    let mut state = first_state(args, machine, entry, own.map(|(files, certificate, _)| (files, certificate)))?;
     state.membership.lifted_wal_limit = lifted_wal_limit;
     files::save_state(machine, &state)?;
     data_dir.map_or(Ok(()), |dir| files::make_dir(machine, &dir))?;
@@ -167,7 +163,7 @@ fn new_server(
     machine: &Machine<'_>,
     address: &str,
     source: Option<&Source>,
-) -> Result<(Value, Value, Value, Option<std::path::PathBuf>), String> {
+) -> Result<(Value, Value, Value, Option<std::path::PathBuf>)> {
     programs::check_locale(&args.locale, "give --locale one of those in `locale -a`")?;
     let (found, data_dir) = (programs::find(machine, source.map(|it| it.major))?, machine.empty_data_dir(&args.name)?);
     say(format!("PostgreSQL {} in {}; address {address}", found.major, found.bin_dir.display()));
@@ -179,10 +175,10 @@ fn new_server(
 }
 
 /// The lease for `--ttl` on this type of DCS.
-fn ttl(ttl: Option<u32>, store: &str) -> Result<u32, String> {
+fn ttl(ttl: Option<u32>, store: &str) -> Result<u32> {
     match (ttl, short_leases::own_obstacle(store, &WatchdogReport::default())) {
         (Some(ttl), Some(reason)) if ttl < REGULAR_TTL => {
-            Err(format!("--ttl {ttl} needs short leases, and {reason}; choose {REGULAR_TTL} or more"))
+            Err(anyhow!("--ttl {ttl} needs short leases, and {reason:#}; choose {REGULAR_TTL} or more"))
         }
         (Some(ttl), _) => Ok(ttl),
         (None, Some(_)) => Ok(REGULAR_TTL),
@@ -240,25 +236,25 @@ fn first_state(
     Ok(State { scope, name, stage: Stage::Prepared, own_files, key, secrets, next: None, membership })
 }
 
-fn dcs_config(tree: &Value, url: Option<&str>) -> Result<CtlConfig, String> {
+fn dcs_config(tree: &Value, url: Option<&str>) -> Result<CtlConfig> {
     let variables = [(environment::CONFIGURATION.to_owned(), yaml::dump(tree, false))];
-    CtlConfig::load(None, variables, url, dcs::STORES).map_err(text)
+    CtlConfig::load(None, variables, url, dcs::STORES).map_err(Error::from)
 }
 
-fn external_dcs(url: &str, options: &[(String, String)]) -> Result<ExternalDcs, String> {
+fn external_dcs(url: &str, options: &[(String, String)]) -> Result<ExternalDcs> {
     if crate::types::address::UrlParts::of(url).is_some_and(|parts| parts.login.is_some()) {
-        return Err("give the DCS's login as --dcs-option username=NAME --dcs-option password=SECRET".to_owned());
+        bail!("give the DCS's login as --dcs-option username=NAME --dcs-option password=SECRET");
     }
     let config = dcs_config(&json!({}), Some(url))?;
-    let store = config.store.map_err(text)?;
+    let store = config.store?;
     if store.name() == "raft" {
-        return Err("the embedded store is the default; omit --dcs-url".to_owned());
+        bail!("the embedded store is the default; omit --dcs-url");
     }
     let mut section = store.as_written();
     for (key, value) in options {
         // A misspelt `cacert` or `password` would leave the connection unprotected.
         if crate::config::keys::find(&format!("{}.{key}", store.name())).is_none() {
-            return Err(format!("--dcs-option: {key} is not a key of the section {}; see the manual", store.name()));
+            bail!("--dcs-option: {key} is not a key of the section {}; see the manual", store.name());
         }
         section.insert(key.clone(), json!(value));
     }
@@ -266,22 +262,17 @@ fn external_dcs(url: &str, options: &[(String, String)]) -> Result<ExternalDcs, 
 }
 
 /// Reads a cluster with the agent's rights.
-pub(super) fn read_cluster(machine: &Machine<'_>, dcs: &ExternalDcs, scope: &str) -> Result<Arc<Cluster>, String> {
+pub(super) fn read_cluster(machine: &Machine<'_>, dcs: &ExternalDcs, scope: &str) -> Result<Arc<Cluster>> {
     let read = async {
-        let store = dcs_config(&dcs.tree(), None)?.store.map_err(text)?;
-        let client = dcs::connect_for_ctl(&store, &dcs.namespace, scope, None, Clock::system()).map_err(text)?;
-        client.load_now(TIME_LIMIT).await.map_err(text)
+        let store = dcs_config(&dcs.tree(), None)?.store?;
+        let client = dcs::connect_for_ctl(&store, &dcs.namespace, scope, None, Clock::system())?;
+        client.load_now(TIME_LIMIT).await.map_err(Error::from)
     };
-    let failed = |error| format!("the DCS cannot be read from this host: {error}; check its address and credentials");
+    let failed = |error| anyhow!("the DCS cannot be read from this host: {error:#}; check its address and credentials");
     machine.as_user(|| block_on(read)).map_err(failed)
 }
 
-async fn finish(
-    machine: &Machine<'_>,
-    state: &State,
-    service: &Service,
-    args: &InitArguments,
-) -> Result<Invitation, String> {
+async fn finish(machine: &Machine<'_>, state: &State, service: &Service, args: &InitArguments) -> Result<Invitation> {
     let observer = Observer::new(&machine.args.config)?;
     let cluster = observer.until_ready(&state.name, service.log()).await?;
     for name in args.alt_name.iter().filter(|name| !state.membership.alt_names.contains(name)) {
@@ -292,14 +283,14 @@ async fn finish(
             }
             Ok(())
         };
-        token::change(observer.dcs.as_ref(), TIME_LIMIT, add).await?;
+        token::change(observer.dcs.as_ref(), TIME_LIMIT, add).await.map_err(Error::msg)?;
         observer.until_ready(&state.name, service.log()).await?;
     }
     let (ca_file, now) = (authority_file(state, &machine.dir), Clock::system().wall());
-    let token = membership::read(&ca_file).and_then(|authorities| JoinToken::new(&authorities)).map_err(text)?;
+    let token = membership::read(&ca_file).and_then(|authorities| JoinToken::new(&authorities))?;
     let enter = |membership: &mut Membership| token.enter(membership, DEFAULT_TTL, "patroni init", now);
-    token::change(observer.dcs.as_ref(), TIME_LIMIT, enter).await?;
-    let (scope, peer) = (&state.scope, state.entry().map_err(text)?.join_address());
+    token::change(observer.dcs.as_ref(), TIME_LIMIT, enter).await.map_err(Error::msg)?;
+    let (scope, peer) = (&state.scope, state.entry()?.join_address());
     say(format!("\nThe cluster {scope} is running."));
     pending::report(machine, &cluster, state);
     let own = if state.own_files.is_some() { " --cert-file FILE --key-file FILE --ca-file FILE" } else { "" };
@@ -323,8 +314,8 @@ async fn finish(
     Ok(Invitation { peer, token })
 }
 
-fn explain_access(machine: &Machine<'_>, state: &State) -> Result<(), String> {
-    let entry = state.entry().map_err(text)?;
+fn explain_access(machine: &Machine<'_>, state: &State) -> Result<()> {
+    let entry = state.entry()?;
     let at = |port: Option<u16>| crate::types::address::join(&entry.address, port.unwrap_or_default());
     if state.membership.adopted {
         say(format!(

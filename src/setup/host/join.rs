@@ -10,7 +10,7 @@ use super::standby::Standby;
 use super::template::{ExternalDcs, Template};
 use super::wait::{Observer, checkup, until_joinable};
 use super::{activate, block_on, default_server, files, init, mounts, old_service, originals, pending, programs};
-use super::{repeat, say, stream, text, vip, wal_limit};
+use super::{repeat, say, stream, vip, wal_limit};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::cluster::membership::{API_PORT, WAL_LIMIT};
@@ -21,6 +21,7 @@ use crate::membership::token::JoinToken;
 use crate::membership::{self, Stage, State, authority_file, pki};
 use crate::net::{ClientTls, HttpClient, HttpError, HttpOptions, HttpRequest, Verify};
 use crate::types::address::{self, split_host_port};
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use futures_util::FutureExt as _;
 use hyper::Method;
 use serde::de::DeserializeOwned;
@@ -32,8 +33,8 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
-    Purpose::default().with(&args.purpose()).check()?;
+pub fn run(args: &JoinArguments) -> Result<Outcome> {
+    Purpose::default().with(&args.purpose()).check().map_err(Error::msg)?;
     let token = read_token(args.token.as_deref())?;
     let mut machine = Machine::new(&args.host)?;
     let (completed, service) = (machine.completed()?, Service::plan(&machine)?);
@@ -41,14 +42,14 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
     let state = match completed {
         Some(state) => {
             let own = membership::read(&authority_file(&state, &machine.dir)).and_then(|file| pki::fingerprint(&file));
-            if state.own_files.is_none() && own.map_err(text)? != token.fingerprint {
-                return Err(format!(
+            if state.own_files.is_none() && own? != token.fingerprint {
+                bail!(
                     "this host is a member of {}, and the token is for another cluster; see `patroni leave --help`",
                     state.scope
-                ));
+                );
             }
             if super::repair::is_revoked(&args.host.config)? {
-                return Err(format!("this host was removed from {}; run `patroni leave` first", state.scope));
+                bail!("this host was removed from {}; run `patroni leave` first", state.scope);
             }
             repeat::check_join(args, &state)?;
             say(format!("This host is the member {} of {} already", state.name, state.scope));
@@ -86,8 +87,8 @@ pub fn run(args: &JoinArguments) -> Result<Outcome, String> {
 }
 
 /// Only a running copy shows which other libraries, collations and secrets this host lacks.
-async fn warn_of_host(args: &JoinArguments, state: &State, cluster: &Cluster) -> Result<(), String> {
-    let entry = state.entry().map_err(text)?;
+async fn warn_of_host(args: &JoinArguments, state: &State, cluster: &Cluster) -> Result<()> {
+    let entry = state.entry()?;
     let Some(port) = entry.ports.api else { return Ok(()) };
     let http = &Observer::new(&args.host.config)?.http;
     let of_leader = async {
@@ -102,20 +103,19 @@ async fn warn_of_host(args: &JoinArguments, state: &State, cluster: &Cluster) ->
     Ok(())
 }
 
-fn read_token(given: Option<&str>) -> Result<JoinToken, String> {
+fn read_token(given: Option<&str>) -> Result<JoinToken> {
     let text = match given.filter(|given| *given != "-") {
         Some(given) => Ok(given.to_owned()),
         None if std::io::stdin().is_terminal() => crate::setup::password::ask("Token: "),
         None => std::io::read_to_string(std::io::stdin().take(1024)),
     };
-    let text = text.map_err(|error| format!("cannot read the token: {error}"))?;
+    let text = text.context("cannot read the token")?;
     if text.trim().is_empty() {
-        return Err("no token was given; enter it in a terminal, or write it to standard input".to_owned());
+        bail!("no token was given; enter it in a terminal, or write it to standard input");
     }
-    JoinToken::parse(&text).ok_or_else(|| {
-        "the token is incomplete or mistyped; copy all 74 characters, or get a new one with `patronictl token create`"
-            .to_owned()
-    })
+    JoinToken::parse(&text).context(
+        "the token is incomplete or mistyped; copy all 74 characters, or get a new one with `patronictl token create`",
+    )
 }
 
 /// A member whose certificate comes from the CA in the token.
@@ -129,9 +129,9 @@ struct Peer {
 
 impl Peer {
     /// Fetches the CA file without sending anything, and compares it with the token.
-    fn verify(given: &str, token: JoinToken, wait: Option<u32>) -> Result<Self, String> {
+    fn verify(given: &str, token: JoinToken, wait: Option<u32>) -> Result<Self> {
         let place = split_host_port(given, API_PORT).filter(|(host, _)| join::is_host(host));
-        let (host, port) = place.ok_or_else(|| format!("'{given}' is not HOST or HOST:PORT"))?;
+        let (host, port) = place.with_context(|| format!("'{given}' is not HOST or HOST:PORT"))?;
         let url = format!("https://{}/join", address::join(&host, port));
         let tls = ClientTls { verify: Verify::None, ..ClientTls::default() };
         let client = HttpClient::new(HttpOptions { tls, basic_auth: None });
@@ -142,25 +142,27 @@ impl Peer {
         let foreign = || format!("{given} is not a member of a cluster that `patroni init` created");
         let response = block_on(async {
             client.send(request).await.map_err(|error| match error {
-                HttpError::Handshake { .. } => format!("{}, or {port} is not the port of its REST API", foreign()),
-                error => format!("{error}; check that the agent runs there, and that the firewall admits port {port}"),
+                HttpError::Handshake { .. } => anyhow!("{}, or {port} is not the port of its REST API", foreign()),
+                error => {
+                    anyhow!("{error:#}; check that the agent runs there, and that the firewall admits port {port}")
+                }
             })
         })?;
         let authorities = response.json().and_then(|body| Some(body.get("authorities")?.as_str()?.to_owned()));
-        let authorities = authorities.ok_or_else(foreign)?;
+        let authorities = authorities.with_context(foreign)?;
         if !pki::fingerprint(&authorities).is_ok_and(|fingerprint| fingerprint == token.fingerprint) {
-            return Err(format!(
+            bail!(
                 "the CA of {given} is not the one in the token, so the token was not sent; check the address, or get a \
                  new token there with `patronictl token create`"
-            ));
+            );
         }
-        let mut connector = crate::net::tls_client::builder().map_err(text)?;
-        connector.set_cert_store(pki::trust(&authorities).map_err(text)?.build());
+        let mut connector = crate::net::tls_client::builder()?;
+        connector.set_cert_store(pki::trust(&authorities)?.build());
         Ok(Self { host, port, url, client: HttpClient::with_connector(connector.build()), token })
     }
 
     /// Compares this host with what the member's databases need.
-    fn check_host(&self, bin_dir: &Path) -> Result<(), String> {
+    fn check_host(&self, bin_dir: &Path) -> Result<()> {
         let server = block_on(async { Ok(checkup(&self.client, &self.host, self.port).await) })?.unwrap_or_default();
         // Only that member's own file may name the library, so this is no reason to refuse.
         let preloaded = server.settings.get("shared_preload_libraries").map_or("", String::as_str);
@@ -175,65 +177,62 @@ impl Peer {
         server.host.unwrap_or_default().locales.iter().try_for_each(|locale| programs::check_locale(locale, remedy))
     }
 
-    fn ask<T: DeserializeOwned>(&self, step: Step) -> Result<T, String> {
-        let body = serde_json::to_value(Request { token: self.token.reveal(), step }).map_err(text)?;
+    fn ask<T: DeserializeOwned>(&self, step: Step) -> Result<T> {
+        let body = serde_json::to_value(Request { token: self.token.reveal(), step })?;
         let request = HttpRequest { method: Method::POST, url: &self.url, body: Some(&body), timeout: REQUEST_TIMEOUT };
         let response = block_on(async {
             self.client.send(request).await.map_err(|error| match error {
                 HttpError::Handshake { .. } => {
-                    format!("{error}; check this host's clock, and give the address that the member has in its cluster")
+                    anyhow!(
+                        "{error:#}; check this host's clock, and give the address that the member has in its cluster"
+                    )
                 }
-                error => format!("{error}; run this command again"),
+                error => anyhow!("{error:#}; run this command again"),
             })
         })?;
         match response.status {
             200 => serde_json::from_slice(&response.body)
-                .map_err(|_| format!("{} runs another version of patroni", self.host)),
-            _ => Err(crate::cluster::operation::abridged(&response.text())),
+                .map_err(|_| anyhow!("{} runs another version of patroni", self.host)),
+            _ => bail!(crate::cluster::operation::abridged(&response.text())),
         }
     }
 }
 
 /// The conditions that need no other host.
-fn check_fit(args: &JoinArguments, machine: &Machine<'_>, cluster: &Description) -> Result<(), String> {
+fn check_fit(args: &JoinArguments, machine: &Machine<'_>, cluster: &Description) -> Result<()> {
     match (cluster.own_certificates, args.host.cert_file.is_some()) {
         (true, false) => {
-            return Err("this cluster uses your own certificates; add --cert-file, --key-file and --ca-file".into());
+            bail!("this cluster uses your own certificates; add --cert-file, --key-file and --ca-file");
         }
         (false, true) => {
-            return Err("this cluster issues its certificates; omit --cert-file, --key-file and --ca-file".into());
+            bail!("this cluster issues its certificates; omit --cert-file, --key-file and --ca-file");
         }
         _ => {}
     }
     if args.role == Some(MemberRole::Reporting) && !cluster.knows_roles {
-        return Err(format!("{} runs an agent without roles; upgrade the agents on all hosts first", args.peer));
+        bail!("{} runs an agent without roles; upgrade the agents on all hosts first", args.peer);
     }
     if !args.adopt && stream::has_begun(machine) {
-        return Err(format!(
+        bail!(
             "`patroni join --adopt` was interrupted on this host; run it again. To get a new copy instead, stop and \
              disable the standby, run `patronictl member remove {}` on the primary, drop the standby's slots there, \
              and delete {} here",
             machine.name,
             machine.dir.display()
-        ));
+        );
     }
     match args.witness {
-        true if cluster.dcs.is_some() => Err("this cluster has an external DCS, so it needs no witness".to_owned()),
+        true if cluster.dcs.is_some() => Err(anyhow!("this cluster has an external DCS, so it needs no witness")),
         true => Ok(()),
         false if machine.user != cluster.superuser => {
-            Err(format!("the agents of this cluster run as {0}; run this command as {0}", cluster.superuser))
+            Err(anyhow!("the agents of this cluster run as {0}; run this command as {0}", cluster.superuser))
         }
         false => Ok(()),
     }
 }
 
 /// Checks the host, enters it in the cluster and writes its files. `None` after a dry run.
-fn enroll(
-    args: &JoinArguments,
-    machine: &mut Machine<'_>,
-    peer: &Peer,
-    service: &Service,
-) -> Result<Option<State>, String> {
+fn enroll(args: &JoinArguments, machine: &mut Machine<'_>, peer: &Peer, service: &Service) -> Result<Option<State>> {
     let cluster: Description = peer.ask(Step::Describe)?;
     check_fit(args, machine, &cluster)?;
     let address = args.host.address.clone().map_or_else(|| network::address_towards(&peer.host, peer.port), Ok)?;
@@ -253,11 +252,12 @@ fn enroll(
     let reserved = if args.witness { reserved } else { reserved.with_server(&args.host, running)? };
     // An interrupted run may have entered its key in the cluster already.
     let key_file = machine.dir.join(PENDING_KEY);
-    let read_or_new = || if key_file.exists() { membership::read(&key_file) } else { pki::new_key() }.map_err(text);
+    let read_or_new =
+        || if key_file.exists() { membership::read(&key_file) } else { pki::new_key() }.map_err(Error::from);
     let key = own.is_none().then(|| machine.as_user(read_or_new)).transpose()?;
     let public = match &own {
         Some((_, _, chain)) => chain.clone(),
-        None => pki::public_key(key.as_deref().unwrap_or_default()).map_err(text)?,
+        None => pki::public_key(key.as_deref().unwrap_or_default())?,
     };
     let (name, names, ports) = (machine.name.clone(), machine.host_names(), reserved.ports);
     let major = (!args.witness).then_some(cluster.major);
@@ -302,16 +302,17 @@ fn enroll(
     }
     files::save_config(machine, &with_webhook(machine, template, webhook)?)?;
     // The state has the key now.
-    machine.as_user(|| crate::postgres::files::remove(&key_file).map_err(text))?;
+    machine.as_user(|| crate::postgres::files::remove(&key_file).map_err(Error::from))?;
     Ok(Some(state))
 }
 
-fn with_webhook(machine: &Machine<'_>, template: Template, webhook: Option<join::Webhook>) -> Result<Template, String> {
+fn with_webhook(machine: &Machine<'_>, template: Template, webhook: Option<join::Webhook>) -> Result<Template> {
     let Some(join::Webhook { mut section, authorities }) = webhook else { return Ok(template) };
     if let (Some(authorities), Some(section)) = (authorities, section.as_object_mut()) {
         let file = machine.dir.join("webhook-ca.crt");
-        machine
-            .as_user(|| crate::postgres::files::write_changed(&file, authorities.as_bytes(), 0o600).map_err(text))?;
+        machine.as_user(|| {
+            crate::postgres::files::write_changed(&file, authorities.as_bytes(), 0o600).map_err(Error::from)
+        })?;
         section.insert("cacert".to_owned(), json!(file));
     }
     say("This host posts to the same webhook as the member that has admitted it.");
@@ -319,7 +320,7 @@ fn with_webhook(machine: &Machine<'_>, template: Template, webhook: Option<join:
 }
 
 /// The section `postgresql` of a server that the agent copies.
-fn new_server(machine: &Machine<'_>, cluster: &Description) -> Result<Value, String> {
+fn new_server(machine: &Machine<'_>, cluster: &Description) -> Result<Value> {
     let found = programs::find(machine, Some(cluster.major))?;
     machine.require_user()?;
     let mut postgresql = json!({"data_dir": machine.empty_data_dir(&cluster.scope)?, "bin_dir": found.bin_dir});
@@ -332,7 +333,7 @@ fn new_server(machine: &Machine<'_>, cluster: &Description) -> Result<Value, Str
 
 /// A host in another subnet, such as that of a second site, is still a useful member.
 fn may_hold(address: std::net::IpAddr, own_files: Option<&membership::OwnFiles>) -> bool {
-    let warn = |reason: &String| say(format!("WARNING: this host will not take the virtual IP address: {reason}"));
+    let warn = |reason: &Error| say(format!("WARNING: this host will not take the virtual IP address: {reason:#}"));
     vip::check(address, own_files).inspect_err(warn).is_ok()
 }
 
@@ -342,22 +343,22 @@ fn check_reach(
     cluster: &Description,
     dcs: Option<&ExternalDcs>,
     is_witness: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     for (name, address, ports) in &cluster.members {
         let used = if is_witness {
             crate::cluster::membership::Ports { raft: ports.raft, ..Default::default() }
         } else {
             *ports
         };
-        block_on(join::reach(address, &used)).map_err(|reason| {
-            format!(
-                "this host {reason}; open that port in the firewall, or restart {name} if `patronictl list` asks for it"
+        block_on(async { join::reach(address, &used).await.map_err(Error::msg) }).map_err(|reason| {
+            anyhow!(
+                "this host {reason:#}; open that port in the firewall, or restart {name} if `patronictl list` asks for it"
             )
         })?;
     }
     match dcs.map(|dcs| init::read_cluster(machine, dcs, &cluster.scope)).transpose()? {
         Some(read) if read.enrolled().is_none() => {
-            Err("this host reaches another DCS at the cluster's addresses".to_owned())
+            Err(anyhow!("this host reaches another DCS at the cluster's addresses"))
         }
         _ => Ok(()),
     }

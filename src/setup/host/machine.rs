@@ -1,12 +1,12 @@
 //! The host as `init` and `join` find it: its name, the agent's user, and what an earlier run has left.
 
 use super::args::HostArguments;
-use super::text;
 use crate::cluster::membership::Certificate;
 use crate::config::membership::directory;
 use crate::membership::join::{is_host, is_name};
 use crate::membership::{self, OwnFiles, Stage, State, pki};
 use crate::sys::{self, Account};
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -36,13 +36,14 @@ pub fn is_root() -> bool {
 }
 
 impl<'a> Machine<'a> {
-    pub fn new(args: &'a HostArguments) -> Result<Self, String> {
+    pub fn new(args: &'a HostArguments) -> Result<Self> {
         let name = args.member.clone().unwrap_or_else(|| host_name().split('.').next().unwrap_or_default().to_owned());
         if !is_name(&name) {
-            return Err(format!("the host name '{name}' cannot be a member's name; give one with --member"));
+            bail!("the host name '{name}' cannot be a member's name; give one with --member");
         }
         let user = if is_root() { Some(SERVICE_USER.to_owned()) } else { sys::user_name() };
-        let user = user.filter(|user| is_name(user)).ok_or("the current user has no usable name; run this as root")?;
+        let user =
+            user.filter(|user| is_name(user)).context("the current user has no usable name; run this as root")?;
         let home = sys::home(&user).or_else(|| std::env::home_dir().filter(|_| !is_root()));
         let home = home.unwrap_or_else(|| SERVICE_HOME.into());
         let dir = args.dir.clone().or_else(|| directory(&args.config)).unwrap_or_else(|| home.join("patroni"));
@@ -51,30 +52,32 @@ impl<'a> Machine<'a> {
             && !args.dry_run
             && folder.is_some_and(|folder| !may(folder, rustix::fs::Access::WRITE_OK))
         {
-            return Err(format!("{user} cannot write {}; use sudo, or --config", args.config.display()));
+            bail!("{user} cannot write {}; use sudo, or --config", args.config.display());
         }
         // The agent's user must be able to enter the directories that root creates.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let machine = Self { args, name, account: sys::account(&user).filter(|_| is_root()), user, home, dir };
-        match folder.filter(|folder| machine.as_user(|| Ok(may(folder, rustix::fs::Access::EXEC_OK))) == Ok(false)) {
+        match folder
+            .filter(|folder| machine.as_user(|| Ok(may(folder, rustix::fs::Access::EXEC_OK))).is_ok_and(|may| !may))
+        {
             Some(folder) => {
-                Err(format!("{} cannot enter {}; allow that, or use --config", machine.user, folder.display()))
+                Err(anyhow!("{} cannot enter {}; allow that, or use --config", machine.user, folder.display()))
             }
             None => Ok(machine),
         }
     }
 
     /// Runs `work` with the rights of the agent's user.
-    pub fn as_user<T: Send>(&self, work: impl FnOnce() -> Result<T, String> + Send) -> Result<T, String> {
+    pub fn as_user<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         match self.account {
-            Some(account) => sys::run_as(&self.user, account, work).map_err(|e| format!("user {}: {e}", self.user))?,
+            Some(account) => sys::run_as(&self.user, account, work).with_context(|| format!("user {}", self.user))?,
             None => work(),
         }
     }
 
-    pub fn require_user(&self) -> Result<(), String> {
+    pub fn require_user(&self) -> Result<()> {
         match is_root() && self.account.is_none() {
-            true => Err(format!("the user {SERVICE_USER} does not exist; install PostgreSQL first")),
+            true => Err(anyhow!("the user {SERVICE_USER} does not exist; install PostgreSQL first")),
             false => Ok(()),
         }
     }
@@ -88,24 +91,25 @@ impl<'a> Machine<'a> {
     }
 
     /// The state, if an earlier run has written all files.
-    pub fn completed(&self) -> Result<Option<State>, String> {
+    pub fn completed(&self) -> Result<Option<State>> {
         let (dir, config) = (self.dir.display(), self.args.config.display());
-        let state = self.as_user(|| State::load(&self.dir).map_err(text))?;
+        let state = self.as_user(|| State::load(&self.dir).map_err(Error::from))?;
         match (state, self.args.config.symlink_metadata().is_ok()) {
             (Some(state), _) if state.stage == Stage::Removed => {
-                Err(format!("this host was removed from {}. To use it again, run `patroni leave` first", state.scope))
+                Err(anyhow!("this host was removed from {}. To use it again, run `patroni leave` first", state.scope))
             }
             (Some(state), true) if directory(&self.args.config).as_ref() == Some(&self.dir) => Ok(Some(state)),
-            (_, true) => Err(format!("{config} exists and is not overwritten; move it away, or use --config")),
-            (Some(state), false) if state.stage == Stage::Started => Err(format!(
+            (_, true) => Err(anyhow!("{config} exists and is not overwritten; move it away, or use --config")),
+            (Some(state), false) if state.stage == Stage::Started => Err(anyhow!(
                 "{dir} belongs to the member {} of {}, but {config} is missing; restore it, or use --config or --dir",
-                state.name, state.scope
+                state.name,
+                state.scope
             )),
             (Some(_), false) => Ok(None),
             (None, false) => {
                 let is_foreign = |name: &String| name != PENDING_KEY && !name.ends_with(".tmp");
                 match entries(&self.dir)?.iter().any(is_foreign) {
-                    true => Err(format!("{dir} is not empty; choose another directory with --dir")),
+                    true => Err(anyhow!("{dir} is not empty; choose another directory with --dir")),
                     false => Ok(None),
                 }
             }
@@ -113,14 +117,14 @@ impl<'a> Machine<'a> {
     }
 
     /// The data directory for a new server.
-    pub fn empty_data_dir(&self, scope: &str) -> Result<PathBuf, String> {
+    pub fn empty_data_dir(&self, scope: &str) -> Result<PathBuf> {
         let dir = self.args.data_dir.clone().unwrap_or_else(|| self.home.join(scope).join("data"));
         if self.dir.starts_with(&dir) || self.args.config.starts_with(&dir) {
-            return Err("--dir and --config must be outside the data directory, which a new copy replaces".to_owned());
+            bail!("--dir and --config must be outside the data directory, which a new copy replaces");
         }
         match entries(&dir)?.is_empty() {
             true => Ok(dir),
-            false => Err(format!(
+            false => Err(anyhow!(
                 "the data directory {} is not empty; choose an empty or new one with --data-dir",
                 dir.display()
             )),
@@ -128,22 +132,22 @@ impl<'a> Machine<'a> {
     }
 
     /// The operator's files and certificate, if given and usable for this address.
-    pub fn own_files(&self, address: &str) -> Result<Option<(OwnFiles, Certificate, String)>, String> {
+    pub fn own_files(&self, address: &str) -> Result<Option<(OwnFiles, Certificate, String)>> {
         let (Some(cert), Some(key), Some(ca)) = (&self.args.cert_file, &self.args.key_file, &self.args.ca_file) else {
             return Ok(None);
         };
         let read = |file: &PathBuf| {
-            self.as_user(|| membership::read(file).map_err(|error| format!("{error}; {} must be able to", self.user)))
+            self.as_user(|| membership::read(file).map_err(|error| anyhow!("{error:#}; {} must be able to", self.user)))
         };
-        let invalid = |error| format!("{}: {error}", cert.display());
+        let invalid = |error| anyhow!("{}: {error:#}", cert.display());
         let chain = pki::certificates(&read(cert)?).map_err(invalid)?;
         pki::verify(&chain, &read(ca)?, address).map_err(invalid)?;
         if !pki::fits(&read(key)?, &chain) {
-            return Err(format!("{} is encrypted, or is not the key of {}", key.display(), cert.display()));
+            bail!("{} is encrypted, or is not the key of {}", key.display(), cert.display());
         }
         // PostgreSQL's rule.
         if key.metadata().is_ok_and(|meta| meta.mode() & if meta.uid() == 0 { 0o037 } else { 0o077 } != 0) {
-            return Err(format!("others can read {0}; run: chown {1} {0}; chmod 600 {0}", key.display(), self.user));
+            bail!("others can read {0}; run: chown {1} {0}; chmod 600 {0}", key.display(), self.user);
         }
         let files = OwnFiles { cert: cert.clone(), key: key.clone(), ca: ca.clone() };
         Ok(Some((files, pki::describe(&chain).map_err(invalid)?, chain)))
@@ -155,10 +159,10 @@ pub fn may(path: &Path, access: rustix::fs::Access) -> bool {
 }
 
 /// Empty if the directory does not exist.
-fn entries(dir: &Path) -> Result<Vec<String>, String> {
+fn entries(dir: &Path) -> Result<Vec<String>> {
     match std::fs::read_dir(dir) {
         Ok(entries) => Ok(entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(format!("cannot read the directory {}: {error}", dir.display())),
+        Err(error) => Err(anyhow!("cannot read the directory {}: {error:#}", dir.display())),
     }
 }

@@ -31,6 +31,7 @@ mod vip;
 mod wait;
 mod wal_limit;
 
+use anyhow::{Context as _, Result};
 pub use args::{InitArguments, JoinArguments};
 use output::say;
 
@@ -38,32 +39,32 @@ use output::say;
 #[must_use]
 pub fn init(arguments: &InitArguments) -> u8 {
     let result = output::report(arguments.host.format, || init::run(arguments));
-    super::finish(result.map_err(|error| format!("patroni init: {error}")))
+    finish(result.context("patroni init"))
 }
 
 /// Runs `patroni join` and returns the exit code.
 #[must_use]
 pub fn join(arguments: &JoinArguments) -> u8 {
     let result = output::report(arguments.host.format, || join::run(arguments));
-    super::finish(result.map_err(|error| format!("patroni join: {error}")))
+    finish(result.context("patroni join"))
 }
 
 /// Runs `patroni connect`, or installs its service, and returns the exit code.
 #[must_use]
 pub fn connect(arguments: &crate::clients::connect::ConnectArguments) -> u8 {
-    let result =
-        if arguments.install { connect::install(arguments) } else { arguments.run().map_err(|it| format!("{it:#}")) };
-    super::finish(result.map_err(|error| format!("patroni connect: {error}")))
+    let result = if arguments.install { connect::install(arguments) } else { arguments.run() };
+    finish(result.context("patroni connect"))
 }
 
-pub(super) fn block_on<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(text)?;
+pub(super) fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(work);
     // Do not wait for a hung name lookup.
     runtime.shutdown_background();
     result
 }
 
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+/// Prints an error with its causes, and returns the exit code.
+fn finish(result: Result<()>) -> u8 {
+    super::finish(result.map_err(|error| format!("{error:#}")))
 }

@@ -1,11 +1,12 @@
 //! Makes the service wait for the file systems of the data. Below a missing mount, the agent would copy the database.
 
 use super::machine::Machine;
+use super::say;
 use super::service::{self, Service};
-use super::{say, text};
 use crate::config::CtlConfig;
 use crate::postgres::data_dir::volumes;
 use crate::sys::{durable, unit};
+use anyhow::{Context as _, Result};
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "/etc/systemd/system/patroni.service.d/patroni-mounts.conf";
@@ -17,11 +18,11 @@ pub fn step(service: &Service) -> Option<String> {
 }
 
 /// Adds this host's directories to the drop-in. Returns whether that changed it.
-pub fn require(machine: &Machine<'_>, service: &Service) -> Result<bool, String> {
+pub fn require(machine: &Machine<'_>, service: &Service) -> Result<bool> {
     if matches!(service, Service::Manual(_)) {
         return Ok(false);
     }
-    let tree = CtlConfig::load(Some(&machine.args.config), [], None, crate::dcs::STORES).map_err(text)?.tree;
+    let tree = CtlConfig::load(Some(&machine.args.config), [], None, crate::dcs::STORES)?.tree;
     let path = |key: &str| tree.get("postgresql")?.pointer(key)?.as_str().map(PathBuf::from);
     let mut directories =
         machine.as_user(|| Ok(path("/data_dir").map(|dir| volumes::directories(&dir))))?.unwrap_or_default();
@@ -35,7 +36,7 @@ pub fn require(machine: &Machine<'_>, service: &Service) -> Result<bool, String>
     let write = || {
         std::fs::create_dir_all(file.with_file_name("")).and_then(|()| durable::replace(file, new.as_bytes(), 0o644))
     };
-    write().map_err(|error| format!("cannot write {FILE}: {error}"))?;
+    write().with_context(|| format!("cannot write {FILE}"))?;
     service::run("systemctl", &["daemon-reload"])?;
     say(format!("The service waits for the mounts of the directories in {FILE}"));
     Ok(true)
@@ -53,10 +54,10 @@ fn extended(old: &str, directories: &[PathBuf]) -> String {
 }
 
 /// Undoes [`require`].
-pub fn forget(service: &Service) -> Result<(), String> {
+pub fn forget(service: &Service) -> Result<()> {
     match service {
         Service::Installed(_) if Path::new(FILE).exists() => {
-            durable::remove_file(Path::new(FILE)).map_err(|error| format!("{FILE}: {error}"))?;
+            durable::remove_file(Path::new(FILE)).context(FILE)?;
             service::run("systemctl", &["daemon-reload"])
         }
         _ => Ok(()),

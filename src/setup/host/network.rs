@@ -6,6 +6,7 @@ use super::say;
 use crate::cluster::membership::Ports;
 use crate::setup::system::resolve;
 use crate::types::address::join;
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use std::io::{ErrorKind, IsTerminal as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 
@@ -25,29 +26,33 @@ fn candidates(interfaces: &[(String, IpAddr)]) -> Vec<IpAddr> {
 }
 
 /// The address of the first member.
-pub fn own_address() -> Result<String, String> {
-    let all = candidates(&crate::sys::interfaces().map_err(|error| format!("{error}; give an --address"))?);
+pub fn own_address() -> Result<String> {
+    let all = candidates(&crate::sys::interfaces().map_err(|error| anyhow!("{error:#}; give an --address"))?);
     let list = all.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
     match all.as_slice() {
-        [] => Err("this host has no network address; for a trial, use --address 127.0.0.2".to_owned()),
+        [] => Err(anyhow!("this host has no network address; for a trial, use --address 127.0.0.2")),
         [only] => Ok(only.to_string()),
         _ if std::io::stdin().is_terminal() => {
             say(format!("This host has the addresses {list}. Which one do members and clients connect to?"));
             let response = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
             let chosen = response.trim().parse().ok().filter(|address| all.contains(address));
-            chosen.map(|address: IpAddr| address.to_string()).ok_or(format!("expected one of {list}"))
+            chosen.map(|address: IpAddr| address.to_string()).context(format!("expected one of {list}"))
         }
-        _ => Err(format!("this host has the addresses {list}; choose one with --address")),
+        _ => Err(anyhow!("this host has the addresses {list}; choose one with --address")),
     }
 }
 
 /// The address from which this host reaches a peer. Connecting a UDP socket sends nothing.
-pub fn address_towards(host: &str, port: u16) -> Result<String, String> {
+pub fn address_towards(host: &str, port: u16) -> Result<String> {
     let source = |peer: &SocketAddr| {
         let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
         socket.connect(peer).and_then(|()| socket.local_addr()).ok().map(|own| own.ip().to_string())
     };
-    resolve(host, port)?.iter().find_map(source).ok_or(format!("there is no route to {host}; give an --address"))
+    resolve(host, port)
+        .map_err(Error::msg)?
+        .iter()
+        .find_map(source)
+        .context(format!("there is no route to {host}; give an --address"))
 }
 
 /// The ports of a member. The listeners hold them until they are dropped.
@@ -59,10 +64,10 @@ pub struct Reserved {
 
 impl Reserved {
     /// Checks that the address belongs to this host, and reserves the store's port.
-    pub fn new(args: &HostArguments, address: &str, is_embedded: bool) -> Result<Self, String> {
+    pub fn new(args: &HostArguments, address: &str, is_embedded: bool) -> Result<Self> {
         let is_everywhere = address.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
         if is_everywhere || TcpListener::bind((address, 0)).is_err() {
-            return Err(format!("{address} is not an address of this host; give one with --address"));
+            bail!("{address} is not an address of this host; give one with --address");
         }
         let mut reserved = Self { ports: Ports::default(), listeners: Vec::new(), address: address.to_owned() };
         if is_embedded {
@@ -72,7 +77,7 @@ impl Reserved {
     }
 
     /// Adds the ports of a server. `running` is the port of an adopted one.
-    pub fn with_server(mut self, args: &HostArguments, running: Option<u16>) -> Result<Self, String> {
+    pub fn with_server(mut self, args: &HostArguments, running: Option<u16>) -> Result<Self> {
         self.ports.api = Some(self.take(args.api_port, "--api-port")?);
         self.ports.proxy_primary = Some(self.take(args.proxy_port, "--proxy-port")?);
         self.ports.proxy_replica = Some(self.take(args.proxy_port + 1, "--proxy-port")?);
@@ -84,7 +89,9 @@ impl Reserved {
                 let configured = debian_ports();
                 let mut unused =
                     (POSTGRES_PORT..POSTGRES_PORT + 100).filter(|p| !configured.contains(p) && !has_socket(*p));
-                unused.find_map(|port| self.take(port, "--port").ok()).ok_or_else(|| in_use(POSTGRES_PORT, "--port"))?
+                unused
+                    .find_map(|port| self.take(port, "--port").ok())
+                    .with_context(|| in_use(POSTGRES_PORT, "--port"))?
             }
         };
         if running.or(args.port).is_none() && port != POSTGRES_PORT {
@@ -94,16 +101,16 @@ impl Reserved {
         Ok(self)
     }
 
-    pub fn with_session_port(mut self, port: Option<u16>) -> Result<Self, String> {
+    pub fn with_session_port(mut self, port: Option<u16>) -> Result<Self> {
         self.ports.proxy_session = port.map(|port| self.take(port, "--session-port")).transpose()?;
         Ok(self)
     }
 
-    fn take(&mut self, port: u16, option: &str) -> Result<u16, String> {
+    fn take(&mut self, port: u16, option: &str) -> Result<u16> {
         match TcpListener::bind((self.address.as_str(), port)) {
             Ok(listener) => self.listeners.push(listener),
             Err(error) if error.kind() == ErrorKind::AddrInUse => return Err(in_use(port, option)),
-            Err(error) => return Err(format!("cannot listen on {}: {error}", join(&self.address, port))),
+            Err(error) => bail!("cannot listen on {}: {error:#}", join(&self.address, port)),
         }
         Ok(port)
     }
@@ -114,8 +121,8 @@ impl Reserved {
     }
 }
 
-fn in_use(port: u16, option: &str) -> String {
-    format!("port {port} is in use; stop the program that listens there, or choose another with {option}")
+fn in_use(port: u16, option: &str) -> Error {
+    anyhow!("port {port} is in use; stop the program that listens there, or choose another with {option}")
 }
 
 /// A server on another address still has the Unix socket of its port.

@@ -7,6 +7,7 @@ use super::{files, say};
 use crate::config::{CtlConfig, parameters};
 use crate::postgres::configuration::conf_file::{self, AUTO_CONF};
 use crate::types::secrets;
+use anyhow::{Result, bail};
 use indexmap::IndexMap;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ fn directory(machine: &Machine<'_>) -> PathBuf {
 }
 
 /// Keeps the copies of an interrupted run. They list no synchronous standbys, for which a restored primary would wait.
-pub fn save(machine: &Machine<'_>, adopted: &Adopted) -> Result<(), String> {
+pub fn save(machine: &Machine<'_>, adopted: &Adopted) -> Result<()> {
     let sources = [MAIN, "start.conf"].into_iter().chain(RULES).map(|name| (name, adopted.config_dir.as_path()));
     let has_sync_names = adopted.server.base.get(SYNC_NAMES).is_some_and(|names| !names.is_empty());
     for (name, from) in sources.chain([(AUTO_CONF, adopted.data_dir())]) {
@@ -34,7 +35,7 @@ pub fn save(machine: &Machine<'_>, adopted: &Adopted) -> Result<(), String> {
             }
             let content = match (name, std::fs::read(&file)) {
                 (_, Err(_)) if !file.exists() => Vec::new(),
-                (_, Err(error)) => return Err(format!("{}: {error}", file.display())),
+                (_, Err(error)) => bail!("{}: {error:#}", file.display()),
                 (AUTO_CONF, Ok(content)) => without_sync_names(&content),
                 (MAIN, Ok(content)) if has_sync_names => {
                     [&content, "\n".as_bytes(), conf_file::line(SYNC_NAMES, "").as_bytes()].concat()

@@ -1,8 +1,8 @@
 //! The progress messages and the result of `init` and `join`.
 
-use super::text;
 use crate::membership::{State, authority_file};
 use crate::setup::show;
+use anyhow::{Context as _, Error, Result};
 use serde::Serialize;
 use std::io::{BufRead as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -45,26 +45,26 @@ impl Outcome {
 }
 
 /// Runs a command with its output in this format.
-pub fn report(format: Format, command: impl FnOnce() -> Result<Outcome, String>) -> Result<(), String> {
+pub fn report(format: Format, command: impl FnOnce() -> Result<Outcome>) -> Result<()> {
     PROGRESS_TO_STDERR.store(format == Format::Json, Ordering::Relaxed);
     let outcome = command()?;
     match format {
         Format::Pretty => Ok(()),
-        Format::Json => show(&format!("{}\n", serde_json::to_string_pretty(&outcome).map_err(text)?)),
+        Format::Json => show(&format!("{}\n", serde_json::to_string_pretty(&outcome)?)).map_err(Error::msg),
     }
 }
 
 /// Fails unless the operator agrees.
-pub fn confirm() -> Result<(), String> {
+pub fn confirm() -> Result<()> {
     const PROMPT: &str = "Continue? [y/N] ";
     if PROGRESS_TO_STDERR.load(Ordering::Relaxed) {
         say(PROMPT);
     } else {
-        show(PROMPT)?;
+        show(PROMPT).map_err(Error::msg)?;
     }
     let response = std::io::stdin().lock().take(1024).lines().next().and_then(Result::ok).unwrap_or_default();
     let agrees = ["y", "yes"].contains(&response.trim().to_lowercase().as_str());
-    agrees.then_some(()).ok_or_else(|| "nothing was changed; answer y, or use --force".to_owned())
+    agrees.then_some(()).context("nothing was changed; answer y, or use --force")
 }
 
 /// Prints a line. The work goes on if nobody reads it.

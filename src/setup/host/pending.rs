@@ -2,7 +2,7 @@
 
 use super::adopt::connection;
 use super::machine::Machine;
-use super::{block_on, say, text};
+use super::{block_on, say};
 use crate::cluster::{Cluster, PendingRestart, PendingRestartValue};
 use crate::config::Config;
 use crate::diagnosis::doctor::until_restart;
@@ -10,6 +10,7 @@ use crate::membership::State;
 use crate::postgres::configuration::{guc, parameters};
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
+use anyhow::{Context as _, Result, anyhow};
 
 pub fn report(machine: &Machine<'_>, cluster: &Cluster, state: &State) {
     let member = cluster.member(&state.name);
@@ -17,14 +18,11 @@ pub fn report(machine: &Machine<'_>, cluster: &Cluster, state: &State) {
     // The caller may be inside a runtime.
     let ask =
         || std::thread::scope(|scope| scope.spawn(|| machine.as_user(|| compare(machine, cluster, state))).join());
-    let compared = if state.membership.adopted {
-        ask().unwrap_or(Err("internal error".to_owned()))
-    } else {
-        Ok(Default::default())
-    };
+    let compared =
+        if state.membership.adopted { ask().unwrap_or(Err(anyhow!("internal error"))) } else { Ok(Default::default()) };
     let (own, has_checksums) = compared.unwrap_or_else(|error| {
         say(format!(
-            "WARNING: the settings cannot be compared: {error}. `patronictl doctor` names those that are pending"
+            "WARNING: the settings cannot be compared: {error:#}. `patronictl doctor` names those that are pending"
         ));
         Default::default()
     });
@@ -34,19 +32,19 @@ pub fn report(machine: &Machine<'_>, cluster: &Cluster, state: &State) {
 }
 
 /// The agent publishes its list only some time after its first reload. Also returns whether the data has checksums.
-fn compare(machine: &Machine<'_>, cluster: &Cluster, state: &State) -> Result<(PendingRestart, bool), String> {
-    let (mut config, _) = Config::load(Some(&machine.args.config), [], crate::dcs::STORES).map_err(text)?;
-    config.set_dynamic(&cluster.config.as_ref().ok_or("the config key is missing")?.data).map_err(text)?;
+fn compare(machine: &Machine<'_>, cluster: &Cluster, state: &State) -> Result<(PendingRestart, bool)> {
+    let (mut config, _) = Config::load(Some(&machine.args.config), [], crate::dcs::STORES)?;
+    config.set_dynamic(&cluster.config.as_ref().context("the config key is missing")?.data)?;
     let settings = config.settings();
     let conn = connection(state, &settings.postgresql.data_dir)?;
     block_on(async {
-        let session = Session::open(&conn, &SessionOptions::short("")).await.map_err(text)?;
-        let rows = guc::parse(&session.query(guc::SETTINGS).await.map_err(text)?);
+        let session = Session::open(&conn, &SessionOptions::short("")).await?;
+        let rows = guc::parse(&session.query(guc::SETTINGS).await?);
         let wanted =
             parameters::server_parameters(&settings, &settings.postgresql.config_dir, Some(session.version().major()));
         let has_checksums = rows.iter().any(|row| row.name == "data_checksums" && row.setting == "on");
         let mut pending = parameters::restart_needed(&rows, &wanted);
-        for row in guc::parse(&session.query(guc::PENDING).await.map_err(text)?) {
+        for row in guc::parse(&session.query(guc::PENDING).await?) {
             pending.entry(row.name.clone()).or_insert_with(|| parameters::difference(&row, "?"));
         }
         Ok((pending, has_checksums))

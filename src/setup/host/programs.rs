@@ -4,6 +4,7 @@ use super::machine::Machine;
 use crate::config::validate::{Probe as _, major_version};
 use crate::setup::system::System;
 use crate::sys;
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,13 +17,13 @@ pub struct Installation {
     pub major: u32,
 }
 
-fn examine(bin_dir: &Path) -> Result<Installation, String> {
+fn examine(bin_dir: &Path) -> Result<Installation> {
     if let Some(missing) = NEEDED.iter().find(|name| !System.has_program(name, bin_dir.to_str())) {
-        return Err(format!("{} has no {missing} that the agent's user can run", bin_dir.display()));
+        bail!("{} has no {missing} that the agent's user can run", bin_dir.display());
     }
-    let version = System.postgres_version("postgres", bin_dir.to_str())?;
+    let version = System.postgres_version("postgres", bin_dir.to_str()).map_err(Error::msg)?;
     let major = major_version(&version).and_then(|major| major.parse().ok()).filter(|major| *major >= OLDEST);
-    let major = major.ok_or(format!("{} is not PostgreSQL {OLDEST} or later", version.trim()))?;
+    let major = major.context(format!("{} is not PostgreSQL {OLDEST} or later", version.trim()))?;
     Ok(Installation { bin_dir: bin_dir.to_owned(), major })
 }
 
@@ -38,14 +39,14 @@ fn installed() -> Vec<Installation> {
 }
 
 /// The installation for a new cluster, or for one that runs this major version.
-pub fn find(machine: &Machine<'_>, wanted: Option<u32>) -> Result<Installation, String> {
+pub fn find(machine: &Machine<'_>, wanted: Option<u32>) -> Result<Installation> {
     let all = machine.as_user(|| match &machine.args.bin_dir {
         Some(bin_dir) => examine(bin_dir).map(|given| vec![given]),
         None => Ok(installed()),
     })?;
     let found: Vec<String> = all.iter().map(|it| it.major.to_string()).collect();
     let found = if found.is_empty() { "none".to_owned() } else { found.join(", ") };
-    all.into_iter().find(|it| wanted.is_none_or(|major| major == it.major)).ok_or_else(|| match wanted {
+    all.into_iter().find(|it| wanted.is_none_or(|major| major == it.major)).with_context(|| match wanted {
         Some(major) => {
             format!("the cluster runs PostgreSQL {major}, but this host has {found}; install it, or use --bin-dir")
         }
@@ -54,11 +55,11 @@ pub fn find(machine: &Machine<'_>, wanted: Option<u32>) -> Result<Installation, 
 }
 
 /// initdb would report a missing locale only after the agent has started.
-pub fn check_locale(locale: &str, remedy: &str) -> Result<(), String> {
+pub fn check_locale(locale: &str, remedy: &str) -> Result<()> {
     let mut command = tokio::process::Command::new(sys::system_program("locale"));
     command.env("LC_ALL", locale);
-    match super::block_on(async { sys::output(&mut command, Duration::from_secs(10)).await.map_err(super::text) }) {
-        Ok(output) if !output.stderr.is_empty() => Err(format!("the locale {locale} is not installed; {remedy}")),
+    match super::block_on(async { sys::output(&mut command, Duration::from_secs(10)).await.map_err(Error::from) }) {
+        Ok(output) if !output.stderr.is_empty() => Err(anyhow!("the locale {locale} is not installed; {remedy}")),
         _ => Ok(()),
     }
 }

@@ -1,12 +1,13 @@
 //! Releases an adopted server from Debian's tools and from its systemd unit, while it keeps running.
 
 use super::machine::{Machine, is_root};
-use super::{block_on, files, say, service, text};
+use super::{block_on, files, say, service};
 use crate::postgres::configuration::conf_file;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
 use crate::postgres::debian::Cluster;
+use anyhow::{Result, anyhow, bail};
 use std::path::{Path, PathBuf};
 
 /// The server stays in the unit's control group until its restart. With this, stopping the unit does nothing.
@@ -59,20 +60,20 @@ pub fn steps(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Can be repeated. If the directory cannot be moved, the server stays registered and the operator gets instructions.
-pub fn run(machine: &Machine<'_>, cluster: &Cluster, conn: &Conninfo) -> Result<(), String> {
+pub fn run(machine: &Machine<'_>, cluster: &Cluster, conn: &Conninfo) -> Result<()> {
     release_unit(cluster)?;
     let (from, to) = (cluster.registered.display(), cluster.released.display());
     match machine.as_user(|| block_on(move_files(cluster, conn))) {
         Ok(()) => say(format!(
             "Moved {from} to {to}: Debian's tools, including its backup timers, no longer know this server"
         )),
-        Err(error) if cluster.is_released() => return Err(format!("moving {from} to {to}: {error}")),
-        Err(error) => say(format!("WARNING: {from} cannot be moved to {to}: {error}. So {}", cluster.warning())),
+        Err(error) if cluster.is_released() => bail!("moving {from} to {to}: {error:#}"),
+        Err(error) => say(format!("WARNING: {from} cannot be moved to {to}: {error:#}. So {}", cluster.warning())),
     }
     Ok(())
 }
 
-fn release_unit(cluster: &Cluster) -> Result<(), String> {
+fn release_unit(cluster: &Cluster) -> Result<()> {
     let Some(file) = drop_in(cluster) else { return Ok(()) };
     if !is_root() {
         let unit = cluster.unit();
@@ -86,22 +87,22 @@ fn release_unit(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// The move is undone unless the server still reads its configuration.
-async fn move_files(cluster: &Cluster, conn: &Conninfo) -> Result<(), String> {
+async fn move_files(cluster: &Cluster, conn: &Conninfo) -> Result<()> {
     if cluster.is_released() {
         return Ok(());
     }
-    let session = Session::open(conn, &SessionOptions::unlimited()).await.map_err(text)?;
+    let session = Session::open(conn, &SessionOptions::unlimited()).await?;
     let as_read = async || {
-        let rows = session.query_within(FILES_AS_READ, service::TIMEOUT).await.map_err(text)?;
-        Ok::<_, String>(rows.first().and_then(|row| row.text(0)).map(str::to_owned))
+        let rows = session.query_within(FILES_AS_READ, service::TIMEOUT).await?;
+        anyhow::Ok(rows.first().and_then(|row| row.text(0)).map(str::to_owned))
     };
     let before = as_read().await?;
-    cluster.release().map_err(text)?;
-    if as_read().await == Ok(before) {
+    cluster.release()?;
+    if as_read().await.is_ok_and(|after| after == before) {
         return Ok(());
     }
-    cluster.register_again().map_err(text)?;
-    Err("the running server could not read its files there".to_owned())
+    cluster.register_again()?;
+    Err(anyhow!("the running server could not read its files there"))
 }
 
 #[cfg(test)]

@@ -3,10 +3,11 @@
 use super::args::{DEFAULT_LOCALE, HostArguments, InitArguments, JoinArguments, PROXY_PORT, RAFT_PORT};
 use super::machine::Machine;
 use super::wait::{Observer, TIME_LIMIT};
-use super::{block_on, text, vip};
+use super::{block_on, vip};
 use crate::cluster::membership::API_PORT;
 use crate::config::CtlConfig;
 use crate::membership::State;
+use anyhow::{Error, Result, anyhow};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
@@ -19,25 +20,25 @@ fn differs<T: PartialEq>(given: Option<T>, present: Option<T>) -> bool {
 }
 
 /// Takes each option with its remedy, and whether it differs.
-fn refuse(state: &State, options: &[(&str, &str, bool)]) -> Result<(), String> {
+fn refuse(state: &State, options: &[(&str, &str, bool)]) -> Result<()> {
     let changed = options.iter().filter(|(.., differs)| *differs);
     let lines: Vec<String> = changed.map(|(option, remedy, _)| format!("\n  {option}: {remedy}")).collect();
     if lines.is_empty() {
         return Ok(());
     }
-    Err(format!(
+    Err(anyhow!(
         "{} exists already with other options, and nothing was changed. To change{}",
         state.scope,
         lines.concat()
     ))
 }
 
-fn configuration(args: &HostArguments) -> Result<Value, String> {
-    Ok(Value::Object(CtlConfig::load(Some(&args.config), [], None, crate::dcs::STORES).map_err(text)?.tree))
+fn configuration(args: &HostArguments) -> Result<Value> {
+    Ok(Value::Object(CtlConfig::load(Some(&args.config), [], None, crate::dcs::STORES)?.tree))
 }
 
-fn check_host(args: &HostArguments, is_witness: bool, state: &State) -> Result<(), String> {
-    let (entry, config) = (state.entry().map_err(text)?, configuration(args)?);
+fn check_host(args: &HostArguments, is_witness: bool, state: &State) -> Result<()> {
+    let (entry, config) = (state.entry()?, configuration(args)?);
     let (ports, own) = (entry.ports, state.own_files.as_ref());
     let path = |key: &str| config["postgresql"][key].as_str().map(PathBuf::from);
     let port = |given: u16, default: u16, present| given != default && Some(given) != present;
@@ -68,19 +69,14 @@ fn check_host(args: &HostArguments, is_witness: bool, state: &State) -> Result<(
     refuse(state, &options)
 }
 
-pub fn check_join(args: &JoinArguments, state: &State) -> Result<(), String> {
+pub fn check_join(args: &JoinArguments, state: &State) -> Result<()> {
     check_host(&args.host, args.witness, state)?;
-    let present = &state.entry().map_err(text)?.purpose;
+    let present = &state.entry()?.purpose;
     refuse(state, &[("--role, --delay", "use `patronictl member set`", present.with(&args.purpose()) != *present)])
 }
 
 /// `dcs` is the configuration that `--dcs-url` asks for.
-pub fn check_init(
-    args: &InitArguments,
-    machine: &Machine<'_>,
-    state: &State,
-    dcs: Option<Value>,
-) -> Result<(), String> {
+pub fn check_init(args: &InitArguments, machine: &Machine<'_>, state: &State, dcs: Option<Value>) -> Result<()> {
     const RECREATE: &str = "create a new cluster";
     check_host(&args.host, false, state)?;
     let config = configuration(&args.host)?;
@@ -103,7 +99,7 @@ pub fn check_init(
 
 /// Null if the DCS cannot be read.
 fn current_ttl(args: &HostArguments) -> Value {
-    let cluster = block_on(async { Observer::new(&args.config)?.dcs.load_now(TIME_LIMIT).await.map_err(text) });
+    let cluster = block_on(async { Observer::new(&args.config)?.dcs.load_now(TIME_LIMIT).await.map_err(Error::from) });
     cluster.ok().and_then(|cluster| cluster.config.as_ref()?.data.get("ttl").cloned()).unwrap_or_default()
 }
 

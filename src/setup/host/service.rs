@@ -4,6 +4,7 @@ use super::machine::{Machine, SERVICE_HOME, SERVICE_USER, is_root, may};
 use super::{block_on, files, say};
 use crate::config::membership::CONFIG_FILE;
 use crate::sys;
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -36,18 +37,19 @@ pub fn quoted(path: &Path) -> String {
 }
 
 /// A unit of `deploy/systemd` for this program, without its instructions.
-pub fn unit_text(unit: &str, program: &Path) -> Result<String, String> {
-    let word = sys::unit::program_word(program)
-        .ok_or_else(|| format!("systemd cannot run a program at {}; install it in /usr/local/bin", quoted(program)))?;
+pub fn unit_text(unit: &str, program: &Path) -> Result<String> {
+    let word = sys::unit::program_word(program).with_context(|| {
+        format!("systemd cannot run a program at {}; install it in /usr/local/bin", quoted(program))
+    })?;
     let body = unit.split_once("\n\n").map_or(unit, |(_, body)| body);
     Ok(body.replace(UNIT_PROGRAM, &format!("ExecStart={word}")))
 }
 
 impl Service {
-    pub fn plan(machine: &Machine<'_>) -> Result<Self, String> {
-        let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
-        if machine.as_user(|| Ok(may(&program, rustix::fs::Access::EXEC_OK))) == Ok(false) {
-            return Err(format!("{} cannot run {}; install it in /usr/local/bin", machine.user, program.display()));
+    pub fn plan(machine: &Machine<'_>) -> Result<Self> {
+        let program = std::env::current_exe().context("cannot find this program")?;
+        if machine.as_user(|| Ok(may(&program, rustix::fs::Access::EXEC_OK))).is_ok_and(|may| !may) {
+            bail!("{} cannot run {}; install it in /usr/local/bin", machine.user, program.display());
         }
         let has_systemd = is_root() && Path::new("/run/systemd/system").is_dir();
         if machine.args.no_start || !has_systemd || machine.args.config != Path::new(CONFIG_FILE) {
@@ -66,10 +68,10 @@ impl Service {
                 let is_link = std::fs::read_link(config).is_ok_and(|target| target == Path::new(CONFIG_FILE));
                 match config == CONFIG_FILE || is_link || Path::new(config).symlink_metadata().is_err() {
                     true => Ok(Self::Installed(config.into())),
-                    false => Err(format!("the patroni service has a configuration, {config}; move it away first")),
+                    false => Err(anyhow!("the patroni service has a configuration, {config}; move it away first")),
                 }
             }
-            _ => Err(format!("{file} is masked or does not run {}; remove it, or use --no-start", program.display())),
+            _ => Err(anyhow!("{file} is masked or does not run {}; remove it, or use --no-start", program.display())),
         }
     }
 
@@ -88,7 +90,7 @@ impl Service {
     }
 
     /// Returns whether it changed anything.
-    pub fn start(&self) -> Result<bool, String> {
+    pub fn start(&self) -> Result<bool> {
         match self {
             Self::Manual(command) => {
                 say(format!("Start the agent, unless it is running:\n  {command}"));
@@ -103,7 +105,7 @@ impl Service {
             // The unit of the Debian package reads config.yml, as that of Python Patroni does.
             Self::Installed(config) if config.symlink_metadata().is_err() => {
                 let linked = std::os::unix::fs::symlink(CONFIG_FILE, config);
-                linked.map_err(|error| format!("cannot create {}: {error}", config.display()))?;
+                linked.with_context(|| format!("cannot create {}", config.display()))?;
             }
             Self::Installed(_) if is_enabled_and_active("patroni") => return Ok(false),
             Self::Installed(_) => {}
@@ -116,7 +118,7 @@ impl Service {
     }
 
     /// Runs `systemctl` on the unit, if there is one.
-    pub fn control(&self, verb: &str) -> Result<(), String> {
+    pub fn control(&self, verb: &str) -> Result<()> {
         if matches!(self, Self::Installed(_)) { run("systemctl", &[verb, "patroni"]) } else { Ok(()) }
     }
 
@@ -146,7 +148,7 @@ pub fn is_enabled_and_active(unit: &str) -> bool {
 }
 
 /// A witness needs no PostgreSQL package, which would have created the user.
-pub fn create_user(machine: &mut Machine<'_>) -> Result<(), String> {
+pub fn create_user(machine: &mut Machine<'_>) -> Result<()> {
     if machine.require_user().is_err() {
         run("useradd", &["--system", "--user-group", "--home-dir", SERVICE_HOME, SERVICE_USER])?;
         say(format!("Created the user {SERVICE_USER}"));
@@ -155,12 +157,12 @@ pub fn create_user(machine: &mut Machine<'_>) -> Result<(), String> {
     machine.require_user()
 }
 
-pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let failed = |reason: &str| format!("`{program} {}` failed: {}", arguments.join(" "), reason.trim());
     block_on(async {
         let output =
             sys::output(tokio::process::Command::new(sys::system_program(program)).args(arguments), TIMEOUT).await;
-        let output = output.map_err(|error| failed(&error.to_string()))?;
-        output.status.success().then_some(()).ok_or_else(|| failed(&String::from_utf8_lossy(&output.stderr)))
+        let output = output.map_err(|error| anyhow!(failed(&error.to_string())))?;
+        output.status.success().then_some(()).with_context(|| failed(&String::from_utf8_lossy(&output.stderr)))
     })
 }

@@ -4,7 +4,7 @@ use super::adopt::{self, Adopted, Role, Server};
 use super::args::JoinArguments;
 use super::machine::Machine;
 use super::sizing::merge;
-use super::{block_on, originals, output, say, stream, text, wait};
+use super::{block_on, originals, output, say, stream, wait};
 use crate::cluster::slot_name;
 use crate::config::backup::Policy;
 use crate::config::settings::SynchronousMode;
@@ -20,6 +20,7 @@ use crate::setup::system::resolve;
 use crate::sys;
 use crate::types::quantity::parse_bool;
 use crate::types::{address, secrets};
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::net::TcpStream;
@@ -73,27 +74,23 @@ pub struct Standby {
 
 impl Standby {
     /// Changes nothing on any host.
-    pub fn examine(
-        machine: &Machine<'_>,
-        address: &str,
-        described: &Description,
-        http: &HttpClient,
-    ) -> Result<Self, String> {
+    pub fn examine(machine: &Machine<'_>, address: &str, described: &Description, http: &HttpClient) -> Result<Self> {
         machine.require_user()?;
         let cluster = described.adoption.clone();
         let leader = described.members.iter().find(|(name, ..)| Some(name) == cluster.leader.as_ref());
-        let (_, host, ports) = leader.ok_or("the cluster has no running leader; run patronictl explain on a member")?;
+        let (_, host, ports) =
+            leader.context("the cluster has no running leader; run patronictl explain on a member")?;
         let (leader, slot) = ((host.clone(), ports.postgres.unwrap_or_default()), slot_name(&machine.name));
         let adopted = adopt::examine(machine, address, Role::Standby)?;
         let (server, port) = (&adopted.server, adopted.port);
         let ask = async |sql: &str| {
-            adopt::value(&Session::open(&adopted.conn, &SessionOptions::unlimited()).await.map_err(text)?, sql).await
+            adopt::value(&Session::open(&adopted.conn, &SessionOptions::unlimited()).await?, sql).await
         };
         let recovery = || {
             let row = machine.as_user(|| block_on(ask(&RECOVERY.replace("{role}", REPLICATION_USER))))?;
-            serde_json::from_str::<Recovery>(&row).map_err(text)
+            serde_json::from_str::<Recovery>(&row).map_err(Error::from)
         };
-        let refuse = |reason: String| format!("the server on port {port} cannot be adopted: {reason}");
+        let refuse = |reason: Error| reason.context(format!("the server on port {port} cannot be adopted"));
         check_origin(server, &recovery()?, &cluster, described.major, &leader).map_err(refuse)?;
         if server.get("recovery_min_apply_delay") == "0" {
             machine.as_user(|| block_on(until_replayed(&ask))).map_err(refuse)?;
@@ -104,7 +101,7 @@ impl Standby {
             block_on(async { Ok(wait::checkup(http, host, ports.api.unwrap_or_default()).await) })?.unwrap_or_default();
         let limit = primary.settings.get("max_replication_slots").and_then(|limit| limit.parse().ok());
         let limit =
-            limit.ok_or("the leader has not reported its slots; run `patronictl doctor` there, and try again")?;
+            limit.context("the leader has not reported its slots; run `patronictl doctor` there, and try again")?;
         let old = server.get("primary_slot_name");
         let mut slots: Vec<&str> = primary.slots.iter().map(|it| it.name.as_str()).collect();
         slots.retain(|name| *name != slot || !stream::has_begun(machine));
@@ -114,7 +111,7 @@ impl Standby {
     }
 
     /// Prints the plan, and asks if availability gets worse or clients lose their access. `local` is this member's section `postgresql`.
-    pub fn announce(&self, args: &JoinArguments, local: &Value) -> Result<(), String> {
+    pub fn announce(&self, args: &JoinArguments, local: &Value) -> Result<()> {
         let is_pair = self.cluster.voters == 1;
         if is_pair {
             say("WARNING: this leaves the cluster with two voters. Until a third host joins, there is no automatic \
@@ -149,12 +146,12 @@ impl Standby {
 }
 
 /// After the reload, a standby connects again only when it has replayed all that it has received.
-async fn until_replayed(ask: &impl AsyncFn(&str) -> Result<String, String>) -> Result<(), String> {
+async fn until_replayed(ask: &impl AsyncFn(&str) -> Result<String>) -> Result<()> {
     let received = ask("SELECT pg_catalog.pg_last_wal_receive_lsn()").await?;
     let sql = format!("SELECT pg_catalog.pg_last_wal_replay_lsn() >= {}", literal(&received));
     let check = async || match ask(&sql).await?.as_str() {
         "t" => Ok(()),
-        _ => Err("its replay is too far behind; end the queries that block it, or wait for less write load".to_owned()),
+        _ => Err(anyhow!("its replay is too far behind; end the queries that block it, or wait for less write load")),
     };
     if check().await.is_err() {
         say("Waiting for the standby to replay the WAL that it has received");
@@ -169,18 +166,18 @@ fn check_origin(
     cluster: &Adoption,
     major: u32,
     leader: &(String, u16),
-) -> Result<(), String> {
+) -> Result<()> {
     const COPY: &str = "omit --adopt to get a new copy";
     if server.get("server_version_num").parse::<u32>().map(|it| it / 10_000) != Ok(major) {
-        return Err(format!("the cluster runs PostgreSQL {major}; install that, and {COPY}"));
+        bail!("the cluster runs PostgreSQL {major}; install that, and {COPY}");
     }
     if cluster.system_id.as_ref() != Some(&recovery.system_id) {
-        return Err(format!("it has the system identifier of another cluster; check --port, or {COPY}"));
+        bail!("it has the system identifier of another cluster; check --port, or {COPY}");
     }
     let Some((host, port)) = &recovery.sender else {
-        return Err(format!("it is not streaming; see its log and repair that, or {COPY}"));
+        bail!("it is not streaming; see its log and repair that, or {COPY}");
     };
-    let of_leader = resolve(&leader.0, leader.1)?;
+    let of_leader = resolve(&leader.0, leader.1).map_err(Error::msg)?;
     if !resolve(host, *port).unwrap_or_default().iter().any(|it| of_leader.contains(it)) {
         let (own, leader) = (address::join(host, *port), address::join(&leader.0, leader.1));
         let (create, drop) = match server.get("primary_slot_name") {
@@ -190,107 +187,107 @@ fn check_origin(
                 format!(". Then drop the slot {slot} on {own}, unless that is the leader, or it fills that disk"),
             ),
         };
-        return Err(format!(
+        bail!(
             "it streams from {own}, and the leader is {leader}; {create}put that address into primary_conninfo, and reload{drop}"
-        ));
+        );
     }
     if recovery.is_paused {
-        return Err("its replay is paused; run `SELECT pg_wal_replay_resume()` if it may catch up".to_owned());
+        bail!("its replay is paused; run `SELECT pg_wal_replay_resume()` if it may catch up");
     }
     Ok(())
 }
 
-fn check_settings(server: &Server, recovery: &Recovery, dynamic: &Value) -> Result<(), String> {
+fn check_settings(server: &Server, recovery: &Recovery, dynamic: &Value) -> Result<()> {
     if let Some((name, _)) = RECOVERY_LIMITS.iter().find(|(name, default)| server.get(name) != *default) {
-        return Err(format!(
+        bail!(
             "it has {name}, but a member replays everything at once; unset that, or keep this standby outside the cluster"
-        ));
+        );
     }
     let restore = restore_gate::unwrap(server.get("restore_command"));
     if !restore.is_empty() && setting(dynamic, "restore_command").as_deref() != Some(restore) {
-        return Err(
+        bail!(
             "its restore_command is not the cluster's, and would be lost; unset it, or give it to all members \
                     with `patronictl edit-config -p restore_command=COMMAND`"
-                .to_owned(),
         );
     }
     if recovery.is_fixed {
-        return Err(
+        bail!(
             "its command line sets primary_conninfo or primary_slot_name; move them to postgresql.conf, and restart it"
-                .to_owned(),
         );
     }
     let global = global(dynamic);
     let is_kept =
         |slot: &String| global.slots.contains_key(slot) || global.ignore_slots.iter().any(|it| it["name"] == *slot);
     if let Some(slot) = recovery.slots.iter().find(|slot| !is_kept(slot)) {
-        return Err(format!(
+        bail!(
             "the agent would drop its slot {slot}; drop it, or add `name: {slot}` to ignore_slots with `patronictl edit-config`"
-        ));
+        );
     }
     if !global.use_slots {
-        return Err("the cluster uses no slots; set postgresql.use_slots with `patronictl edit-config`".to_owned());
+        bail!("the cluster uses no slots; set postgresql.use_slots with `patronictl edit-config`");
     }
     match recovery.may_connect {
-        None => Err(format!("it has not replayed the creation of {REPLICATION_USER}; wait until it has caught up")),
-        Some(false) => Err(format!(
+        None => Err(anyhow!("it has not replayed the creation of {REPLICATION_USER}; wait until it has caught up")),
+        Some(false) => Err(anyhow!(
             "its slot cannot be created; on the primary, run `GRANT CONNECT ON DATABASE postgres TO {REPLICATION_USER}`"
         )),
         Some(true) => Ok(()),
     }
 }
 
-fn check_host(adopted: &Adopted, address: &str, cluster: &Description) -> Result<(), String> {
+fn check_host(adopted: &Adopted, address: &str, cluster: &Description) -> Result<()> {
     let running: Vec<_> =
         sys::process_stats().iter().filter(|it| !it.ended).filter_map(|it| sys::kernel_name(it.pid)).collect();
     if let Some(manager) = MANAGERS.iter().find(|name| running.iter().any(|it| it.trim_ascii() == name.as_bytes())) {
-        return Err(format!("{manager} is running, and could promote it; stop and disable that on all hosts"));
+        bail!("{manager} is running, and could promote it; stop and disable that on all hosts");
     }
-    if !resolve(address, adopted.port)?.iter().any(|place| TcpStream::connect_timeout(place, wait::TIME_LIMIT).is_ok())
+    if !resolve(address, adopted.port)
+        .map_err(Error::msg)?
+        .iter()
+        .any(|place| TcpStream::connect_timeout(place, wait::TIME_LIMIT).is_ok())
     {
-        return Err(format!("it does not listen on {address}; add that to listen_addresses, and restart it"));
+        bail!("it does not listen on {address}; add that to listen_addresses, and restart it");
     }
     if !cluster.adopted && adopted.local["config_dir"] != adopted.local["data_dir"] {
-        return Err(
+        bail!(
             "the members of this cluster copy postgresql.conf with the data; move its configuration files into \
                     the data directory, or omit --adopt"
-                .to_owned(),
         );
     }
     Ok(())
 }
 
 /// `present` are the primary's slots, of which it can have `limit`.
-fn check_slots(old: &str, new: &str, present: &[&str], limit: usize, dynamic: &Value) -> Result<(), String> {
+fn check_slots(old: &str, new: &str, present: &[&str], limit: usize, dynamic: &Value) -> Result<()> {
     if old == new {
         return Ok(());
     }
     if present.contains(&new) {
-        return Err(format!("the primary has a slot {new} for another consumer; drop it, or choose another --member"));
+        bail!("the primary has a slot {new} for another consumer; drop it, or choose another --member");
     }
     if present.len() >= limit {
-        return Err("the primary has no free slot; drop an unused one, or raise max_replication_slots".to_owned());
+        bail!("the primary has no free slot; drop an unused one, or raise max_replication_slots");
     }
     if global(dynamic).slots.contains_key(old) {
-        return Err(format!(
+        bail!(
             "`slots` names its slot {old}, which would be dropped; change that with `patronictl edit-config`, or keep the slot with --member {old}"
-        ));
+        );
     }
     Ok(())
 }
 
 /// Failover slots deliver nothing while a slot of this list is missing.
-fn check_awaited(server: &Server, new: &str, of_primary: Option<&String>, dynamic: &Value) -> Result<(), String> {
+fn check_awaited(server: &Server, new: &str, of_primary: Option<&String>, dynamic: &Value) -> Result<()> {
     let (old, shared) = (server.get("primary_slot_name"), setting(dynamic, AWAITED));
     let is_managed = global(dynamic).manage_synchronized_standby_slots;
     let own = kept_value(server, dynamic, AWAITED).filter(|_| !is_managed || server.is_altered(AWAITED));
     let names_old = |list: &str| list.split(',').any(|name| name.trim().trim_matches('"').eq_ignore_ascii_case(old));
     for (place, list) in [("the primary", of_primary.or(shared.as_ref()).map(String::as_str)), ("this standby", own)] {
         if !old.is_empty() && old != new && list.is_some_and(names_old) {
-            return Err(format!(
+            bail!(
                 "`{AWAITED}` on {place} names its slot {old}, which would be dropped; keep the slot with --member {old}, or \
                  give the setting another value with `patronictl edit-config` and undo any ALTER SYSTEM of it"
-            ));
+            );
         }
     }
     Ok(())

@@ -1,5 +1,6 @@
 use super::*;
 use crate::postgres::configuration::conf_file::AUTO_CONF;
+use anyhow::Result;
 use serde_json::json;
 
 fn server(settings: &[(&str, &str)]) -> Server {
@@ -16,8 +17,9 @@ fn check(settings: &[(&str, &str)], change: fn(&mut Recovery), dynamic: &Value) 
         ..Recovery::default()
     };
     change(&mut recovery);
-    check_origin(&server, &recovery, &Adoption { system_id: Some("7".into()), ..Adoption::default() }, 15, &leader)?;
-    check_settings(&server, &recovery, dynamic)
+    check_origin(&server, &recovery, &Adoption { system_id: Some("7".into()), ..Adoption::default() }, 15, &leader)
+        .and_then(|()| check_settings(&server, &recovery, dynamic))
+        .map_err(|error| format!("{error:#}"))
 }
 
 #[test]
@@ -53,7 +55,9 @@ fn no_protection_is_lost() {
 #[test]
 fn the_new_slot_must_be_free_and_the_old_one_unneeded() {
     let dynamic = json!({"slots": {"kept": {"type": "physical"}}});
-    let check = |old, present: &[&str]| check_slots(old, "db2", present, 2, &dynamic).err().unwrap_or_default();
+    let check = |old, present: &[&str]| {
+        check_slots(old, "db2", present, 2, &dynamic).err().map(|error| error.to_string()).unwrap_or_default()
+    };
     assert_eq!([check("db2", &["db2", "x"]), check("", &[]), check("old", &["old"])], ["", "", ""]);
     assert!(check("", &["db2"]).contains("another consumer"));
     assert!(check("old", &["old", "x"]).contains("no free slot"));
@@ -65,11 +69,11 @@ fn the_old_slot_must_not_be_awaited_now_or_after_a_failover() {
     let (mut standby, list) = (server(&[("primary_slot_name", "b")]), "a, b".to_owned());
     let with = |value: &str| json!({"postgresql": {"parameters": {AWAITED: value}}});
     let check = |standby: &Server, of_primary, dynamic| {
-        check_awaited(standby, "db2", of_primary, &dynamic).err().unwrap_or_default()
+        check_awaited(standby, "db2", of_primary, &dynamic).err().map(|error| error.to_string()).unwrap_or_default()
     };
     assert!(check(&standby, Some(&list), json!({})).contains("on the primary"));
     assert!(check(&standby, None, with(&list)).contains("on the primary"));
-    assert_eq!(check_awaited(&standby, "b", Some(&list), &json!({})), Ok(()));
+    check_awaited(&standby, "b", Some(&list), &json!({})).unwrap();
     standby.written.push((AWAITED.into(), list.clone(), "a.conf".into()));
     assert!(check(&standby, None, json!({})).contains("on this standby"));
     assert_eq!(check(&standby, None, with("a")), "");

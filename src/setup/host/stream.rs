@@ -6,13 +6,14 @@
 use super::adopt::{Adopted, edit, value};
 use super::machine::Machine;
 use super::wait::{Observer, TIME_LIMIT};
-use super::{block_on, say, text};
+use super::{block_on, say};
 use crate::cluster::slot_name;
 use crate::membership::{self, REPLICATION_USER, State, tls_files};
 use crate::postgres::configuration::conf_file::{self, AUTO_CONF};
 use crate::postgres::connection::conninfo::{self, Conninfo};
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::{Session, literal};
+use anyhow::{Context as _, Error, Result, anyhow};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub fn has_begun(machine: &Machine<'_>) -> bool {
 }
 
 /// Repeats `attempt` until it succeeds. After a timeout it returns the last error.
-pub async fn retry<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+pub async fn retry<T>(attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
     let clock = crate::clock::Clock::system();
     let start = clock.mono();
     loop {
@@ -39,18 +40,18 @@ pub async fn retry<T>(attempt: impl AsyncFn() -> Result<T, String>) -> Result<T,
     }
 }
 
-pub fn switch(machine: &Machine<'_>, state: &State, standby: &Adopted, leader: &(String, u16)) -> Result<(), String> {
+pub fn switch(machine: &Machine<'_>, state: &State, standby: &Adopted, leader: &(String, u16)) -> Result<()> {
     let (tls, file) = (tls_files(state, &machine.dir), machine.dir.join(OLD_SLOT));
     let conn = [
         ("host", leader.0.clone()),
-        ("port", text(leader.1)),
-        ("dbname", text("postgres")),
-        ("user", text(REPLICATION_USER)),
+        ("port", leader.1.to_string()),
+        ("dbname", "postgres".to_string()),
+        ("user", REPLICATION_USER.to_string()),
         ("application_name", state.name.clone()),
-        ("sslmode", text("verify-full")),
-        ("sslrootcert", text(tls.ca.display())),
-        ("sslcert", text(tls.cert.display())),
-        ("sslkey", text(tls.key.display())),
+        ("sslmode", "verify-full".to_string()),
+        ("sslrootcert", tls.ca.display().to_string()),
+        ("sslcert", tls.cert.display().to_string()),
+        ("sslkey", tls.key.display().to_string()),
     ];
     let conn: Conninfo = conn.map(|(key, value)| (key.to_owned(), value)).into();
     let result = machine.as_user(|| {
@@ -58,18 +59,18 @@ pub fn switch(machine: &Machine<'_>, state: &State, standby: &Adopted, leader: &
         if used != new || !file.exists() {
             edit(&file, |_| used.to_owned())?;
         }
-        block_on(change_slot(standby, &conn, &membership::read(&file).map_err(text)?, &new))
+        block_on(change_slot(standby, &conn, &membership::read(&file)?, &new))
     });
     result.map_err(|error| {
-        format!("{error}. The data is unchanged; see the logs of both servers, and run this command again")
+        anyhow!("{error:#}. The data is unchanged; see the logs of both servers, and run this command again")
     })
 }
 
-async fn change_slot(standby: &Adopted, conn: &Conninfo, old: &str, new: &str) -> Result<(), String> {
+async fn change_slot(standby: &Adopted, conn: &Conninfo, old: &str, new: &str) -> Result<()> {
     let options = SessionOptions::unlimited();
     say("Waiting for the primary to accept the member's certificate");
-    let primary = retry(async || Session::open(conn, &options).await.map_err(text)).await?;
-    let local = Session::open(&standby.conn, &options).await.map_err(text)?;
+    let primary = retry(async || Session::open(conn, &options).await.map_err(Error::from)).await?;
+    let local = Session::open(&standby.conn, &options).await?;
     if value(&primary, &of_slot("slot_name", new)).await?.is_empty() {
         // A copy retains the same WAL, however far behind the standby is.
         let create = match old {
@@ -104,7 +105,7 @@ fn of_slot(expression: &str, slot: &str) -> String {
 }
 
 /// A connection that fails for missing WAL looks the same for a moment, so it must last.
-async fn streams(local: &Session, primary: &Session, slot: &str) -> Result<(), String> {
+async fn streams(local: &Session, primary: &Session, slot: &str) -> Result<()> {
     let receiver = format!(
         "SELECT pid FROM pg_catalog.pg_stat_wal_receiver \
          WHERE status = 'streaming' AND slot_name = {} AND conninfo LIKE '%user={REPLICATION_USER} %'",
@@ -114,11 +115,11 @@ async fn streams(local: &Session, primary: &Session, slot: &str) -> Result<(), S
     tokio::time::sleep(POLL).await;
     let is_active = value(primary, &of_slot("active", slot)).await? == "t";
     let has_lasted = !pid.is_empty() && value(local, &receiver).await? == pid;
-    (is_active && has_lasted).then_some(()).ok_or_else(|| format!("the standby does not stream from the slot {slot}"))
+    (is_active && has_lasted).then_some(()).with_context(|| format!("the standby does not stream from the slot {slot}"))
 }
 
 /// PostgreSQL refuses this until the slot's WAL sender has exited.
-async fn drop_slot(primary: &Session, slot: &str, kept: &str) -> Result<(), String> {
+async fn drop_slot(primary: &Session, slot: &str, kept: &str) -> Result<()> {
     if !slot.is_empty() && slot != kept {
         retry(async || value(primary, &of_slot("pg_catalog.pg_drop_replication_slot(slot_name)", slot)).await).await?;
         say(format!("Dropped the slot {slot} on the primary"));
@@ -127,15 +128,15 @@ async fn drop_slot(primary: &Session, slot: &str, kept: &str) -> Result<(), Stri
 }
 
 /// Removes the old slot from `ignore_slots`. If it has the member's name, it would otherwise outlast the member.
-pub fn forget_old_slot(machine: &Machine<'_>) -> Result<(), String> {
+pub fn forget_old_slot(machine: &Machine<'_>) -> Result<()> {
     if !has_begun(machine) {
         return Ok(());
     }
     let file = machine.dir.join(OLD_SLOT);
-    let old = machine.as_user(|| membership::read(&file).map_err(text))?;
+    let old = machine.as_user(|| membership::read(&file).map_err(Error::from))?;
     let result = block_on(retry(async || {
         let dcs = Observer::new(&machine.args.config)?.dcs;
-        let config = dcs.load_now(TIME_LIMIT).await.map_err(text)?.config.clone().ok_or("the config key is missing")?;
+        let config = dcs.load_now(TIME_LIMIT).await?.config.clone().context("the config key is missing")?;
         let mut data = Map::clone(&config.data);
         if let Some(Value::Array(ignored)) = data.get_mut("ignore_slots") {
             ignored.retain(|slot| slot["name"] != old);
@@ -143,8 +144,8 @@ pub fn forget_old_slot(machine: &Machine<'_>) -> Result<(), String> {
         if data == *config.data {
             return Ok(());
         }
-        dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await.map_err(text)
+        dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await.map_err(Error::from)
     }));
-    result.map_err(|error| format!("ignore_slots cannot be updated: {error}; run this command again"))?;
-    machine.as_user(|| crate::postgres::files::remove(&file).map_err(text))
+    result.map_err(|error| anyhow!("ignore_slots cannot be updated: {error:#}; run this command again"))?;
+    machine.as_user(|| crate::postgres::files::remove(&file).map_err(Error::from))
 }

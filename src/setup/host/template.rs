@@ -133,5 +133,5 @@ impl Template {
 fn socket_dir(machine: &Machine<'_>) -> &'static str {
     let is_writable =
         |dir: &str| machine.as_user(|| Ok(super::machine::may(Path::new(dir), rustix::fs::Access::WRITE_OK)));
-    SOCKET_DIRS.into_iter().find(|dir| is_writable(dir) == Ok(true)).unwrap_or("/tmp")
+    SOCKET_DIRS.into_iter().find(|dir| is_writable(dir).unwrap_or(false)).unwrap_or("/tmp")
 }

@@ -6,13 +6,14 @@ use crate::config::hba;
 use crate::diagnosis::doctor::CLIENT_CA_REMEDY;
 use crate::net::tls::certificates_in;
 use crate::postgres::data_dir::volumes::is_replaced;
+use anyhow::{Result, anyhow, bail};
 use std::path::Path;
 
 /// Refuses the member's own files in the data directory.
-pub fn check_place(machine: &Machine<'_>, data_dir: &Path) -> Result<(), String> {
+pub fn check_place(machine: &Machine<'_>, data_dir: &Path) -> Result<()> {
     let args = machine.args;
     if is_replaced(data_dir, &machine.dir) || is_replaced(data_dir, &args.config) {
-        return Err("--dir and --config must be outside the data directory, which a new copy replaces".to_owned());
+        bail!("--dir and --config must be outside the data directory, which a new copy replaces");
     }
     let given = [
         ("cert", &args.cert_file, "server.crt"),
@@ -29,7 +30,7 @@ pub fn check_place(machine: &Machine<'_>, data_dir: &Path) -> Result<(), String>
     if commands.is_empty() {
         return Ok(());
     }
-    Err(format!(
+    Err(anyhow!(
         "pg_rewind would replace the TLS files in the data directory with the leader's, and a new copy would delete \
          them. Copy them elsewhere:{commands}\nThen run this command with{options}. Afterwards delete the key in the data \
          directory, which other members can receive"
@@ -37,12 +38,12 @@ pub fn check_place(machine: &Machine<'_>, data_dir: &Path) -> Result<(), String>
 }
 
 /// PostgreSQL has one CA file for all clients, and the members need theirs in it. `former` is the server's present one.
-pub fn check_client_ca(ca_file: Option<&Path>, former: Option<&Path>, rules: &str) -> Result<(), String> {
+pub fn check_client_ca(ca_file: Option<&Path>, former: Option<&Path>, rules: &str) -> Result<()> {
     let Some(ca_file) = ca_file.filter(|_| hba::checks_certificates(rules)) else { return Ok(()) };
     if former.and_then(certificates_in) == certificates_in(ca_file) {
         return Ok(());
     }
-    Err(format!(
+    Err(anyhow!(
         "pg_hba.conf checks client certificates, and {} would replace the other CAs of its ssl_ca_file. {CLIENT_CA_REMEDY}",
         ca_file.display()
     ))

@@ -2,9 +2,10 @@
 
 use super::machine::Machine;
 use super::service::{Service, UNIT_FILES, is_enabled_and_active, quoted, run, unit_text};
-use super::{block_on, files, say, text};
+use super::{block_on, files, say};
 use crate::membership::{self, OwnFiles, pki};
 use crate::sys::vip::{self, Network};
+use anyhow::{Context as _, Error, Result, anyhow};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -14,17 +15,18 @@ const UNIT: &str = include_str!("../../../deploy/systemd/patroni-vip.service");
 pub const STEP: &str = "start `patroni vip`, which keeps the address on a member with a working proxy";
 
 /// Checks that this host could have the address. Returns the MAC address of a host that has it now.
-pub fn check(address: IpAddr, own_files: Option<&OwnFiles>) -> Result<Option<String>, String> {
-    vip::check_rights().map_err(|reason| format!("{reason}; run this as root, and grant them to a container"))?;
+pub fn check(address: IpAddr, own_files: Option<&OwnFiles>) -> Result<Option<String>> {
+    vip::check_rights().map_err(|reason| anyhow!("{reason:#}; run this as root, and grant them to a container"))?;
     if let Some(own) = own_files {
         let verify = || pki::verify(&membership::read(&own.cert)?, &membership::read(&own.ca)?, &address.to_string());
-        verify().map_err(|error| format!("{} must also be valid for {address}: {error}", own.cert.display()))?;
+        verify().with_context(|| format!("{} must also be valid for {address}", own.cert.display()))?;
     }
-    block_on(async { Network::open()?.link(address, None).await?.other_user().await })
+    let probe = async { Network::open()?.link(address, None).await?.other_user().await };
+    block_on(async { probe.await.map_err(Error::msg) })
 }
 
-pub fn in_use(address: IpAddr, mac: &str) -> String {
-    format!("{address} is in use by the host {mac}; choose a free address, or stop the program that manages it")
+pub fn in_use(address: IpAddr, mac: &str) -> Error {
+    anyhow!("{address} is in use by the host {mac}; choose a free address, or stop the program that manages it")
 }
 
 /// The address in this host's configuration file.
@@ -39,9 +41,9 @@ fn unit_files() -> [PathBuf; 3] {
 
 /// Starts `patroni vip` in the same way as the agent, if the configuration has an address.
 /// Returns whether it changed anything.
-pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<bool, String> {
+pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<bool> {
     let Some(address) = configured(machine) else { return Ok(false) };
-    let program = std::env::current_exe().map_err(text)?;
+    let program = std::env::current_exe()?;
     if matches!(agent, Service::Manual(_)) {
         let (user, rights) = (&machine.user, "+net_admin,+net_raw");
         say(format!(
@@ -65,11 +67,11 @@ pub fn start(machine: &Machine<'_>, agent: &Service) -> Result<bool, String> {
         }
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
-    Err(format!("{NAME}.service did not start; see `journalctl -u {NAME}`, and run this command again"))
+    Err(anyhow!("{NAME}.service did not start; see `journalctl -u {NAME}`, and run this command again"))
 }
 
 /// Stops and disables the service, if there is one.
-pub fn stop(agent: &Service) -> Result<(), String> {
+pub fn stop(agent: &Service) -> Result<()> {
     if matches!(agent, Service::Manual(_)) || !unit_files().iter().any(|file| file.exists()) {
         return Ok(());
     }

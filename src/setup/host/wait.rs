@@ -1,6 +1,6 @@
 //! Waits until a new member is in service, and shows its progress.
 
-use super::{say, text};
+use super::say;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Member, PgState, Role};
 use crate::config::{CtlConfig, Store};
@@ -13,6 +13,7 @@ use crate::ha::operation::is_in_service;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest};
 use crate::reports::{Checkup, Progress, ServerCheckup, Work};
 use crate::types::Lsn;
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,35 +39,35 @@ pub async fn checkup(http: &HttpClient, address: &str, port: u16) -> Option<Serv
 }
 
 /// Waits until the member at `peer` runs PostgreSQL and knows a leader. The peer is not verified yet, so it gets no token.
-pub async fn until_joinable(http: &HttpClient, peer: &str, seconds: u32) -> Result<(), String> {
+pub async fn until_joinable(http: &HttpClient, peer: &str, seconds: u32) -> Result<()> {
     let mut last = "no response".to_owned();
     let poll = async {
-        while let Err(reason) = check_peer(http, peer).await {
+        while let Err(reason) = check_peer(http, peer).await.map_err(|error| format!("{error:#}")) {
             if reason != last {
-                say(format!("Waiting for {peer}: {reason}"));
+                say(format!("Waiting for {peer}: {reason:#}"));
                 last = reason;
             }
             tokio::time::sleep(PEER_POLL).await;
         }
     };
     let result = tokio::time::timeout(Duration::from_secs(seconds.into()), poll).await;
-    result.map_err(|_| format!("{peer} is not ready after {seconds} s: {last}; check its agent and the firewall"))
+    result.map_err(|_| anyhow!("{peer} is not ready after {seconds} s: {last}; check its agent and the firewall"))
 }
 
-async fn check_peer(http: &HttpClient, peer: &str) -> Result<(), String> {
+async fn check_peer(http: &HttpClient, peer: &str) -> Result<()> {
     let get = async |path: &str| {
         let url = format!("https://{peer}/{path}");
         http.send(HttpRequest { method: hyper::Method::GET, url: &url, body: None, timeout: TIME_LIMIT })
             .await
-            .map_err(text)
+            .map_err(Error::from)
     };
     if get("health").await?.status != 200 {
-        return Err("PostgreSQL is not running".to_owned());
+        bail!("PostgreSQL is not running");
     }
     let cluster = get("cluster").await?.json().unwrap_or_default();
     let mut members = cluster["members"].as_array().into_iter().flatten();
     let has_leader = members.any(|member| member["role"] == "leader" || member["role"] == "standby_leader");
-    has_leader.then_some(()).ok_or_else(|| "the cluster has no leader".to_owned())
+    has_leader.then_some(()).context("the cluster has no leader")
 }
 
 pub struct Observer {
@@ -112,21 +113,21 @@ impl Steps {
 }
 
 impl Observer {
-    pub fn new(config: &Path) -> Result<Self, String> {
-        let config = CtlConfig::load(Some(config), [], None, dcs::STORES).map_err(text)?;
-        let (store, scope, clock) = (config.store.map_err(text)?, config.scope.unwrap_or_default(), Clock::system());
-        let dcs = dcs::connect_for_ctl(&store, &config.namespace, &scope, None, clock.clone()).map_err(text)?;
+    pub fn new(config: &Path) -> Result<Self> {
+        let config = CtlConfig::load(Some(config), [], None, dcs::STORES)?;
+        let (store, scope, clock) = (config.store?, config.scope.unwrap_or_default(), Clock::system());
+        let dcs = dcs::connect_for_ctl(&store, &config.namespace, &scope, None, clock.clone())?;
         let tls = ClientTls { ca_file: config.ctl.cacert, ..ClientTls::default() };
         let http = HttpClient::new(HttpOptions { tls, basic_auth: None }).keeping_connections();
         Ok(Self { dcs, store, http, clock })
     }
 
     /// Returns the cluster once this member is in service and the others have accepted it.
-    pub async fn until_ready(&self, name: &str, log: &str) -> Result<Arc<Cluster>, String> {
+    pub async fn until_ready(&self, name: &str, log: &str) -> Result<Arc<Cluster>> {
         let now = self.clock.mono();
         let (mut steps, mut shown, mut progress_at, mut shown_at) = (Steps::default(), String::new(), now, now);
         loop {
-            let status = self.status(name).await.map_err(|reason| format!("{reason}; see {log}"))?;
+            let status = self.status(name).await.map_err(|reason| anyhow!("{reason:#}; see {log}"))?;
             let now = self.clock.mono();
             let is_progress = steps.is_progress(&status);
             if is_progress {
@@ -143,7 +144,7 @@ impl Observer {
                 }
                 _ if now.since(progress_at) >= limit => {
                     let minutes = limit.as_secs() / 60;
-                    return Err(format!("no progress for {minutes} minutes; see {log}, and run this command again"));
+                    bail!("no progress for {minutes} minutes; see {log}, and run this command again");
                 }
                 _ => {}
             }
@@ -151,7 +152,7 @@ impl Observer {
         }
     }
 
-    async fn status(&self, name: &str) -> Result<Status, String> {
+    async fn status(&self, name: &str) -> Result<Status> {
         let waiting = |what: &str| Ok(Status::Waiting(what.to_owned()));
         let Ok(cluster) = self.dcs.load_now(Duration::from_secs(1)).await else { return waiting("the agent") };
         let entry = cluster.enrolled().and_then(|membership| Some((membership, membership.members.get(name)?)));
@@ -165,7 +166,7 @@ impl Observer {
         }
         let Some((membership, entry)) = entry else { return waiting("PostgreSQL to start") };
         if let Some(address) = entry.raft_address() {
-            let nodes = Nodes::new(&RaftSettings::of(&self.store), &self.clock).map_err(text)?;
+            let nodes = Nodes::new(&RaftSettings::of(&self.store), &self.clock)?;
             let found = nodes.list(Duration::from_secs(1)).await.into_iter().find(|node| node.address == address);
             let has_place = |member: StoreMember| member.voter || entry.is_reporting();
             if !found.is_some_and(|node| node.status.is_ok() && node.member.is_some_and(has_place)) {
@@ -197,9 +198,9 @@ impl Observer {
             .json()
     }
 
-    async fn server_status(&self, cluster: &Cluster, member: &Member) -> Result<Status, String> {
+    async fn server_status(&self, cluster: &Cluster, member: &Member) -> Result<Status> {
         if let Some(state @ (PgState::InitdbFailed | PgState::StartFailed)) = member.data.state {
-            return Err(format!("PostgreSQL: {state}"));
+            bail!("PostgreSQL: {state}");
         }
         let url = member.data.api_url.as_deref().unwrap_or_default();
         Ok(work(&self.member_status(url).await.unwrap_or_default(), member.data.state, cluster.last_lsn()))

@@ -1,10 +1,11 @@
 //! Sets the limit of retained WAL that `init --adopt` has lifted for the slots of the standbys.
 
+use super::say;
 use super::wait::{Observer, TIME_LIMIT, checkup};
-use super::{say, text};
 use crate::cluster::membership::{Membership, WAL_LIMIT};
 use crate::diagnosis::doctor::wal_limit_for;
 use crate::membership::token;
+use anyhow::{Context as _, Error, Result};
 use serde_json::{Map, json};
 use std::path::Path;
 
@@ -12,15 +13,17 @@ use std::path::Path;
 pub async fn restore(config: &Path) {
     match try_to_restore(config).await {
         Ok(line) => line.into_iter().for_each(say),
-        Err(error) => say(format!("WARNING: {WAL_LIMIT} cannot be checked: {error}. Run `patronictl doctor`.")),
+        Err(error) => say(format!("WARNING: {WAL_LIMIT} cannot be checked: {error:#}. Run `patronictl doctor`.")),
     }
 }
 
-async fn try_to_restore(config: &Path) -> Result<Option<String>, String> {
+async fn try_to_restore(config: &Path) -> Result<Option<String>> {
     let Observer { dcs, http, .. } = Observer::new(config)?;
-    let cluster = dcs.load_now(TIME_LIMIT).await.map_err(text)?;
-    let (membership, config) =
-        (cluster.require_enrolled()?, cluster.config.as_ref().ok_or("the config key is missing")?);
+    let cluster = dcs.load_now(TIME_LIMIT).await?;
+    let (membership, config) = (
+        cluster.require_enrolled().map_err(Error::msg)?,
+        cluster.config.as_ref().context("the config key is missing")?,
+    );
     let mut data = Map::clone(&config.data);
     let value = data.get_mut("postgresql").and_then(|it| it.get_mut("parameters")?.get_mut(WAL_LIMIT));
     let Some(value) = value.filter(|value| membership.lifted_wal_limit && value.as_i64() == Some(-1)) else {
@@ -35,12 +38,12 @@ async fn try_to_restore(config: &Path) -> Result<Option<String>, String> {
         )));
     };
     *value = json!(format!("{limit}MB"));
-    dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await.map_err(text)?;
+    dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await?;
     // From now on, -1 is the operator's choice.
     let forget = |membership: &mut Membership| {
         membership.lifted_wal_limit = false;
         Ok(())
     };
-    token::change(dcs.as_ref(), TIME_LIMIT, forget).await?;
+    token::change(dcs.as_ref(), TIME_LIMIT, forget).await.map_err(Error::msg)?;
     Ok(Some(format!("Only members have slots now, so each retains at most {limit} MB of WAL ({WAL_LIMIT})")))
 }

@@ -11,7 +11,8 @@ use crate::setup::host::args::{self, HostArguments};
 use crate::setup::host::machine::Machine;
 use crate::setup::host::service::Service;
 use crate::setup::host::wait::Observer;
-use crate::setup::host::{block_on, output, say, text};
+use crate::setup::host::{block_on, output, say};
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub struct Options {
 
 impl Options {
     /// Shows the plan. `false` for a dry run.
-    pub(super) fn confirm(&self, steps: &[String]) -> Result<bool, String> {
+    pub(super) fn confirm(&self, steps: &[String]) -> Result<bool> {
         say(format!("This will:\n  {}", steps.join("\n  ")));
         if self.dry_run {
             say("Nothing was changed.");
@@ -53,8 +54,8 @@ pub(super) struct Host<'a> {
     pub config: CtlConfig,
 }
 
-pub(super) fn load_config(file: &Path) -> Result<CtlConfig, String> {
-    CtlConfig::load(Some(file), [], None, dcs::STORES).map_err(text)
+pub(super) fn load_config(file: &Path) -> Result<CtlConfig> {
+    CtlConfig::load(Some(file), [], None, dcs::STORES).map_err(Error::from)
 }
 
 /// `None` with an external DCS.
@@ -63,12 +64,12 @@ pub(super) fn raft_settings(config: &CtlConfig) -> Option<RaftSettings> {
 }
 
 impl Host<'_> {
-    pub fn open(options: &Options, work: impl FnOnce(&Host<'_>) -> Result<(), String>) -> Result<(), String> {
+    pub fn open(options: &Options, work: impl FnOnce(&Host<'_>) -> Result<()>) -> Result<()> {
         let file = options.config.display();
-        File::open(&options.config).map_err(|error| format!("cannot read {file}: {error}; use sudo, or --config"))?;
+        File::open(&options.config).map_err(|error| anyhow!("cannot read {file}: {error:#}; use sudo, or --config"))?;
         let config = load_config(&options.config)?;
-        let dir = directory(&options.config).ok_or("this needs a cluster that `patroni init` created")?;
-        let state = State::require(&dir).map_err(text)?;
+        let dir = directory(&options.config).context("this needs a cluster that `patroni init` created")?;
+        let state = State::require(&dir)?;
         let args =
             HostArguments { member: Some(state.name.clone()), config: options.config.clone(), ..Default::default() };
         let machine = Machine::new(&args)?;
@@ -76,9 +77,9 @@ impl Host<'_> {
         work(&Host { options, service: Service::plan(&machine)?, machine, state, config })
     }
 
-    pub fn require_member(&self) -> Result<(), String> {
+    pub fn require_member(&self) -> Result<()> {
         match self.state.stage {
-            Stage::Removed => Err(format!("this host was removed from {}; see `patroni leave`", self.state.scope)),
+            Stage::Removed => Err(anyhow!("this host was removed from {}; see `patroni leave`", self.state.scope)),
             Stage::Prepared | Stage::Started => Ok(()),
         }
     }
@@ -94,18 +95,18 @@ impl Host<'_> {
     }
 
     /// Stops the agent, and returns the state that it has left. No agent starts until the lock is dropped.
-    pub fn stop(&self) -> Result<(File, State), String> {
+    pub fn stop(&self) -> Result<(File, State)> {
         self.service.control("stop")?;
         let (dir, node) = (&self.machine.dir, self.node_file(&self.state));
-        let lock = File::open(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        let lock = File::open(dir).with_context(|| format!("{}", dir.display()))?;
         // A program other than the agent, such as `patroni_raft_controller`, locks only the store's file.
         if lock.try_lock().is_err() || self.machine.as_user(|| Ok(node.as_deref().is_some_and(recovery::is_in_use)))? {
-            return Err("the agent or another command is running; stop it, and run this command again".to_owned());
+            bail!("the agent or another command is running; stop it, and run this command again");
         }
-        Ok((lock, State::require(dir).map_err(text)?))
+        Ok((lock, State::require(dir)?))
     }
 
-    pub fn until_ready(&self) -> Result<Arc<Cluster>, String> {
+    pub fn until_ready(&self) -> Result<Arc<Cluster>> {
         block_on(async { Observer::new(&self.options.config)?.until_ready(&self.state.name, self.service.log()).await })
     }
 }
@@ -114,7 +115,7 @@ impl Host<'_> {
 ///
 /// # Errors
 /// A repair is running, or the configuration would give this host a second vote.
-pub fn admit_agent(config: &Path) -> Result<Option<File>, String> {
+pub fn admit_agent(config: &Path) -> Result<Option<File>> {
     let Some(dir) = directory(config) else { return Ok(None) };
     let Ok(lock) = File::open(&dir) else { return Ok(None) };
     let is_busy = || matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
@@ -123,7 +124,7 @@ pub fn admit_agent(config: &Path) -> Result<Option<File>, String> {
         std::thread::sleep(Duration::from_secs(2));
     }
     if is_busy() {
-        return Err(format!("another patroni command is changing {}; start the agent after it", dir.display()));
+        bail!("another patroni command is changing {}; start the agent after it", dir.display());
     }
     // The agent reports files that cannot be read.
     if let (Ok(state), Ok(config)) = (State::require(&dir), load_config(config)) {
@@ -133,13 +134,13 @@ pub fn admit_agent(config: &Path) -> Result<Option<File>, String> {
 }
 
 /// A node without a file joins the embedded store as a further voter.
-pub(super) fn check_address(state: &State, config: &CtlConfig) -> Result<(), String> {
+pub(super) fn check_address(state: &State, config: &CtlConfig) -> Result<()> {
     let Some(RaftSettings { self_addr: Some(configured), data_dir, .. }) = raft_settings(config) else { return Ok(()) };
     let Some(known) = state.entry().ok().and_then(|entry| entry.raft_address()) else { return Ok(()) };
     if known == configured || state.stage == Stage::Removed || node_file(&data_dir, &configured).exists() {
         return Ok(());
     }
-    Err(format!(
+    Err(anyhow!(
         "raft.self_addr is {configured}, but the cluster knows this host as {known}. Undo the change, or run \
          `patroni set-address ADDRESS`"
     ))

@@ -13,30 +13,31 @@ use crate::setup::host::adopt::{SYNC_NAMES, connection, edit, value};
 use crate::setup::host::service::quoted;
 use crate::setup::host::stream::{RELOAD, retry};
 use crate::setup::host::wait::{Observer, TIME_LIMIT};
-use crate::setup::host::{block_on, files, originals, say, text, vip};
+use crate::setup::host::{block_on, files, originals, say, vip};
 use crate::types::address::split_port;
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 
-pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
+pub(super) fn run(host: &Host<'_>) -> Result<()> {
     let (machine, config, suffix) = (&host.machine, &host.options.config, suffix());
-    let data_dir = host.data_dir().ok_or("a witness has no server; omit --keep-running")?;
+    let data_dir = host.data_dir().context("a witness has no server; omit --keep-running")?;
     if host.state.stage == Stage::Removed && host.state.membership.members.len() > 1 {
-        return Err("this host was removed, and only the last member can keep running; omit --keep-running".to_owned());
+        bail!("this host was removed, and only the last member can keep running; omit --keep-running");
     }
     check_alone(host, host.state.membership.members.keys().map(String::as_str))?;
     let conn = machine.as_user(|| connection(&host.state, data_dir))?;
     let ask = |sql: &str| machine.as_user(|| block_on(query(&conn, sql)));
     if ask(IN_RECOVERY)? != "f" {
-        return Err("PostgreSQL is not a primary; run `patronictl explain`".to_owned());
+        bail!("PostgreSQL is not a primary; run `patronictl explain`");
     }
     let altered = "setting <> '' AND sourcefile LIKE '%/postgresql.auto.conf'";
     if !ask(&format!("SELECT 1 FROM pg_catalog.pg_file_settings WHERE name = '{SYNC_NAMES}' AND {altered}"))?.is_empty()
     {
-        return Err(format!("commits would wait for a standby; run `ALTER SYSTEM RESET {SYNC_NAMES}` first"));
+        bail!("commits would wait for a standby; run `ALTER SYSTEM RESET {SYNC_NAMES}` first");
     }
     check_clients(host)?;
-    let cached = machine.as_user(|| cache::load(data_dir).map_err(text))?.unwrap_or_default();
+    let cached = machine.as_user(|| cache::load(data_dir).map_err(Error::from))?.unwrap_or_default();
     let global = DynamicConfig::of_dynamic(&cached).0;
     let has_agent = check_agent(host, &global)?;
     let file = debian::outside_server(Path::new(&ask("SHOW config_file")?));
@@ -52,7 +53,7 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
         return Ok(());
     }
     if has_agent {
-        block_on(pause(host)).map_err(|error| format!("{error}; run this command again, or `patronictl resume`"))?;
+        block_on(pause(host)).map_err(|error| anyhow!("{error:#}; run this command again, or `patronictl resume`"))?;
         say("The cluster is in maintenance mode, so stopping the agent leaves PostgreSQL running");
     }
     let (_lock, state) = host.stop()?;
@@ -63,7 +64,7 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     ask(RELOAD)?;
     let is_cleared = async || match query(&conn, &format!("SHOW {SYNC_NAMES}")).await?.as_str() {
         "" => Ok(()),
-        _ => Err(format!("{SYNC_NAMES} is still set; see the server's log, and run this command again")),
+        _ => Err(anyhow!("{SYNC_NAMES} is still set; see the server's log, and run this command again")),
     };
     machine.as_user(|| block_on(retry(is_cleared)))?;
     if data_dir.join(cache::FILE).exists() {
@@ -77,14 +78,14 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     Ok(())
 }
 
-async fn query(conn: &Conninfo, sql: &str) -> Result<String, String> {
-    value(&Session::open(conn, &SessionOptions::unlimited()).await.map_err(text)?, sql).await
+async fn query(conn: &Conninfo, sql: &str) -> Result<String> {
+    value(&Session::open(conn, &SessionOptions::unlimited()).await?, sql).await
 }
 
 /// Another member could be promoted beside this server.
-fn check_alone<'a>(host: &Host<'_>, mut names: impl Iterator<Item = &'a str>) -> Result<(), String> {
+fn check_alone<'a>(host: &Host<'_>, mut names: impl Iterator<Item = &'a str>) -> Result<()> {
     match names.find(|name| *name != host.state.name) {
-        Some(name) => Err(format!(
+        Some(name) => Err(anyhow!(
             "only the last member can keep running, and {name} is a member too; on the primary, remove the others \
              with `patronictl member remove`"
         )),
@@ -92,52 +93,52 @@ fn check_alone<'a>(host: &Host<'_>, mut names: impl Iterator<Item = &'a str>) ->
     }
 }
 
-fn check_cluster(host: &Host<'_>, cluster: &crate::cluster::Cluster) -> Result<(), String> {
-    let enrolled = cluster.require_enrolled()?.members.keys().map(String::as_str);
+fn check_cluster(host: &Host<'_>, cluster: &crate::cluster::Cluster) -> Result<()> {
+    let enrolled = cluster.require_enrolled().map_err(Error::msg)?.members.keys().map(String::as_str);
     check_alone(host, enrolled.chain(cluster.members.iter().map(|member| member.name.as_str())))?;
     cluster
         .running_operation()
-        .map_or(Ok(()), |it| Err(format!("an operation is under way ({}); wait for it", it.summary())))
+        .map_or(Ok(()), |it| Err(anyhow!("an operation is under way ({}); wait for it", it.summary())))
 }
 
 /// Returns whether the agent is running. Unless it has ended in maintenance mode, its guard would stop the server.
-fn check_agent(host: &Host<'_>, cached: &DynamicConfig) -> Result<bool, String> {
-    if std::fs::File::open(&host.machine.dir).map_err(text)?.try_lock().is_ok() {
+fn check_agent(host: &Host<'_>, cached: &DynamicConfig) -> Result<bool> {
+    if std::fs::File::open(&host.machine.dir)?.try_lock().is_ok() {
         let is_safe = cached.pause || host.state.stage == Stage::Removed;
-        return if is_safe { Ok(false) } else { Err("the agent is not running; start it first".to_owned()) };
+        return if is_safe { Ok(false) } else { Err(anyhow!("the agent is not running; start it first")) };
     }
     let cluster =
-        block_on(async { Observer::new(&host.options.config)?.dcs.load_now(TIME_LIMIT).await.map_err(text) })?;
+        block_on(async { Observer::new(&host.options.config)?.dcs.load_now(TIME_LIMIT).await.map_err(Error::from) })?;
     check_cluster(host, &cluster).map(|()| true)
 }
 
 /// Returns when the agent has confirmed maintenance mode, in which no host can join.
-async fn pause(host: &Host<'_>) -> Result<(), String> {
+async fn pause(host: &Host<'_>) -> Result<()> {
     let dcs = Observer::new(&host.options.config)?.dcs;
     let paused = retry(async || {
-        let cluster = dcs.load_now(TIME_LIMIT).await.map_err(text)?;
-        let config = cluster.config.as_ref().ok_or("the config key is missing")?;
+        let cluster = dcs.load_now(TIME_LIMIT).await?;
+        let config = cluster.config.as_ref().context("the config key is missing")?;
         let mut data = Map::clone(&config.data);
         if data.insert("pause".to_owned(), json!(true)) != Some(json!(true)) {
-            dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await.map_err(text)?;
+            dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await?;
         } else if cluster.member(&host.state.name).is_some_and(|member| member.data.pause == Some(true)) {
             return Ok(cluster);
         }
-        Err("the agent has not entered maintenance mode".to_owned())
+        Err(anyhow!("the agent has not entered maintenance mode"))
     });
     check_cluster(host, &*paused.await?)
 }
 
-fn check_clients(host: &Host<'_>) -> Result<(), String> {
+fn check_clients(host: &Host<'_>) -> Result<()> {
     let port = |key| split_port(host.config.tree.get("proxy")?.get(key)?.as_str()?).1?.parse().ok();
     let ports: Vec<u16> = ["primary_listen", "replica_listen", "session_listen"].into_iter().filter_map(port).collect();
     let address = vip::configured(&host.machine);
-    let table = procfs::net::tcp().map_err(text)?.into_iter().chain(procfs::net::tcp6().unwrap_or_default());
+    let table = procfs::net::tcp()?.into_iter().chain(procfs::net::tcp6().unwrap_or_default());
     let used = table.filter(|it| it.state == procfs::net::TcpState::Established);
     let used = used.map(|it| (it.local_address.ip().to_canonical(), it.local_address.port()));
     // Both ends of a local connection are listed, and the client has the higher port.
     match used.filter(|(own, port)| ports.contains(port) || Some(*own) == address).min_by_key(|(_, port)| *port) {
-        Some(place) => Err(format!(
+        Some(place) => Err(anyhow!(
             "clients are connected to {}, but the proxy and the virtual IP address end with the agent; give them the \
              string of `patronictl dsn --uri --direct` first",
             std::net::SocketAddr::from(place)
@@ -158,12 +159,7 @@ fn unmanaged(content: &str, global: &DynamicConfig) -> String {
 }
 
 /// What the agent has taken care of until now.
-fn duties(
-    host: &Host<'_>,
-    data_dir: &Path,
-    file: &Path,
-    ask: impl Fn(&str) -> Result<String, String>,
-) -> Result<Vec<String>, String> {
+fn duties(host: &Host<'_>, data_dir: &Path, file: &Path, ask: impl Fn(&str) -> Result<String>) -> Result<Vec<String>> {
     let configured = || host.config.tree.get("postgresql")?.get("bin_dir").and_then(Value::as_str).map(str::to_owned);
     let bin_dir =
         PathBuf::from(crate::setup::running::programs_of(data_dir).ok().or_else(configured).unwrap_or_default());
@@ -171,7 +167,7 @@ fn duties(
     let [program, data, option] = [&bin_dir.join("pg_ctl"), data_dir, Path::new(&option)].map(quoted);
     let slots =
         ask("SELECT COALESCE(pg_catalog.string_agg(slot_name, ', '), 'none') FROM pg_catalog.pg_replication_slots")?;
-    let (entry, dir) = (host.state.entry().map_err(text)?, &host.machine.dir);
+    let (entry, dir) = (host.state.entry()?, &host.machine.dir);
     let mut duties = vec![
         format!(
             "the service: NOTHING STARTS THIS SERVER AT BOOT until you set one up. To start or restart it, run as {}:\n    \

@@ -8,13 +8,14 @@ use crate::membership::{Stage, State};
 use crate::postgres::process::postmaster::PidFile;
 use crate::setup::host::service::Service;
 use crate::setup::host::wait::{Observer, TIME_LIMIT};
-use crate::setup::host::{block_on, default_server, files, mounts, originals, say, text, vip};
+use crate::setup::host::{block_on, default_server, files, mounts, originals, say, vip};
 use crate::sys::{self, durable};
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::path::Path;
 
 const DONE: &str = "This host belongs to no cluster, and can run `patroni join`.";
 
-pub(super) fn run(options: &Options) -> Result<(), String> {
+pub(super) fn run(options: &Options) -> Result<()> {
     let suffix = suffix();
     let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
     if directory(&options.config).is_some_and(|dir| is_missing(&dir)) {
@@ -30,12 +31,12 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
+fn reset(host: &Host<'_>, suffix: &str) -> Result<()> {
     check(host)?;
     let (machine, config, data_dir) = (&host.machine, &host.options.config, host.data_dir().filter(|dir| dir.exists()));
-    if data_dir
-        .is_some_and(|dir| !dir.join("standby.signal").exists() && machine.as_user(|| Ok(has_server(dir))) == Ok(true))
-    {
+    if data_dir.is_some_and(|dir| {
+        !dir.join("standby.signal").exists() && machine.as_user(|| Ok(has_server(dir))).unwrap_or(false)
+    }) {
         say("WARNING: PostgreSQL is running as a primary on this host, and can have commits that no other host has.");
     }
     originals::report(machine, &host.config);
@@ -45,8 +46,8 @@ fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
         return Ok(());
     }
     let (_lock, state) = host.stop()?;
-    if let Some(dir) = data_dir.filter(|dir| machine.as_user(|| Ok(has_server(dir))) != Ok(false)) {
-        return Err(format!("PostgreSQL runs in {}; stop it with pg_ctl, and run this command again", dir.display()));
+    if let Some(dir) = data_dir.filter(|dir| machine.as_user(|| Ok(has_server(dir))).unwrap_or(true)) {
+        bail!("PostgreSQL runs in {}; stop it with pg_ctl, and run this command again", dir.display());
     }
     files::save_state(machine, &State { stage: Stage::Removed, ..state })?;
     host.service.control("disable")?;
@@ -54,18 +55,18 @@ fn reset(host: &Host<'_>, suffix: &str) -> Result<(), String> {
     default_server::restore(machine)?;
     // A mount point cannot be renamed.
     if let Some(Err(error)) = data_dir.map(|dir| machine.as_user(|| set_aside(dir, suffix))) {
-        say(format!("WARNING: {error}. The data stays there, so give `patroni join` another --data-dir"));
+        say(format!("WARNING: {error:#}. The data stays there, so give `patroni join` another --data-dir"));
     }
     remove_traces(host, suffix)?;
     // As root, who may own its parent. `save_state` has shown that the directory is the user's.
-    set_aside(&machine.dir, suffix).map_err(|error| format!("{error}; move it away, and run this command again"))?;
+    set_aside(&machine.dir, suffix).map_err(|error| anyhow!("{error:#}; move it away, and run this command again"))?;
     set_aside(config, suffix)?;
     say(format!("Delete *.{suffix} when you no longer need the old data.\n{DONE}"));
     Ok(())
 }
 
 /// The agent's files outside its directories.
-pub(super) fn remove_traces(host: &Host<'_>, suffix: &str) -> Result<(), String> {
+pub(super) fn remove_traces(host: &Host<'_>, suffix: &str) -> Result<()> {
     let (machine, config) = (&host.machine, &host.options.config);
     // The incidents of the old cluster would spread to the next one.
     for kind in ["history", "incidents"] {
@@ -78,7 +79,7 @@ pub(super) fn remove_traces(host: &Host<'_>, suffix: &str) -> Result<(), String>
     if let Service::Installed(link) = &host.service
         && link.read_link().is_ok_and(|target| target == *config)
     {
-        durable::remove_file(link).map_err(|error| format!("{}: {error}", link.display()))?;
+        durable::remove_file(link).with_context(|| format!("{}", link.display()))?;
     }
     Ok(())
 }
@@ -92,9 +93,9 @@ fn has_server(data_dir: &Path) -> bool {
 }
 
 /// A host that still counts as a member would take its vote with it.
-fn check(host: &Host<'_>) -> Result<(), String> {
+fn check(host: &Host<'_>) -> Result<()> {
     let State { name, scope, stage, membership, .. } = &host.state;
-    let (config, entry) = (&host.options.config, host.state.entry().map_err(text)?);
+    let (config, entry) = (&host.options.config, host.state.entry()?);
     if *stage == Stage::Removed {
         return Ok(());
     }
@@ -111,9 +112,7 @@ fn check(host: &Host<'_>) -> Result<(), String> {
         }
     };
     if is_member {
-        return Err(format!(
-            "{name} is a member of {scope}; run `patronictl member remove {name}` on another one first"
-        ));
+        bail!("{name} is a member of {scope}; run `patronictl member remove {name}` on another one first");
     }
     say(match membership.members.len() {
         1 => format!(
@@ -125,17 +124,17 @@ fn check(host: &Host<'_>) -> Result<(), String> {
 }
 
 /// The nodes of the embedded store; empty with an external DCS. `None` if one reports that this host's key is revoked.
-fn nodes(config: &Path) -> Result<Option<Vec<Found>>, String> {
+fn nodes(config: &Path) -> Result<Option<Vec<Found>>> {
     let Some(raft) = raft_settings(&load_config(config)?) else { return Ok(Some(Vec::new())) };
     block_on(async {
-        let nodes = Nodes::new(&raft, &Clock::system()).map_err(text)?;
+        let nodes = Nodes::new(&raft, &Clock::system())?;
         let found = nodes.list(TIME_LIMIT).await;
         Ok((!nodes.is_removed()).then_some(found))
     })
 }
 
 /// Whether a node of the embedded store reports that this host's key is revoked.
-pub fn is_revoked(config: &Path) -> Result<bool, String> {
+pub fn is_revoked(config: &Path) -> Result<bool> {
     Ok(nodes(config)?.is_none())
 }
 
@@ -143,7 +142,7 @@ pub(super) fn renaming(path: &Path, suffix: &str) -> String {
     format!("rename {} to {}", path.display(), path.with_added_extension(suffix).display())
 }
 
-pub(super) fn set_aside(path: &Path, suffix: &str) -> Result<(), String> {
+pub(super) fn set_aside(path: &Path, suffix: &str) -> Result<()> {
     let renamed = durable::rename(path, &path.with_added_extension(suffix));
-    renamed.map_err(|error| format!("cannot rename {}: {error}", path.display()))
+    renamed.with_context(|| format!("cannot rename {}", path.display()))
 }

@@ -15,6 +15,7 @@ pub(super) use leave::is_revoked;
 
 use super::args;
 use crate::membership::OwnFiles;
+use anyhow::{Context as _, Result};
 use clap::Parser;
 use host::{Host, Options};
 use std::path::PathBuf;
@@ -130,6 +131,6 @@ impl Repair {
             Self::Leave { keep_running: true, options } => ("leave", Host::open(options, keep_running::run)),
             Self::Leave { options, .. } => ("leave", leave::run(options)),
         };
-        crate::setup::finish(result.map_err(|error| format!("patroni {name}: {error}")))
+        super::finish(result.with_context(|| format!("patroni {name}")))
     }
 }

@@ -10,9 +10,10 @@ use crate::config::{DynamicConfig, yaml};
 use crate::dcs::raft::recovery::{self, Contents};
 use crate::membership::{self, State};
 use crate::setup::host::wait::{Observer, TIME_LIMIT};
-use crate::setup::host::{block_on, files, say, text};
+use crate::setup::host::{block_on, files, say};
 use crate::types::Lsn;
 use crate::types::address::join;
+use anyhow::{Result, anyhow, bail};
 use futures_util::future::join_all;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,11 +29,10 @@ struct Remains {
     lost: BTreeMap<String, Enrolled>,
 }
 
-pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
+pub(super) fn run(host: &Host<'_>) -> Result<()> {
     let State { name, scope, .. } = &host.state;
-    let (Some(file), Some(address)) = (host.node_file(&host.state), host.state.entry().map_err(text)?.raft_address())
-    else {
-        return Err("this cluster has an external DCS; repair that, and use `patronictl failover`".to_owned());
+    let (Some(file), Some(address)) = (host.node_file(&host.state), host.state.entry()?.raft_address()) else {
+        bail!("this cluster has an external DCS; repair that, and use `patronictl failover`");
     };
     check_host(host)?;
     let remains = Remains::read(host, &host.state, &file)?;
@@ -62,20 +62,20 @@ pub(super) fn run(host: &Host<'_>) -> Result<(), String> {
     refuse_if_rejected(host)?;
     let (lock, state) = host.stop()?;
     let remains = Remains::read(host, &state, &file)?;
-    let state = state.alone(remains.cluster.enrolled(), Clock::system().wall()).map_err(text)?;
+    let state = state.alone(remains.cluster.enrolled(), Clock::system().wall())?;
     // The other hosts are shut out before there is a store that they could join.
     files::save_state(&host.machine, &state)?;
     let keys = remains.recovered(&state);
-    let failed = |error| format!("cannot write {}: {error}; run this command again", file.display());
+    let failed = |error| anyhow!("cannot write {}: {error:#}; run this command again", file.display());
     host.machine.as_user(|| recovery::replace(&file, &address, keys).map_err(failed))?;
     drop(lock);
     finish(host, &remains.cluster)
 }
 
 /// The cluster has continued without such a host, perhaps on new hosts, whose silence cannot be checked from here.
-fn refuse_if_rejected(host: &Host<'_>) -> Result<(), String> {
+fn refuse_if_rejected(host: &Host<'_>) -> Result<()> {
     let Some(marker) = raft_settings(&host.config).as_ref().and_then(recovery::removal_marker) else { return Ok(()) };
-    Err(format!(
+    Err(anyhow!(
         "the cluster has removed this host and continued without it, so nothing was changed; see `patroni leave`. If \
          all its hosts are lost, including any that joined later, and you accept the loss of their commits, stop the \
          agent, run `rm {}`, and run this command again",
@@ -83,25 +83,23 @@ fn refuse_if_rejected(host: &Host<'_>) -> Result<(), String> {
     ))
 }
 
-fn check_host(host: &Host<'_>) -> Result<(), String> {
+fn check_host(host: &Host<'_>) -> Result<()> {
     host.require_member()?;
     refuse_if_rejected(host)?;
     check_address(&host.state, &host.config)?;
     let has_data = |dir: &Path| dir.join("global/pg_control").exists() && !dir.join("backup_label").exists();
     if !host.data_dir().is_some_and(has_data) {
-        return Err(
-            "this host has no complete database; run the command on another one, or restore a backup".to_owned()
-        );
+        bail!("this host has no complete database; run the command on another one, or restore a backup");
     }
     let file = &host.options.config;
-    let own = yaml::load(&membership::read(file).map_err(text)?, &file.to_string_lossy()).map_err(text)?;
+    let own = yaml::load(&membership::read(file)?, &file.to_string_lossy())?;
     for key in ["partner_addrs", "password", "revoked_keys"] {
         if own.pointer(&format!("/raft/{key}")).is_some() {
-            return Err(format!("raft.{key} in {} would admit the lost hosts; delete it first", file.display()));
+            bail!("raft.{key} in {} would admit the lost hosts; delete it first", file.display());
         }
     }
     match MemberTags(own.get("tags").and_then(Value::as_object).cloned().unwrap_or_default()).nofailover() {
-        true => Err(format!("the tags in {} forbid a failover to this host; delete them first", file.display())),
+        true => Err(anyhow!("the tags in {} forbid a failover to this host; delete them first", file.display())),
         false => Ok(()),
     }
 }
@@ -153,8 +151,8 @@ fn missing_commits(cluster: &Cluster, me: &str) -> String {
 }
 
 impl Remains {
-    fn read(host: &Host<'_>, state: &State, file: &Path) -> Result<Self, String> {
-        let failed = |error| format!("cannot read {}: {error}; if this persists, move the file away", file.display());
+    fn read(host: &Host<'_>, state: &State, file: &Path) -> Result<Self> {
+        let failed = |error| anyhow!("cannot read {}: {error:#}; if this persists, move the file away", file.display());
         let contents = host.machine.as_user(|| recovery::read(file).map_err(failed))?;
         let keys = Keys::new(&host.config.namespace, &state.scope);
         let raw = contents.items.iter().map(|item| RawKey {
@@ -171,7 +169,7 @@ impl Remains {
     }
 
     /// An open port counts, because a host that rejects this one's certificate can still be a primary.
-    fn require_unreachable(&self, own: &str) -> Result<(), String> {
+    fn require_unreachable(&self, own: &str) -> Result<()> {
         let mut voters: BTreeSet<String> = self.contents.voters.iter().cloned().collect();
         voters.extend(self.lost.values().filter(|other| !other.is_reporting()).filter_map(Enrolled::raft_address));
         voters.remove(own);
@@ -191,7 +189,7 @@ impl Remains {
             return Ok(());
         }
         let running = open.iter().filter(|place| voters.contains(**place)).count();
-        Err(if (running + 1) * 2 > voters.len() + 1 {
+        bail!(if (running + 1) * 2 > voters.len() + 1 {
             "a majority of the hosts responds, so nothing was changed; see `patronictl doctor`".to_owned()
         } else {
             format!(
@@ -228,7 +226,7 @@ fn can_be_dropped(operation: &Operation) -> bool {
     )
 }
 
-fn finish(host: &Host<'_>, before: &Cluster) -> Result<(), String> {
+fn finish(host: &Host<'_>, before: &Cluster) -> Result<()> {
     host.service.start()?;
     let global = before.config.as_ref().map(|config| DynamicConfig::of_dynamic(&config.data).0).unwrap_or_default();
     if let Some(operation) = before.running_operation().filter(|it| !can_be_dropped(it)) {

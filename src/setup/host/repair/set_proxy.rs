@@ -6,21 +6,22 @@ use crate::config::hba::{Danger, Gap, Review, Unlisted};
 use crate::config::{Config, yaml};
 use crate::membership;
 use crate::setup::host::service::Service;
-use crate::setup::host::{block_on, say, text};
+use crate::setup::host::{block_on, say};
 use crate::types::address::join;
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use serde_json::json;
 
-pub(super) fn session_port(host: &Host<'_>, port: Option<u16>) -> Result<(), String> {
+pub(super) fn session_port(host: &Host<'_>, port: Option<u16>) -> Result<()> {
     const KEY: &str = "session_listen";
-    let (before, own) = (read(host)?, host.state.entry().map_err(text)?);
+    let (before, own) = (read(host)?, host.state.entry()?);
     let listen = port.map(|port| join(&own.address, port));
     let is_new = |listen: &&String| yaml::load(&before, "").is_ok_and(|tree| tree["proxy"][KEY] != **listen);
     if let Some(listen) = listen.as_ref().filter(is_new) {
         let ports = own.ports;
         if [ports.postgres, ports.api, ports.raft, ports.proxy_primary, ports.proxy_replica].contains(&port) {
-            return Err(format!("this member uses {listen} already; choose another port"));
+            bail!("this member uses {listen} already; choose another port");
         }
-        std::net::TcpListener::bind(listen).map_err(|error| format!("{listen}: {error}; choose another port"))?;
+        std::net::TcpListener::bind(listen).map_err(|error| anyhow!("{listen}: {error:#}; choose another port"))?;
     }
     let effect =
         listen.as_ref().map_or("close the session port and its sessions".to_owned(), |it| format!("listen on {it}"));
@@ -31,11 +32,11 @@ pub(super) fn session_port(host: &Host<'_>, port: Option<u16>) -> Result<(), Str
     Ok(())
 }
 
-pub(super) fn unlisted_clients(host: &Host<'_>, mode: Unlisted) -> Result<(), String> {
+pub(super) fn unlisted_clients(host: &Host<'_>, mode: Unlisted) -> Result<()> {
     let before = read(host)?;
     match host.machine.as_user(|| review(host, mode)) {
         Ok(review) => consequences(review, mode)?.iter().for_each(say),
-        Err(error) => say(format!("WARNING: it is not known who gains or loses access: {error}")),
+        Err(error) => say(format!("WARNING: it is not known who gains or loses access: {error:#}")),
     }
     if set(host, &before, "unlisted_clients", Some(mode.name()), format!("apply `{}` to new connections", mode.name()))?
     {
@@ -45,43 +46,43 @@ pub(super) fn unlisted_clients(host: &Host<'_>, mode: Unlisted) -> Result<(), St
 }
 
 /// Uses the agent's copy of the dynamic configuration, so it needs neither the agent nor the DCS.
-fn review(host: &Host<'_>, mode: Unlisted) -> Result<Review, String> {
-    let (mut config, _) = Config::load(Some(&host.options.config), [], crate::dcs::STORES).map_err(text)?;
-    config.load_cache().map_err(text)?;
+fn review(host: &Host<'_>, mode: Unlisted) -> Result<Review> {
+    let (mut config, _) = Config::load(Some(&host.options.config), [], crate::dcs::STORES)?;
+    config.load_cache()?;
     let hosts = host.state.membership.servers().map(|(_, server)| server.address.clone()).collect();
-    block_on(crate::clients::review_unlisted(config.settings(), &hosts, mode))
+    block_on(async { crate::clients::review_unlisted(config.settings(), &hosts, mode).await.map_err(Error::msg) })
 }
 
 /// The lines for the operator. Fails if clients would lose their encryption, which none of them would notice.
-fn consequences(review: Review, mode: Unlisted) -> Result<Vec<String>, String> {
+fn consequences(review: Review, mode: Unlisted) -> Result<Vec<String>> {
     let line =
         |gap: &Gap| format!("with `{}`, {}. {}", mode.name(), gap.text, gap.advice.as_deref().unwrap_or_default());
     let unencrypted: Vec<_> =
         review.gaps.iter().filter(|gap| gap.danger == Some(Danger::Unencrypted)).map(line).collect();
     if !unencrypted.is_empty() {
-        return Err(format!(
+        bail!(
             "{}\nNothing was changed. Change pg_hba with `patronictl edit-config`, and run this command again",
             unencrypted.join("\n")
-        ));
+        );
     }
     Ok(review.effects.into_iter().chain(review.gaps.iter().map(|gap| format!("WARNING: {}", line(gap)))).collect())
 }
 
-fn read(host: &Host<'_>) -> Result<String, String> {
+fn read(host: &Host<'_>) -> Result<String> {
     host.require_member()?;
-    host.data_dir().ok_or("a witness has no proxy; run this command on the other members")?;
-    membership::read(&host.options.config).map_err(text)
+    host.data_dir().context("a witness has no proxy; run this command on the other members")?;
+    membership::read(&host.options.config).map_err(Error::from)
 }
 
 /// Returns whether the change was confirmed.
-fn set(host: &Host<'_>, before: &str, key: &str, value: Option<&str>, effect: String) -> Result<bool, String> {
+fn set(host: &Host<'_>, before: &str, key: &str, value: Option<&str>, effect: String) -> Result<bool> {
     let file = &host.options.config;
     let step = format!("change proxy.{key} in {}", file.display());
-    let content = edited(before, key, value).ok_or_else(|| format!("{step} by hand, and reload the agent"))?;
+    let content = edited(before, key, value).with_context(|| format!("{step} by hand, and reload the agent"))?;
     if !host.options.confirm(&[format!("{step}, and reload the agent"), effect])? {
         return Ok(false);
     }
-    save_config(file, &content).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+    save_config(file, &content).with_context(|| format!("cannot write {}", file.display()))?;
     match &host.service {
         Service::Installed(_) => host.service.control("reload")?,
         _ => say(format!("Reload the agent:\n  patronictl reload {} {} --force", host.state.scope, host.state.name)),

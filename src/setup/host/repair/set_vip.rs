@@ -9,16 +9,17 @@ use crate::membership::{self, token};
 use crate::setup::host::service::Service;
 use crate::setup::host::template::VIP_COMMENT;
 use crate::setup::host::wait::{Observer, TIME_LIMIT};
-use crate::setup::host::{block_on, say, text, vip};
+use crate::setup::host::{block_on, say, vip};
+use anyhow::{Context as _, Error, Result, bail};
 use serde_json::json;
 use std::net::IpAddr;
 
-pub(super) fn run(host: &Host<'_>, address: Option<IpAddr>) -> Result<(), String> {
+pub(super) fn run(host: &Host<'_>, address: Option<IpAddr>) -> Result<()> {
     host.require_member()?;
-    host.data_dir().ok_or("a witness has no proxy; run this command on the other members")?;
+    host.data_dir().context("a witness has no proxy; run this command on the other members")?;
     let file = &host.options.config;
-    let content = edited(&membership::read(file).map_err(text)?, address)
-        .ok_or_else(|| format!("remove the section vip from {}, and run this command again", file.display()))?;
+    let content = edited(&membership::read(file)?, address)
+        .with_context(|| format!("remove the section vip from {}, and run this command again", file.display()))?;
     let mut steps = vec![format!("change the section vip in {}, and reload the agent", file.display())];
     if let Some(address) = address {
         check(host, address)?;
@@ -34,7 +35,7 @@ pub(super) fn run(host: &Host<'_>, address: Option<IpAddr>) -> Result<(), String
     if old.is_some() || address.is_none() {
         vip::stop(&host.service)?;
     }
-    save_config(file, &content).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+    save_config(file, &content).with_context(|| format!("cannot write {}", file.display()))?;
     match &host.service {
         Service::Installed(_) => host.service.control("reload")?,
         _ => say(format!("Reload the agent:\n  patronictl reload {} {} --force", host.state.scope, host.state.name)),
@@ -45,16 +46,16 @@ pub(super) fn run(host: &Host<'_>, address: Option<IpAddr>) -> Result<(), String
 }
 
 /// The address must be free, or belong to this cluster already.
-fn check(host: &Host<'_>, address: IpAddr) -> Result<(), String> {
+fn check(host: &Host<'_>, address: IpAddr) -> Result<()> {
     let mut members = host.state.membership.members.iter();
     if let Some((name, _)) = members.find(|(_, member)| member.address.parse() == Ok(address)) {
-        return Err(format!("{address} is the address of {name}; choose a free one"));
+        bail!("{address} is the address of {name}; choose a free one");
     }
     let user = vip::check(address, host.state.own_files.as_ref())?;
     block_on(async {
         let observer = Observer::new(&host.options.config)?;
-        let cluster = observer.dcs.load_now(TIME_LIMIT).await.map_err(text)?;
-        cluster.member(&host.state.name).ok_or("the agent is not running; start it first")?;
+        let cluster = observer.dcs.load_now(TIME_LIMIT).await?;
+        cluster.member(&host.state.name).context("the agent is not running; start it first")?;
         match user {
             Some(mac) if !is_held(&observer, &cluster, address).await => Err(vip::in_use(address, &mac)),
             _ => Ok(()),
@@ -70,7 +71,7 @@ async fn is_held(observer: &Observer, cluster: &Cluster, address: IpAddr) -> boo
 }
 
 /// Returns when the running servers have certificates for the address.
-fn publish(host: &Host<'_>, address: Option<IpAddr>) -> Result<(), String> {
+fn publish(host: &Host<'_>, address: Option<IpAddr>) -> Result<()> {
     let enter = |membership: &mut Membership| {
         if membership.vip != address {
             *membership = Membership { vip: address, ..membership.next_version() };
@@ -79,7 +80,9 @@ fn publish(host: &Host<'_>, address: Option<IpAddr>) -> Result<(), String> {
         }
         Ok(())
     };
-    block_on(async { token::change(Observer::new(&host.options.config)?.dcs.as_ref(), TIME_LIMIT, enter).await })?;
+    block_on(async {
+        token::change(Observer::new(&host.options.config)?.dcs.as_ref(), TIME_LIMIT, enter).await.map_err(Error::msg)
+    })?;
     address.map_or(Ok(()), |_| host.until_ready().map(drop))
 }
 
