@@ -88,7 +88,7 @@ impl World {
         let (store, all) = (self.store.clone(), self.store.clone());
         let setup = Setup {
             file: None,
-            is_enrolled: false,
+            is_recoverable: false,
             has_proxy: false,
             name: None,
             scope: Some("batman".into()),

@@ -41,8 +41,8 @@ pub struct Setup {
     pub scope: Option<String>,
     /// The member whose configuration this is.
     pub name: Option<String>,
-    /// `patroni init` or `patroni join` wrote it.
-    pub is_enrolled: bool,
+    /// `patroni init` or `patroni join` wrote it, for the embedded store, so `patroni recover` applies.
+    pub is_recoverable: bool,
     /// The configuration has the section `proxy`.
     pub has_proxy: bool,
     pub extent: Extent,

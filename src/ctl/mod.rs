@@ -105,9 +105,9 @@ fn run(cli: &Cli, console: &mut Console) -> Result<(), CtlError> {
     let setup = setup::load(cli)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| CtlError::message(format!("the runtime cannot be started: {e}")))?;
-    let is_enrolled = setup.is_enrolled;
+    let is_recoverable = setup.is_recoverable;
     let result = runtime.block_on(commands::run(&cli.command, &mut Context::new(setup, console)));
-    result.map_err(|error| if is_enrolled { with_recovery_hint(error) } else { error })?;
+    result.map_err(|error| if is_recoverable { with_recovery_hint(error) } else { error })?;
     console.verdict()
 }
 

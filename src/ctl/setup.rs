@@ -65,7 +65,8 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
     Setup {
         file: None,
         extent,
-        is_enrolled: config.tree.contains_key("membership"),
+        is_recoverable: config.tree.contains_key("membership")
+            && config.store.as_ref().is_ok_and(|it| it.name() == "raft"),
         has_proxy: config.tree.get("proxy").and_then(Value::as_object).is_some_and(|section| !section.is_empty()),
         scope: config.tree.get("scope").filter(|v| !v.is_null()).map(scope_text),
         name: config.tree.get("name").filter(|v| !v.is_null()).map(scope_text),
@@ -132,4 +133,19 @@ fn store(config: &CtlConfig) -> Result<&Store, CtlError> {
 
 fn scope_text(value: &Value) -> String {
     crate::config::python::text(value)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn recover_is_suggested_only_for_the_embedded_store_of_patroni_init() {
+        let (raft, membership) = ("raft: {partner_addrs: ['127.0.0.1:1']}\n", "membership: {}\n");
+        let etcd = "etcd3: {host: '127.0.0.1:1'}\n";
+        for (sections, is_recoverable) in [([raft, membership], true), ([etcd, membership], false), ([raft, ""], false)]
+        {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, sections.concat()).unwrap();
+            assert_eq!(super::of_file(file.path(), false).unwrap().is_recoverable, is_recoverable, "{sections:?}");
+        }
+    }
 }

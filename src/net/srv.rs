@@ -13,9 +13,20 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Reads this machine's name servers from `resolv.conf`.
 ///
 /// # Errors
-/// The file cannot be read, or names no server.
+/// The file exists but cannot be read.
 pub fn name_servers() -> Result<Vec<NameServerConfig>, NetError> {
-    Ok(system_conf::read_system_conf()?.0.into_parts().2)
+    match std::fs::read_to_string("/etc/resolv.conf") {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(servers_in("")),
+        text => Ok(servers_in(&text?)),
+    }
+}
+
+/// hickory rejects some search lists, which are not needed here. Without a `nameserver` line, the local server is used
+/// (resolv.conf(5)).
+fn servers_in(text: &str) -> Vec<NameServerConfig> {
+    let lines = Vec::from_iter(text.lines().filter(|line| line.trim_start().starts_with("nameserver")));
+    let local = |_| vec![NameServerConfig::udp_and_tcp(std::net::Ipv4Addr::LOCALHOST.into())];
+    system_conf::parse_resolv_conf(lines.join("\n")).map_or_else(local, |(config, _)| config.into_parts().2)
 }
 
 /// Returns the host and port of each record, in the order in which they should be tried. Uses the first server that
@@ -31,6 +42,8 @@ pub async fn lookup(name: &str, servers: &[NameServerConfig]) -> Result<Vec<(Str
         let mut builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
         let options = builder.options_mut();
         (options.timeout, options.attempts, options.use_hosts_file) = (TIMEOUT, 1, ResolveHosts::Never);
+        // Some name servers reject EDNS. A long response comes by TCP instead.
+        options.edns0 = false;
         match builder.build()?.srv_lookup(name.clone()).await {
             Ok(found) => {
                 // The target "." means that the service is not available.

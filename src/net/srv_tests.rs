@@ -6,6 +6,7 @@ use tokio::net::UdpSocket;
 /// Builds the response to a query. Records are (priority, weight, target, port).
 fn reply(query: &[u8], records: &[(u16, u16, &str, u16)], flags: PacketFlag) -> Vec<u8> {
     let asked = Packet::parse(query).unwrap();
+    assert!(asked.opt().is_none(), "the query uses EDNS");
     let mut reply = Packet::new_reply(asked.id());
     reply.set_flags(flags | PacketFlag::RESPONSE);
     reply.questions.clone_from(&asked.questions);
@@ -16,6 +17,16 @@ fn reply(query: &[u8], records: &[(u16, u16, &str, u16)], flags: PacketFlag) -> 
         reply.answers.push(ResourceRecord::new(name, CLASS::IN, 60, rdata::RData::SRV(srv)));
     }
     reply.build_bytes_vec_compressed().unwrap()
+}
+
+#[test]
+fn only_the_name_servers_of_resolv_conf_matter() {
+    let servers = |text| Vec::from_iter(servers_in(text).iter().map(|server| server.ip.to_string()));
+    assert_eq!(
+        servers("# nameserver 9.9.9.9\nsearch ~.\nnameserver 10.0.0.1\nnameserver\t::1 # own\n"),
+        ["10.0.0.1", "::1"]
+    );
+    assert_eq!(servers("search example.org\n"), ["127.0.0.1"]);
 }
 
 fn record(priority: u16, weight: u16, host: &str) -> SRV {

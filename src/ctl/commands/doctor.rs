@@ -31,11 +31,7 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     // The first read includes the wait for a server that is down.
     if store > Duration::from_millis(250) {
         let started = context.clock.mono();
-        context
-            .store(&name)?
-            .load_now(context.time_limit())
-            .await
-            .map_err(|error| CtlError::message(error.to_string()))?;
+        context.store(&name)?.load_now(context.time_limit()).await.map_err(crate::ctl::context::store_error)?;
         store = context.clock.mono().since(started);
     }
     if clusters.members().next().is_none() {

@@ -36,7 +36,9 @@ async fn remove(context: &mut Context<'_>, nodes: &Nodes, address: &str, force: 
             return Err(CtlError::message("Aborted"));
         }
     }
-    nodes.remove(address, context.time_limit()).await.map_err(store_error)?;
+    let has_leader = found.iter().any(Found::leads);
+    let failed = |error| if has_leader { store_error(error) } else { CtlError::StoreSilent(format!("{error}")) };
+    nodes.remove(address, context.time_limit()).await.map_err(failed)?;
     context.console.line(&format!("Success: {address} is no longer a member of the store"));
     Ok(())
 }

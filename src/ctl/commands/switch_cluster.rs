@@ -74,7 +74,10 @@ pub async fn run(context: &mut Context<'_>, args: &SwitchCluster) -> Result<(), 
 }
 
 async fn load(context: &mut Context<'_>, name: &str) -> Result<Cluster, CtlError> {
-    let cluster = context.load(name).await.map_err(|error| CtlError::message(format!("{name}: {error}")))?;
+    let cluster = context.load(name).await.map_err(|error| match error {
+        CtlError::StoreSilent(reason) => CtlError::StoreSilent(format!("{name}: {reason}")),
+        other => CtlError::message(format!("{name}: {other}")),
+    })?;
     match cluster.members.is_empty() {
         true => Err(CtlError::message(format!(
             "{name} has no members in this DCS; check the name, and -c or --target-config-file"

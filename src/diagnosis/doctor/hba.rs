@@ -13,7 +13,9 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in &report.members {
         let gaps = member.checkup.iter().flat_map(|checkup| &checkup.server.proxy_hba_gaps).flatten();
         for gap in gaps.filter(|gap| !gap.needs_tls || member.setting("ssl") != Some("off")) {
-            let severity = if gap.danger == Some(Danger::InvalidFile) { Severity::Critical } else { Severity::Warning };
+            // Agents of 0.6 send no `danger`.
+            let is_invalid = gap.danger == Some(Danger::InvalidFile) || gap.text.starts_with("pg_hba.conf is invalid");
+            let severity = if is_invalid { Severity::Critical } else { Severity::Warning };
             out.add(severity, Check::PgHba, Some(member.name()), &gap.text, gap.advice.as_deref().unwrap_or(ADVICE));
         }
     }
@@ -44,5 +46,24 @@ fn unused_grant(report: &ClusterReport<'_>, out: &mut Findings) {
         let advice =
             format!("Run `REVOKE SELECT ON pg_catalog.pg_authid FROM {role}` in database {database} on the primary.");
         out.warning(Check::Passwords, None, text, &advice);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{server, sick};
+    use serde_json::json;
+
+    #[test]
+    fn an_invalid_file_is_critical_also_on_a_member_of_0_6() {
+        for (text, danger, severity) in [
+            ("x", Some("invalid_file"), "CRITICAL"),
+            ("pg_hba.conf is invalid, so the previous rules still apply", None, "CRITICAL"),
+            ("x", None, "WARNING"),
+        ] {
+            let gaps = serde_json::from_value(json!([{"text": text, "needs_tls": false, "danger": danger}])).unwrap();
+            let found = sick(|report| server(report, 1).proxy_hba_gaps = gaps);
+            assert_eq!(found, [format!("{severity} pg_hba b: {text}")]);
+        }
     }
 }

@@ -139,6 +139,8 @@ fn credentials_are_looked_for_in_the_order_of_boto3() {
         let (code, log) = aws(&mock, &["on_start", "replica", "a"], &[home_variable, ("AWS_PROFILE", profile)]);
         assert!(code == 1 && log[0].contains(reason), "{log:?}");
     }
+    aws(&mock, &["on_start", "replica", "a"], &[own[0], own[1], ("AWS_SECURITY_TOKEN", "older")]);
+    assert!(posts(&mock).pop().unwrap().has("x-amz-security-token: older"));
     let (code, log) = aws(&mock, &["on_start", "replica", "a"], &own[..1]);
     assert!(code == 1 && log[0].contains("AWS_SECRET_ACCESS_KEY is missing"), "{log:?}");
     std::fs::remove_dir_all(home).ok();

@@ -35,6 +35,7 @@ pub async fn find(
         return Ok(found);
     }
     ensure!(variables.get("AWS_ACCESS_KEY_ID").is_none(), "AWS_ACCESS_KEY_ID is set, AWS_SECRET_ACCESS_KEY is missing");
+    let profile = SharedConfig::new().load(context).await.context("Correct ~/.aws/config or ~/.aws/credentials")?;
     let session = variables.get("AWS_ROLE_SESSION_NAME").unwrap_or("patroni_aws").to_owned();
     let web =
         WebIdentity::new().with_sts_endpoint(endpoint::url(variables, "sts", region)).with_role_session_name(session);
@@ -42,11 +43,11 @@ pub async fn find(
         log.info("Found credentials by web identity.");
         return Ok(found);
     }
-    let profile = SharedConfig::new().load(context).await?;
     let name = profile.name();
     if let Some(found) = ProfileCredentialProvider::new().provide_credential(context).await? {
         log.info(format_args!("Found credentials in the profile {name}."));
-        return Ok(found);
+        let session_token = profile.get("aws_security_token").map(str::to_owned).or(found.session_token.clone());
+        return Ok(Credential { session_token, ..found });
     }
     ensure!(profile.get("aws_access_key_id").is_none(), "The profile {name} lacks aws_secret_access_key");
     if let Some(url) = container_url(variables)? {

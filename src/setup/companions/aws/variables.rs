@@ -15,10 +15,11 @@ impl Variables {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
-    /// For reqsign, which does not know `AWS_DEFAULT_PROFILE`.
+    /// For reqsign, which does not know the older names of two variables.
     pub fn all(&self) -> HashMap<String, String> {
-        let profile = self.get("AWS_DEFAULT_PROFILE").map(|name| ("AWS_PROFILE".to_owned(), name.to_owned()));
-        profile.into_iter().chain(self.0.clone().into_iter().filter(|(_, value)| !value.is_empty())).collect()
+        let older = [("AWS_PROFILE", "AWS_DEFAULT_PROFILE"), ("AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN")];
+        let older = older.into_iter().filter_map(|(name, older)| Some((name.to_owned(), self.get(older)?.to_owned())));
+        older.chain(self.0.clone().into_iter().filter(|(_, value)| !value.is_empty())).collect()
     }
 
     pub fn is_true(&self, name: &str) -> bool {
