@@ -91,8 +91,7 @@ impl Local {
         let mut keys = path.iter();
         let first = self.tree.get(keys.next()?)?;
         keys.try_fold(first, |value, key| value.get(key))?;
-        // figment cannot find a key that contains a dot.
-        let metadata = self.layers.find_metadata(&path.join("."));
+        let metadata = self.layers.find_metadata(path);
         Some(metadata.map_or_else(|| "the local configuration".into(), |metadata| metadata.name.to_string()))
     }
 
