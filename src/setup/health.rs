@@ -1,11 +1,12 @@
 //! `patroni health`: a liveness check of the local agent, for containers.
 
-use super::fail;
+use super::{block_on, finish};
 use crate::config::Config;
 use crate::config::settings::{Secret, Settings};
 use crate::dcs;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, KeyPair, Verify};
 use crate::types::address::{bare, join, split_port};
+use anyhow::{Result, anyhow, bail};
 use hyper::Method;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,33 +19,22 @@ pub fn health<I>(path: Option<&Path>, environment: I) -> u8
 where
     I: IntoIterator<Item = (String, String)>,
 {
-    let settings = match Config::load(path, environment, dcs::STORES) {
-        Ok((config, _)) => config.settings(),
-        Err(error) => return fail(&error.to_string()),
-    };
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build() {
-        Ok(runtime) => runtime,
-        Err(error) => return fail(&error.to_string()),
-    };
-    let response = runtime.block_on(ask(&settings));
-    // Do not wait for a hanging name lookup.
-    runtime.shutdown_background();
-    match response {
-        Ok(()) => 0,
-        Err(reason) => fail(&reason),
-    }
+    finish(block_on(async {
+        let (config, _) = Config::load(path, environment, dcs::STORES)?;
+        ask(&config.settings()).await
+    }))
 }
 
-async fn ask(settings: &Settings) -> Result<(), String> {
+async fn ask(settings: &Settings) -> Result<()> {
     let client = HttpClient::new(HttpOptions { tls: tls(settings), basic_auth: None });
-    let mut reason = "restapi.listen has no port".to_owned();
+    let mut reason = anyhow!("restapi.listen has no port");
     for url in urls(settings) {
         let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: TIMEOUT };
         match client.send(request).await {
             Ok(response) if response.status == 200 => return Ok(()),
             // The agent responded, so the other address need not be tried.
-            Ok(response) => return Err(format!("{url} returned status {}", response.status)),
-            Err(error) => reason = error.to_string(),
+            Ok(response) => bail!("{url} returned status {}", response.status),
+            Err(error) => reason = error.into(),
         }
     }
     Err(reason)

@@ -12,6 +12,7 @@ use crate::config::generate::{self, FILL_IN, Template};
 use crate::config::validate::{self, Probe};
 use crate::dcs;
 use crate::types::PgVersion;
+use anyhow::{Context as _, Error, Result};
 use serde_json::{Map, Value};
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -32,7 +33,7 @@ where
 {
     let report = match validate::validate(path, environment, &System, ignore_listen_port, dcs::STORES) {
         Ok(report) => report,
-        Err(error) => return fail(&error.to_string()),
+        Err(error) => return finish(Err(error.into())),
     };
     for error in &report.errors {
         eprintln!("{error}");
@@ -56,9 +57,9 @@ where
     finish(template(environment).and_then(|mut template| {
         let tree = &mut template.tree;
         let (directory, program) = generate::server_program(tree);
-        let version_line = System.postgres_version(program, directory)?;
+        let version_line = System.postgres_version(program, directory).map_err(Error::msg)?;
         let version = validate::major_version(&version_line).and_then(|major| PgVersion::from_major(&major));
-        let version = version.ok_or_else(|| format!("Invalid PostgreSQL version: {}", version_line.trim()))?;
+        let version = version.with_context(|| format!("Invalid PostgreSQL version: {}", version_line.trim()))?;
         generate::sample(tree, version);
         write(file, tree)
     }))
@@ -76,7 +77,7 @@ where
     }))
 }
 
-fn template<I>(environment: I) -> Result<Template, String>
+fn template<I>(environment: I) -> Result<Template>
 where
     I: IntoIterator<Item = (String, String)>,
 {
@@ -84,7 +85,7 @@ where
         eprintln!("warning: Failed to obtain address: {reason}");
         (FILL_IN.to_owned(), FILL_IN.to_owned())
     });
-    let template = Template::new(environment, &name, &address).map_err(|error| error.to_string())?;
+    let template = Template::new(environment, &name, &address)?;
     for warning in &template.warnings {
         eprintln!("warning: {warning}");
     }
@@ -92,39 +93,45 @@ where
 }
 
 /// This host's name and its first address, IPv4 before IPv6.
-fn host() -> Result<(String, String), String> {
+fn host() -> Result<(String, String)> {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let addresses = system::resolve(&name, 0)?;
-    let address = addresses.iter().min_by_key(|address| address.is_ipv6()).ok_or("the host name has no address")?;
+    let addresses = system::resolve(&name, 0).map_err(Error::msg)?;
+    let address = addresses.iter().min_by_key(|address| address.is_ipv6()).context("the host name has no address")?;
     Ok((name, address.ip().to_string()))
 }
 
 /// Writes the configuration to standard output or to a file, creating its directory if needed.
-fn write(file: Option<&Path>, tree: &Map<String, Value>) -> Result<(), String> {
+fn write(file: Option<&Path>, tree: &Map<String, Value>) -> Result<()> {
     let text = generate::render(tree);
     let Some(file) = file else { return show(&text) };
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let failed = |error: std::io::Error| format!("{}: {error}", file.display());
-    folder.map_or(Ok(()), std::fs::create_dir_all).map_err(failed)?;
+    let name = || file.display().to_string();
+    folder.map_or(Ok(()), std::fs::create_dir_all).with_context(name)?;
     // The file contains passwords. An existing file keeps its mode.
     let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file);
-    opened.and_then(|mut opened| writeln!(opened, "{text}")).map_err(failed)
+    opened.and_then(|mut opened| writeln!(opened, "{text}")).with_context(name)
 }
 
 /// Prints without adding a newline. A closed pipe is not an error.
-fn show(text: &str) -> Result<(), String> {
+fn show(text: &str) -> Result<()> {
     let mut output = std::io::stdout().lock();
     match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(format!("standard output: {error}")),
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("standard output"),
         _ => Ok(()),
     }
 }
 
-fn finish(result: Result<(), String>) -> u8 {
-    result.map_or_else(|reason| fail(&reason), |()| 0)
+fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(work);
+    // Do not wait for a hung name lookup.
+    runtime.shutdown_background();
+    result
 }
 
-fn fail(reason: &str) -> u8 {
-    eprintln!("{reason}");
+/// Prints an error with its causes, and returns the exit code.
+fn finish(result: Result<()>) -> u8 {
+    let Err(error) = result else { return 0 };
+    eprintln!("{error:#}");
     FAILED
 }

@@ -1,7 +1,7 @@
 //! Reads the configuration of a running server.
 
-use super::password;
 use super::system::file_error;
+use super::{block_on, password};
 use crate::config::generate::{self, Login};
 use crate::config::parameters;
 use crate::postgres::configuration::restore_gate;
@@ -9,9 +9,9 @@ use crate::postgres::connection::conninfo;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::{Session, literal};
-use crate::postgres::connection::sql_error::SqlError;
 use crate::sys;
 use crate::types::PgVersion;
+use anyhow::{Context as _, Error, Result, anyhow, ensure};
 use serde_json::{Map, Value};
 use std::path::Path;
 use std::time::Duration;
@@ -35,12 +35,12 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Adds the server's settings to the configuration. The error is a message for the user.
-pub(super) fn add(tree: &mut Map<String, Value>, given: &Map<String, Value>, dsn: Option<&str>) -> Result<(), String> {
+/// Adds the server's settings to the configuration.
+pub(super) fn add(tree: &mut Map<String, Value>, given: &Map<String, Value>, dsn: Option<&str>) -> Result<()> {
     let (spoken, assumed) = match dsn.filter(|dsn| !dsn.is_empty()) {
         None => (Conninfo::new(), Conninfo::new()),
         Some(dsn) => {
-            let spoken = conninfo::parse(dsn).filter(|conn| !conn.is_empty()).ok_or("Failed to parse DSN string")?;
+            let spoken = conninfo::parse(dsn).filter(|conn| !conn.is_empty()).context("Failed to parse DSN string")?;
             (spoken, conninfo::parse_for_comparison(dsn).unwrap_or_default())
         }
     };
@@ -49,19 +49,19 @@ pub(super) fn add(tree: &mut Map<String, Value>, given: &Map<String, Value>, dsn
         login.insert("user".to_owned(), user_name()?);
     }
     if !login.contains_key("password") {
-        let password = password::ask("Please enter the user password:").map_err(|error| error.to_string())?;
+        let password = password::ask("Please enter the user password:")?;
         login.insert("password".to_owned(), password);
     }
     let conn = connection(&spoken, &login);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|e| e.to_string())?;
-    let (version, parameters) = runtime.block_on(ask(&conn))?;
+    let (version, parameters) = block_on(ask(&conn))?;
     generate::superuser(tree, &login, version);
     let port = generate::port_of(&spoken, variable);
     generate::server(tree, &parameters, port, version, |file| {
         std::fs::read(file)
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             .map_err(|error| file_error(&error, file))
-    })?;
+    })
+    .map_err(Error::msg)?;
     let directory = programs_of(generate::data_dir(tree))?;
     generate::set_bin_dir(tree, &directory);
     Ok(())
@@ -80,15 +80,14 @@ fn connection(spoken: &Conninfo, login: &Login) -> Conninfo {
 }
 
 /// The server's version and its explicitly set parameters.
-async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), String> {
-    let failed = |error: SqlError| format!("Failed to establish PostgreSQL connection: {error}");
-    let session = Session::open(conn, &SessionOptions::bare()).await.map_err(failed)?;
+async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>)> {
+    let failed = "Failed to establish PostgreSQL connection";
+    let session = Session::open(conn, &SessionOptions::bare()).await.context(failed)?;
     // A standby refuses queries where serializable is the default.
-    session.query_within("BEGIN ISOLATION LEVEL READ COMMITTED", TIMEOUT).await.map_err(failed)?;
-    let rows = session.query_within(IS_SUPERUSER, TIMEOUT).await.map_err(failed)?;
-    if rows.first().and_then(|row| row.text(0)) != Some("on") {
-        return Err("The provided user does not have superuser privilege".to_owned());
-    }
+    session.query_within("BEGIN ISOLATION LEVEL READ COMMITTED", TIMEOUT).await.context(failed)?;
+    let rows = session.query_within(IS_SUPERUSER, TIMEOUT).await.context(failed)?;
+    let is_superuser = rows.first().and_then(|row| row.text(0)) == Some("on");
+    ensure!(is_superuser, "The provided user does not have superuser privilege");
     let always = ["hba_file", "ident_file", "hosts_file", "config_file", "data_directory"].into_iter();
     let names: Vec<String> = always.chain(parameters::controlled_names()).map(literal).collect();
     let sql = format!(
@@ -100,7 +99,7 @@ async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), Stri
          OR name IN ({})",
         names.join(", ")
     );
-    let rows = session.query_within(&sql, TIMEOUT).await.map_err(failed)?;
+    let rows = session.query_within(&sql, TIMEOUT).await.context(failed)?;
     let parameters = rows.iter().filter_map(|row| row.text(0).zip(row.text(1)));
     let parameters =
         parameters.map(|(name, value)| (name.to_owned(), restore_gate::unwrap(value).to_owned())).collect();
@@ -108,29 +107,30 @@ async fn ask(conn: &Conninfo) -> Result<(PgVersion, Vec<(String, String)>), Stri
 }
 
 /// The directory of the postmaster's executable.
-pub(super) fn programs_of(data_dir: &Path) -> Result<String, String> {
+pub(super) fn programs_of(data_dir: &Path) -> Result<String> {
     let file = data_dir.join("postmaster.pid");
     let text = std::fs::read_to_string(&file)
-        .map_err(|error| format!("Error while reading postmaster.pid file: {}", file_error(&error, &file)))?;
+        .map_err(|error| anyhow!("Error while reading postmaster.pid file: {}", file_error(&error, &file)))?;
     let pid: i32 = text
         .lines()
         .next()
         .and_then(|line| line.trim().parse().ok())
-        .ok_or("Failed to obtain postmaster pid from postmaster.pid file")?;
+        .context("Failed to obtain postmaster pid from postmaster.pid file")?;
     let link = Path::new("/proc").join(pid.to_string()).join("exe");
     let program = std::fs::read_link(&link).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => "Obtained postmaster pid doesn't exist.".to_owned(),
-        _ => format!("The postmaster's executable cannot be determined: {}", file_error(&error, &link)),
+        std::io::ErrorKind::NotFound => anyhow!("Obtained postmaster pid doesn't exist."),
+        _ => anyhow!("The postmaster's executable cannot be determined: {}", file_error(&error, &link)),
     })?;
     Ok(program.parent().unwrap_or(Path::new("")).to_string_lossy().into_owned())
 }
 
 /// The current user, determined like Python's `getpass`: from the environment, or else from the user ID.
-fn user_name() -> Result<String, String> {
+fn user_name() -> Result<String> {
     let by_environment = ["LOGNAME", "USER", "LNAME", "USERNAME"].into_iter().filter_map(variable);
     if let Some(name) = by_environment.into_iter().find(|name| !name.is_empty()) {
         return Ok(name);
     }
-    sys::user_name()
-        .ok_or_else(|| format!("no user has the ID {}: specify a user in the DSN", rustix::process::geteuid().as_raw()))
+    sys::user_name().with_context(|| {
+        format!("no user has the ID {}: specify a user in the DSN", rustix::process::geteuid().as_raw())
+    })
 }

@@ -2,6 +2,7 @@
 
 use crate::clock::Clock;
 use crate::logging::{Level, asctime};
+use anyhow::{Context as _, Result};
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Write as _;
@@ -18,11 +19,11 @@ impl Log {
         Self { clock: Clock::system(), file: None }
     }
 
-    /// Appends to the file, if one is given. The error is a message for the user.
-    pub fn to(file: Option<&Path>) -> Result<Self, String> {
+    /// Appends to the file, if one is given.
+    pub fn to(file: Option<&Path>) -> Result<Self> {
         let open = |path: &Path| {
             let opened = File::options().append(true).create(true).open(path);
-            opened.map_err(|error| format!("The log file {} cannot be opened: {error}", path.display()))
+            opened.with_context(|| format!("The log file {} cannot be opened", path.display()))
         };
         Ok(Self { file: file.map(open).transpose()?, ..Self::standard_error() })
     }

@@ -42,16 +42,6 @@ fn named(name: &str) -> Option<(&'static str, Program)> {
     PROGRAMS.into_iter().find(|(known, _)| *known == name)
 }
 
-/// Runs a future to completion. The error is a message for the user.
-fn block_on<T>(future: impl Future<Output = T>) -> Result<T, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| format!("The program cannot be run: {error}"))?;
-    let result = runtime.block_on(future);
-    // Do not wait for a hanging name lookup.
-    runtime.shutdown_background();
-    Ok(result)
-}
-
 /// Prints the usage error or the requested help, and returns the exit code.
 fn refuse(error: &clap::Error) -> u8 {
     // The output may be closed.

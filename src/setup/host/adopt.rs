@@ -275,7 +275,7 @@ pub fn examine(machine: &Machine<'_>, address: &str, role: Role) -> Result<Adopt
         })
         .map_err(refuse)?;
     let mut warnings = if role == Role::Primary { warnings_of_primary(&server) } else { Vec::new() };
-    let bin_dir = crate::setup::running::programs_of(data_dir).map_err(Error::msg)?;
+    let bin_dir = crate::setup::running::programs_of(data_dir)?;
     say(format!("PostgreSQL {} in {}; address {address}", server.get("server_version"), data_dir.display()));
     let local = json!({"listen": listen(server.get("listen_addresses"), address, port), "data_dir": data_dir,
         "config_dir": debian.as_ref().map_or(&config_dir, |cluster| &cluster.released), "bin_dir": bin_dir,

@@ -31,7 +31,8 @@ mod vip;
 mod wait;
 mod wal_limit;
 
-use anyhow::{Context as _, Result};
+use super::{block_on, finish};
+use anyhow::Context as _;
 pub use args::{InitArguments, JoinArguments};
 use output::say;
 
@@ -54,17 +55,4 @@ pub fn join(arguments: &JoinArguments) -> u8 {
 pub fn connect(arguments: &crate::clients::connect::ConnectArguments) -> u8 {
     let result = if arguments.install { connect::install(arguments) } else { arguments.run() };
     finish(result.context("patroni connect"))
-}
-
-pub(super) fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(work);
-    // Do not wait for a hung name lookup.
-    runtime.shutdown_background();
-    result
-}
-
-/// Prints an error with its causes, and returns the exit code.
-fn finish(result: Result<()>) -> u8 {
-    super::finish(result.map_err(|error| format!("{error:#}")))
 }

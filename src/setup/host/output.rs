@@ -2,7 +2,7 @@
 
 use crate::membership::{State, authority_file};
 use crate::setup::show;
-use anyhow::{Context as _, Error, Result};
+use anyhow::{Context as _, Result};
 use serde::Serialize;
 use std::io::{BufRead as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ pub fn report(format: Format, command: impl FnOnce() -> Result<Outcome>) -> Resu
     let outcome = command()?;
     match format {
         Format::Pretty => Ok(()),
-        Format::Json => show(&format!("{}\n", serde_json::to_string_pretty(&outcome)?)).map_err(Error::msg),
+        Format::Json => show(&format!("{}\n", serde_json::to_string_pretty(&outcome)?)),
     }
 }
 
@@ -60,7 +60,7 @@ pub fn confirm() -> Result<()> {
     if PROGRESS_TO_STDERR.load(Ordering::Relaxed) {
         say(PROMPT);
     } else {
-        show(PROMPT).map_err(Error::msg)?;
+        show(PROMPT)?;
     }
     let response = std::io::stdin().lock().take(1024).lines().next().and_then(Result::ok).unwrap_or_default();
     let agrees = ["y", "yes"].contains(&response.trim().to_lowercase().as_str());

@@ -80,9 +80,9 @@ fn container_url(variables: &Variables) -> Result<Option<String>> {
 }
 
 async fn of_instance(metadata: &mut Metadata<'_>, log: &Log) -> Result<Credential> {
-    let role = metadata.get(ROLES).await.map_err(anyhow::Error::msg)?;
+    let role = metadata.get(ROLES).await?;
     let role = role.lines().next().unwrap_or_default().trim();
-    let response = metadata.get(&format!("{ROLES}{role}")).await.map_err(anyhow::Error::msg)?;
+    let response = metadata.get(&format!("{ROLES}{role}")).await?;
     let json: Value = serde_json::from_str(&response).unwrap_or_default();
     let found = of_json(&json).with_context(|| {
         let reason = json.get("Message").and_then(Value::as_str).unwrap_or("the response lacks them");

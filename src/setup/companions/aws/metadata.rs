@@ -2,6 +2,7 @@
 
 use super::variables::Variables;
 use crate::net::{HttpClient, HttpError, HttpResponse};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use http_body_util::Full;
 use hyper::{Method, Request};
 use serde_json::Value;
@@ -44,38 +45,32 @@ impl<'a> Metadata<'a> {
     }
 
     /// Identifies this instance. The error is a log message.
-    pub async fn instance(&mut self) -> Result<Instance, String> {
+    pub async fn instance(&mut self) -> Result<Instance> {
         let document = self.get("latest/dynamic/instance-identity/document").await;
-        let document = document.map_err(|reason| format!("cannot query AWS meta-data\n{reason}"))?;
-        identity(&document).ok_or_else(|| "unable to fetch instance id and region from AWS meta-data".to_owned())
+        let document = document.map_err(|reason| anyhow!("cannot query AWS meta-data\n{reason:#}"))?;
+        identity(&document).context("unable to fetch instance id and region from AWS meta-data")
     }
 
-    pub async fn get(&mut self, path: &str) -> Result<String, String> {
+    pub async fn get(&mut self, path: &str) -> Result<String> {
         let token = match &self.token {
             Some(token) => token.clone(),
             None => self.token.insert(self.ask_token().await?).clone(),
         };
         let response =
-            self.send(Method::GET, path, token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token))).await?;
-        let response = response.map_err(|error| error.to_string())?;
-        if response.status != 200 || response.body.is_empty() {
-            return Err(format!(
-                "the response to GET /{path} has status {} and {} bytes",
-                response.status,
-                response.body.len()
-            ));
-        }
+            self.send(Method::GET, path, token.as_deref().map(|token| ("x-aws-ec2-metadata-token", token))).await??;
+        let (status, length) = (response.status, response.body.len());
+        ensure!(status == 200 && length > 0, "the response to GET /{path} has status {status} and {length} bytes");
         Ok(response.text())
     }
 
     /// Requests an IMDSv2 token. If that fails, later requests are sent without a token, unless IMDSv1 is disabled.
-    async fn ask_token(&self) -> Result<Option<String>, String> {
+    async fn ask_token(&self) -> Result<Option<String>> {
         let ttl = ("x-aws-ec2-metadata-token-ttl-seconds", TOKEN_TTL);
         match self.send(Method::PUT, "latest/api/token", Some(ttl)).await? {
             Ok(response) if response.status == 200 => Ok(Some(response.text())),
             other if self.is_token_needed => Err(match other {
-                Ok(response) => format!("the token request failed: status {}", response.status),
-                Err(error) => format!("the token request failed: {error}"),
+                Ok(response) => anyhow!("the token request failed: status {}", response.status),
+                Err(error) => anyhow!("the token request failed: {error}"),
             }),
             _ => Ok(None),
         }
@@ -86,13 +81,13 @@ impl<'a> Metadata<'a> {
         method: Method,
         path: &str,
         header: Option<(&str, &str)>,
-    ) -> Result<Result<HttpResponse, HttpError>, String> {
-        let base = self.base.as_deref().ok_or("the metadata service is disabled by AWS_EC2_METADATA_DISABLED")?;
+    ) -> Result<Result<HttpResponse, HttpError>> {
+        let base = self.base.as_deref().context("the metadata service is disabled by AWS_EC2_METADATA_DISABLED")?;
         let mut request = Request::builder().method(method).uri(format!("{base}/{path}"));
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        let request = request.body(Full::default()).map_err(|error| format!("{base}/{path}: {error}"))?;
+        let request = request.body(Full::default()).with_context(|| format!("{base}/{path}"))?;
         Ok(self.client.send_as_it_is(request, TIMEOUT).await)
     }
 }

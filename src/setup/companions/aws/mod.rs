@@ -9,9 +9,10 @@ mod variables;
 mod xml;
 
 use super::log::Log;
-use super::{block_on, refuse};
+use super::refuse;
 use crate::clock::Clock;
 use crate::net::{ClientTls, HttpClient, HttpOptions};
+use crate::setup::block_on;
 use clap::Parser;
 use ec2::Ec2;
 use metadata::{Instance, Metadata};
@@ -62,14 +63,9 @@ pub fn main(words: Vec<OsString>) -> u8 {
     };
     let log = Log::standard_error();
     let variables = Variables::of_process();
-    let run = run(&arguments, &variables, &log);
-    block_on(run).and_then(|result| result.map_err(|error| format!("{error:#}"))).map_or_else(
-        |reason| {
-            log.error(reason);
-            FAILED
-        },
-        |()| 0,
-    )
+    let Err(error) = block_on(run(&arguments, &variables, &log)) else { return 0 };
+    log.error(format_args!("{error:#}"));
+    FAILED
 }
 
 /// The error is a log message.

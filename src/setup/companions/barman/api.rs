@@ -3,6 +3,7 @@
 use super::super::log::Log;
 use crate::config::python;
 use crate::net::{ClientTls, HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse};
+use anyhow::{Result, anyhow, bail};
 use hyper::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -46,10 +47,10 @@ impl<'a> Api<'a> {
     }
 
     /// Checks the API's status. The error is formatted like Patroni's exception.
-    pub async fn check(&self) -> Result<(), String> {
+    pub async fn check(&self) -> Result<()> {
         let not_ok = |reason: String| {
             let text = format!("pg-backup-api is currently not up and running at {}: {reason}", self.url);
-            format!("ApiNotOk({})", python::repr(&text.into()))
+            anyhow!("ApiNotOk({})", python::repr(&text.into()))
         };
         let ask = async || {
             let response = self.send(Method::GET, "status", None).await?;
@@ -58,22 +59,23 @@ impl<'a> Api<'a> {
         match self.retry("_ensure_api_ok", ask).await {
             Ok(response) if response == "OK" => Ok(()),
             Ok(response) => Err(not_ok(python::text(&response))),
-            Err(reason) => Err(not_ok(reason)),
+            Err(reason) => Err(not_ok(reason.to_string())),
         }
     }
 
     /// Starts an operation and returns its ID.
-    pub async fn create(&self, server: &str, method: &str, body: &Value) -> Result<String, String> {
+    pub async fn create(&self, server: &str, method: &str, body: &Value) -> Result<String> {
         let path = format!("servers/{}/operations", segment(server));
         let order = async || {
             let response = self.send(Method::POST, &path, Some(body)).await?;
             let id = response.json().and_then(|json| json.get("operation_id").filter(|id| python::truth(id)).cloned());
             id.map(|id| python::text(&id)).ok_or_else(|| odd("operation_id", &response))
         };
-        self.retry(method, order).await.map_err(|reason| format!("RetriesExceeded({})", python::repr(&reason.into())))
+        let id = self.retry(method, order).await;
+        id.map_err(|reason| anyhow!("RetriesExceeded({})", python::repr(&reason.to_string().into())))
     }
 
-    pub async fn status(&self, server: &str, id: &str) -> Result<Status, String> {
+    pub async fn status(&self, server: &str, id: &str) -> Result<Status> {
         let path = format!("servers/{}/operations/{}", segment(server), segment(id));
         let look = async || {
             let response = self.send(Method::GET, &path, None).await?;
@@ -104,12 +106,12 @@ impl<'a> Api<'a> {
     }
 
     /// Retries until a response is usable or the attempts are exhausted. The error is a log message.
-    async fn retry<T>(&self, method: &str, ask: impl AsyncFn() -> Result<T, Failure>) -> Result<T, String> {
+    async fn retry<T>(&self, method: &str, ask: impl AsyncFn() -> Result<T, Failure>) -> Result<T> {
         let method = format!("PgBackupApi.{method}");
         for number in 1..=self.tries {
             let shown = match ask().await {
                 Ok(result) => return Ok(result),
-                Err(Failure::NoResponse { again: false, reason }) => return Err(reason),
+                Err(Failure::NoResponse { again: false, reason }) => bail!(reason),
                 Err(Failure::NoResponse { reason, .. }) => format!("RetriesExceeded({})", python::repr(&reason.into())),
                 Err(Failure::Odd { lacks, response }) => {
                     if number == self.tries {
@@ -124,7 +126,7 @@ impl<'a> Api<'a> {
                 tokio::time::sleep(self.wait).await;
             }
         }
-        Err(format!("Maximum number of retries exceeded for method {method}."))
+        bail!("Maximum number of retries exceeded for method {method}.")
     }
 }
 

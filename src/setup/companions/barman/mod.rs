@@ -5,8 +5,9 @@ mod known;
 mod operation;
 
 use super::log::Log;
-use super::{block_on, refuse};
+use super::refuse;
 use crate::net::{ClientTls, KeyPair};
+use crate::setup::block_on;
 use api::Api;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use operation::{End, Operation};
@@ -127,7 +128,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
     let log = match Log::to(arguments.log_file.as_deref()) {
         Ok(log) => log,
         Err(reason) => {
-            eprintln!("{reason}");
+            eprintln!("{reason:#}");
             return USAGE;
         }
     };
@@ -136,7 +137,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
         drop(definition.print_help());
         return NO_COMMAND;
     };
-    block_on(run(&arguments, command, &log)).unwrap_or_else(|reason| {
+    block_on(async { Ok(run(&arguments, command, &log).await) }).unwrap_or_else(|reason| {
         log.error(reason);
         API_NOT_OK
     })

@@ -5,6 +5,7 @@ use crate::postgres::connection::conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
 use crate::types::{Lsn, PgVersion};
+use anyhow::{Context as _, Result};
 use std::time::Duration;
 
 /// Per query.
@@ -13,13 +14,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const SEGMENT_SIZE: u64 = 16 << 20;
 
 /// Bytes of WAL from the backup's start to the server's current position (on a standby: received or replayed).
-pub async fn written_since(connstring: &str, backup: &Backup) -> Result<u64, String> {
-    let conn = conninfo::parse(connstring).ok_or("the connection string is invalid")?;
+pub async fn written_since(connstring: &str, backup: &Backup) -> Result<u64> {
+    let conn = conninfo::parse(connstring).context("the connection string is invalid")?;
     let options = SessionOptions { statement_timeout: TIMEOUT, ..SessionOptions::short("") };
-    let session = Session::open(&conn, &options).await.map_err(|error| error.to_string())?;
-    let rows = session.query(&query(session.version())).await.map_err(|error| error.to_string())?;
-    let row = rows.first().ok_or("the query returned no rows")?;
-    let end: Lsn = row.text(0).unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+    let session = Session::open(&conn, &options).await?;
+    let rows = session.query(&query(session.version())).await?;
+    let row = rows.first().context("the query returned no rows")?;
+    let end: Lsn = row.text(0).unwrap_or_default().parse()?;
     let segment_size = row.parse(1).unwrap_or(SEGMENT_SIZE);
     Ok(end.ahead_of(backup.start(segment_size)))
 }

@@ -6,8 +6,9 @@ mod leader;
 mod thresholds;
 
 use super::log::Log;
-use super::{block_on, refuse};
+use super::refuse;
 use crate::config::python;
+use crate::setup::block_on;
 use crate::types::PgVersion;
 use backup::{Backup, Unusable};
 use clap::Parser;
@@ -77,7 +78,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
         Err(error) => return refuse(&error),
     };
     let log = Log::standard_error();
-    block_on(arguments.run(&log)).unwrap_or_else(|reason| {
+    block_on(async { Ok(arguments.run(&log).await) }).unwrap_or_else(|reason| {
         log.error(reason);
         FAILED
     })
@@ -153,7 +154,7 @@ impl Arguments {
             match leader::written_since(&self.connstring, backup).await {
                 Ok(bytes) => return Some(bytes),
                 Err(reason) => {
-                    log.error(format_args!("could not determine difference with the leader location\n{reason}"));
+                    log.error(format_args!("could not determine difference with the leader location\n{reason:#}"));
                 }
             }
             if left > 0 {
