@@ -13,8 +13,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     for member in &report.members {
         let gaps = member.checkup.iter().flat_map(|checkup| &checkup.server.proxy_hba_gaps).flatten();
         for gap in gaps.filter(|gap| !gap.needs_tls || member.setting("ssl") != Some("off")) {
-            // Agents of 0.6 send no `danger`.
-            let is_invalid = gap.danger == Some(Danger::InvalidFile) || gap.text.starts_with("pg_hba.conf is invalid");
+            let is_invalid = gap.danger == Some(Danger::InvalidFile);
             let severity = if is_invalid { Severity::Critical } else { Severity::Warning };
             out.add(severity, Check::PgHba, Some(member.name()), &gap.text, gap.advice.as_deref().unwrap_or(ADVICE));
         }
@@ -55,15 +54,11 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_invalid_file_is_critical_also_on_a_member_of_0_6() {
-        for (text, danger, severity) in [
-            ("x", Some("invalid_file"), "CRITICAL"),
-            ("pg_hba.conf is invalid, so the previous rules still apply", None, "CRITICAL"),
-            ("x", None, "WARNING"),
-        ] {
-            let gaps = serde_json::from_value(json!([{"text": text, "needs_tls": false, "danger": danger}])).unwrap();
+    fn only_an_invalid_file_is_critical() {
+        for (danger, severity) in [(Some("invalid_file"), "CRITICAL"), (None, "WARNING")] {
+            let gaps = serde_json::from_value(json!([{"text": "x", "needs_tls": false, "danger": danger}])).unwrap();
             let found = sick(|report| server(report, 1).proxy_hba_gaps = gaps);
-            assert_eq!(found, [format!("{severity} pg_hba b: {text}")]);
+            assert_eq!(found, [format!("{severity} pg_hba b: x")]);
         }
     }
 }

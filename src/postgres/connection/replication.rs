@@ -195,7 +195,7 @@ pub(crate) async fn authenticate(
 ) -> Result<(), SqlError> {
     let password = || {
         let password = passfile::password(conn, place, purpose);
-        password.ok_or_else(|| SqlError::new(Stage::Connect, "no password supplied"))
+        password.ok_or_else(|| SqlError::new(Stage::Connect, "fe_sendauth: no password supplied"))
     };
     let binding = conn.get("channel_binding").map_or("prefer", String::as_str);
     let only_scram = || SqlError::new(Stage::Connect, "channel binding required, but server did not ask for it");

@@ -7,7 +7,7 @@ use super::replication::{authenticate, texts};
 use super::sql_error::{SqlError, Stage};
 use super::tls::{Attempt, Tls};
 use super::wire::{Endpoint, Wire, endpoints, server_error};
-use crate::net::Failures;
+use crate::net::{Failures, Reach};
 use fallible_iterator::FallibleIterator;
 use postgres_protocol::message::backend::{Message, RowDescriptionBody};
 use postgres_protocol::message::frontend;
@@ -119,19 +119,17 @@ fn columns(body: &RowDescriptionBody) -> Result<Vec<(String, u32)>, SqlError> {
     fields.map_err(|e| SqlError::new(Stage::Lost, e.to_string()))
 }
 
-/// Prefixes the error with the host and port, as libpq does.
+/// Prefixes an error of the login with the host and port, as libpq does.
 fn with_endpoint(place: &Endpoint, error: SqlError) -> SqlError {
     let Endpoint::Tcp { address, port, .. } = place else { return error };
-    let message = error.message.trim_end_matches(" (os error 111)");
-    let message = match message {
-        refused if refused.starts_with("connection to server") && refused.ends_with("Connection refused") => {
-            format!("{refused}\n\tIs the server running on that host and accepting TCP/IP connections?")
-        }
-        placed if placed.starts_with("connection to server") => error.message.clone(),
-        "no password supplied" => {
-            format!("connection to server at \"{address}\", port {port} failed: fe_sendauth: no password supplied")
-        }
-        other => format!("connection to server at \"{address}\", port {port} failed: {other}"),
+    let message = match error.reach {
+        Reach::Server => format!("connection to server at \"{address}\", port {port} failed: {error}"),
+        Reach::NoServer => format!(
+            "connection to server at \"{address}\", port {port} failed: Connection refused\n\
+             \tIs the server running on that host and accepting TCP/IP connections?"
+        ),
+        // No socket was opened, and that error names the host and port already.
+        Reach::Unusable | Reach::Unanswered => return error,
     };
     SqlError { message, ..error }
 }
