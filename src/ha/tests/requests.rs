@@ -5,6 +5,8 @@ use crate::ha::memory::ScheduledRestart;
 use crate::ha::request::RestartFilter;
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobId, JobKind, JobPhase, JobResult, Request, RequestId, ResponseKind, View};
+use crate::types::Timeline;
+use std::sync::Arc;
 
 #[track_caller]
 fn with(filter: RestartFilter) -> Request {
@@ -211,11 +213,19 @@ fn a_scheduled_restart_has_its_window() {
 fn a_restart_in_a_pause_starts_no_primary_beside_the_leader() {
     let restart = |view: View| run(&view.paused().request(restart_request()), &world());
     let former = || view().primary().member("b", 1000).down(ControlState::ShutDown);
-    let refused = restart(former().leader("b"));
-    assert!(refused.job().is_none() && refused.response().is_some_and(|(_, text)| text.contains("second primary")));
+    let on = |timeline| former().change(|v| v.server.facts.control.as_mut().unwrap().timeline = Timeline(timeline));
+    // The primary b began timeline 2, and may still run although its agent has stopped and its lock has expired.
+    for view in [former().leader("b"), on(1).history(&[(1, 10)])] {
+        let refused = restart(view);
+        assert!(refused.job().is_none() && refused.response().is_some_and(|(_, text)| text.contains("second primary")));
+    }
+    let renamed = on(2).history(&[(1, 10)]);
+    let crashed_before_its_checkpoint = on(1).history(&[(1, 10)]).cluster_with(|c| {
+        Arc::make_mut(c.history.as_mut().unwrap()).lines[0].new_leader = Some("a".to_owned());
+    });
     let standby =
         view().leader("b").down(ControlState::ShutDownInRecovery).change(|v| v.server.facts.recovery_files = true);
-    for view in [former(), standby] {
+    for view in [former(), renamed, crashed_before_its_checkpoint, standby] {
         assert_eq!(restart(view).job().map(Job::kind), Some(JobKind::Restart));
     }
 }

@@ -112,8 +112,8 @@ pub fn start(
 ) -> Result<Result<JobId, String>, EarlyExit> {
     // In maintenance mode, nothing would demote the server afterwards.
     let is_stopped_primary = !cycle.facts.running && !cycle.view.server.facts.recovery_files;
-    if cycle.facts.paused && is_stopped_primary && !cycle.facts.unlocked && !cycle.facts.has_lock {
-        let reason = "another member is the leader, and this server would start as a second primary. Run \
+    if cycle.facts.paused && is_stopped_primary && has_successor(cycle) {
+        let reason = "another member has taken over, and this server could start as a second primary. Run \
             patronictl resume, and the agent starts it as a standby";
         return Ok(Err(reason.to_owned()));
     }
@@ -137,6 +137,18 @@ pub fn start(
         Err(Decision::JobRefused(_, other)) => Ok(Err(format!("{other} already in progress"))),
         Err(_) => Ok(Err("restart failed".to_owned())),
     }
+}
+
+/// Whether another member holds the lock, or was promoted after this server. In maintenance mode, a primary keeps
+/// running when its agent stops and its lock expires.
+fn has_successor(cycle: &Cycle<'_>) -> bool {
+    if !cycle.facts.unlocked {
+        return !cycle.facts.has_lock;
+    }
+    let lineage = cycle.cluster.lineage();
+    let control = cycle.view.server.facts.control.as_ref();
+    let is_on_earlier_timeline = control.is_some_and(|control| control.timeline < lineage.timeline());
+    is_on_earlier_timeline && lineage.is_begun_by_other(lineage.timeline(), cycle.me())
 }
 
 fn mismatch(cycle: &Cycle<'_>, filter: &RestartFilter) -> Option<&'static str> {
