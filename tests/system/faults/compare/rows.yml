@@ -71,6 +71,8 @@ rows:
     condition: replication to the synchronous standby stalls for 25 s
     mode: synchronous
     members: 2
+    # Otherwise the repair comes at about the time of a retransmission, and the next one follows 27 s later.
+    prepare: retransmit_often 0
     steps:
       - run: stall_link 1; commit 0 local; lacks_rows 1; restart 0; await_shutdown 0; sleep 25; release_link 1
   - name: lost-host-link-stalls
