@@ -215,9 +215,12 @@ fn a_restart_in_a_pause_starts_no_primary_beside_the_leader() {
     let former = || view().primary().member("b", 1000).down(ControlState::ShutDown);
     let on = |timeline| former().change(|v| v.server.facts.control.as_mut().unwrap().timeline = Timeline(timeline));
     // The primary b began timeline 2, and may still run although its agent has stopped and its lock has expired.
-    for view in [former().leader("b"), on(1).history(&[(1, 10)])] {
+    for (view, advice) in
+        [(former().leader("b"), "Run patronictl resume"), (on(1).history(&[(1, 10)]), "Do not resume")]
+    {
         let refused = restart(view);
-        assert!(refused.job().is_none() && refused.response().is_some_and(|(_, text)| text.contains("second primary")));
+        let is_explained = |text: &str| text.contains("second primary") && text.contains(advice);
+        assert!(refused.job().is_none() && refused.response().is_some_and(|(_, text)| is_explained(text)));
     }
     let renamed = on(2).history(&[(1, 10)]);
     let crashed_before_its_checkpoint = on(1).history(&[(1, 10)]).cluster_with(|c| {

@@ -112,9 +112,10 @@ pub fn start(
 ) -> Result<Result<JobId, String>, EarlyExit> {
     // In maintenance mode, nothing would demote the server afterwards.
     let is_stopped_primary = !cycle.facts.running && !cycle.view.server.facts.recovery_files;
-    if cycle.facts.paused && is_stopped_primary && has_successor(cycle) {
-        let reason = "another member has taken over, and this server could start as a second primary. Run \
-            patronictl resume, and the agent starts it as a standby";
+    if cycle.facts.paused
+        && is_stopped_primary
+        && let Some(reason) = second_primary(cycle)
+    {
         return Ok(Err(reason.to_owned()));
     }
     if let Some(reason) = mismatch(cycle, filter) {
@@ -139,16 +140,23 @@ pub fn start(
     }
 }
 
-/// Whether another member holds the lock, or was promoted after this server. In maintenance mode, a primary keeps
-/// running when its agent stops and its lock expires.
-fn has_successor(cycle: &Cycle<'_>) -> bool {
+/// Why this stopped primary must not start in maintenance mode, and what to do. A successor keeps running there when its
+/// agent stops and its lock expires. `resume` would then promote a standby beside it.
+fn second_primary(cycle: &Cycle<'_>) -> Option<&'static str> {
     if !cycle.facts.unlocked {
-        return !cycle.facts.has_lock;
+        return (!cycle.facts.has_lock).then_some(
+            "another member is the leader, and this server would start as a second primary. Run patronictl resume, \
+             and the agent starts it as a standby",
+        );
     }
     let lineage = cycle.cluster.lineage();
     let control = cycle.view.server.facts.control.as_ref();
     let is_on_earlier_timeline = control.is_some_and(|control| control.timeline < lineage.timeline());
-    is_on_earlier_timeline && lineage.is_begun_by_other(lineage.timeline(), cycle.me())
+    (is_on_earlier_timeline && lineage.is_begun_by_other(lineage.timeline(), cycle.me())).then_some(
+        "another member was promoted after this one, so this server could start as a second primary. Start the agent \
+         and the server of that member, which patronictl history names. Do not resume before it is the leader again, \
+         unless its server is stopped",
+    )
 }
 
 fn mismatch(cycle: &Cycle<'_>, filter: &RestartFilter) -> Option<&'static str> {
