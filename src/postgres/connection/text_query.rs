@@ -5,8 +5,8 @@ use super::conninfo::Conninfo;
 use super::passfile::Purpose;
 use super::replication::{authenticate, texts};
 use super::sql_error::{SqlError, Stage};
-use super::tls::{Attempt, Tls};
-use super::wire::{Endpoint, Wire, endpoints, server_error};
+use super::tls::Tls;
+use super::wire::{Endpoint, Socket, Wire, endpoints, server_error};
 use crate::net::{Failures, Reach};
 use fallible_iterator::FallibleIterator;
 use postgres_protocol::message::backend::{Message, RowDescriptionBody};
@@ -56,13 +56,18 @@ impl TextSession {
     ) -> Result<Self, SqlError> {
         let places = endpoints(conn)?;
         let tls = Tls::of(conn, places.iter().all(|p| matches!(p, Endpoint::Socket(..))))?;
+        let connect = async |place, attempt| {
+            let socket = Socket::connect(place).await.map_err(|error| with_hint(place, error))?;
+            let login = async { log_in(Wire::over(socket, attempt, &tls).await?, place, conn, parameters).await };
+            login.await.map_err(|error| with_endpoint(place, error))
+        };
         let mut failures = Failures::default();
         for place in &places {
             let mut earlier = None;
             for attempt in tls.attempts() {
-                let error = match timeout(time_limit, log_in(place, *attempt, &tls, conn, parameters)).await {
+                let error = match timeout(time_limit, connect(place, *attempt)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
-                    Ok(Err(error)) => with_endpoint(place, error),
+                    Ok(Err(error)) => error,
                     Err(_) => SqlError::unanswered("connection timeout expired"),
                 };
                 let again = Tls::worth_another(&error);
@@ -119,29 +124,28 @@ fn columns(body: &RowDescriptionBody) -> Result<Vec<(String, u32)>, SqlError> {
     fields.map_err(|e| SqlError::new(Stage::Lost, e.to_string()))
 }
 
-/// Prefixes an error of the login with the host and port, as libpq does.
-fn with_endpoint(place: &Endpoint, error: SqlError) -> SqlError {
-    let Endpoint::Tcp { address, port, .. } = place else { return error };
-    let message = match error.reach {
-        Reach::Server => format!("connection to server at \"{address}\", port {port} failed: {error}"),
-        Reach::NoServer => format!(
-            "connection to server at \"{address}\", port {port} failed: Connection refused\n\
-             \tIs the server running on that host and accepting TCP/IP connections?"
-        ),
-        // No socket was opened, and that error names the host and port already.
-        Reach::Unusable | Reach::Unanswered => return error,
-    };
+/// Adds libpq's question to a refused connection.
+fn with_hint(place: &Endpoint, error: SqlError) -> SqlError {
+    if error.reach != Reach::NoServer || matches!(place, Endpoint::Socket(..)) {
+        return error;
+    }
+    let refused = error.message.trim_end_matches(" (os error 111)");
+    let message = format!("{refused}\n\tIs the server running on that host and accepting TCP/IP connections?");
     SqlError { message, ..error }
 }
 
+/// Prefixes an error of the login with the host and port, as libpq does.
+fn with_endpoint(place: &Endpoint, error: SqlError) -> SqlError {
+    let Endpoint::Tcp { address, port, .. } = place else { return error };
+    SqlError { message: format!("connection to server at \"{address}\", port {port} failed: {error}"), ..error }
+}
+
 async fn log_in(
+    mut wire: Wire,
     place: &Endpoint,
-    attempt: Attempt,
-    tls: &Tls,
     conn: &Conninfo,
     parameters: &[(&str, &str)],
 ) -> Result<Wire, SqlError> {
-    let mut wire = Wire::open(place, attempt, tls).await?;
     let get = |name: &str| conn.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let user = get("user").ok_or_else(|| SqlError::new(Stage::Options, "no user name for the connection"))?;
     let login = [("user", user), ("database", get("dbname").unwrap_or(user)), ("client_encoding", "UTF8")];

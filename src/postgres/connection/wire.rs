@@ -98,9 +98,15 @@ fn io_error(stage: Stage, error: &std::io::Error) -> SqlError {
     SqlError::new(stage, error.to_string())
 }
 
-impl Wire {
-    /// Connects and negotiates TLS according to `attempt`. The caller must apply a timeout.
-    pub async fn open(endpoint: &Endpoint, attempt: Attempt, tls: &Tls) -> Result<Self, SqlError> {
+/// A connection on which nothing has been sent yet.
+pub enum Socket<'a> {
+    Unix(UnixStream),
+    Tcp { stream: TcpStream, name: &'a str },
+}
+
+impl<'a> Socket<'a> {
+    /// The error names the endpoint. The caller must apply a timeout.
+    pub async fn connect(endpoint: &'a Endpoint) -> Result<Self, SqlError> {
         match endpoint {
             Endpoint::Socket(dir, port) => {
                 let path = dir.join(format!(".s.PGSQL.{port}"));
@@ -108,18 +114,34 @@ impl Wire {
                     let message = format!("connection to server on socket \"{}\" failed: {e}", path.display());
                     SqlError::unconnected(message, &e)
                 })?;
-                Ok(Self::plain(stream))
+                Ok(Self::Unix(stream))
             }
             Endpoint::Tcp { name, address, port } => {
                 let stream = crate::net::connect((address.as_str(), *port)).await.map_err(|e| {
                     let message = format!("connection to server at \"{address}\", port {port} failed: {e}");
                     SqlError::unconnected(message, &e)
                 })?;
-                stream.set_nodelay(true).map_err(|e| io_error(Stage::Connect, &e))?;
-                keep_alive(&stream).map_err(|e| io_error(Stage::Connect, &e.into()))?;
-                Self::negotiate(stream, name, attempt, tls).await
+                Ok(Self::Tcp { stream, name })
             }
         }
+    }
+}
+
+impl Wire {
+    /// Connects and negotiates TLS according to `attempt`. The caller must apply a timeout.
+    pub async fn open(endpoint: &Endpoint, attempt: Attempt, tls: &Tls) -> Result<Self, SqlError> {
+        Self::over(Socket::connect(endpoint).await?, attempt, tls).await
+    }
+
+    /// Negotiates TLS according to `attempt`.
+    pub async fn over(socket: Socket<'_>, attempt: Attempt, tls: &Tls) -> Result<Self, SqlError> {
+        let (stream, name) = match socket {
+            Socket::Unix(stream) => return Ok(Self::plain(stream)),
+            Socket::Tcp { stream, name } => (stream, name),
+        };
+        stream.set_nodelay(true).map_err(|e| io_error(Stage::Connect, &e))?;
+        keep_alive(&stream).map_err(|e| io_error(Stage::Connect, &e.into()))?;
+        Self::negotiate(stream, name, attempt, tls).await
     }
 
     fn plain(stream: impl Stream + 'static) -> Self {
