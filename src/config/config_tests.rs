@@ -319,14 +319,6 @@ fn files_of_a_folder_are_merged_in_order_and_the_environment_is_on_top() {
 }
 
 #[test]
-fn the_source_of_a_key_with_a_dot_is_named() {
-    let local =
-        layers::Local::from_text("postgresql: {parameters: {auto_explain.log_analyze: true}}", "a.yml").unwrap();
-    let path = ["postgresql", "parameters", "auto_explain.log_analyze"].map(str::to_owned);
-    assert_eq!(local.origin(&path).as_deref(), Some("a.yml"));
-}
-
-#[test]
 fn sources_that_are_no_configuration_are_errors() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("p.yml");

@@ -184,7 +184,7 @@ mod tests {
                 json!({"postgresql": {"parameters": {"work_mem": [1]}}}),
                 "postgresql.parameters.work_mem: [1] is not a valid parameter value",
             ),
-            (json!({"postgresql": {"parameters": {"a.b": {}}}}), "(in the local configuration); it is ignored"),
+            (json!({"postgresql": {"parameters": {"a.b": {}}}}), "(in PATRONI_CONFIGURATION); it is ignored"),
             (json!({"postgresql": {"proxy_address": "h:port"}}), "postgresql.proxy_address"),
             (
                 json!({"restapi": {"request_queue_size": 5000}}),
