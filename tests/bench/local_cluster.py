@@ -43,8 +43,10 @@ def run_isolated(agents: Mapping[str, str], measure: Callable[[str, str], int | 
 
 def inside(base: str, name: str, program: str, measure: Callable[[str, str], int | None]) -> int | None:
     subprocess.run(['ip', 'link', 'set', 'lo', 'up'], check=True)
-    for place in ('/dev/shm', base):
+    for place in ('/dev/shm', '/run', base):
         subprocess.run(['mount', '-t', 'tmpfs', '-o', 'mode=1777', 'tmpfs', place], check=True)
+    os.mkdir('/run/postgresql')
+    shutil.chown('/run/postgresql', 'postgres')
     child = os.fork()
     # PID 1 has to reap the postmasters.
     while child:
