@@ -222,6 +222,10 @@ impl Inner {
             self.send_last_wal(node, now);
             self.stops.completed.extend(is_fast.then_some(postmaster));
         }
+        // The WAL sender exits when this standby closes the connection, unless the link is already silent.
+        if !(0..self.nodes.len()).any(|upstream| self.stalled_senders(upstream, now).contains(&node)) {
+            self.nodes[node].sender = None;
+        }
         self.nodes[node].server.has_pid_file = false;
         self.end_process(node, now, if is_fast { "stopped" } else { "stopped at once" })
     }

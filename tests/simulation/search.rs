@@ -172,6 +172,11 @@ fn one_new_disk_in_maintenance_mode_leaves_strict_mode_on() {
 }
 
 #[test]
+fn a_stop_does_not_wait_for_a_standby_that_was_shut_down_before_its_host_was_lost() {
+    assert_eq!(run_seed("dense-init", 1_799_423_976_098).failure, None);
+}
+
+#[test]
 fn failures_are_grouped_by_their_message() {
     let group = pattern("no primary for 60 s although a is fit to lead");
     assert_eq!(group, pattern("no primary for 90 s although c is fit to lead"));
