@@ -69,7 +69,7 @@ ARG POSTGRES_UID=100
 RUN [ "$(id -u postgres)" = "${POSTGRES_UID}" ] \
     || { echo "With this base image, build with --build-arg POSTGRES_UID=$(id -u postgres)" >&2; exit 1; }
 USER ${POSTGRES_UID}
-ARG VERSION=0.7.0 REVISION=
+ARG VERSION=0.7.1 REVISION=
 LABEL org.opencontainers.image.title="Patroni with PostgreSQL ${PG_MAJOR}" \
     org.opencontainers.image.description="PostgreSQL with its high-availability agent" \
     org.opencontainers.image.licenses="MIT" \

@@ -1,7 +1,7 @@
 openapi: 3.0.3
 info:
   title: Patroni REST API
-  version: 4.1.6
+  version: 5.0.0
   description: |
     The API of one agent. Methods other than GET, HEAD and OPTIONS require the password, client certificate and client
     address configured in `restapi`. HTTP/1.1 connections stay open; `Connection: close` and HTTP/1.0 close them.
@@ -373,6 +373,15 @@ paths:
                         synced: {type: boolean, description: PostgreSQL synchronizes the slot from the primary and keeps it in a promotion}
                         doubt: {type: string, description: 'On a standby: why it may be unsafe to use after a failover'}
                         catalog_age: {type: integer, description: The transactions for which the slot has retained dead catalog rows}
+                  subscriptions:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        name: {type: string}
+                        database: {type: string}
+                        is_asynchronous: {type: boolean, description: Its synchronous_commit is off}
+                        delay_seconds: {type: integer, description: 'While its worker is busy: the age of the change that it applies'}
                   stale_indexes: {type: array, items: {type: string}, description: The indexes that a major upgrade has yet to rebuild}
                   dropped_parameters: {type: array, items: {type: string}, description: Parameters that the agent has left out or limited}
                   proxy_hba_gaps:
@@ -428,6 +437,7 @@ paths:
                           unkept_wal_directory: {type: string, nullable: true, description: The target of pg_wal that a new copy would not use}
                           former_client_ca: {type: string, nullable: true, description: The former ssl_ca_file with other CAs}
                   has_webhook: {type: boolean}
+                  has_source_secrets: {type: boolean}
                   debian_warning: {type: string, description: Debian's tools have the data directory registered under another major version}
                   vip:
                     type: object
@@ -583,7 +593,8 @@ paths:
               properties:
                 candidate: {type: string}
                 leader: {type: string, description: 'Turns the request into a switchover'}
-                primary_is_off: {type: boolean, description: 'States that the former primary cannot accept writes; adds the candidate to the failsafe key'}
+                primary_is_off: {type: boolean, description: 'States that the former primary cannot accept writes; removes the record of a primary in maintenance mode, and adds the candidate to the failsafe key'}
+                discard_newer_commits: {type: boolean, description: 'Promotes the candidate without catching up from other standbys, which are rewound; always so without strict_failover'}
             example: {candidate: postgresql1}
       responses:
         '400': {$ref: '#/components/responses/BadBody'}
@@ -643,6 +654,14 @@ paths:
         '401': {$ref: '#/components/responses/NoPassword'}
         '403': {$ref: '#/components/responses/NotAllowed'}
         '202': {description: The cycle is scheduled}
+  /wakeup:
+    post:
+      tags: [operations]
+      summary: Starts an HA cycle now; sent to its standbys by a new leader that runs Python Patroni 5
+      responses:
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '200': {description: The cycle is scheduled}
   /pgbouncer:
     post:
       tags: [operations]
@@ -743,6 +762,7 @@ paths:
                 repository: {type: string, description: 'restore: use only this further repository'}
                 confirmed: {type: boolean, description: 'restore: replace the data without waiting for the action `confirm`'}
                 no_rollback: {type: boolean, description: 'restore: proceed although the present state is not in the repository'}
+                commit_alone: {type: boolean, description: 'restore: suspend strict mode from the restore until a standby streams'}
                 check: {type: boolean, description: 'upgrade, switch: only look for obstacles'}
                 keep: {type: string, description: 'upgrade: the standby that stays on the old version'}
                 what: {type: string, enum: [passwords, certificates, authority], description: 'rotate: the secrets to replace'}
@@ -778,7 +798,8 @@ paths:
               type: object
               required: [action]
               properties:
-                action: {type: string, enum: [finish, rollback, confirm, decline]}
+                action: {type: string, enum: [finish, rollback, confirm, decline, commit_alone]}
+                commit_alone: {type: boolean, description: 'confirm, rollback: suspend strict mode from the replacement of the data until a standby streams'}
                 id: {type: string, description: The request is refused unless the operation has this ID}
             example: {action: finish}
       responses:
@@ -822,13 +843,15 @@ paths:
                   backup_error: {type: string, nullable: true, description: Why the last attempt has failed}
                   checked_at: {type: string, format: date-time, nullable: true, description: When the leader last listed the repository}
                   windows: {type: array, items: {$ref: '#/components/schemas/Window'}, description: 'The last four, oldest first'}
-                  last_verification: {type: object, nullable: true, description: '`id`, `member`, `at`, `seconds` and `error`'}
+                  last_verification: {type: object, nullable: true, description: '`id`, `member`, `at`, `seconds` and `error`, and if known `backup` and `last_commit`'}
                   verification_overdue: {type: boolean}
                   stopped: {type: boolean, description: The section was removed without `patronictl backup disable`}
                   archive_lag_seconds: {type: integer, nullable: true, description: The age of the oldest completed segment that the repository lacks; null if unknown}
                   archive_lacks: {type: string, nullable: true, description: That segment at the last measurement}
                   archive_failing: {type: boolean}
-                  running: {type: object, nullable: true, description: '`id`, `job` (`full`, `diff`, `kept` or `verify`), `keep`, `member`, `marker` and `activity`'}
+                  expiry_suspended: {type: boolean, description: 'No backup expires, because the stanza had older ones and no retention is set'}
+                  foreign_timeline: {type: integer, nullable: true, description: A timeline in the repository that a restore could take for that of the cluster}
+                  running: {type: object, nullable: true, description: '`id`, `job` (`full`, `diff`, `kept` or `verify`), `keep`, `backup`, `member`, `marker` and `activity`'}
                   problems: {type: object, additionalProperties: {type: string}, description: 'Why a member cannot use the repository, by name'}
                   repositories: {type: object, additionalProperties: {type: object}, description: 'The same fields for each further repository, by name'}
         '503': {$ref: '#/components/responses/NoStore'}
@@ -957,7 +980,7 @@ paths:
   /parcel:
     post:
       tags: [operations]
-      summary: A piece of the upgraded catalog; requested from the leader by a standby in an upgrade
+      summary: A piece of an upgrade's catalog or of a restore's new WAL; requested by a standby
       requestBody:
         required: true
         content:
@@ -1154,7 +1177,7 @@ components:
     NotAllowed: {description: 'The client address or the origin is not allowed, or a client certificate is required'}
     SlowBody: {description: 'The body did not arrive in time, or before newer bodies needed its memory'}
     NoLength: {description: 'Content-Length is missing'}
-    LargeBody: {description: 'The body is larger than 4 MiB, or has more than 100,000 values'}
+    LargeBody: {description: 'The body is larger than restapi.max_request_body_size (4 MiB), or has more than 100,000 values'}
   schemas:
     Backup:
       type: object

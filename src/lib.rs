@@ -45,7 +45,7 @@ mod memory_dcs;
 mod test_settings;
 
 /// The Patroni version that this program is compatible with. Other members, tools and monitoring branch on it.
-pub const PATRONI_VERSION: &str = "4.1.6";
+pub const PATRONI_VERSION: &str = "5.0.0";
 
 /// The version of this implementation, shown next to [`PATRONI_VERSION`].
 pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -165,8 +165,7 @@ fn main() -> ExitCode {
         return ExitCode::from(patroni::actors::incidents::WebhookTest::parse_from(std::env::args_os().skip(1)).run());
     }
     if first == "rollout" {
-        let ended = dcs::kubernetes::Rollout::parse_from(std::env::args_os().skip(1)).run(|state| eprintln!("{state}"));
-        return ended.map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS);
+        return rollout();
     }
     if first == "health" {
         let arguments = HealthArguments::parse_from(std::env::args_os().skip(1));
@@ -219,6 +218,23 @@ fn beside_the_agent(arguments: &Arguments) -> Option<u8> {
         return Some(setup::generate_config(file, text_variables(), arguments.dsn.as_deref()));
     }
     None
+}
+
+fn rollout() -> ExitCode {
+    let arguments = dcs::kubernetes::Rollout::parse_from(std::env::args_os().skip(1));
+    let ended = arguments.run(
+        |state| eprintln!("{state}"),
+        |release, stored, now| {
+            patroni::membership::chart_tls::files(release, stored, now).map_err(std::io::Error::other)
+        },
+    );
+    match ended {
+        Ok(output) => {
+            output.iter().for_each(|line| println!("{line}"));
+            ExitCode::SUCCESS
+        }
+        Err(error) => fail(&error.to_string()),
+    }
 }
 
 fn fail(reason: &str) -> ExitCode {

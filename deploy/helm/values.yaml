@@ -52,6 +52,8 @@ backup:
   # A secret whose key `secrets` has lines such as repo1-cipher-pass=..., repo1-s3-key=... and repo1-s3-key-secret=...
   existingSecret: ""
   encrypt: true
+  # A new, empty cluster waits until the repository has answered that the stanza has no backups. false skips the check.
+  checkRepository: true
   # Further pgBackRest options, without secrets.
   options: {}
   schedule:
@@ -67,7 +69,7 @@ backup:
 # Where a new cluster gets its data from, instead of initdb. An existing cluster ignores these, so they can stay set.
 fromBackup:
   # After the loss of this cluster: restore the latest data from `backup`, and keep archiving there. The former cluster
-  # must be gone for good. This excludes the other values, except `timeline`.
+  # must be gone for good. This excludes the other values, except `timeline` and `force`.
   continue: false
   # For a copy of another cluster: its repository and stanza, and a secret and options as for `backup`.
   repo: ""
@@ -80,6 +82,9 @@ fromBackup:
   backup: ""
   # 0: the highest timeline.
   timeline: 0
+  # Restore a `timeline` that a later `continue` has superseded, and continue although the stanza's leader still shows
+  # signs of life. Pass it with --set for one installation, and never keep it in a file of values.
+  force: false
 
 # A database that a new cluster creates, and its owner. The secret RELEASE-app has the password and the connection strings.
 application:
@@ -106,8 +111,12 @@ passwords:
   # Empty: the chart generates one.
   existingSecret: ""
 
+# TLS for PostgreSQL and the REST API.
 tls:
-  # A secret with the keys tls.crt, tls.key and ca.crt, for PostgreSQL and the REST API. Empty: no TLS.
+  # Generate a CA and a certificate in the secret RELEASE-generated-tls. Unset: a new cluster gets them, and an existing
+  # one stays as it is. Argo CD and `helm template` cannot tell these apart, so with them unset means no TLS.
+  generate: null
+  # A secret with the keys tls.crt, tls.key and ca.crt, which is used instead.
   existingSecret: ""
   # Refuse PostgreSQL connections without TLS. To add TLS to a running cluster, upgrade with false first.
   required: true
@@ -118,7 +127,8 @@ networkPolicy:
   # Who may connect to PostgreSQL. The default is every pod in the namespace.
   clients:
   - podSelector: {}
-  # Who may connect to the REST API, which also serves the metrics and /ui.
+  # Who may connect to the REST API, which also serves the metrics and /ui. Unless `clients` is empty, so may the
+  # pods of the namespace that have the label RELEASE-connect: "true".
   restApi: []
 
 spread:

@@ -5,7 +5,7 @@
 # The manifests are those of ../kubernetes, once for each group.
 #
 # To rename the cluster, replace "demo" here, in all subdirectories, and in ../kubernetes.
-# To add a worker, copy worker-2, change its group number, list the directory here, and add the patches for its services.
+# To add a worker, copy worker-2, change its group number, and list the directory here.
 # To use another database, set PATRONI_CITUS_DATABASE for all groups before the cluster is created.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
@@ -20,32 +20,3 @@ images:
 - name: patroni
   newName: patroni-citus
   newTag: latest
-# The Endpoints of group 1 are `demo-1-config`, `demo-1-sync` and `demo-1-failover`, and their services need the same names.
-patches:
-- target: {kind: Service, name: demo-config-0}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-0-config"}]'
-- target: {kind: Service, name: demo-sync-0}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-0-sync"}]'
-- target: {kind: Service, name: demo-failover-0}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-0-failover"}]'
-- target: {kind: Service, name: demo-config-1}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-1-config"}]'
-- target: {kind: Service, name: demo-sync-1}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-1-sync"}]'
-- target: {kind: Service, name: demo-failover-1}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-1-failover"}]'
-- target: {kind: Service, name: demo-config-2}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-2-config"}]'
-- target: {kind: Service, name: demo-sync-2}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-2-sync"}]'
-- target: {kind: Service, name: demo-failover-2}
-  options: {allowNameChange: true}
-  patch: '[{"op": "replace", "path": "/metadata/name", "value": "demo-2-failover"}]'

@@ -1,4 +1,5 @@
-# Replaces outdated pods one at a time, while all other members are ready, and the leader last.
+# Replaces outdated pods one at a time, while all other members are ready, and the leader last. Also creates the services
+# without which Kubernetes removes the Endpoints with the cluster's state.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -19,6 +20,9 @@ rules:
   verbs: [list, delete]
 - apiGroups: [""]
   resources: [pods/eviction]
+  verbs: [create]
+- apiGroups: [""]
+  resources: [services]
   verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -63,7 +67,7 @@ spec:
         securityContext:
           allowPrivilegeEscalation: false
           capabilities: {drop: [ALL]}
-        command: [patroni, rollout, $(NAMESPACE)]
+        command: [patroni, rollout, $(NAMESPACE), --state-services]
         args: [demo]
         env:
         - name: NAMESPACE

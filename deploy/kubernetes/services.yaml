@@ -1,4 +1,5 @@
-# Deleting a service deletes its Endpoints, which hold the cluster's state. Keep the services as long as the volumes.
+# The Endpoints demo-config, demo-sync and demo-failover hold the cluster's state, and are deleted with the services of
+# these names. Do not add those here: the pod of rollout.yaml creates them, so that `kubectl delete -k` keeps them.
 #
 # demo: the primary. It has no selector: the leader writes its own address into the Endpoints of this name.
 # (With ConfigMaps add the selector of demo-replicas with `role: primary`.)
@@ -41,33 +42,6 @@ spec:
     port: 5432
   - name: patroni
     port: 8008
----
-# demo-config: without a service of this name Kubernetes removes the Endpoints that hold the configuration.
-apiVersion: v1
-kind: Service
-metadata:
-  name: demo-config
-  labels: {application: patroni, cluster-name: demo}
-spec:
-  clusterIP: None
----
-# demo-sync: the same for the list of synchronous standbys.
-apiVersion: v1
-kind: Service
-metadata:
-  name: demo-sync
-  labels: {application: patroni, cluster-name: demo}
-spec:
-  clusterIP: None
----
-# demo-failover: the same for a scheduled switchover.
-apiVersion: v1
-kind: Service
-metadata:
-  name: demo-failover
-  labels: {application: patroni, cluster-name: demo}
-spec:
-  clusterIP: None
 ---
 # Draining nodes evicts one member at a time.
 apiVersion: policy/v1

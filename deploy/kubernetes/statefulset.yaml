@@ -129,10 +129,12 @@ data:
         loop_wait: 2
         retry_timeout: 4
         failsafe_mode: true
+        strict_failover: true
         synchronous_mode: quorum
         synchronous_mode_strict: true
         synchronous_mode_strict_placeholder: true
         maximum_lag_on_failover: 1048576
+        durable_subscriptions: true
         postgresql:
           use_pg_rewind: true
           use_slots: true

@@ -333,3 +333,25 @@ tests:
             exp_annotations:
               summary: PostgreSQL of the reporting member four (a) is not running
               description: The other members do not depend on it. See `patroni_postgres_state` and the member's log.
+  - interval: 30s
+    input_series:
+      - {series: 'patroni_version{scope="a",name="one"}', values: '1x10 stale'}
+      - {series: 'patroni_version{scope="b",name="two"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: PatroniNoTargets}
+      - eval_time: 12m
+        alertname: PatroniNoTargets
+        exp_alerts:
+          - exp_labels: {severity: critical, scope: a}
+            exp_annotations:
+              summary: Prometheus scrapes no member of a
+              description: &no_targets >-
+                No other alert covers the cluster. If its hosts were replaced, put the present output of
+                `patronictl dsn --prometheus` into the configuration.
+  - interval: 30s
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: PatroniNoTargets
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: Prometheus scrapes no member, description: *no_targets}

@@ -10,6 +10,18 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has no leader"
           description: No member accepts writes. `patronictl list` and the members' logs show which members could take over and why none has.
+      - alert: PatroniNoTargets
+        # Without a target, no other rule can fire. The first part also finds one cluster among several.
+        expr: >-
+          (count by (scope) (present_over_time(patroni_version[1h])) unless count by (scope) (patroni_version))
+          or absent_over_time(patroni_version[1h])
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus scrapes no member{{ with $labels.scope }} of {{ . }}{{ end }}"
+          description: >-
+            No other alert covers the cluster. If its hosts were replaced, put the present output of
+            `patronictl dsn --prometheus` into the configuration.
       - alert: PatroniTwoPrimaries
         expr: sum by (scope) (patroni_primary) > 1
         for: 30s

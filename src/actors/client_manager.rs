@@ -47,6 +47,11 @@ pub struct AskHbaGaps;
 #[rtype(result = "Option<LoadedRules>")]
 pub struct AskLoadedRules;
 
+/// Asks whether this standby's server refuses new logins.
+#[derive(Debug, Message)]
+#[rtype(result = "bool")]
+pub struct TryLogin;
+
 /// The agent is exiting. Completes when the pools are resumed and the proxy knows, or after a few seconds.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -168,6 +173,19 @@ impl Handler<AskLoadedRules> for ClientManager {
         self.start_thread();
         let clients = self.clients.clone();
         Box::pin(async move { clients?.loaded_rules().await })
+    }
+}
+
+impl Handler<TryLogin> for ClientManager {
+    type Result = ResponseFuture<bool>;
+
+    fn handle(&mut self, _: TryLogin, _: &mut Self::Context) -> Self::Result {
+        self.start_thread();
+        let clients = self.clients.clone();
+        Box::pin(async move {
+            let Some(clients) = clients else { return false };
+            clients.refuses_logins().await
+        })
     }
 }
 

@@ -60,6 +60,8 @@ pub enum StoreWrite {
     /// The `config` key; compare-and-swap if a revision is given.
     Config(Map<String, Value>, Option<Revision>),
     Failsafe(Map<String, Value>),
+    /// The `timeline` key, by compare-and-swap.
+    Timeline(Box<crate::cluster::TimelineState>),
     /// The `operation` key, by compare-and-swap.
     Operation(Box<Operation>),
     /// The `membership` key, by compare-and-swap.
@@ -76,6 +78,7 @@ impl StoreWrite {
             }
             Self::Config(data, expect) => within(time_limit, dcs.write_config(data, *expect, time_limit)).await,
             Self::Failsafe(members) => within(time_limit, dcs.write_failsafe(members, time_limit)).await,
+            Self::Timeline(state) => within(time_limit, dcs.write_timeline(state, time_limit)).await.map(drop),
             Self::Operation(operation) => {
                 within(time_limit, dcs.write_operation(operation, time_limit)).await.map(drop)
             }
@@ -386,7 +389,7 @@ pub(super) async fn execute(dcs: &dyn Dcs, command: Command, time_limit: Duratio
             plain(within(time_limit, dcs.write_config(&data, expect, time_limit)).await)
         }
         Command::WriteFailover { leader, candidate, site, scheduled_at, expect } => {
-            let request = FailoverRequest { leader, candidate, site, scheduled_at };
+            let request = FailoverRequest { leader, candidate, site, scheduled_at, ..FailoverRequest::default() };
             plain(within(time_limit, dcs.write_failover(&request, expect, time_limit)).await)
         }
         Command::WriteSync(state) => {

@@ -99,9 +99,10 @@ impl Pass {
         }
     }
 
-    /// Advances the logical slots of a standby in one background task. While it runs, only the newest plan is queued.
+    /// Advances the logical slots of a standby, or alters the subscriptions of a primary, in one background task. While it
+    /// runs, only the newest plan is queued.
     fn advance(pass: &Rc<Self>, plan: SlotPlan) {
-        let due = !plan.primary && plan.logical().next().is_some();
+        let due = if plan.primary { plan.durable_subscriptions } else { plan.logical().next().is_some() };
         pass.pending.replace(due.then_some(plan));
         if !due || pass.advancing.replace(true) {
             return;

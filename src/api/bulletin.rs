@@ -3,7 +3,7 @@
 use super::facts::long_checkpoint;
 use super::{Facts, Snapshot};
 use crate::client_config::Certificates;
-use crate::cluster::{Cluster, Operation, PgState, Role};
+use crate::cluster::{Cluster, MemberTags, Operation, PgState, Role};
 use crate::reports::bulletin::{Bulletin, Listed};
 use crate::types::Mono;
 use std::sync::Arc;
@@ -46,9 +46,16 @@ pub fn bulletin(snapshot: &Arc<Snapshot>, has_left_recovery: bool, now: Mono) ->
         is_running,
         serves_reads: is_replica && !facts.noloadbalance() && facts.replication_fault().is_none(),
         lag: knows_lag.then(|| facts.leader_position().ahead_of(facts.replayed())),
+        position: facts.status.as_ref().map(|it| it.replay_lsn.filter(|_| it.in_recovery).unwrap_or(it.position())),
+        is_unfed: is_replica
+            && facts.replication_state() != Some("streaming")
+            && !MemberTags(settings.tags.clone()).nostream(),
+        refuses_logins: false,
+        ttl_ms: u64::try_from(global.ttl.as_millis()).ok(),
         is_paused: global.pause,
         // In failsafe mode, the primary keeps running although its lock has expired.
         is_locked: current.filter(|_| !facts.failsafe_active()).map(|cluster| !cluster.is_unlocked()),
+        is_in_failsafe: facts.failsafe_active(),
         leader: current.and_then(|cluster| cluster.leader_name()).map(ToString::to_string),
         former_leader: current.filter(|it| global.pause && it.is_unlocked()).and_then(|it| former_leader(it)),
         holds_clients: operation.is_some_and(Operation::holds_clients),

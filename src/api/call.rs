@@ -2,14 +2,12 @@
 
 use super::Reply;
 use super::uploads::{UploadError, Uploads};
+use crate::config::settings::RestApi;
 use crate::config::yaml::MAX_DEPTH;
 use actix_web::http::header::CONTENT_LENGTH;
 use actix_web::{HttpRequest, web};
 use serde_json::{Map, Value};
-use std::time::Duration;
 
-/// Maximum body size. A cluster's configuration is far smaller.
-const BODY_LIMIT: usize = 4 << 20;
 /// A parsed value takes about a hundred bytes, however short its text is.
 const MAX_VALUES: usize = 100_000;
 const EVICTED: &str = "Too many large request bodies are arriving at once; send this request again";
@@ -67,7 +65,7 @@ pub(super) async fn read_json(
     payload: web::Payload,
     uploads: &Uploads,
     body: Body,
-    timeout: Duration,
+    restapi: &RestApi,
 ) -> Result<Map<String, Value>, Box<Reply>> {
     let Some(length) = request.headers().get(CONTENT_LENGTH) else {
         return if body == Body::Optional { Ok(Map::new()) } else { Err(Box::new(Reply::error(411))) };
@@ -77,10 +75,10 @@ pub(super) async fn read_json(
     if length == 0 && body == Body::Optional {
         return Ok(Map::new());
     }
-    if length > BODY_LIMIT {
+    if length > restapi.max_request_body_size as usize {
         return Err(Box::new(Reply::error(413)));
     }
-    let bytes = match tokio::time::timeout(timeout, uploads.read(payload, length)).await {
+    let bytes = match tokio::time::timeout(restapi.request_timeout, uploads.read(payload, length)).await {
         Ok(Ok(bytes)) => bytes,
         Ok(Err(UploadError::Broken)) => return Err(Box::new(Reply::error(400))),
         Ok(Err(UploadError::Evicted)) => return Err(Box::new(Reply::explained(408, EVICTED))),

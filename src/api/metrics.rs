@@ -31,6 +31,17 @@ pub fn render(facts: &Facts) -> String {
     page.text
 }
 
+/// The series that exists only with TLS.
+#[must_use]
+pub fn render_certificate(facts: &Facts, expiry: Option<Wall>) -> String {
+    let mut page = Page::new(facts);
+    if let Some(expiry) = expiry {
+        let help = "Expiry of the REST API's certificate as Unix time in seconds.";
+        page.gauge("patroni_restapi_certificate_expiry", help, expiry.as_second());
+    }
+    page.text
+}
+
 impl Page {
     fn new(facts: &Facts) -> Self {
         let settings = &facts.snapshot.settings;
@@ -108,6 +119,12 @@ fn cluster(page: &mut Page, facts: &Facts) {
     page.gauge("patroni_cluster_unlocked", help, u8::from(unlocked));
     let help = "1 while failsafe mode keeps the primary running without the DCS, else 0.";
     page.gauge("patroni_failsafe_mode_is_active", help, u8::from(facts.failsafe_active()));
+    let mode = facts.snapshot.settings.global.failsafe_mode;
+    page.gauge("patroni_failsafe_mode_enabled", "1 if the setting failsafe_mode is on, else 0.", u8::from(mode));
+    let map = facts.snapshot.cluster.as_ref().and_then(|(c, _)| c.failsafe.as_ref());
+    let member = map.is_some_and(|map| map.contains_key(&facts.snapshot.settings.name));
+    let help = "1 if the failsafe key in the DCS lists this member, else 0.";
+    page.gauge("patroni_failsafe_member", help, u8::from(member));
     let help = "Timeline ID of PostgreSQL; 0 if it is unknown.";
     page.gauge("patroni_postgres_timeline", help, facts.timeline().unwrap_or_default());
     let help = "Time of the last successful DCS read as Unix time in seconds; 0 before the first.";
@@ -123,9 +140,11 @@ fn cluster(page: &mut Page, facts: &Facts) {
     let value = facts.state().map_or(-1, |state| i16::from(state as u8));
     let help = "State of PostgreSQL as a code: 5 is running, -1 is running but not responding.";
     page.series("patroni_postgres_state", help, "gauge", &comment, value);
+    let help = "Effective failover_priority tag; a member with 0 or less is never promoted automatically.";
+    page.gauge("patroni_failover_priority", help, facts.failover_priority());
 }
 
-/// Series that Patroni 4.1 does not have.
+/// Series that Patroni does not have.
 fn own(page: &mut Page, facts: &Facts) {
     let lease = facts.snapshot.lease_until.map_or(0.0, |until| until.since(facts.now).as_secs_f64());
     let help = "Seconds until this member's leader lease expires; 0 if it is not the leader.";
@@ -133,15 +152,6 @@ fn own(page: &mut Page, facts: &Facts) {
     let age = facts.now.since(facts.snapshot.cycle_started).as_secs_f64();
     page.gauge("patroni_ha_cycle_age_seconds", "Seconds since the start of the last HA cycle.", age);
     page.gauge("patroni_log_queue_size", "Number of log records queued for writing.", facts.snapshot.log_queue.0);
-    // From Patroni's next version. They follow the 4.1 series, whose order stays unchanged.
-    let mode = facts.snapshot.settings.global.failsafe_mode;
-    page.gauge("patroni_failsafe_mode_enabled", "1 if the setting failsafe_mode is on, else 0.", u8::from(mode));
-    let map = facts.snapshot.cluster.as_ref().and_then(|(c, _)| c.failsafe.as_ref());
-    let member = map.is_some_and(|map| map.contains_key(&facts.snapshot.settings.name));
-    let help = "1 if the failsafe key in the DCS lists this member, else 0.";
-    page.gauge("patroni_failsafe_member", help, u8::from(member));
-    let help = "Effective failover_priority tag; a member with 0 or less is never promoted automatically.";
-    page.gauge("patroni_failover_priority", help, facts.failover_priority());
     let fault = |wanted| u8::from(facts.replication_fault() == Some(wanted));
     let help = "1 if this standby has diverged from the cluster's timeline history, else 0.";
     page.gauge("patroni_replication_diverged", help, fault(ReplicationFault::Diverged));

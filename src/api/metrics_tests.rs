@@ -90,7 +90,7 @@ fn the_manual_names_all_series_of_our_own() {
     let golden = without_help(include_str!("../../tests/system/api/golden/metrics_leader.txt"));
     let mut facts = leader();
     let settings = &mut Arc::make_mut(&mut facts.snapshot).settings;
-    Arc::make_mut(settings).citus = Some(Citus { group: 0, database: "postgres".to_owned() });
+    Arc::make_mut(settings).citus = Some(Citus { group: 0, databases: vec!["postgres".to_owned()] });
     Arc::make_mut(settings).vip.address = Some([10, 0, 0, 100].into());
     let mut own = without_help(&render(&facts)).split_off(golden.len());
     let settings = &mut Arc::make_mut(&mut facts.snapshot).settings;

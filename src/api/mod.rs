@@ -51,6 +51,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use ui::history::{Event, History, Latest};
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum ParcelKind {
+    /// The catalog archive.
+    Upgrade,
+    /// The WAL of the prepared timeline.
+    Restore,
+}
+
 /// The handlers' interface to the agent. Implemented with actor addresses, and by a fake in tests.
 #[async_trait]
 pub trait Gateway: Send + Sync {
@@ -97,6 +105,9 @@ pub trait Gateway: Send + Sync {
     /// The pg_hba rules that the server may have loaded. `None` if the agent does not respond.
     async fn loaded_rules(&self) -> Option<LoadedRules>;
 
+    /// Tries a new login on a standby. Whether the server is full or broken.
+    async fn refuses_logins(&self) -> bool;
+
     /// The sessions of the session port. `None` if the proxy does not respond.
     async fn sessions(&self, listing: Listing) -> Option<Vec<SessionInfo>>;
 
@@ -108,6 +119,9 @@ pub trait Gateway: Send + Sync {
 
     /// Writes the `failsafe` key.
     async fn write_failsafe(&self, members: indexmap::IndexMap<String, String>) -> Result<(), DcsError>;
+
+    /// Writes the `timeline` key by compare-and-swap.
+    async fn write_timeline(&self, state: crate::cluster::TimelineState) -> Result<(), DcsError>;
 
     /// Writes the `config` key.
     async fn write_config(&self, data: Map<String, Value>, expect: Option<Revision>) -> Result<(), DcsError>;
@@ -130,8 +144,8 @@ pub trait Gateway: Send + Sync {
     /// Commits a marker on this primary, and waits until it is archived.
     async fn mark_archive(&self) -> Result<ArchiveMark, String>;
 
-    /// The piece of an upgrade's catalog archive that starts at `offset`.
-    async fn read_catalog_archive(&self, offset: u64) -> Result<Vec<u8>, String>;
+    /// The piece of a parcel that starts at `offset`.
+    async fn read_parcel(&self, kind: ParcelKind, offset: u64) -> Result<Vec<u8>, String>;
 
     /// Schedules a reload of the local configuration (POST /reload, SIGHUP).
     fn reload(&self);

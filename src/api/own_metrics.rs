@@ -77,9 +77,10 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
 /// unbounded number of series.
-const ENDPOINTS: [&str; 49] = [
+const ENDPOINTS: [&str; 50] = [
     "targets",
     "wake",
+    "wakeup",
     "incidents",
     "join",
     "probe",

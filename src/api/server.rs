@@ -55,7 +55,9 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
     let failed = |e: std::io::Error| ApiError::Server(e.to_string());
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>().map_err(failed)?;
     let allowlist = Allowlist::new(gateway.clock().clone());
+    let (tls, tls_in_force) = watch::channel(Tls { acceptor, generation: 0 });
     let app = App {
+        tls: tls_in_force.clone(),
         ui: Collector::new(Arc::clone(&gateway)),
         gateway,
         allowlist,
@@ -67,7 +69,6 @@ pub fn start(settings: &Settings, gateway: Arc<dyn Gateway>) -> Result<ServerHan
         shortage::runtime(tokio::runtime::Builder::new_current_thread().max_blocking_threads(2)).map_err(failed)?;
     let (stop, stopping) = watch::channel(Stop::No);
     let (end, ended) = watch::channel(());
-    let (tls, tls_in_force) = watch::channel(Tls { acceptor, generation: 0 });
     let thread = std::thread::Builder::new()
         .name("restapi".to_owned())
         .spawn(move || {

@@ -1,7 +1,7 @@
 //! Builds the status that `/patroni` and the health checks return, and that members read in the leader race.
 
 use super::Facts;
-use crate::cluster::{ReplicationConnection, ScheduleTime};
+use crate::cluster::{MemberTags, ReplicationConnection, ScheduleTime};
 use crate::config::settings::SynchronousMode;
 use crate::reports::{AgentInfo, MemberStatus, Progress, ReplicationRow, Xlog};
 use serde_json::json;
@@ -54,6 +54,17 @@ pub fn status(facts: &Facts) -> MemberStatus {
     };
     add_election_fields(&mut status, facts);
     status
+}
+
+/// Python Patroni does not know `disk_full`, and would leave the lock to this member for its site or its priority. It
+/// still gets the position, and so the vote.
+pub fn for_python_member(status: &mut MemberStatus) {
+    if status.disk_full == Some(true) {
+        status.site = None;
+        if let Some(tags) = status.tags.as_mut().filter(|tags| MemberTags((*tags).clone()).failover_priority() > 1) {
+            tags.insert("failover_priority".to_owned(), 1.into());
+        }
+    }
 }
 
 /// A flag that is not set is absent.

@@ -63,7 +63,7 @@ fn a_leader_shows_all_its_fields_in_order() {
             r#""sync_priority": 0}], "pause": true, "dcs_last_seen": 1780027200, "tags": {"zone": "eu", "#,
             r#""nofailover": false, "failover_priority": "1"}, "database_system_identifier": "7123456789012345678", "#,
             r#""pending_restart": true, "pending_restart_reason": {"max_connections": {"old_value": "100", "#,
-            r#""new_value": "200"}}, "patroni": {"version": "4.1.6", "scope": "batman", "name": "a"}, "#,
+            r#""new_value": "200"}}, "patroni": {"version": "5.0.0", "scope": "batman", "name": "a"}, "#,
             r#""scheduled_restart": {"schedule": "2026-05-29T05:00:00+00:00", "restart_pending": true}, "#,
             r#""watchdog_failed": true, "logger_queue_size": 3, "logger_records_lost": 1}"#
         )
@@ -100,7 +100,7 @@ fn a_standby_shows_its_positions() {
             r#""replayed_timestamp": "2026-05-29 06:32:31+02:00", "paused": false}, "timeline": 2, "#,
             r#""replication_state": "streaming", "dcs_last_seen": 1780027200, "#,
             r#""database_system_identifier": "7123456789012345678", "#,
-            r#""patroni": {"version": "4.1.6", "scope": "batman", "name": "b"}}"#
+            r#""patroni": {"version": "5.0.0", "scope": "batman", "name": "b"}}"#
         )
     );
 }
@@ -127,7 +127,7 @@ fn a_server_that_does_not_respond_is_unknown() {
         concat!(
             r#"{"state": "stopped", "role": "demoted", "cluster_unlocked": true, "dcs_last_seen": 1780027200, "#,
             r#""database_system_identifier": "7123456789012345678", "#,
-            r#""patroni": {"version": "4.1.6", "scope": "batman", "name": "b"}}"#
+            r#""patroni": {"version": "5.0.0", "scope": "batman", "name": "b"}}"#
         )
     );
 }
@@ -180,4 +180,15 @@ fn a_view_of_the_cluster_counts_for_ttl() {
     assert_eq!(at(30).get("cluster_unlocked"), Some(&json!(true)));
     assert_eq!(at(29)["dcs_last_seen"], json!(1_780_027_200));
     assert_eq!(at(3000)["dcs_last_seen"], json!(1_780_027_200));
+}
+
+#[test]
+fn a_python_member_sees_no_reason_to_prefer_a_full_disk() {
+    for (disk_full, priority, shown) in [(true, 9, (None, 1)), (true, 0, (None, 0)), (false, 9, (Some("east"), 9))] {
+        let tags = serde_json::json!({"failover_priority": priority}).as_object().cloned();
+        let (disk_full, site) = (disk_full.then_some(true), Some("east".to_owned()));
+        let mut status = MemberStatus { disk_full, site, tags, ..MemberStatus::default() };
+        for_python_member(&mut status);
+        assert_eq!((status.site.as_deref(), status.tags.unwrap()["failover_priority"].as_i64().unwrap()), shown);
+    }
 }

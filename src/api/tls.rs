@@ -16,6 +16,14 @@ pub struct Tls {
     pub generation: u64,
 }
 
+impl Tls {
+    /// When the certificate in use expires. Its file may already hold a newer one.
+    #[must_use]
+    pub fn expiry(&self) -> Option<crate::types::Wall> {
+        crate::net::tls::ends_at(self.acceptor.as_ref()?.context().certificate()?).ok()?
+    }
+}
+
 /// The TLS details of an established connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Secured {

@@ -27,6 +27,8 @@ const PROMOTION_POLL: Duration = Duration::from_millis(10);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(30);
 /// The shortest time between two lines that only renew a bulletin.
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(250);
+/// How often a standby tries a login while it is watched. TLS hides from a proxy that its clients are refused.
+const LOGIN_CHECK: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Default)]
 struct Line {
@@ -101,6 +103,7 @@ impl Watchers {
 /// Renders a line for each change, and when half of the validity of the last one has passed.
 async fn publish(gateway: Arc<dyn Gateway>, lines: watch::Sender<Line>) {
     let (clock, mut snapshots) = (gateway.clock(), gateway.snapshots());
+    let (refusals, mut refuses_logins) = watch::channel(false);
     let publishing = async {
         drop(snapshots.wait_for(|now| now.knows_role()).await);
         let (mut last, mut due) = (Bulletin::default(), clock.mono());
@@ -109,8 +112,13 @@ async fn publish(gateway: Arc<dyn Gateway>, lines: watch::Sender<Line>) {
             let is_promoting = snapshot.lease_until > Some(clock.mono()) && snapshot.server.role == Role::Promoted;
             let is_promoted = is_promoting && has_left_recovery(&*gateway, &snapshot, &last).await;
             let now = clock.mono();
-            let new = bulletin(&snapshot, is_promoted, now);
-            let is_news = now >= due || new != Bulletin { valid_ms: new.valid_ms, lag: new.lag, ..last.clone() };
+            let new = Bulletin {
+                refuses_logins: *refuses_logins.borrow_and_update(),
+                ..bulletin(&snapshot, is_promoted, now)
+            };
+            let position = if new.is_unfed { last.position } else { new.position };
+            let is_news =
+                now >= due || new != Bulletin { valid_ms: new.valid_ms, lag: new.lag, position, ..last.clone() };
             if is_news {
                 due = now + (Duration::from_millis(new.valid_ms) / 2).max(SHORTEST_RENEWAL);
             }
@@ -123,6 +131,7 @@ async fn publish(gateway: Arc<dyn Gateway>, lines: watch::Sender<Line>) {
             let next = checkpoint.unwrap_or(due).min(due).since(now);
             tokio::select! {
                 Ok(()) = snapshots.changed() => {}
+                Ok(()) = refuses_logins.changed() => {}
                 () = sleep(if is_promoting && !is_promoted { PROMOTION_POLL } else { next }) => {}
             }
         }
@@ -130,6 +139,15 @@ async fn publish(gateway: Arc<dyn Gateway>, lines: watch::Sender<Line>) {
     tokio::select! {
         () = lines.closed() => {}
         () = publishing => {}
+        () = check_logins(&*gateway, refusals) => {}
+    }
+}
+
+async fn check_logins(gateway: &dyn Gateway, refusals: watch::Sender<bool>) {
+    loop {
+        sleep(LOGIN_CHECK).await;
+        let is_standby = gateway.snapshot().server.role == Role::Replica;
+        refusals.send_replace(is_standby && gateway.refuses_logins().await);
     }
 }
 

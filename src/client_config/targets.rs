@@ -21,12 +21,18 @@ fn endpoints(cluster: &Cluster) -> BTreeMap<&str, (String, String)> {
 /// The response to GET /targets, in the format of Prometheus's HTTP service discovery.
 #[must_use]
 pub fn targets(cluster: &Cluster, scope: &str) -> Vec<Value> {
-    let target = |(name, (scheme, address)): (&str, (String, String))| {
-        let role = if cluster.is_reporting(name) { "reporting" } else { "standby" };
-        json!({"targets": [address], "labels": {"__scheme__": scheme, "__meta_patroni_scope": scope,
-            "__meta_patroni_name": name, "__meta_patroni_role": role}})
+    let entry = |(name, (scheme, address)): (&str, (String, String))| {
+        target((&scheme, &address), scope, name, cluster.is_reporting(name))
     };
-    endpoints(cluster).into_iter().map(target).collect()
+    endpoints(cluster).into_iter().map(entry).collect()
+}
+
+/// One member of that response.
+#[must_use]
+pub fn target((scheme, address): (&str, &str), scope: &str, name: &str, is_reporting: bool) -> Value {
+    let role = if is_reporting { "reporting" } else { "standby" };
+    json!({"targets": [address], "labels": {"__scheme__": scheme, "__meta_patroni_scope": scope,
+        "__meta_patroni_name": name, "__meta_patroni_role": role}})
 }
 
 /// A part of prometheus.yml that asks every member for the targets. Prometheus merges the equal responses.

@@ -2,10 +2,12 @@
 //! proxy on the application's host (`connect`).
 //!
 //! The first two derive their routes from the agent's snapshots. The proxy is a separate process. A thread of the agent supervises
-//! it and manages PgBouncer; it exists only once one of the two is configured, or a proxy has asked for the pg_hba rules.
+//! it and manages PgBouncer; it exists only once one of the two is configured, or another proxy has asked about the server.
 
 mod access;
+mod choice;
 pub mod connect;
+mod knowledge;
 mod local_server;
 mod metrics;
 mod pgbouncer;
@@ -221,6 +223,11 @@ impl Clients {
     /// The pg_hba rules that this member's server may have loaded. The caller sets the deadline.
     pub async fn loaded_rules(&self) -> Option<LoadedRules> {
         self.server_rules.get().await
+    }
+
+    /// Tries a new login on a standby. Whether the server is full or broken.
+    pub async fn refuses_logins(&self) -> bool {
+        self.server_rules.refuses_logins().await
     }
 
     /// Pauses this member's pools and holds its sessions because `leader` is about to stop. They continue without a

@@ -3,9 +3,10 @@
 //! While the DCS names a running primary, the agent's view is enough. Otherwise members are polled with GET /leader, because
 //! a changed member key wakes no cycle, the DCS may be unreachable, and Python Patroni announces nothing.
 
+use super::knowledge::Knowledge;
 use super::remote;
 use super::report::Report;
-use super::routes::{Knowledge, Routes};
+use super::routes::Routes;
 use super::view::{ClientSettings, Handover, Input};
 use crate::clock::Clock;
 use crate::net::{HttpClient, HttpRequest};

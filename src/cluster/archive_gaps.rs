@@ -101,7 +101,7 @@ impl Primary<'_> {
         }
         let lines = &self.history.lines;
         let is_ancestor = lines.iter().any(|line| line.timeline == before.next.timeline);
-        let is_restored = lines.last().is_some_and(|line| line.is_recovery_target());
+        let is_restored = lines.last().is_some_and(|line| line.is_restore());
         // A standby that never followed the last primary can have more of the parent timeline than that one had.
         let from = if is_ancestor || is_restored { before.next } else { before.fork.unwrap_or(before.next) };
         let mut gaps = Vec::new();

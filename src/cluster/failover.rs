@@ -23,6 +23,31 @@ pub enum SwitchoverState {
     Interrupted,
 }
 
+/// What a manual failover under `strict_failover` does with the commits that only other standbys have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewerCommits {
+    /// The candidate catches up. A standby from which it cannot keeps its data.
+    #[default]
+    Keep,
+    /// The candidate is promoted as it is, and the other standbys are rewound.
+    Discard,
+}
+
+impl NewerCommits {
+    /// The flag in the `failover` key and in the body of POST /failover.
+    pub const FLAG: &str = "discard_newer_commits";
+
+    /// Reads the flag from such an object.
+    #[must_use]
+    pub fn of(fields: &serde_json::Map<String, Value>) -> Self {
+        if fields.get(Self::FLAG) == Some(&Value::Bool(true)) { Self::Discard } else { Self::Keep }
+    }
+
+    fn are_kept(&self) -> bool {
+        *self == Self::Keep
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Failover {
     pub revision: Revision,
@@ -36,6 +61,8 @@ pub struct Failover {
     pub scheduled_at: Option<Wall>,
     /// `scheduled_at` as written, including the time zone.
     pub scheduled_text: Option<String>,
+    #[serde(default, skip_serializing_if = "NewerCommits::are_kept")]
+    pub newer_commits: NewerCommits,
 }
 
 impl Failover {
@@ -73,6 +100,7 @@ impl Failover {
             candidate,
             scheduled_at: scheduled_at.and_then(Result::ok),
             scheduled_text,
+            newer_commits: NewerCommits::of(&fields),
         }
     }
 
@@ -89,17 +117,20 @@ impl Failover {
         candidate: Option<&str>,
         site: Option<&str>,
         scheduled_at: Option<&str>,
+        newer_commits: NewerCommits,
     ) -> String {
         let parts = [("leader", leader), ("member", candidate), ("site", site), ("scheduled_at", scheduled_at)];
         let given = parts.into_iter().filter_map(|(name, value)| {
             value.filter(|v| !v.is_empty()).map(|v| (name.to_owned(), Value::String(v.to_owned())))
         });
-        compact(&Value::Object(given.collect()))
+        let flag = (!newer_commits.are_kept()).then(|| (NewerCommits::FLAG.to_owned(), Value::Bool(true)));
+        compact(&Value::Object(given.chain(flag).collect()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::NewerCommits::{Discard, Keep};
     use super::*;
 
     fn parse(value: &str) -> (Option<String>, Option<String>, Option<String>) {
@@ -142,12 +173,15 @@ mod tests {
     #[test]
     fn requests_are_written_as_patroni_does() {
         assert_eq!(
-            Failover::to_json(Some("a"), Some("b"), None, Some("2026-01-14T10:09:57+00:00")),
+            Failover::to_json(Some("a"), Some("b"), None, Some("2026-01-14T10:09:57+00:00"), Keep),
             r#"{"leader":"a","member":"b","scheduled_at":"2026-01-14T10:09:57+00:00"}"#
         );
-        assert_eq!(Failover::to_json(None, Some("b"), None, None), r#"{"member":"b"}"#);
-        assert_eq!(Failover::to_json(None, Some(""), None, None), "{}");
-        let to_site = Failover::to_json(Some("a"), None, Some("west"), None);
+        assert_eq!(Failover::to_json(None, Some("b"), None, None, Keep), r#"{"member":"b"}"#);
+        let discarding = Failover::to_json(None, Some("b"), None, None, Discard);
+        assert_eq!(discarding, r#"{"member":"b","discard_newer_commits":true}"#);
+        assert_eq!(Failover::parse(Revision(1), discarding.as_bytes()).newer_commits, Discard);
+        assert_eq!(Failover::to_json(None, Some(""), None, None, Keep), "{}");
+        let to_site = Failover::to_json(Some("a"), None, Some("west"), None, Keep);
         assert_eq!(to_site, r#"{"leader":"a","site":"west"}"#);
         assert_eq!(Failover::parse(Revision(1), to_site.as_bytes()).site.as_deref(), Some("west"));
         assert_eq!(Failover::parse(Revision(1), br#"{"member":"b","site":"west"}"#).site, None);
@@ -161,7 +195,7 @@ mod tests {
 
         #[test]
         fn what_is_written_reads_the_same(leader in "\\PC{0,9}", candidate in "\\PC{0,9}") {
-            let written = Failover::to_json(Some(&leader), Some(&candidate), None, None);
+            let written = Failover::to_json(Some(&leader), Some(&candidate), None, None, Keep);
             let read = Failover::parse(Revision(0), written.as_bytes());
             proptest::prop_assert_eq!(read.leader.unwrap_or_default(), leader);
             proptest::prop_assert_eq!(read.candidate.unwrap_or_default(), candidate);

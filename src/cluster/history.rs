@@ -74,10 +74,19 @@ impl History {
 }
 
 impl HistoryLine {
+    /// The reason that the bootstrap method `from_backup` records. No operator has chosen to discard what followed.
+    pub const BOOTSTRAP: &str = "bootstrap from a backup";
+
     /// Whether a point-in-time recovery ended here, which only an operator starts.
     #[must_use]
     pub fn is_recovery_target(&self) -> bool {
         ["before ", "after ", "at restore point", "reached consistency"].iter().any(|it| self.reason.starts_with(it))
+    }
+
+    /// Whether any restore ended here.
+    #[must_use]
+    pub fn is_restore(&self) -> bool {
+        self.is_recovery_target() || self.reason == Self::BOOTSTRAP
     }
 
     fn from_row(row: &Value) -> Option<Self> {

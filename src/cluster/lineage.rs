@@ -1,6 +1,9 @@
 //! The cluster's timeline history, and a server's position relative to it.
 
-use super::{Cluster, History, NodeStatus, PeerStatus, PublishedTimeline, TimelineStart, TimelineState};
+use super::{
+    Cluster, ControlData, ControlState, History, NodeStatus, PeerStatus, PublishedTimeline, TimelineStart,
+    TimelineState,
+};
 use crate::types::{Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -30,7 +33,7 @@ impl WalEnd {
 }
 
 impl NodeStatus {
-    /// The end of the server's WAL. A standby without a WAL receiver reports its timeline only in `timeline_start`.
+    /// The end of the server's WAL. A standby that does not stream reports its timeline only in `timeline_start`.
     #[must_use]
     pub fn wal_end(&self) -> WalEnd {
         let (timeline, replayed) = match self.in_recovery {
@@ -75,6 +78,34 @@ impl SenderWal {
     pub fn end_of(&self, timeline: Timeline) -> Option<Lsn> {
         let mut ends = self.history.iter().copied().chain([(self.timeline, self.lsn)]);
         ends.find(|(own, _)| *own == timeline).map(|(_, lsn)| lsn)
+    }
+
+    /// Where its history leaves this timeline. `None`: that is not an ancestor of its own.
+    #[must_use]
+    pub fn fork_of(&self, parent: Timeline) -> Option<Fork> {
+        let mut lines = self.history.iter().copied().skip_while(|(timeline, _)| *timeline != parent);
+        let (_, lsn) = lines.next()?;
+        Some(Fork { parent, lsn, child: lines.next().map_or(self.timeline, |(timeline, _)| timeline) })
+    }
+}
+
+/// The point at which the cluster's history leaves a timeline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fork {
+    pub parent: Timeline,
+    pub lsn: Lsn,
+    pub child: Timeline,
+}
+
+impl Fork {
+    /// Whether the files of a stopped standby have no change from after the fork.
+    #[must_use]
+    pub fn is_ahead_of(self, control: &ControlData) -> bool {
+        let is_standby = matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery);
+        is_standby
+            && (Timeline(1)..=self.parent).contains(&control.min_recovery_timeline)
+            && (Lsn(1)..=self.lsn).contains(&control.min_recovery_lsn)
+            && control.checkpoint_lsn < self.lsn
     }
 }
 

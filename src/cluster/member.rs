@@ -159,6 +159,61 @@ impl ReplicationFault {
     }
 }
 
+/// Why a standby with [`ReplicationFault::MissingWal`] is not being copied again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyObstacle {
+    SettingOff,
+    Paused,
+    StandbyCluster,
+    CopiedRecently,
+    Synchronous,
+    NoPrimary,
+    /// The old data would have to be deleted first, because the disk has no room for a second copy.
+    NoRoom,
+    /// The same, because no replica method can write beside the old data.
+    NoBasebackup,
+    OtherGoesFirst,
+    /// The leader has not shown that it has all of the standby's data.
+    Unverified,
+}
+
+impl CopyObstacle {
+    /// The reason, and what the operator can do.
+    #[must_use]
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::SettingOff => {
+                "Run `patronictl reinit` for it, provide a restore_command, or set remove_data_directory_on_missing_wal."
+            }
+            Self::Paused => {
+                "It is not copied in maintenance mode. Run `patronictl resume`, or `patronictl reinit` for it."
+            }
+            Self::StandbyCluster => {
+                "A member of a standby cluster is not copied automatically. Run `patronictl reinit` for it."
+            }
+            Self::CopiedRecently => {
+                "It was copied less than an hour ago. Retain more WAL, and run `patronictl reinit` for it."
+            }
+            Self::Synchronous => "It is copied when the leader has removed it from the synchronous standbys.",
+            Self::NoPrimary => "It is copied when the cluster has a running primary.",
+            Self::NoRoom => {
+                "Its disk has no room for a second copy, and no other standby or backup can replace its data meanwhile. \
+                 Free some space and restart its agent, or run `patronictl reinit` for it, which deletes its data first."
+            }
+            Self::NoBasebackup => {
+                "Its replica methods must delete its data first, and no other standby or backup can replace that \
+                 meanwhile. Add basebackup to create_replica_methods, or run `patronictl reinit` for it."
+            }
+            Self::OtherGoesFirst => "It must delete its data first, and waits until another standby has been copied.",
+            Self::Unverified => {
+                "The leader has not shown that it has all data of this standby. Read its log before you run \
+                 `patronictl reinit` for it."
+            }
+        }
+    }
+}
+
 /// Why a restart is pending: the current and the new value of each parameter.
 pub type PendingRestart = IndexMap<String, PendingRestartValue>;
 
@@ -231,6 +286,9 @@ pub struct MemberData {
     /// Why the standby cannot follow the leader. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_fault: Option<ReplicationFault>,
+    /// Why a standby with missing WAL is not being copied. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_obstacle: Option<CopyObstacle>,
     /// The data centre or zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<String>,
@@ -240,6 +298,9 @@ pub struct MemberData {
     /// `Some(true)` if the agent writes the `timeline` key before a promotion. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserves_timelines: Option<bool>,
+    /// `Some(true)` if the agent maintains its record in `unfenced` of that key. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records_unfenced: Option<bool>,
     /// The holder of the lock asks the voters to detach and to respond with this number. It differs in each takeover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ballot: Option<u64>,
@@ -255,6 +316,9 @@ pub struct MemberData {
     /// `Some(true)` while its replay is held back by that delay. Python Patroni ignores this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaits_delay: Option<bool>,
+    /// `Some(true)` while its data is newer than that delay because of a repair. Python Patroni ignores this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delay_ended: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

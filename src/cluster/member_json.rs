@@ -53,14 +53,17 @@ impl MemberData {
             guard: typed(get("guard")),
             short_leases: get("short_leases").is_some_and(truth).then_some(true),
             replication_fault: typed(get("replication_fault")),
+            copy_obstacle: typed(get("copy_obstacle")),
             site: text(get("site")),
             raft_address: text(get("raft_address")),
             reserves_timelines: get("reserves_timelines").is_some_and(truth).then_some(true),
+            records_unfenced: get("records_unfenced").is_some_and(truth).then_some(true),
             ballot: typed(get("ballot")),
             archive: typed(get("archive")),
             logical_slots: typed(get("logical_slots")).unwrap_or_default(),
             delayed: get("delayed").is_some_and(truth).then_some(true),
             awaits_delay: get("awaits_delay").is_some_and(truth).then_some(true),
+            delay_ended: get("delay_ended").is_some_and(truth).then_some(true),
         }
     }
 

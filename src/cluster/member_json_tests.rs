@@ -46,11 +46,14 @@ fn full() -> MemberData {
         archive: None,
         logical_slots: Default::default(),
         replication_fault: None,
+        copy_obstacle: None,
         site: None,
         raft_address: None,
         reserves_timelines: None,
+        records_unfenced: None,
         delayed: None,
         awaits_delay: None,
+        delay_ended: None,
     }
 }
 
@@ -125,6 +128,7 @@ const KEYS: &[&str] = &[
     "site",
     "raft_address",
     "reserves_timelines",
+    "records_unfenced",
     "ballot",
     "archive",
 ];

@@ -57,6 +57,9 @@ pub struct Membership {
     /// The removed hosts that may still have the key of the present authority.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub exposed_authority: BTreeSet<String>,
+    /// The removed hosts that may have the backup secrets of that time. Each has its key, which tells it from a namesake.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub exposed_backups: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -87,10 +90,11 @@ pub struct Enrolled {
     pub sealed: Option<String>,
     /// The last [`Membership::version`] that is in effect on it.
     pub applied: u64,
-    /// The last [`super::Cluster::generation`] that it has had. `None` if its settings keep it from confirming commits.
+    /// `None` if its settings keep it from confirming commits. Empty until it has streamed or led, and from then on the
+    /// system identifier of that data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirms: Option<String>,
-    /// During its removal: it no longer has the passwords and the authority's key.
+    /// During its removal: it no longer has the passwords, the authority's key and the backup secrets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_erased: bool,
 }
@@ -183,6 +187,11 @@ impl Ports {
 
 impl Enrolled {
     #[must_use]
+    pub fn has_had_data(&self) -> bool {
+        self.confirms.as_ref().is_some_and(|data| !data.is_empty())
+    }
+
+    #[must_use]
     pub fn is_witness(&self) -> bool {
         self.ports.postgres.is_none()
     }
@@ -267,6 +276,7 @@ impl Membership {
         entry.certificates().for_each(|certificate| self.revoke(certificate, now));
         if !entry.is_witness() && !entry.has_erased {
             self.exposed_passwords.insert(name.to_owned());
+            self.exposed_backups.insert(name.to_owned(), entry.certificate.key.clone());
             self.exposed_authority.extend(self.authority.as_ref().map(|_| name.to_owned()));
         }
     }

@@ -18,6 +18,7 @@ mod json_text;
 mod keys;
 mod lineage;
 mod load;
+pub mod local_slots;
 mod logical_slots;
 mod member;
 mod member_id;
@@ -45,19 +46,19 @@ mod view;
 
 pub use conn_url::conn_kwargs;
 pub use dynamic::Modes;
-pub use failover::{Failover, SwitchoverState};
+pub use failover::{Failover, NewerCommits, SwitchoverState};
 pub use guard::GuardState;
 pub use history::{History, HistoryLine};
 pub use json::compact as compact_json;
 pub use json_text::json_text;
 pub use keys::Keys;
-pub use lineage::{Branch, Lineage, SenderWal, TimelineOrigin, WalEnd, WalPosition};
+pub use lineage::{Branch, Fork, Lineage, SenderWal, TimelineOrigin, WalEnd, WalPosition};
 pub use load::{Groups, RawKey, groups_from_keys};
 pub use logical_slots::{
     CopyState, LogicalPlan, LogicalSlot, SlotCopies, SlotDefinition, SlotEntry, SlotRecord, SlotState,
 };
 pub use member::{
-    Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
+    CopyObstacle, Member, MemberData, MemberTags, PendingRestart, PendingRestartValue, PgState, ReplicationFault, Role,
     ScheduledRestartData,
 };
 pub use member_id::MemberId;
@@ -72,11 +73,11 @@ pub use peer::{PeerStatus, WAL_PAGE};
 pub use schedule::ScheduleTime;
 pub use slot::{SlotCopy, SlotPlan, SlotProof, SlotReport, WantedSlot};
 pub use slot_kind::SlotKind;
-pub use slot_name::slot_name;
+pub use slot_name::{is_table_sync_slot, slot_name};
 pub use status::{Confirmed, Status};
 pub use strict::STRICT_FROM;
 pub use sync::SyncState;
-pub use timeline::{PublishedTimeline, TimelineState};
+pub use timeline::{PublishedTimeline, TimelineState, UnfencedServer};
 pub use upgrade_files::{Milestone, RestoreDirectory, SavedRestore, SavedSwitch, SavedUpgrade, UpgradeFiles};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
 

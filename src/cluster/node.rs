@@ -81,6 +81,9 @@ pub struct NodeStatus {
     /// A primary's logical slots, with `keep_logical_slots`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logical_slots: Vec<super::LogicalSlot>,
+    /// The slots of the tables that a primary's subscribers synchronize for the first time, unless they are ignored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub table_sync_slots: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,7 +180,7 @@ impl NodeStatus {
 pub struct WalReceiver {
     /// `status`: "streaming", "starting", ...
     pub status: String,
-    /// `received_tli`.
+    /// `received_tli` while it streams, otherwise 0.
     pub timeline: Timeline,
     /// `slot_name`.
     pub slot_name: Option<String>,
@@ -389,7 +392,7 @@ pub struct Upstream {
     pub conn: indexmap::IndexMap<String, String>,
     /// The slot on the upstream server, if any.
     pub slot: Option<String>,
-    /// `restore_command` and `archive_cleanup_command` from the `standby_cluster` section.
+    /// Recovery parameters that override the local ones, such as `restore_command` of the `standby_cluster` section.
     pub recovery: indexmap::IndexMap<String, String>,
     /// Whether it is a member of this cluster.
     pub is_member: bool,

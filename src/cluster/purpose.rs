@@ -2,8 +2,8 @@
 //! `membership` key, from which its tags, its vote and its place in failsafe mode are derived.
 
 use super::Cluster;
-use crate::config::parameters::{is_controlled, is_recovery};
-use crate::types::quantity::parse_int;
+use crate::config::parameters::{check_name, is_controlled, is_recovery};
+use crate::types::quantity::parse_seconds;
 use crate::types::secrets;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -60,8 +60,9 @@ impl MemberRole {
 /// # Errors
 /// What is expected instead.
 pub fn parse_delay(text: &str) -> Result<u64, &'static str> {
-    let seconds = parse_int(text, Some("s")).and_then(|seconds| u64::try_from(seconds).ok());
-    seconds.filter(|seconds| *seconds <= MAX_DELAY).ok_or("the delay must be from 0 to 24d, such as 30min or 1h")
+    parse_seconds(text)
+        .filter(|seconds| *seconds <= MAX_DELAY)
+        .ok_or("the delay must be from 0 to 24d, such as 30min or 1h")
 }
 
 impl Purpose {
@@ -83,6 +84,16 @@ impl Purpose {
             };
         }
         Self { role, delay: change.delay.unwrap_or(kept_delay), parameters }
+    }
+
+    /// Like [`Self::with`], for a request. A name that an earlier version has stored does not prevent other changes.
+    ///
+    /// # Errors
+    /// Why the change is refused, with the remedy.
+    pub fn changed(&self, change: &PurposeChange) -> Result<Self, String> {
+        change.parameters.iter().filter(|(_, value)| value.is_some()).try_for_each(|(name, _)| check_name(name))?;
+        let changed = self.with(change);
+        changed.check().map(|()| changed)
     }
 
     /// # Errors
@@ -131,6 +142,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_delay_can_be_given_in_minutes() {
+        for (text, seconds) in
+            [("30m", Some(1800)), ("30min", Some(1800)), ("2000ms", Some(2)), ("m", None), ("-1m", None)]
+        {
+            assert_eq!(parse_delay(text).ok(), seconds, "{text}");
+        }
+    }
+
+    #[test]
     fn a_change_keeps_what_it_does_not_name() {
         let set = |name: &str, value: Option<&str>| PurposeChange {
             parameters: [(name.to_owned(), value.map(str::to_owned))].into(),
@@ -150,9 +170,13 @@ mod tests {
             (set("SSL", Some("off")), "by the agent"),
             (set("archive_command", Some("x")), "secret"),
             (set("a = 1\nb", Some("x")), "only letters"),
+            (set("pg_stat_statements.track.utility", Some("off")), "at most one dot"),
             (set("search_path", Some("a\nb")), "several lines"),
         ] {
-            assert!(delayed.with(&change).check().unwrap_err().contains(reason), "{change:?}");
+            assert!(delayed.changed(&change).unwrap_err().contains(reason), "{change:?}");
         }
+        let stored = delayed.with(&set("a.b.c", Some("1")));
+        assert!(stored.changed(&set("jit", Some("off"))).is_ok());
+        assert_eq!(stored.changed(&set("a.b.c", None)), Ok(delayed));
     }
 }

@@ -30,6 +30,12 @@ impl Member {
         self.data.role == Some(Role::Primary)
     }
 
+    /// Only this implementation publishes `reserves_timelines`.
+    #[must_use]
+    pub fn runs_python(&self) -> bool {
+        self.data.reserves_timelines != Some(true)
+    }
+
     /// Whether the member has the `clonefrom` tag and a `conn_url`.
     #[must_use]
     pub fn clonefrom(&self) -> bool {

@@ -38,6 +38,9 @@ pub struct SlotPlan {
     /// Present with `keep_logical_slots`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Box<LogicalPlan>>,
+    /// The primary makes the commits of its subscriptions wait for the synchronous standbys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub durable_subscriptions: bool,
 }
 
 /// Where a standby checks whether its logical slots are safe to use.
@@ -71,6 +74,8 @@ pub struct SlotCopy {
     pub name: String,
     /// The content of the slot's state file.
     pub state: Vec<u8>,
+    /// The files that its decoding needs: the path below `pg_logical`, and the content.
+    pub files: Vec<(String, Vec<u8>)>,
 }
 
 impl WantedSlot {

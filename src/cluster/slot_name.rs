@@ -1,4 +1,4 @@
-//! The replication slot of a member.
+//! The names of replication slots.
 
 /// Derives a slot name from a member name. It is lower-cased, `-` and `.` become `_`, and any other character outside
 /// `[a-z0-9_]` becomes `u` plus its code point in at least four decimal digits. The result is truncated to 63 bytes.
@@ -15,6 +15,17 @@ pub fn slot_name(member: &str) -> String {
     }
     name.truncate(63);
     name
+}
+
+/// Whether this is PostgreSQL's slot for a subscriber's first synchronization of a table (14 and later):
+/// `pg_<subscription>_sync_<table>_<system>`. It is inactive while the rows are copied, and the subscriber drops it.
+#[must_use]
+pub fn is_table_sync_slot(name: &str) -> bool {
+    let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+    match name.split('_').collect::<Vec<_>>().as_slice() {
+        ["pg", subscription, "sync", table, system] => [subscription, table, system].into_iter().all(|n| number(n)),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! The `timeline` key: the cluster's timeline and the numbers that promotions have reserved. Python Patroni ignores
-//! this key.
+//! The `timeline` key: the cluster's timeline, the numbers that promotions have reserved, and what an election must know
+//! of servers whose member keys have expired. Python Patroni ignores this key.
 
-use super::{Revision, TimelineStart};
-use crate::types::{Lsn, Timeline};
+use super::{Cluster, Revision, TimelineStart};
+use crate::config::DynamicConfig;
+use crate::types::{Lsn, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -40,6 +41,41 @@ pub struct TimelineState {
     /// The members that ran as a primary after a promotion outside an election, with that timeline.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub promoted_by_hand: BTreeMap<String, Timeline>,
+    /// The standbys from which the candidate of a manual failover could not catch up, with the timeline that it began.
+    /// They keep their data as long as they are on an earlier one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ahead_of_candidate: BTreeMap<String, Timeline>,
+    /// The members whose servers may accept writes without a fence. This does not depend on `system_id`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unfenced: BTreeMap<String, UnfencedServer>,
+    /// The `conn_url` of each member, in a cluster without a `membership` key. This does not depend on `system_id`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub servers: BTreeMap<String, String>,
+}
+
+/// A primary in maintenance mode. Nothing stops it when its lease expires.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UnfencedServer {
+    pub conn_url: String,
+    /// When it was recorded. This also makes each write a change, which gives the key a new version on Kubernetes.
+    pub since: Wall,
+}
+
+impl Cluster {
+    /// A member other than the holder of the lock that may accept writes without a fence. No server may become a
+    /// primary beside it.
+    #[must_use]
+    pub fn unfenced_primary(&self, global: &DynamicConfig) -> Option<&str> {
+        let holder = self.leader_name().map(|name| name.as_str());
+        self.timeline_state.unfenced_beside(holder, global)
+    }
+
+    /// The `timeline` key after the operator has stated that no such member runs. `None`: it records none.
+    #[must_use]
+    pub fn timeline_key_without_unfenced(&self) -> Option<TimelineState> {
+        let state = &self.timeline_state;
+        (!state.unfenced.is_empty()).then(|| TimelineState { unfenced: BTreeMap::new(), ..state.clone() })
+    }
 }
 
 /// A primary's timeline.
@@ -65,6 +101,13 @@ impl TimelineState {
     #[must_use]
     pub fn parse(revision: Revision, value: &[u8]) -> Self {
         Self { revision: Some(revision), ..serde_json::from_slice(value).unwrap_or_default() }
+    }
+
+    /// The first member in `unfenced` other than this one, if the settings make that count.
+    #[must_use]
+    pub fn unfenced_beside(&self, member: Option<&str>, global: &DynamicConfig) -> Option<&str> {
+        let mut names = self.unfenced.keys().map(String::as_str);
+        names.find(|name| global.has_strict_failover() && Some(*name) != member)
     }
 
     #[must_use]

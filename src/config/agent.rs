@@ -148,19 +148,25 @@ impl Config {
     }
 
     /// Applies a dynamic configuration and returns whether anything changed. An invalid value is replaced by its
-    /// default or the nearest bound, with a warning.
+    /// default or the nearest bound, and the mask of GET /config by the former value, each with a warning.
     ///
     /// # Errors
     /// The resulting settings are invalid. The previous ones stay in effect.
     pub fn set_dynamic(&mut self, dynamic: &Map<String, Value>) -> Result<bool, ConfigError> {
-        if patch::same(&self.dynamic, dynamic) {
+        let mut dynamic = dynamic.clone();
+        let explain = |key| format!("{key} holds the mask of GET /config, which is not applied; see patronictl doctor");
+        let masks: Warnings =
+            super::masked::keep_former(&mut dynamic, &self.dynamic).into_iter().map(explain).collect();
+        let is_known = masks.iter().all(|warning| self.given.contains(warning));
+        let is_same = patch::same(&self.dynamic, &dynamic);
+        if is_same && is_known {
             return Ok(false);
         }
-        let (settings, warnings) = build::settings(&self.local, dynamic, self.stores)?;
-        self.dynamic = Arc::new(dynamic.clone());
+        let (settings, warnings) = build::settings(&self.local, &dynamic, self.stores)?;
+        self.dynamic = Arc::new(dynamic);
         self.adopt(settings);
-        self.warn(warnings);
-        Ok(true)
+        self.warn([warnings, masks].concat());
+        Ok(!is_same)
     }
 
     /// Sets a site that was found at startup.

@@ -39,7 +39,7 @@ pub(super) fn settings(
     protection::check(&root);
     let scope = root.text("scope").unwrap_or_default();
     let pg = root.section("postgresql");
-    let restapi = root.section("restapi");
+    let (restapi, citus) = (root.section("restapi"), root.section("citus"));
     let placeholder = root.raw(STRICT_PLACEHOLDER.name).map(|_| root.flag(STRICT_PLACEHOLDER.name));
     let global = global::read(dynamic, &pg, placeholder, &mut warnings);
     root.section("tags").name_misread();
@@ -63,7 +63,7 @@ pub(super) fn settings(
         restapi: sections::restapi(&restapi),
         store: store?,
         bootstrap: postgresql::bootstrap(&root.section("bootstrap")),
-        citus: sections::citus(&root.section("citus")),
+        citus: sections::citus(&citus).inspect_err(|remedy| citus.fail(remedy)).unwrap_or_default(),
         watchdog: sections::watchdog(&root.section("watchdog")),
         log: sections::log(&root.section("log")),
         proxy: clients::proxy(&root.section("proxy")),

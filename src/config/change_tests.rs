@@ -48,7 +48,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
             let (store, new_store) = (&EtcdSettings::of(&before.store), &EtcdSettings::of(&after.store));
             differing!(words, store, new_store, EtcdSettings {
                 "agent": hosts https use_proxies srv srv_suffix;
-                "reload": cacert cert key authentication;
+                "reload": cacert cert key verify authentication;
             });
         }
         ("kubernetes", "kubernetes") => {
@@ -207,6 +207,8 @@ fn beside(key: &str) -> Value {
         "ctl.authentication.username" | "ctl.authentication.password" => {
             json!({"ctl": {"authentication": {"username": "u", "password": "p"}}})
         }
+        "citus.databases" => json!({"citus": {"group": 0, "databases": ["near"]}}),
+        key if key.starts_with("citus.") => json!({"citus": {"group": 0, "database": "near"}}),
         "etcd3.username" | "etcd3.password" => json!({"etcd3": {"username": "u", "password": "p"}}),
         "etcd3.cacert" | "etcd3.cert" | "etcd3.key" => json!({"etcd3": {"protocol": "https", "cert": "/c"}}),
         "restapi.keyfile" | "restapi.verify_client" | "restapi.ciphers" => json!({"restapi": {"certfile": "/c"}}),

@@ -398,9 +398,9 @@ fn bootstrap_dcs_can_be_the_dynamic_configuration() {
 #[test]
 fn keys_that_are_not_obeyed_are_named_once() {
     let (mut config, warnings) =
-        with(json!({"citus": {"group": 1}, "thread_pool_size": 7, "bootstrap": {"method": "m", "m": {"command": "x"}, "users": {"a": 1}}}))
+        with(json!({"thread_pool_size": 7, "bootstrap": {"method": "m", "m": {"command": "x"}, "users": {"a": 1}}}))
             .unwrap();
-    for wanted in ["citus needs a group", "thread_pool_size has no effect", "User creation is not be"] {
+    for wanted in ["thread_pool_size has no effect", "User creation is not be"] {
         assert_eq!(warnings.iter().filter(|line| line.starts_with(wanted)).count(), 1, "{warnings:?}");
     }
     assert_eq!(config.set_dynamic(&map(json!({"failsafe_mode": true}))), Ok(true));

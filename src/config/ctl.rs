@@ -88,7 +88,8 @@ impl CtlConfig {
         let ctl = sections::ctl(&root.section("ctl"), &root.section("restapi"));
         let scope = root.text("scope");
         let namespace = root.text_or_default("namespace");
-        let citus = sections::citus(&root.section("citus"));
+        let ignore = |remedy: &&str| root.warn(format!("citus is ignored: {remedy}"));
+        let citus = sections::citus(&root.section("citus")).inspect_err(ignore).unwrap_or_default();
         let errors = problems.errors.into_inner();
         if !errors.is_empty() {
             return Err(ConfigError::Invalid(errors));

@@ -41,7 +41,9 @@ fn dynamic_values_have_defaults_and_bounds() {
         (json!({"synchronous_mode": "on"}), |g| g.synchronous_mode = SynchronousMode::On),
         (json!({"synchronous_mode": "Quorum"}), |g| g.synchronous_mode = SynchronousMode::Quorum),
         (json!({"synchronous_mode": "maybe"}), |_| {}),
-        (json!({"synchronous_mode_strict": 1}), |g| (g.synchronous_mode_strict, g.strict_is_unset) = (true, false)),
+        (json!({"synchronous_mode_strict": 1}), |g| {
+            (g.synchronous_mode_strict, g.strict_placeholder, g.strict_is_unset) = (true, true, false)
+        }),
         (json!({"synchronous_node_count": 0}), |_| {}),
         (json!({"synchronous_node_count": 2}), |g| g.synchronous_node_count = 2),
         (json!({"failsafe_mode": true}), |g| g.failsafe_mode = true),

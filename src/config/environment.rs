@@ -185,7 +185,9 @@ fn names_a_field(text: &str) -> bool {
 }
 
 fn list(text: &str) -> Result<Value, String> {
-    if text.trim_start().starts_with('-') || text.contains('[') {
+    // The bracket of a quoted IPv6 address does not begin a list.
+    let is_quoted = text.contains("'[") || text.contains("\"[");
+    if text.trim_start().starts_with(['-', '[']) || text.contains('[') && !is_quoted {
         yaml_value(text)
     } else {
         yaml_value(&format!("[{text}]"))

@@ -56,6 +56,9 @@ fn variables_have_their_places_and_forms() {
         ("RAFT_PARTNER_ADDRS", "'a:1','b:2'", json!({"raft": {"partner_addrs": ["a:1", "b:2"]}})),
         ("FOO", "x", json!({})),
         ("CONSUL_USERNAME", "x", json!({})),
+        ("CITUS_DATABASES", "a,b", json!({"citus": {"databases": ["a", "b"]}})),
+        ("ETCD3_HOSTS", "'[::1]:1','[::2]:2'", json!({"etcd3": {"hosts": ["[::1]:1", "[::2]:2"]}})),
+        ("ETCD3_VERIFY_HOSTNAME", "off", json!({"etcd3": {"verify_hostname": false}})),
         ("CITUS_HOST", "x", json!({})),
         ("SCOPE", "", json!({})),
     ] {

@@ -38,6 +38,7 @@ pub(super) fn read(
     let stop_timeout = reader.integer("primary_stop_timeout");
     let use_slots = reader.use_slots().is_none_or(|value| parse_bool(value).unwrap_or(false));
     let synchronous_cross_site = reader.cross_site();
+    let synchronous_mode_strict = reader.switch("synchronous_mode_strict");
     let strict_placeholder = match dynamic.get(STRICT_PLACEHOLDER.name) {
         None | Some(Value::Null) => strict_placeholder,
         Some(_) => Some(reader.switch(STRICT_PLACEHOLDER.name)),
@@ -63,10 +64,12 @@ pub(super) fn read(
         check_timeline: reader.switch("check_timeline"),
         pause: reader.switch("pause"),
         failsafe_mode: reader.switch("failsafe_mode"),
+        strict_failover: reader.protection("strict_failover"),
         synchronous_mode: reader.synchronous_mode(),
-        synchronous_mode_strict: reader.switch("synchronous_mode_strict"),
+        synchronous_mode_strict,
         // `*` would accept a standby of any site.
-        strict_placeholder: strict_placeholder == Some(true) || synchronous_cross_site.is_exclusive(),
+        strict_placeholder: strict_placeholder.unwrap_or(synchronous_mode_strict)
+            || synchronous_cross_site.is_exclusive(),
         strict_is_unset: dynamic.get("synchronous_mode_strict").is_none_or(Value::is_null),
         placeholder_is_unset: strict_placeholder.is_none(),
         synchronous_cross_site,
@@ -83,7 +86,8 @@ pub(super) fn read(
         standby_cluster: reader.standby_cluster(),
         slots: reader.slots(),
         ignore_slots: reader.ignore_slots(),
-        keep_logical_slots: reader.keep_logical_slots(),
+        keep_logical_slots: reader.protection("keep_logical_slots"),
+        durable_subscriptions: reader.switch("durable_subscriptions"),
     }
 }
 
@@ -181,12 +185,11 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// An invalid value counts as on, so that a typo cannot drop a slot.
-    fn keep_logical_slots(&mut self) -> Option<bool> {
-        let value = self.dynamic.get("keep_logical_slots").filter(|value| !value.is_null())?;
+    /// A switch whose default depends on the cluster. An invalid value counts as on, so that a typo loses no data.
+    fn protection(&mut self, key: &str) -> Option<bool> {
+        let value = self.dynamic.get(key).filter(|value| !value.is_null())?;
         parse_bool(value).or_else(|| {
-            self.warnings
-                .push(format!("keep_logical_slots={} is not a boolean, defaulting to on", python::repr(value)));
+            self.warnings.push(format!("{key}={} is not a boolean, defaulting to on", python::repr(value)));
             Some(true)
         })
     }

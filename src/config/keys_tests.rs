@@ -254,3 +254,25 @@ fn sizes_of_thread_pools_have_no_effect() {
         assert!(warnings.contains(&format!("{key} has no effect")), "{warnings:?}");
     }
 }
+
+#[test]
+fn a_citus_section_takes_effect_or_stops_the_agent() {
+    use super::config_tests::{settings_with, with};
+    let databases = |section: serde_json::Value| settings_with(json!({"citus": section})).citus.map(|it| it.databases);
+    assert_eq!(databases(json!({"group": 0, "database": "a"})).unwrap(), ["a"]);
+    assert_eq!(databases(json!({"group": "1", "databases": ["b", "a", "b"]})).unwrap(), ["b", "a"]);
+    assert_eq!(databases(json!({"group": null, "database": ""})), None);
+    for section in [
+        json!({"group": 0}),
+        json!({"database": "a"}),
+        json!({"group": "x", "database": "a"}),
+        json!({"group": 1, "databases": []}),
+        json!({"group": 1, "databases": "a"}),
+        json!({"group": 1, "databases": ["a", ""]}),
+        json!({"group": 1, "database": "a", "databases": ["b"]}),
+        json!({"group": 1, "schemas": ["a"]}),
+    ] {
+        let refusal = with(json!({"citus": section})).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(refusal.contains("citus: set "), "{section}: {refusal}");
+    }
+}

@@ -243,7 +243,6 @@ fn the_bounds_of_the_manual_are_those_of_the_validator() {
     for (key, row) in rows() {
         let Some(wanted) = row.rule.wanted() else { continue };
         checked += 1;
-        let wanted = if key == "standby_cluster.port" { "from 1 to 65535".to_owned() } else { wanted };
         let values = &keys.get(&key).unwrap_or_else(|| panic!("{key} is not in the page")).values;
         assert!(
             values.starts_with(wanted.trim_end_matches(" s")),

@@ -84,7 +84,14 @@ impl Postgresql {
     /// Whether the server has `recovery_min_apply_delay` as a standby.
     #[must_use]
     pub fn is_delayed(&self) -> bool {
-        delay_ms(self.by_role.replica.as_ref().map_or(&self.recovery_conf, |own| &own.recovery_conf)) > 0
+        !self.delay().is_zero()
+    }
+
+    /// Its `recovery_min_apply_delay` as a standby.
+    #[must_use]
+    pub fn delay(&self) -> std::time::Duration {
+        let recovery = self.by_role.replica.as_ref().map_or(&self.recovery_conf, |own| &own.recovery_conf);
+        std::time::Duration::from_millis(delay_ms(recovery))
     }
 }
 

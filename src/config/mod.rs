@@ -21,6 +21,7 @@ mod known;
 mod layers;
 pub mod loose;
 pub mod masked;
+pub mod member_http;
 pub mod membership;
 mod options;
 pub mod parameters;

@@ -1,8 +1,9 @@
 //! PostgreSQL parameters: which ones the cluster controls, their bounds and defaults, and how the layers are merged.
 
-use super::loose::{parse_bool, parse_int};
+use super::loose::parse_int;
 use super::python;
 use crate::types::PgVersion;
+use crate::types::quantity::parse_server_bool;
 use indexmap::IndexMap;
 use serde_json::{Map, Value, json};
 
@@ -111,6 +112,48 @@ pub const RECOVERY_PARAMETERS: [&str; 18] = [
     "trigger_file",
 ];
 
+/// The sections of `postgresql` that hold server parameters, whose names may contain dots.
+pub const SECTIONS: [&str; 5] =
+    ["parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader", "recovery_conf"];
+
+/// Accepts the names that postgresql.conf can have. Any other would set another parameter, or keep the server from
+/// reading the file.
+///
+/// # Errors
+/// The name, escaped, and the rule.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
+    let is_word = |word: &str| word.starts_with(is_letter) && word.chars().all(|c| is_letter(c) || c.is_ascii_digit());
+    // The server skips white space around a name.
+    if name.trim_start_matches([' ', '\t', '\r', '\n']).trim_end_matches([' ', '\t', '\r']).splitn(2, '.').all(is_word)
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "\"{}\" is not the name of a parameter; use only letters, digits and underscores, at most one dot, and no \
+         digit at the start or after the dot",
+        name.escape_debug()
+    ))
+}
+
+/// Checks the names that a change of the dynamic configuration adds. A stored one must not prevent other changes.
+///
+/// # Errors
+/// See [`check_name`].
+pub fn check_new_names(before: &Map<String, Value>, after: &Map<String, Value>) -> Result<(), String> {
+    fn below<'d>(data: &'d Map<String, Value>, section: &str) -> Option<&'d Map<String, Value>> {
+        data.get("postgresql")?.get(section)?.as_object()
+    }
+    for section in SECTIONS {
+        for (name, _) in below(after, section).into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+            if below(before, section).is_none_or(|stored| !stored.contains_key(name)) {
+                check_name(name).map_err(|reason| format!("postgresql.{section}: {reason}"))?;
+            }
+        }
+    }
+    Ok(())
+}
+
 fn find(name: &str) -> Option<&'static Controlled> {
     CONTROLLED.iter().find(|parameter| parameter.name.eq_ignore_ascii_case(name))
 }
@@ -199,8 +242,8 @@ fn checked(parameter: &Controlled, value: &Value) -> Option<Value> {
     let accepted = || Some(value.clone());
     match parameter.check {
         Check::Never => None,
-        Check::True => parse_bool(value).filter(|flag| *flag).and_then(|_| accepted()),
-        Check::Boolean => parse_bool(value).and_then(|_| accepted()),
+        Check::True => parse_server_bool(&python::text(value)).filter(|flag| *flag).and_then(|_| accepted()),
+        Check::Boolean => parse_server_bool(&python::text(value)).and_then(|_| accepted()),
         Check::WalLevel => {
             let known =
                 |text: &str| ["hot_standby", "replica", "logical"].iter().any(|level| level.eq_ignore_ascii_case(text));
@@ -323,6 +366,22 @@ mod tests {
             );
             assert_eq!(warnings, if wanted.is_some() { vec![] } else { vec![text] }, "{name}");
         }
+    }
+
+    #[test]
+    fn a_name_is_what_the_file_of_the_server_can_have() {
+        for name in ["work_mem", "DateStyle", "pg_stat_statements.track_utility", "_a1._2", "größe.maß", " my.x "] {
+            assert_eq!(check_name(name), Ok(()), "{name}");
+        }
+        for name in
+            ["", "a.b.c", "my.bad name", "my.x = 1\nwork_mem", "my.x\n", "a.", ".a", "a.1", "1a.b", "a.b$", "a-b.c"]
+        {
+            assert!(check_name(name).is_err_and(|reason| !reason.contains('\n')), "{name}");
+        }
+        let with = |parameters| json!({"postgresql": {"parameters_replica": parameters}}).as_object().cloned().unwrap();
+        let stored = with(json!({"a.b.c": 1}));
+        assert!(check_new_names(&Map::new(), &stored).is_err());
+        assert_eq!(check_new_names(&stored, &with(json!({"a.b.c": 2, "a.b": 1, "a b": null}))), Ok(()));
     }
 
     #[test]

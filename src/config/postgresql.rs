@@ -1,9 +1,9 @@
 //! `postgresql` and `bootstrap` as typed settings.
 
 use super::keys::postgresql::USER;
-use super::loose::{Lines, Seconds, Text, Words};
+use super::loose::{Flag, Lines, Seconds, Text, Words};
 use super::options::{self, REFUSED_BY_BASEBACKUP, REFUSED_BY_INITDB, REFUSED_BY_REWIND};
-use super::parameters::{Parameters, canonical, is_recovery, spelled};
+use super::parameters::{Parameters, canonical, check_name, is_recovery, spelled};
 use super::python;
 use super::reader::Section;
 use super::roles;
@@ -104,6 +104,7 @@ pub(super) fn bootstrap(section: &Section<'_>) -> Option<Bootstrap> {
         pg_hba: lines(section, "pg_hba").unwrap_or_default(),
         post_bootstrap: section.text("post_bootstrap").or_else(|| section.text("post_init")),
         users,
+        skips_repository_check: section.get::<Flag>("check_repository").is_some_and(|flag| !flag.0),
     })
 }
 
@@ -135,6 +136,11 @@ fn name_bad_values(section: &Section<'_>, merged: &Parameters) {
     let given = section.section("parameters");
     for (name, value) in merged.entries().filter(|(_, value)| !value.is_null() && spelled(value).is_none()) {
         given.ignore(name, &format!("{} is not a valid parameter value", python::repr(value)));
+    }
+    for (name, _) in merged.entries().filter(|(_, value)| !value.is_null()) {
+        if let Err(reason) = check_name(name) {
+            given.ignore(&name.escape_debug().to_string(), &reason);
+        }
     }
 }
 

@@ -193,7 +193,6 @@ mod tests {
             (json!({"log": {"mode": 640}}), "0600 is used"),
             (json!({"log": {"type": "xml"}}), "log.type: 'xml' is not one of plain, json"),
             (json!({"log": {"traceback_level": "never"}}), "log.traceback_level"),
-            (json!({"citus": {"group": "x", "database": "d"}}), "citus needs a group"),
             (json!({"bootstrap": {"method": "restore"}}), "a bootstrap would fail"),
         ] {
             let (_, warnings) = with(changes.clone()).unwrap_or_else(|error| panic!("{changes}: {error}"));

@@ -107,6 +107,7 @@ mod tests {
             recovery_conf: indexmap::IndexMap::new(),
             pg_hba: Some(vec![rule.to_owned()]),
             pg_ident: None,
+            pg_hosts: None,
         };
         let settings = std::sync::Arc::new(settings(|it| {
             it.postgresql.pg_hba = Some(vec![LDAP.to_owned()]);

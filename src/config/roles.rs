@@ -16,11 +16,11 @@ pub(super) fn read(
     complete: impl Fn(&Parameters) -> (IndexMap<String, String>, IndexMap<String, String>),
 ) -> ByRole {
     let of = |role: &str| {
-        let keys = ["parameters", "pg_hba", "pg_ident"].map(|key| format!("{key}_{role}"));
+        let keys = ["parameters", "pg_hba", "pg_ident", "pg_hosts"].map(|key| format!("{key}_{role}"));
         if keys.iter().all(|key| section.raw(key).is_none()) {
             return None;
         }
-        let [parameters, hba, ident] = keys;
+        let [parameters, hba, ident, hosts] = keys;
         let (parameters, recovery_conf) = complete(&with_own(merged, &section.section(&parameters)));
         // As in Patroni, the list is replaced entirely. An empty list leaves the file unchanged.
         let lines = |key: &str, common: &Option<Vec<String>>| match section.get::<Lines>(key) {
@@ -28,7 +28,7 @@ pub(super) fn read(
             None => common.clone(),
         };
         let (pg_hba, pg_ident) = (lines(&hba, &common.pg_hba), lines(&ident, &common.pg_ident));
-        Some(RoleSettings { parameters, recovery_conf, pg_hba, pg_ident })
+        Some(RoleSettings { parameters, recovery_conf, pg_hba, pg_ident, pg_hosts: lines(&hosts, &common.pg_hosts) })
     };
     ByRole { primary: of("primary"), replica: of("replica"), standby_leader: of("standby_leader") }
 }

@@ -50,7 +50,7 @@ fn local_keys_of_a_role_take_the_place_of_dynamic_ones_entirely() {
             "pg_hba": ["common"],
             "pg_hba_primary": ["dynamic"],
             "pg_hba_replica": [],
-            "pg_ident_standby_leader": "one\ntwo",
+            "pg_ident_standby_leader": "one\ntwo", "pg_hosts_replica": ["h"],
         }),
     );
     assert_eq!(values(&roles, "work_mem"), [None, None, Some("1MB"), None]);
@@ -60,6 +60,7 @@ fn local_keys_of_a_role_take_the_place_of_dynamic_ones_entirely() {
     };
     assert_eq!(lines(|pg| &pg.pg_hba), ["local", "", "common", "common"]);
     assert_eq!(lines(|pg| &pg.pg_ident), ["", "", "one two", ""]);
+    assert_eq!(lines(|pg| &pg.pg_hosts), ["", "h", "", ""]);
 }
 
 #[test]

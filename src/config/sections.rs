@@ -6,7 +6,7 @@ use super::python;
 use super::reader::Section;
 use super::settings::{BasicAuth, Citus, Ctl, Log, RestApi, Secret, VerifyClient, Watchdog, WatchdogMode};
 use crate::types::address::{netloc, split_host_port};
-use indexmap::IndexMap;
+use indexmap::{IndexMap, IndexSet};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
@@ -45,6 +45,7 @@ pub(super) fn restapi(section: &Section<'_>) -> RestApi {
         request_queue_size: amount(section, "request_queue_size"),
         handshake_timeout: timeout(section, "handshake_timeout"),
         request_timeout: timeout(section, "request_timeout"),
+        max_request_body_size: amount(section, "max_request_body_size"),
         server_tokens: section.text_or_default("server_tokens"),
         ui: section.value_or_default::<Flag>("ui").0,
     }
@@ -206,18 +207,28 @@ fn level(section: &Section<'_>, key: &str) -> Option<String> {
     None
 }
 
-/// An incomplete section is ignored as in Patroni, but with a warning.
-pub(super) fn citus(section: &Section<'_>) -> Option<Citus> {
-    if !section.present() {
-        return None;
+/// `None` without the section, or if all its values are empty, as a template leaves them.
+///
+/// # Errors
+/// The section is incomplete. The group selects the keys in the DCS, so a member that ignored it would elect a leader of
+/// its own.
+pub(super) fn citus(section: &Section<'_>) -> Result<Option<Citus>, &'static str> {
+    if section.entries().all(|(_, value)| value.is_null() || value == "") {
+        return Ok(None);
     }
     let group =
         section.raw("group").and_then(|group| parse_int(group, None)).and_then(|group| u32::try_from(group).ok());
-    let citus = group.zip(section.text("database")).map(|(group, database)| Citus { group, database });
-    if citus.is_none() {
-        section.warn("citus needs a group (0 or greater) and a database: without both it has no effect".into());
+    let listed = section.get::<Vec<Text>>("databases").unwrap_or_default();
+    let databases: IndexSet<String> = listed.into_iter().map(|name| name.0).collect();
+    let databases = match section.text("database") {
+        Some(name) if databases.is_empty() => vec![name],
+        Some(_) => return Err("set either database or databases, not both"),
+        None => Vec::from_iter(databases),
+    };
+    match group.filter(|_| !databases.is_empty() && !databases.iter().any(String::is_empty)) {
+        Some(group) => Ok(Some(Citus { group, databases })),
+        None => Err("set a group (0 or greater) and a database or a list of databases, or remove the section"),
     }
-    citus
 }
 
 pub(super) fn watchdog(section: &Section<'_>) -> Watchdog {

@@ -14,6 +14,9 @@ pub struct StandbyCluster {
     pub port: Option<String>,
     /// The slot on the remote server; `None`: no slot is used.
     pub primary_slot_name: Option<String>,
+    /// The name under which the standby leader streams from the remote server; `None`: the member's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application_name: Option<String>,
     /// Empty: pg_basebackup.
     pub create_replica_methods: Vec<String>,
     pub restore_command: Option<String>,
@@ -38,6 +41,7 @@ impl StandbyCluster {
         let (host, port) = (text("host"), text("port"));
         let mut found = Self {
             primary_slot_name: text("primary_slot_name"),
+            application_name: text("application_name"),
             restore_command: text("restore_command"),
             archive_cleanup_command: text("archive_cleanup_command"),
             recovery_min_apply_delay: text("recovery_min_apply_delay"),
@@ -72,7 +76,7 @@ impl StandbyCluster {
     }
 }
 
-fn are_ports(text: &str) -> bool {
+pub(super) fn are_ports(text: &str) -> bool {
     text.split(',').all(|port| port.trim().parse::<u16>().is_ok_and(|number| number > 0))
 }
 
@@ -123,12 +127,13 @@ mod tests {
             assert_eq!(read(value.clone()), (None, vec![]), "{value}");
         }
         let text = |text: &str| Some(text.to_owned());
-        let all = json!({"host": "a,b", "port": 5433, "primary_slot_name": "s", "create_replica_methods": ["x", "basebackup"],
+        let all = json!({"host": "a,b", "port": 5433, "primary_slot_name": "s", "application_name": "dr", "create_replica_methods": ["x", "basebackup"],
             "restore_command": "cp %f %p", "archive_cleanup_command": "clean %r", "recovery_min_apply_delay": "5min"});
         let expected = StandbyCluster {
             host: text("a,b"),
             port: text("5433"),
             primary_slot_name: text("s"),
+            application_name: text("dr"),
             create_replica_methods: vec!["x".to_owned(), "basebackup".to_owned()],
             restore_command: text("cp %f %p"),
             archive_cleanup_command: text("clean %r"),

@@ -1,4 +1,4 @@
-//! The keys of Patroni 4.1 that have no effect here. A test compares them with `docs/reference/differences.md`.
+//! The keys of Patroni that have no effect here. A test compares them with `docs/reference/differences.md`.
 
 use super::keys::{self, State};
 use super::loose::parse_bool;

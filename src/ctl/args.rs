@@ -150,7 +150,7 @@ pub enum Command {
     /// Restore the cluster, or a side copy, to a point in time
     Restore(Box<Restore>),
     /// Leave maintenance mode and enable automatic failover again
-    Resume(Pause),
+    Resume(Resume),
     /// Replace the passwords or certificates of a cluster that `patroni init` created, without downtime
     Rotate(Rotate),
     /// List the clients of the session port with their true addresses
@@ -194,6 +194,9 @@ pub struct DemoteCluster {
     /// Existing replication slot to use on that host
     #[arg(long)]
     pub primary_slot_name: Option<String>,
+    /// Name under which the standby leader connects to that host. Default: the member's name
+    #[arg(long)]
+    pub application_name: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -245,10 +248,14 @@ pub struct Failover {
     /// Only show who would take over and what would be lost; exits with 1 if no member would
     #[arg(long)]
     pub dry_run: bool,
-    /// State that the former primary's host is off, or that its PostgreSQL is stopped. A cluster from `patroni init` needs
-    /// this for a candidate that is not in the failsafe key
+    /// State that the former primary's host is off, or that its PostgreSQL is stopped. With strict_failover, this is needed
+    /// if the primary was lost in maintenance mode, or if the candidate is not in the failsafe key
     #[arg(long)]
     pub primary_is_off: bool,
+    /// Promote the candidate without catching up from other standbys, and rewind those that are ahead. Their newer
+    /// commits are lost. Without strict_failover, every failover does that
+    #[arg(long)]
+    pub discard_newer_commits: bool,
     /// Skip all prompts; requires --candidate
     #[arg(long)]
     pub force: bool,
@@ -303,6 +310,16 @@ pub struct Pause {
     /// Wait for every member to report the change
     #[arg(long)]
     pub wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Resume {
+    #[command(flatten)]
+    pub common: Pause,
+    /// State that the primary's host is off, or that its PostgreSQL is stopped. With strict_failover, no standby is
+    /// promoted without this if the primary was lost in maintenance mode
+    #[arg(long)]
+    pub primary_is_off: bool,
 }
 
 /// The action of `patronictl raft`.

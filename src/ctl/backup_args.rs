@@ -29,6 +29,13 @@ pub struct Backup {
     /// For now: take a full backup that no retention removes, under this name
     #[arg(long, value_name = "NAME", value_parser = names::parse)]
     pub keep: Option<String>,
+    /// For verify: restore the backup with this label, or this kept backup, up to its own end. Default: the newest
+    /// one, with all WAL since
+    #[arg(long, value_name = "LABEL|NAME")]
+    pub backup: Option<String>,
+    /// For list: show the last 100 verifications instead of the backups
+    #[arg(long)]
+    pub verifications: bool,
     #[command(flatten)]
     pub enable: Enable,
     /// For now: take a full backup instead of a differential one
@@ -80,6 +87,12 @@ pub struct Enable {
     /// Continue a stanza that has backups of this database already
     #[arg(long)]
     pub reuse: bool,
+    /// Create the cluster's stanza again, after its repository has lost it
+    #[arg(long)]
+    pub start_anew: bool,
+    /// Keep the passphrase and the storage keys that a removed host has not erased, because its disk is destroyed
+    #[arg(long)]
+    pub keep_secrets: bool,
 }
 
 #[derive(Debug, Args)]
@@ -108,6 +121,9 @@ pub struct Restore {
     /// Use only this further repository. Default: the first one, or else another that reaches the target
     #[arg(long, value_name = "REPOSITORY", value_parser = names::parse)]
     pub name: Option<String>,
+    /// The stanza of the kept backup, if it is from before the loss of all hosts. Default: the cluster's
+    #[arg(long, value_name = "NAME", requires_all = ["backup", "copy"])]
+    pub stanza: Option<String>,
     /// Restore into this directory on this member's host, and start a private server there. The cluster is not changed
     #[arg(long, value_name = "DIR")]
     pub copy: Option<PathBuf>,
@@ -117,6 +133,10 @@ pub struct Restore {
     /// Restore although the present state is not in the repository, and give up --rollback
     #[arg(long)]
     pub no_rollback: bool,
+    /// If no standby is ready, commit without one until it streams, instead of waiting. The loss of the primary's host
+    /// loses those commits
+    #[arg(long, conflicts_with_all = ["copy", "finish"])]
+    pub commit_alone: bool,
     /// Continue a restore that waits for its confirmation
     #[arg(long)]
     pub confirm: bool,

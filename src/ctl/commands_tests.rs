@@ -157,11 +157,11 @@ fn reading_commands_print() {
         assert_eq!(String::from_utf8_lossy(&world.errors.0.lock().unwrap()).contains("switchover"), warns);
     }
     assert_eq!(world.error("dsn -m x", ""), "Error: Can not find a suitable member");
-    assert_eq!(world.run("version", "").0, "patronictl version 4.1.6\n");
-    let own = format!("patronictl {} in Rust, behaving as Patroni 4.1.6\n", crate::OWN_VERSION);
+    assert_eq!(world.run("version", "").0, "patronictl version 5.0.0\n");
+    let own = format!("patronictl {} in Rust, behaving as Patroni 5.0.0\n", crate::OWN_VERSION);
     assert!(world.errors.0.lock().unwrap().ends_with(own.as_bytes()));
     let versions = world.run("version batman", "").0;
-    assert_eq!(versions.lines().last(), Some("b: Patroni 4.1.6 PostgreSQL 15.18"));
+    assert_eq!(versions.lines().last(), Some("b: Patroni 5.0.0 PostgreSQL 15.18"));
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Finds the changes of the dynamic configuration that would not have the intended effect.
 
-use super::pairs::PARAMETERS;
 use crate::config::keys::{self, Layer, ROOT};
 use crate::config::python::{repr, truth};
 use crate::config::{self, DynamicConfig, parameters};
@@ -27,7 +26,7 @@ pub fn changed_parameters(before: &Map<String, Value>, after: &Map<String, Value
         new.into_iter()
             .filter(move |(key, value)| old.get(key).and_then(parameters::spelled) != parameters::spelled(value))
     };
-    PARAMETERS.into_iter().flat_map(of_section).collect()
+    parameters::SECTIONS.into_iter().flat_map(of_section).collect()
 }
 
 /// The changed parameters that take effect only after a restart.

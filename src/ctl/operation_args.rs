@@ -13,6 +13,10 @@ pub struct Operation {
     /// Stop it. An upgrade, a switch or a restore is reverted if that is still possible
     #[arg(long)]
     pub abort: bool,
+    /// After a restore or a rollback, commit without a standby until one streams. The loss of the primary's host loses
+    /// those commits
+    #[arg(long, conflicts_with = "abort")]
+    pub commit_alone: bool,
     /// Output format
     #[arg(short, long, default_value = "pretty")]
     pub format: ReportFormat,
@@ -37,6 +41,10 @@ pub struct Upgrade {
     /// Return to the kept standby, which loses all commits since the upgrade
     #[arg(long)]
     pub rollback: bool,
+    /// With --rollback: commit without a standby until one is copied, instead of waiting. The loss of the primary's host
+    /// loses those commits
+    #[arg(long, requires = "rollback")]
+    pub commit_alone: bool,
     /// With --to: output format. With json, all other text goes to standard error
     #[arg(short, long, default_value = "pretty")]
     pub format: ReportFormat,

@@ -2,13 +2,11 @@
 
 use super::CtlError;
 use crate::config::parameters::spelled;
+use crate::config::parameters::{SECTIONS, check_new_names};
 use crate::config::yaml;
 use crate::postgres::configuration::catalogue;
 use serde_json::{Map, Value};
 
-/// The sections of `postgresql` that hold server parameters, whose names may contain dots.
-pub const PARAMETERS: [&str; 5] =
-    ["parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader", "recovery_conf"];
 /// Keys of `standby_cluster` that become recovery parameters.
 const STANDBY_CLUSTER: [&str; 3] = ["restore_command", "archive_cleanup_command", "recovery_min_apply_delay"];
 /// Parameters that list identifiers, where double quotes are part of the value.
@@ -25,7 +23,7 @@ pub fn apply<'a>(data: &mut Map<String, Value>, pairs: impl IntoIterator<Item = 
         let (path, text) = pair.split_once('=').ok_or_else(wrong)?;
         let path = keys(path.trim());
         let value = match path.as_slice() {
-            ["postgresql", section, name] if PARAMETERS.contains(section) => parameter(name, text),
+            ["postgresql", section, name] if SECTIONS.contains(section) => parameter(name, text),
             ["standby_cluster", name] if STANDBY_CLUSTER.contains(name) => parameter(name, text),
             _ => yaml::load(text, pair).map_err(|e| CtlError::message(format!("{e}")))?,
         };
@@ -37,7 +35,7 @@ pub fn apply<'a>(data: &mut Map<String, Value>, pairs: impl IntoIterator<Item = 
 fn keys(path: &str) -> Vec<&str> {
     let parameter = path.strip_prefix("postgresql.").and_then(|rest| rest.split_once('.'));
     match parameter {
-        Some((section, name)) if PARAMETERS.contains(&section) => vec!["postgresql", section, name],
+        Some((section, name)) if SECTIONS.contains(&section) => vec!["postgresql", section, name],
         _ => path.split('.').collect(),
     }
 }
@@ -93,7 +91,7 @@ pub fn restore_parameters(data: &mut Map<String, Value>, written: &Map<String, V
     let (Some(Value::Object(sections)), Some(written)) = (data.get_mut("postgresql"), written.get("postgresql")) else {
         return;
     };
-    for (section, parameters) in sections.iter_mut().filter(|(section, _)| PARAMETERS.contains(&section.as_str())) {
+    for (section, parameters) in sections.iter_mut().filter(|(section, _)| SECTIONS.contains(&section.as_str())) {
         for (name, value) in parameters.as_object_mut().into_iter().flatten().filter(|(_, value)| value.is_number()) {
             let text = written.get(section).and_then(|parameters| parameters.get(name)).and_then(Value::as_str);
             // Only YAML accepts 1_000.
@@ -104,15 +102,16 @@ pub fn restore_parameters(data: &mut Map<String, Value>, written: &Map<String, V
     }
 }
 
-/// Rejects lists and mappings as values of server parameters, unless `before` already had that value.
+/// Rejects invalid names of server parameters, and lists and mappings as their values, unless `before` has them.
 ///
 /// # Errors
 /// The message names the first such parameter.
 pub fn check_parameters(before: &Map<String, Value>, after: &Map<String, Value>) -> Result<(), CtlError> {
+    check_new_names(before, after).map_err(CtlError::Message)?;
     let below = |data: &Map<String, Value>, section| {
         data.get("postgresql").and_then(|pg| pg.get(section)).and_then(Value::as_object).cloned().unwrap_or_default()
     };
-    for section in PARAMETERS {
+    for section in SECTIONS {
         let former = below(before, section);
         for (name, value) in below(after, section) {
             if (value.is_array() || value.is_object()) && former.get(&name) != Some(&value) {

@@ -48,7 +48,7 @@ fn with_role_in(cluster: &Cluster, role: RoleChoice) -> Vec<&Member> {
     match role {
         RoleChoice::Leader => led_by(|_| true),
         RoleChoice::Primary => led_by(|role| role != Some(Role::StandbyLeader)),
-        RoleChoice::StandbyLeader => led_by(|role| role != Some(Role::Primary)),
+        RoleChoice::StandbyLeader => led_by(|role| !matches!(role, Some(Role::Primary | Role::Promoted))),
         RoleChoice::Replica | RoleChoice::Standby => cluster.members.iter().filter(|m| !is_leader(m)).collect(),
         RoleChoice::Any => cluster.members.iter().collect(),
     }

@@ -2,6 +2,8 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, Error};
+use std::error::Error as _;
+use std::num::{ParseFloatError, ParseIntError};
 
 /// Options that are named with their short form first.
 const SHORT_FIRST: [&str; 6] = ["config-file", "dcs-url", "insecure", "watch", "username", "dbname"];
@@ -43,7 +45,7 @@ pub fn text(error: &Error, root: &Command, arguments: &[String]) -> String {
             return format!("Error: Option '{last}' requires an argument.");
         }
         ErrorKind::TooManyValues => return format!("Error: Option '{argument}' does not take a value."),
-        ErrorKind::InvalidValue | ErrorKind::ValueValidation => invalid(command, argument, &value),
+        ErrorKind::InvalidValue | ErrorKind::ValueValidation => invalid(error, command, argument, &value),
         _ => error.to_string().trim_start_matches("error: ").trim_end().to_owned(),
     };
     framed(command, &message)
@@ -171,19 +173,21 @@ fn extra(arguments: &[String], first: &str) -> String {
     format!("Got unexpected extra argument{s} ({})", extra.join(" "))
 }
 
-fn invalid(command: &Command, argument: &str, value: &str) -> String {
+fn invalid(error: &Error, command: &Command, argument: &str, value: &str) -> String {
     let long = argument.trim_start_matches('-');
     let found = command
         .get_arguments()
         .find(|a| a.get_long() == Some(long) || a.get_short().is_some_and(|s| long.len() == 1 && long.starts_with(s)));
     let Some(found) = found else { return format!("Invalid value for '{argument}': '{value}'") };
     let choices: Vec<String> = found.get_possible_values().iter().flat_map(names).collect();
-    let reason = match (choices.is_empty(), found.get_id().as_str()) {
-        (false, _) => format!("is not one of {}.", choices.join(", ")),
-        (true, "watch") => "is not a valid float.".to_owned(),
-        (true, _) => "is not a valid integer.".to_owned(),
+    let reason = match error.source() {
+        _ if !choices.is_empty() => format!(" is not one of {}", choices.join(", ")),
+        Some(cause) if cause.is::<ParseFloatError>() => " is not a valid float".to_owned(),
+        Some(cause) if cause.is::<ParseIntError>() => " is not a valid integer".to_owned(),
+        Some(rule) => format!(": {rule}"),
+        None => String::new(),
     };
-    format!("Invalid value for {}: '{value}' {reason}", hint(found))
+    format!("Invalid value for {}: '{value}'{reason}.", hint(found))
 }
 
 fn names(value: &clap::builder::PossibleValue) -> Vec<String> {
@@ -237,4 +241,25 @@ fn common(a: &[char], b: &[char]) -> usize {
     let (before_a, before_b) = (a.get(..at.0).unwrap_or_default(), b.get(..at.1).unwrap_or_default());
     let (after_a, after_b) = (a.get(at.0 + best..).unwrap_or_default(), b.get(at.1 + best..).unwrap_or_default());
     common(before_a, before_b) + best + common(after_a, after_b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_value_is_explained_by_its_own_rule() {
+        for (words, reason) in [
+            ("member set a --delay 25d", "'--delay': '25d': the delay must be from 0 to 24d"),
+            ("backup now --keep v1.2", "'--keep': 'v1.2': a name has up to"),
+            ("restore --timeline 0", "'0': 0 is not in 1.."),
+            ("restore --timeline x", "'x' is not a valid integer."),
+            ("list --watch x", "'x' is not a valid float."),
+        ] {
+            let arguments = Vec::from_iter(["patronictl"].into_iter().chain(words.split(' ')).map(str::to_owned));
+            let root = crate::ctl::args::Cli::definition();
+            let text = text(&root.clone().try_get_matches_from(&arguments).unwrap_err(), &root, &arguments);
+            assert!(text.contains(reason), "{text}");
+        }
+    }
 }

@@ -98,6 +98,7 @@ pub struct FailoverRequest {
     pub site: Option<String>,
     /// `scheduled_at`: ISO 8601 with time zone.
     pub scheduled_at: Option<String>,
+    pub newer_commits: crate::cluster::NewerCommits,
 }
 
 /// One cluster's keys in the DCS, and this member's session. Every operation returns within its `time_limit`.
@@ -310,6 +311,13 @@ pub fn connect_for_ctl(
     clock: Clock,
 ) -> Result<Arc<dyn Dcs>, ConnectError> {
     open(store, &Scope::for_reading(namespace, scope, group), ClientRole::Guest, clock)
+}
+
+/// The key that turns off a check of etcd's certificate.
+#[must_use]
+pub fn disabled_check(store: &Store) -> Option<String> {
+    let etcd = matches!(store.name(), "etcd" | "etcd3").then(|| etcd3::EtcdSettings::of(store))?;
+    Some(format!("{}.{}", store.name(), etcd.disabled_check()?))
 }
 
 /// Creates a client for all groups of a Citus cluster.

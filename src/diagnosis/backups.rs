@@ -4,8 +4,8 @@ use super::units::span;
 use crate::cluster::Cluster;
 use crate::cluster::backup::{Backup, Job, Run, RunEnd, Window};
 use crate::config::backup::Policy;
-use crate::ha::backup::{age, is_past_interval};
-use crate::types::Wall;
+use crate::ha::backup::{age, is_expiry_suspended, is_past_interval};
+use crate::types::{Timeline, Wall};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +19,17 @@ const LATE_SECONDS: u64 = 60;
 pub const STOPPED: &str = "the backups have stopped, because the section backup was removed from the configuration";
 pub const STOPPED_ADVICE: &str = "Run `patronictl backup enable` to continue them, and add the section to the file that \
     has replaced the configuration. To go without them, run patronictl backup disable.";
+
+pub const SUSPENDED: &str = "no backup expires, because the stanza has older backups than the default retention allows";
+pub const SUSPENDED_ADVICE: &str = "Choose a retention, such as with `patronictl backup enable --retention 365d`.";
+
+#[must_use]
+pub fn foreign_timeline(timeline: Timeline) -> String {
+    format!(
+        "the repository has a timeline {timeline} that is not the cluster's. After the loss of all hosts, a restore \
+         could follow it, unless --timeline names the cluster's"
+    )
+}
 
 /// Makes the commands in an advice apply to a further repository.
 #[must_use]
@@ -56,6 +67,15 @@ pub struct BackupStatus {
     /// That segment, according to the last measurement.
     pub archive_lacks: Option<String>,
     pub archive_failing: bool,
+    /// The stanza has inherited backups, and no retention is set.
+    pub expiry_suspended: bool,
+    pub foreign_timeline: Option<Timeline>,
+    /// That timeline is above all that the cluster has used, so another cluster has written it.
+    #[serde(skip)]
+    pub has_other_writer: bool,
+    /// The removed hosts that may still have the secrets of this repository.
+    #[serde(skip)]
+    pub exposed_to: Vec<String>,
     /// The further repositories. The fields above describe the first.
     pub repositories: BTreeMap<String, BackupStatus>,
 }
@@ -85,9 +105,14 @@ impl BackupStatus {
             return Self { stopped: state.catalog.is_some(), ..Self::default() };
         };
         state.problems.retain(|name, _| cluster.member(name).is_some());
-        let mut catalog = state.catalog.clone();
-        catalog.iter_mut().for_each(|catalog| catalog.date_windows(&state));
-        let catalog = catalog.filter(|catalog| cluster.initialize.as_ref() == Some(&catalog.system_id));
+        let catalog = state.catalog.clone().filter(|catalog| cluster.initialize.as_ref() == Some(&catalog.system_id));
+        // A promotion since then has begun a timeline above it.
+        let foreign_timeline =
+            catalog.as_ref().filter(|it| it.timeline >= cluster.timeline()).and_then(|it| it.foreign_timeline);
+        let is_own = |it: Timeline| it != cluster.timeline() && it <= cluster.lineage().highest();
+        let removed = cluster.enrolled().into_iter().flat_map(|membership| &membership.exposed_backups);
+        let has_secrets = policy.encrypt || policy.location().is_some_and(|it| it.kind != "posix");
+        let exposed = removed.filter(|(_, key)| has_secrets && !state.safe_from.contains(*key));
         let last_backup = catalog.as_ref().and_then(|catalog| catalog.backups.last().cloned());
         let is_late = |time: Wall, interval: Duration| age(time, now) > interval + (interval / 2).max(GRACE);
         let verified_at = state.last_verification.as_ref().map(|end| end.at);
@@ -99,6 +124,10 @@ impl BackupStatus {
         Self {
             enabled: true,
             stopped: false,
+            expiry_suspended: is_expiry_suspended(&state, &policy),
+            foreign_timeline,
+            has_other_writer: foreign_timeline.is_some_and(|timeline| !is_own(timeline)),
+            exposed_to: exposed.map(|(host, _)| host.clone()).collect(),
             archive_lag_seconds: lag
                 .map(|lag| lag.lacking.as_ref().map_or(0, |(_, at)| age(*at, now).as_secs().max(1))),
             archive_lacks: state.archive.as_ref().and_then(|lag| Some(lag.lacking.clone()?.0)),

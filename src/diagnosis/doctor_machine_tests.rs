@@ -10,6 +10,9 @@ fn stores_disks_and_wal_are_examined() {
     one("CRITICAL store writes: a write failed: full", |w| w.dcs.write = Some(Err(DcsError::Unknown("full".into()))));
     assert!(sick(|w| w.dcs.write = Some(Err(DcsError::Refused("read-only".into())))).is_empty());
     one("CRITICAL store: a DCS read takes 6.000 s", |w| w.store = Duration::from_secs(6));
+    one("WARNING certificate b: etcd3.verify is off", |w| {
+        w.members[1].checkup.as_mut().unwrap().server.disabled_store_check = Some("etcd3.verify".into())
+    });
     one("CRITICAL store b: the DCS does not respond", |w| w.members[1].checkup.as_mut().unwrap().store_seconds = None);
     one("WARNING disk a: /d (data and WAL): 9.0 GB free of 100 GB, 9 %", |w| server(w, 0).disks[0].free = 9 * GB);
     one("CRITICAL disk a: /d (data and WAL): 4.0 GB free", |w| server(w, 0).disks[0].free = 4 * GB);
@@ -126,4 +129,12 @@ fn a_delayed_standby_is_broken_when_the_primary_retains_only_later_wal() {
     };
     assert_eq!(with_retained(7_000_000), [""; 0]);
     assert!(with_retained(6_000_000).concat().starts_with("CRITICAL replication b: replay waits for its delay, but"));
+}
+
+#[test]
+fn a_delay_that_a_repair_has_ended_is_reported() {
+    let mut repaired = cluster().members[1].clone();
+    repaired.data.delay_ended = Some(true);
+    let repaired = &*Box::leak(Box::new(repaired));
+    one("WARNING replication b: its delay has ended", |w| w.members[1].member = repaired);
 }

@@ -167,8 +167,10 @@ impl ClusterExplanation<'_> {
             });
         }
         lines.extend(loss(succession));
-        let can_be_forced =
-            !matches!(succession.standstill, None | Some(Standstill::Alone | Standstill::PrimaryAlive { .. }));
+        let can_be_forced = !matches!(
+            succession.standstill,
+            None | Some(Standstill::Alone | Standstill::PrimaryAlive { .. } | Standstill::UnfencedPrimary { .. })
+        );
         // On Kubernetes, the lock of a removed pod looks valid to a client that has only just begun to watch it.
         if self.cluster.leader_name().is_none_or(|name| self.cluster.member(name.as_str()).is_none()) && can_be_forced {
             lines.extend(self.missing_holders());

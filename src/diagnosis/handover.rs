@@ -3,9 +3,9 @@
 //! An error is the text of the refusal.
 
 use super::succession::reason;
-use crate::cluster::{Cluster, Member, Modes, PeerStatus};
+use crate::cluster::{Cluster, Member, Modes, PeerStatus, TimelineState};
 use crate::ha::election::{Choice, Election, ElectionResult, Obstacle, Occasion, Request, WaitReason, elect};
-use crate::ha::failsafe::{unaware_primary, unaware_primary_advice};
+use crate::ha::failsafe::{unaware_primary, unaware_primary_advice, unfenced_primary_advice};
 use indexmap::IndexMap;
 use std::time::Duration;
 
@@ -50,10 +50,11 @@ pub fn members_to_ask(cluster: &Cluster, request: Request<'_>) -> Result<Vec<(St
 /// No member that the request selects would.
 pub fn successors(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_>) -> Result<Vec<String>, String> {
     let asked = members_to_ask(cluster, request)?;
+    let global = cluster.global().0;
     if let Some(candidate) = request.candidate
         && cluster.is_unlocked()
-        && cluster.global().0.failsafe_mode
-        && let Some(primary) = unaware_primary(cluster, candidate, responses)
+        && global.failsafe_mode
+        && let Some(primary) = unaware_primary(cluster, &global, candidate, responses)
     {
         return Err(format!("{} is not possible: {}", action(request), unaware_primary_advice(primary, candidate)));
     }
@@ -72,9 +73,31 @@ pub fn election(cluster: &Cluster, responses: &[PeerStatus], request: Request<'_
     elect(&Election { cluster, global, responses, request: Some(request), occasion })
 }
 
-/// The `failsafe` key with the candidate, if the operator's statement that the primary is off has to add it.
-#[must_use]
-pub fn failsafe_key_with(cluster: &Cluster, candidate: &str) -> Option<IndexMap<String, String>> {
+/// The changes of the DCS that follow from the operator's statement that the former primary cannot accept writes.
+#[derive(Clone, Debug, Default)]
+pub struct PrimaryIsOff {
+    /// The `failsafe` key with the candidate, if it lacks that.
+    pub failsafe: Option<IndexMap<String, String>>,
+    /// The `timeline` key without its record of unfenced primaries, if it has one.
+    pub timeline: Option<TimelineState>,
+}
+
+impl PrimaryIsOff {
+    #[must_use]
+    pub fn new(cluster: &Cluster, candidate: &str) -> Self {
+        Self { failsafe: failsafe_key_with(cluster, candidate), timeline: cluster.timeline_key_without_unfenced() }
+    }
+
+    /// The cluster with these changes.
+    #[must_use]
+    pub fn applied_to(&self, cluster: &Cluster) -> Cluster {
+        let failsafe = self.failsafe.clone().or_else(|| cluster.failsafe.clone());
+        let timeline_state = self.timeline.clone().unwrap_or_else(|| cluster.timeline_state.clone());
+        Cluster { failsafe, timeline_state, ..cluster.clone() }
+    }
+}
+
+fn failsafe_key_with(cluster: &Cluster, candidate: &str) -> Option<IndexMap<String, String>> {
     let mut map = cluster.failsafe.clone().filter(|map| !map.contains_key(candidate))?;
     map.insert(candidate.to_owned(), cluster.member(candidate)?.data.api_url.clone()?);
     Some(map)
@@ -138,6 +161,9 @@ fn refusal(cluster: &Cluster, result: &ElectionResult, request: Request<'_>) -> 
     let head = format!("{} is not possible", action(request));
     if let Choice::Wait { member, reason: WaitReason::StillPrimary | WaitReason::Unfenced } = &result.choice {
         return format!("{head}: PostgreSQL of {member} still accepts writes. Stop it (pg_ctl stop) and try again");
+    }
+    if let Choice::Wait { member, reason: WaitReason::LeftInPause } = &result.choice {
+        return format!("{head}: {}", unfenced_primary_advice(member));
     }
     let obstacles = result
         .candidates

@@ -2,6 +2,7 @@
 
 use super::units::bytes;
 use crate::ha::election::{Obstacle, Verdict};
+use crate::ha::failsafe::unfenced_primary_advice;
 use crate::ha::forecast::{Candidate, Standstill, Succession};
 
 /// Which member would take over, or why none would.
@@ -25,6 +26,9 @@ pub fn successor(succession: &Succession) -> String {
             "No member would take over while PostgreSQL on {member} accepts writes. \
              Start its agent, or stop that server."
         ),
+        (Some(Standstill::UnfencedPrimary { member }), _) => {
+            format!("No member would take over: {}.", unfenced_primary_advice(member))
+        }
         (Some(Standstill::MemberStarting { member }), _) => format!(
             "No member would take over for up to primary_start_timeout: {member} has a newer timeline and is starting."
         ),

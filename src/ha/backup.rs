@@ -1,11 +1,11 @@
 //! When backups and verifications run, and on which member. The backup manager carries this out, outside the HA cycle.
 
 use super::operation::is_in_service;
-use crate::cluster::backup::{Backup, BackupState, Catalog, Job, Request, Run};
+use crate::cluster::backup::{Backup, BackupState, Catalog, Job, Request, Run, Window};
 use crate::cluster::operation::{OperationKind, RestoreStep, UpgradeStep};
 use crate::cluster::{Cluster, Member};
-use crate::config::backup::Policy;
-use crate::types::Wall;
+use crate::config::backup::{Policy, keep_secrets_ids};
+use crate::types::{Lsn, Timeline, Wall};
 use std::time::Duration;
 
 /// The pause after a failed backup, and after a failed verification.
@@ -83,20 +83,20 @@ fn claim(situation: &Situation<'_>) -> Option<Next> {
         return None;
     }
     let catalog = state.catalog.as_ref().filter(|catalog| is_current(cluster, situation.policy, catalog))?;
-    let (id, job) = match &state.request {
-        Some(request) if request.job == Job::Diff && lacks_base(cluster, catalog) => (request.id.clone(), Job::Full),
-        Some(request) => (request.id.clone(), request.job),
-        None => (format!("{me} {}", now.as_millisecond()), due(situation, catalog)?),
+    let mut request = match &state.request {
+        Some(request) => request.clone(),
+        None => Request::new(format!("{me} {}", now.as_millisecond()), due(situation, catalog)?),
     };
     // A differential backup would share the damaged files of its full one.
-    let job = if job == Job::Diff && is_in_doubt(state, catalog) { Job::Full } else { job };
+    if request.job == Job::Diff && (lacks_base(cluster, catalog) || is_in_doubt(state, catalog)) {
+        request.job = Job::Full;
+    }
     let can_verify = |member: &&Member| {
         member.name != me && is_in_service(cluster, member) && state.ready.contains(member.name.as_str())
     };
-    let standby = if job == Job::Verify { cluster.members.iter().rfind(can_verify) } else { None };
+    let standby = if request.job == Job::Verify { cluster.members.iter().rfind(can_verify) } else { None };
     let member = standby.map_or(me, |member| member.name.as_str()).to_owned();
-    let keep = state.request.as_ref().and_then(|request| request.keep.clone());
-    Some(Next::Claim(Run { id, job, member, marker: None, activity: String::new(), keep }))
+    Some(Next::Claim(Run::new(request, member)))
 }
 
 /// Whether the catalog describes this repository and this generation of the data.
@@ -104,6 +104,12 @@ fn claim(situation: &Situation<'_>) -> Option<Next> {
 pub fn is_current(cluster: &Cluster, policy: &Policy, catalog: &Catalog) -> bool {
     let follows_restore = cluster.restored().is_none_or(|restored| catalog.timeline >= restored.timeline);
     catalog.place == policy.place() && cluster.initialize.as_ref() == Some(&catalog.system_id) && follows_restore
+}
+
+/// Keeps each repository's `secrets_id` in a new dynamic configuration, for every writer except `backup enable`.
+pub fn keep_secrets(cluster: &Cluster, new: &mut serde_json::Map<String, serde_json::Value>) {
+    let stored = |name: Option<&str>| Policy::section(&cluster.config.as_ref()?.data, name).cloned();
+    keep_secrets_ids(new, |name| stored(name).or_else(|| cluster.backup.as_ref()?.of(name).disabled));
 }
 
 /// An operation that is about to stop the primary.
@@ -124,6 +130,30 @@ pub fn may_expire(cluster: &Cluster, catalog: &Catalog) -> bool {
     let (Some(full), Some(last)) = (catalog.last_full(), catalog.backups.last()) else { return false };
     let is_sound = !full.has_bad_pages && !last.has_bad_pages && catalog.open_window().is_some();
     is_sound && cluster.running_operation().is_none_or(|it| it.restore().is_none() && it.upgrade().is_none())
+}
+
+/// The default retention was not chosen for the backups that the stanza had before the cluster used it.
+#[must_use]
+pub fn is_expiry_suspended(state: &BackupState, policy: &Policy) -> bool {
+    state.has_inherited && !policy.has_retention
+}
+
+/// The highest timeline that another server has begun in any of the cluster's repositories, or 0.
+#[must_use]
+pub fn highest_foreign_timeline(cluster: &Cluster) -> Timeline {
+    let states = cluster.backup.iter().flat_map(|all| all.repositories.values().chain([&**all]));
+    let catalogs =
+        states.flat_map(|state| &state.catalog).filter(|it| cluster.initialize.as_ref() == Some(&it.system_id));
+    catalogs.filter_map(|catalog| catalog.foreign_timeline).max().unwrap_or_default()
+}
+
+/// The further repositories with backups that may lack WAL from before the leader's shutdown checkpoint.
+#[must_use]
+pub fn uncopied(cluster: &Cluster, checkpoint: Lsn) -> Vec<(&str, &BackupState)> {
+    let names = cluster.config.iter().flat_map(|config| Policy::names(&config.data));
+    let states = names.filter_map(|name| Some((name, cluster.backup.as_ref()?.repositories.get(name)?)));
+    let has_backups = |state: &BackupState| state.catalog.as_ref().is_some_and(|it| !it.backups.is_empty());
+    states.filter(|(_, state)| has_backups(state) && state.copied_for_stop != Some(checkpoint)).collect()
 }
 
 /// Whether a test restore has failed since the last full backup.
@@ -159,8 +189,11 @@ fn due(situation: &Situation<'_>, catalog: &Catalog) -> Option<Job> {
     else {
         return Some(Job::Full);
     };
-    let is_scheduled = is_past_interval(policy, last, now) && since_run >= policy.every.min(policy.full_every) / 10;
-    if is_scheduled || catalog.open_window().is_none() || catalog.lacks_tablespace {
+    // A success that the catalog does not show, as under a wrong clock, must not be repeated at once.
+    let has_paused = has_failed || since_run >= policy.every.min(policy.full_every) / 10;
+    // The leader supplies a missing history file within seconds.
+    let has_gap = catalog.open_window().is_none() && !catalog.windows.last().is_some_and(Window::lacks_history);
+    if is_past_interval(policy, last, now) && has_paused || has_gap || catalog.lacks_tablespace {
         // Half an interval of tolerance keeps full backups on the same weekday.
         let is_full = age(full.started_at, now).saturating_add(policy.every / 2) >= policy.full_every;
         return Some(if is_full { Job::Full } else { Job::Diff });

@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::backup::{RunEnd, Window};
+use crate::cluster::backup::RunEnd;
 use serde_json::{Value, json};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -64,15 +64,54 @@ fn a_hole_causes_a_backup_and_a_failure_a_pause() {
     state.catalog.as_mut().unwrap().windows[0].missing = Some("segment".to_owned());
     assert_eq!(job(&state, json!({}), "01T13:00"), Some(Job::Diff));
     let (id, member, error) = (String::new(), "a".to_owned(), Some("full".to_owned()));
-    state.last_backup = Some(RunEnd { id, member, at: at("01T13:00"), seconds: 1.0, error });
+    state.last_backup = Some(RunEnd { id, member, at: at("01T13:00"), seconds: 1.0, error, ..RunEnd::default() });
     assert_eq!(job(&state, json!({}), "01T13:04"), None);
     assert_eq!(job(&state, json!({}), "01T13:05"), Some(Job::Diff));
 }
 
 #[test]
+fn a_failed_daily_backup_is_repeated_after_five_minutes() {
+    let ended = |error: Option<&str>| {
+        let end = RunEnd { at: at("02T12:00"), error: error.map(str::to_owned), ..RunEnd::default() };
+        BackupState { last_backup: Some(end), ..state() }
+    };
+    let times = ["02T12:04", "02T12:05"];
+    assert_eq!(times.map(|now| job(&ended(Some("full")), json!({}), now)), [None, Some(Job::Diff)]);
+    assert_eq!(times.map(|now| job(&ended(None), json!({}), now)), [None, None]);
+}
+
+#[test]
+fn a_history_file_that_is_on_its_way_causes_no_backup() {
+    let mut state = state();
+    state.catalog.as_mut().unwrap().windows[0].missing = Some("00000002.history".to_owned());
+    assert_eq!(["01T13:00", "02T12:00"].map(|now| job(&state, json!({}), now)), [None, Some(Job::Diff)]);
+}
+
+#[test]
+fn a_promotion_can_skip_a_foreign_timeline_in_a_further_repository() {
+    let mut own = state();
+    own.catalog.as_mut().unwrap().foreign_timeline = Some(Timeline(4));
+    let backup = Some(state().changed(Some("b"), |it| *it = own).into());
+    let cluster = |id: &str| Cluster { initialize: Some(id.to_owned()), backup: backup.clone(), ..Cluster::default() };
+    assert_eq!(["7", "8"].map(|id| highest_foreign_timeline(&cluster(id)).0), [4, 0]);
+}
+
+#[test]
+fn a_named_verification_leaves_the_schedule_alone() {
+    let (mut state, mut run) = (state(), Run::new(Request::new("x".into(), Job::Verify), "a".into()));
+    run.backup = Some("year-end".to_owned());
+    for number in 0..101 {
+        let error = Some("damaged".to_owned());
+        state.end(&run, RunEnd { id: number.to_string(), at: at("01T13:00"), error, ..RunEnd::default() });
+    }
+    assert_eq!((state.unsaved_verifications.len(), state.unsaved_verifications[0].id.as_str()), (100, "1"));
+    assert_eq!(job(&state, json!({"verify_every": "7d"}), "01T13:01"), Some(Job::Verify));
+    assert_eq!(job(&state, json!({}), "02T12:00"), Some(Job::Diff));
+}
+
+#[test]
 fn only_the_leader_runs_a_backup_and_its_successor_waits() {
-    let run =
-        Run { id: "x".into(), job: Job::Full, member: "a".into(), marker: None, activity: String::new(), keep: None };
+    let run = Run::new(Request::new("x".into(), Job::Full), "a".into());
     let claimed = BackupState { run: Some(run.clone()), ..state() };
     let with = |change: fn(&mut Situation<'_>)| decide(&claimed, json!({}), "09T00:00", change);
     assert_eq!(with(|_| ()), Some(Next::Start(run)));
@@ -101,7 +140,7 @@ fn nothing_expires_unless_the_newest_backups_are_good() {
 #[test]
 fn a_run_yields_to_one_of_its_kind_for_an_earlier_repository() {
     let with = |job| {
-        let run = Run { id: "x".into(), job, member: "a".into(), marker: None, activity: String::new(), keep: None };
+        let run = Run::new(Request::new("x".into(), job), "a".into());
         BackupState { run: Some(run), ..state() }
     };
     let others = json!({"b": {"repo": "/b"}, "c": {"repo": "/c"}});

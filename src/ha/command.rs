@@ -103,6 +103,8 @@ pub enum Command {
     ResolvePeers(Vec<String>),
     /// POST /wake to the member with this URL, in the background. A changed member key does not start a cycle there.
     WakePeer(String),
+    /// POST /wakeup to the Python member with this URL, in the background, so that it stops waiting for a new leader.
+    AnnounceLeader(String),
     /// GET /operation on the members of another cluster, within 2 s. [`Outcome::Operation`] is the first response that
     /// has this `id`.
     ReadOperation {

@@ -213,6 +213,11 @@ impl<'a> Cycle<'a> {
         Ok(lease)
     }
 
+    /// The lease, if the last command on the lock in this cycle has returned one.
+    pub fn lease(&self) -> Option<Lease> {
+        self.lease
+    }
+
     /// The retention timers of slots restart with each new leader, and after a restart of the leader's agent.
     fn reset_retention(&mut self) {
         let now = self.view.now;
@@ -427,7 +432,7 @@ impl<'a> Cycle<'a> {
 fn default_action(job: &Job) -> &'static str {
     match job {
         Job::StartPrimary { .. } => "starting primary after failure",
-        Job::Follow { .. } => super::sentence::STANDBY_START,
+        Job::Follow { .. } | Job::Redirect { .. } => super::sentence::STANDBY_START,
         Job::Stop { .. } => "stop",
         Job::Restart { .. } => "restart",
         Job::PreparePromotion { .. } | Job::Promote { .. } => "promote",

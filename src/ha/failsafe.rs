@@ -3,6 +3,7 @@
 use super::View;
 use super::memory::{FailsafeCaller, FailsafeMemory};
 use crate::cluster::{Cluster, Leader, Member, MemberData, PeerStatus, PgState, Revision, Role};
+use crate::config::DynamicConfig;
 use std::sync::Arc;
 
 /// The primary whose failsafe request this member has accepted, until that consent expires. It stays valid even if
@@ -49,11 +50,16 @@ pub fn may_be_primary(cluster: &Cluster, name: &str) -> bool {
 
 /// A primary renews its lease with the consent of the members in the `failsafe` key, and never learns of a promotion of
 /// any other. Returns a member that may be such a primary, if that forbids the promotion of `candidate`. Patroni leaves
-/// this to the operator, so it applies only to a cluster from `patroni init`.
+/// this to the operator, so it applies only with `strict_failover`.
 #[must_use]
-pub fn unaware_primary<'c>(cluster: &'c Cluster, candidate: &str, responses: &[PeerStatus]) -> Option<&'c str> {
+pub fn unaware_primary<'c>(
+    cluster: &'c Cluster,
+    global: &DynamicConfig,
+    candidate: &str,
+    responses: &[PeerStatus],
+) -> Option<&'c str> {
     let map = cluster.failsafe.as_ref()?;
-    if cluster.enrolled().is_none() || map.contains_key(candidate) {
+    if !global.has_strict_failover() || map.contains_key(candidate) {
         return None;
     }
     let is_no_primary = |peer: &PeerStatus| peer.answered && !matches!(peer.role, Some(Role::Primary | Role::Promoted));
@@ -67,6 +73,25 @@ pub fn unaware_primary_advice(primary: &str, candidate: &str) -> String {
     format!(
         "{primary} may still run as a primary in failsafe mode, which needs no consent from {candidate}. Power off that \
          host or stop its PostgreSQL, then run `patronictl failover --candidate {candidate} --primary-is-off`"
+    )
+}
+
+/// The reason and the remedy for [`Cluster::unfenced_primary`].
+#[must_use]
+pub fn unfenced_primary_advice(primary: &str) -> String {
+    format!("{}. {}", unfenced_primary_reason(primary), unfenced_primary_remedy(primary))
+}
+
+#[must_use]
+pub fn unfenced_primary_reason(primary: &str) -> String {
+    format!("{primary} was a primary in maintenance mode, which fences no server, so it may still accept writes")
+}
+
+#[must_use]
+pub fn unfenced_primary_remedy(primary: &str) -> String {
+    format!(
+        "Start the agent of {primary}, or repair its network. Otherwise power off that host, or stop its agent and then \
+         its PostgreSQL, and run `patronictl resume --primary-is-off` or `patronictl failover --primary-is-off`"
     )
 }
 

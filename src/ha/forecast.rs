@@ -25,6 +25,8 @@ pub enum Standstill {
     NoQuorum { votes: u32, quorum: u32 },
     /// PostgreSQL of `member` accepts writes without the leader lock.
     PrimaryAlive { member: String },
+    /// `member` was a primary in maintenance mode, and may still accept writes.
+    UnfencedPrimary { member: String },
     /// `member` has a newer timeline on disk and is still starting.
     MemberStarting { member: String },
     /// Without the leader's host, `left` of the `total` voters of the embedded store would be up.
@@ -112,6 +114,7 @@ pub fn succession(
     let standstill = match result.choice.clone() {
         Choice::One(_) | Choice::Tie(_) => global.pause.then_some(Standstill::Paused),
         Choice::Wait { member, reason: WaitReason::Starting { .. } } => Some(Standstill::MemberStarting { member }),
+        Choice::Wait { member, reason: WaitReason::LeftInPause } => Some(Standstill::UnfencedPrimary { member }),
         Choice::Wait { member, .. } => Some(Standstill::PrimaryAlive { member }),
         Choice::Nobody if responses.is_empty() => Some(Standstill::Alone),
         Choice::Nobody if let Some((votes, quorum)) = most_votes.max() => Some(Standstill::NoQuorum { votes, quorum }),

@@ -1,6 +1,9 @@
 //! Safety invariants. They are checked in tests, in the simulation and at run time. A promotion, rewind or deletion
 //! that violates one is refused. Any other violation is only logged, so that no stop is ever prevented.
 
+mod tasks;
+
+use super::rewind::RewindState;
 use super::{Command, Decision, Job, Outcome, Round, View, Why, Writes, failsafe};
 use crate::cluster::{DataDir, Unfinished};
 use serde::{Deserialize, Serialize};
@@ -16,7 +19,7 @@ pub enum Invariant {
     /// INV-4: in maintenance mode the server is started or stopped only on request, or to end a pending promotion.
     PausedLeavesServer,
     /// INV-5: the data directory is removed or overwritten only if it is empty, if its creation was interrupted, or if
-    /// a request, a setting or an operation asks for it.
+    /// a request, a setting or an operation asks for it. It is rewound only after a comparison with the leader.
     KeepsData,
     /// INV-6: the leader lock is not renewed in the cycle that released it.
     ReleasedStaysReleased,
@@ -38,12 +41,23 @@ pub enum Invariant {
     StandbyClusterHasNoPrimary,
     /// INV-15: the leader lock is released, and the watchdog disabled, only if the server cannot accept writes.
     ReleasesOnlyWithProof,
+    /// INV-16: a server is started as a primary only in a cycle that acquired or renewed the leader lock. The exceptions
+    /// are a bootstrap, and a restart that the operator requests in maintenance mode.
+    StartsPrimaryOnlyWithLease,
+    /// INV-17: no server becomes a primary while the `timeline` key records another one as unfenced.
+    NoPrimaryBesideUnfenced,
 }
 
 impl Invariant {
     #[must_use]
     pub fn forbids_promotion(self) -> bool {
-        matches!(self, Self::PromotesOnlyWithLease | Self::PromotesOnlyWatched | Self::StandbyClusterHasNoPrimary)
+        use Invariant::{
+            NoPrimaryBesideUnfenced, PromotesOnlyWatched, PromotesOnlyWithLease, StandbyClusterHasNoPrimary,
+        };
+        matches!(
+            self,
+            PromotesOnlyWithLease | PromotesOnlyWatched | StandbyClusterHasNoPrimary | NoPrimaryBesideUnfenced
+        )
     }
 
     /// The id in logs and metrics.
@@ -65,6 +79,8 @@ impl Invariant {
             Self::PromotesOnlyWatched => "INV-13",
             Self::StandbyClusterHasNoPrimary => "INV-14",
             Self::ReleasesOnlyWithProof => "INV-15",
+            Self::StartsPrimaryOnlyWithLease => "INV-16",
+            Self::NoPrimaryBesideUnfenced => "INV-17",
         }
     }
 }
@@ -90,6 +106,7 @@ pub fn check_round(view: &View, round: &Round) -> Vec<Violation> {
     };
     let jobs: Vec<&Job> = asked.iter().filter_map(job_of).collect();
     let mut violations: Vec<Violation> = jobs.iter().filter_map(|job| forbids(view, job)).collect();
+    violations.extend(asked.iter().filter_map(|command| forbids_task(view, command)));
     violations.extend(finish.and_then(|finish| finish.refused.clone()));
     let mut broken = |invariant, detail: &str| violations.push(Violation { invariant, detail: detail.to_owned() });
 
@@ -147,6 +164,14 @@ pub fn forbids(view: &View, job: &Job) -> Option<Violation> {
         Job::Promote { .. } | Job::StartPrimary { .. } | Job::Bootstrap if view.global.standby_cluster.is_some() => {
             (Invariant::StandbyClusterHasNoPrimary, format!("{kind:?}"))
         }
+        _ if job.starts_primary(&view.server.facts) && !lease_in(view) && !needs_no_lease(view, job) => {
+            (Invariant::StartsPrimaryOnlyWithLease, format!("{kind:?} without a lease from this cycle"))
+        }
+        _ if adds_primary(view, job)
+            && let Some(other) = unfenced_primary(view) =>
+        {
+            (Invariant::NoPrimaryBesideUnfenced, format!("{kind:?} while {other} may accept writes"))
+        }
         Job::Rewind { upstream } if upstream.is_member && is_own_source(&upstream.name) => {
             (Invariant::RewindsFromAnotherLeader, format!("from {}", upstream.name))
         }
@@ -154,6 +179,53 @@ pub fn forbids(view: &View, job: &Job) -> Option<Violation> {
         _ => return None,
     };
     Some(Violation { invariant, detail })
+}
+
+/// The exceptions of `rules::start::primary`.
+fn needs_no_lease(view: &View, job: &Job) -> bool {
+    let is_initialized = |(c, o): &(Command, Outcome)| matches!(c, Command::Initialize { .. }) && *o == Outcome::Ok;
+    match job {
+        Job::Bootstrap => view.done.iter().any(is_initialized),
+        Job::Restart { .. } => restarts_without_lease(view),
+        _ => false,
+    }
+}
+
+/// Whether maintenance mode leaves the restart of a primary to the operator. With `strict_failover`, that does not hold for
+/// a stopped server of this cluster, which would be a further primary.
+pub(super) fn restarts_without_lease(view: &View) -> bool {
+    let is_running = view.server.facts.postmaster.is_some();
+    view.global.pause && (is_running || !view.global.has_strict_failover() || is_paused_with_other_cluster(view))
+}
+
+/// Whether the job makes a primary of this cluster out of a standby or a stopped server.
+fn adds_primary(view: &View, job: &Job) -> bool {
+    match job {
+        Job::Promote { .. } | Job::StartPrimary { .. } => true,
+        Job::Restart { .. } => {
+            let facts = &view.server.facts;
+            job.starts_primary(facts) && facts.postmaster.is_none() && !is_paused_with_other_cluster(view)
+        }
+        _ => false,
+    }
+}
+
+/// Another member that the `timeline` key records as unfenced, after the reads and writes of this cycle.
+fn unfenced_primary(view: &View) -> Option<&str> {
+    let latest = view.done.iter().rev().find_map(|done| match done {
+        (Command::WriteTimeline(state), Outcome::Written(_)) => Some(&**state),
+        (Command::ReloadCluster, Outcome::Cluster(cluster)) => Some(&cluster.timeline_state),
+        _ => None,
+    });
+    let state = latest.or(view.cluster.as_ref().ok().map(|cluster| &cluster.timeline_state))?;
+    state.unfenced_beside(Some(&view.me.name), &view.global)
+}
+
+/// The violation for which this task of an upgrade or a restore must not run.
+#[must_use]
+pub fn forbids_task(view: &View, task: &Command) -> Option<Violation> {
+    let detail = "a task that the stored operation does not call for";
+    (!tasks::is_permitted(view, task)).then(|| Violation { invariant: Invariant::KeepsData, detail: detail.to_owned() })
 }
 
 fn may_release(view: &View) -> bool {
@@ -200,6 +272,7 @@ fn was_asked_for(view: &View) -> bool {
     key || !view.requests.is_empty()
         || view.writes() == Writes::Possible(Why::Signalled)
         || view.stopping
+        || !memory.pause.drops_fence(&view.global) && view.writes().are_possible()
         // The `failover` key is cleared when the candidate takes the lock.
         || memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some())
         || memory.demotion.is_some()
@@ -226,6 +299,14 @@ fn may_destroy(view: &View, job: &Job) -> bool {
             empty || asked || allowed || is_left_behind_by_upgrade(view) || is_left_behind_by_restore(view)
         }
         Job::CopyBeside { .. } => wal_is_missing(view),
+        Job::Rewind { .. } => {
+            let has_compared = view.done.iter().any(|(command, _)| matches!(command, Command::QueryLeader(_)));
+            has_compared || view.memory.rewind == RewindState::Need
+        }
+        Job::Redirect { fork, .. } => {
+            let has_fork = |wal: &crate::cluster::SenderWal| wal.fork_of(fork.parent) == Some(*fork);
+            view.done.iter().any(|(_, outcome)| matches!(outcome, Outcome::SenderWal(wal) if has_fork(wal)))
+        }
         Job::MoveDataAside => {
             view.memory.bootstrap.is_running || unfinished == Some(Unfinished::Started) || is_replaced(view)
         }

@@ -1,6 +1,6 @@
 //! Long-running jobs of the supervisor: their kinds, phases and results.
 
-use crate::cluster::{Role, StopMode, Upstream, WantedSlot};
+use crate::cluster::{Fork, Role, ServerFacts, StopMode, Upstream, WantedSlot};
 use crate::types::{Lsn, Mono, Timeline};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -54,6 +54,13 @@ pub enum Job {
     /// Stop the server and run pg_rewind from this leader, including the archiving steps before and after it.
     Rewind {
         upstream: Box<Upstream>,
+    },
+    /// Like `Follow` as a replica, and give the stopped server the beginning of the next timeline from `source`, unless
+    /// it has replayed beyond the fork. [`JobResult::TryAgain`] if a running server was left alone.
+    Redirect {
+        source: Box<Upstream>,
+        fork: Fork,
+        upstream: Option<Box<Upstream>>,
     },
     /// Crash recovery in single-user mode.
     CrashRecovery,
@@ -153,6 +160,26 @@ impl JobKind {
 }
 
 impl Job {
+    /// The server from which this job replaces existing data.
+    #[must_use]
+    pub fn source_of_new_copy(&self) -> Option<&Upstream> {
+        match self {
+            Self::Reinitialize { source, .. } => source.as_deref(),
+            Self::CopyBeside { source, .. } => Some(source),
+            _ => None,
+        }
+    }
+
+    /// Whether the job starts a server with these files as a primary, without a promotion.
+    #[must_use]
+    pub fn starts_primary(&self, facts: &ServerFacts) -> bool {
+        match self {
+            Self::StartPrimary { .. } | Self::Bootstrap => true,
+            Self::Restart { .. } => !facts.recovery_files,
+            _ => false,
+        }
+    }
+
     /// Whether the job shuts the server down cleanly, which leaves time to notify others. Without a CHECKPOINT and with
     /// a new role the lock may be lost already.
     #[must_use]
@@ -173,7 +200,7 @@ impl Job {
     pub fn kind(&self) -> JobKind {
         match self {
             Self::StartPrimary { .. } => JobKind::StartPrimary,
-            Self::Follow { .. } => JobKind::Follow,
+            Self::Follow { .. } | Self::Redirect { .. } => JobKind::Follow,
             Self::Stop { .. } => JobKind::Stop,
             Self::Restart { .. } => JobKind::Restart,
             Self::PreparePromotion { .. } => JobKind::PreparePromotion,
@@ -265,6 +292,6 @@ pub enum JobResult {
     PrePromoteFailed,
     /// The error message.
     Failed(String),
-    /// Rewind: the leader is unreachable or not ready. CopyBeside: there is no room. Nothing has changed; retry later.
+    /// Nothing has changed; retry later. Rewind, Redirect: the leader is not available. CopyBeside: there is no room.
     TryAgain(String),
 }

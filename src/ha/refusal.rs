@@ -22,6 +22,11 @@ pub enum Refusal {
     UnknownKind,
     #[error("no upgrade is under way, but a {0}")]
     OtherKind(String),
+    #[error(
+        "--commit-alone applies only to a restore or a rollback; otherwise run patronictl edit-config -s \
+         synchronous_mode_strict=false"
+    )]
+    KeepsStandbys,
     #[error(transparent)]
     Upgrade(#[from] UpgradeRefusal),
     #[error(transparent)]

@@ -3,6 +3,7 @@
 
 use crate::cluster::StopMode;
 use crate::cluster::archive::ARCHIVER_TIMEOUT;
+use crate::cluster::operation::LOGICAL_STALL_TIMEOUT;
 use crate::reports::WalSender;
 use std::time::Duration;
 
@@ -18,8 +19,6 @@ const UNREADY_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a logical client that loses nothing if it is disconnected, plus one second per MiB of backlog.
 const LOGICAL_GRACE: Duration = Duration::from_secs(5);
 const MAX_LOGICAL_GRACE: Duration = Duration::from_secs(240);
-/// How long any other logical client may make no progress.
-const LOGICAL_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Even with a short lease, a service stop waits this long for the clients that are no members.
 const MIN_SERVICE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -154,8 +153,13 @@ pub fn next_step(facts: &StopFacts, elapsed: Duration) -> StopStep {
 }
 
 fn may_end(facts: &StopFacts, it: &SenderFacts, elapsed: Duration) -> bool {
+    // The client may never find this server again. That includes a restart, because the service can be stopped next.
+    let can_lose_changes = facts.is_planned && it.sender.logical_backlog.is_some() && !it.is_permanent;
+    // Its rows come before the downtime, unless the operator has set a limit.
+    let is_awaited = can_lose_changes && facts.client_timeout.is_none();
     if let Some(default) = facts.service_timeout
         && it.is_dispensable
+        && !is_awaited
         && it.delays_checkpoint()
         && !facts.is_shut_down
         && !facts.is_checkpointer_busy
@@ -177,8 +181,6 @@ fn may_end(facts: &StopFacts, it: &SenderFacts, elapsed: Duration) -> bool {
     if facts.is_planned && it.is_safe {
         return true;
     }
-    // The client may never find this server again. That includes a restart, because the service can be stopped next.
-    let can_lose_changes = facts.is_planned && !it.is_permanent;
     if can_lose_changes {
         return it.stalled >= facts.client_limit(it, LOGICAL_STALL_TIMEOUT);
     }

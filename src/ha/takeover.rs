@@ -1,8 +1,9 @@
 //! The state of a change of leader: on the standby that holds the lock, and on the standbys that follow it.
 
-use crate::cluster::{ArchiveAccess, Failover, Member, Revision};
+use crate::cluster::{ArchiveAccess, Failover, Member, NameSet, Revision};
 use crate::types::{Lsn, Mono, Timeline, UnchangedLsn};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// From the moment at which a standby has the lock until it is a primary.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,14 +28,23 @@ pub struct Takeover {
     pub has_shutdown_checkpoint: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub required_wal: Option<RequiredWal>,
+    /// In a manual failover that keeps newer commits, how far the other standbys have the cluster's WAL.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub standby_wal: BTreeMap<String, Lsn>,
+    /// Those of them that have WAL which this member could not get. They keep their data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub left_ahead: NameSet,
+    /// The Python members that come before it have left the lock to it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replaces_python: bool,
 }
 
-/// The WAL that a promotion in a synchronous mode must not fork before.
+/// The WAL that a promotion must not fork before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequiredWal {
     /// The timeline of the holder's segments.
     pub timeline: Timeline,
-    /// The confirmed position.
+    /// The confirmed position, or the end of the WAL that a switchover or a manual failover is to keep.
     pub until: Lsn,
     /// How far `pg_wal` was found intact.
     pub read_until: Lsn,
@@ -67,6 +77,9 @@ pub struct CatchUp {
     pub goal: Lsn,
     #[serde(flatten, with = "PositionKeys")]
     pub position: UnchangedLsn,
+    /// PostgreSQL streams only when it has replayed the WAL that it has, so replay is progress too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay: Option<UnchangedLsn>,
 }
 
 /// The keys of [`CatchUp::position`] in the journal.
@@ -95,6 +108,9 @@ impl Takeover {
             has_all_commits: false,
             has_shutdown_checkpoint: false,
             required_wal: None,
+            standby_wal: BTreeMap::new(),
+            left_ahead: NameSet::default(),
+            replaces_python: false,
         }
     }
 

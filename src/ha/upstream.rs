@@ -20,6 +20,13 @@ pub fn to_member(member: &Member, view: &View) -> Option<Upstream> {
     })
 }
 
+/// The server at a recorded `conn_url`, for a login. It needs no member key.
+#[must_use]
+pub fn to_url(name: &str, conn_url: &str) -> Option<Upstream> {
+    let conn = address(conn_url)?;
+    Some(Upstream { name: name.to_owned(), conn, slot: None, recovery: IndexMap::new(), is_member: true })
+}
+
 /// The server of a host that has joined, for a login. It needs no member key.
 #[must_use]
 pub fn to_enrolled(name: &str, host: &Enrolled) -> Option<Upstream> {

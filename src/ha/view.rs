@@ -80,12 +80,15 @@ pub struct Me {
     pub dynamic_config: Arc<serde_json::Map<String, serde_json::Value>>,
     /// Some replica creation method works without a leader (`no_leader`).
     pub replica_method_without_leader: bool,
-    /// `create_replica_methods` has other methods than pg_basebackup.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_replica_scripts: bool,
+    /// `create_replica_methods` is set, and lacks pg_basebackup.
+    #[serde(rename = "has_replica_scripts", default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_basebackup: bool,
     /// As a standby, it has `recovery_min_apply_delay`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_delayed: bool,
+    /// Its length. Journals of earlier versions have only `is_delayed`.
+    #[serde(default, skip_serializing_if = "std::time::Duration::is_zero")]
+    pub delay: std::time::Duration,
     /// A `pre_promote` script is configured.
     pub has_pre_promote: bool,
     /// A standby gets a `restore_command` from the agent's configuration.
@@ -105,6 +108,9 @@ pub struct Me {
     /// The value for the member key. `None` in the journal of an agent that did not publish it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserves_timelines: Option<bool>,
+    /// Likewise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records_unfenced: Option<bool>,
     /// The agent is the main process of a container, so its exit kills PostgreSQL.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_container: bool,

@@ -1,6 +1,7 @@
 //! The certificates, secrets and tokens of a cluster that `patroni init` created, and the files that hold them on each
 //! host. docs/internals/join-protocol.md describes the design.
 
+pub mod chart_tls;
 pub mod join;
 mod layer;
 pub mod pki;

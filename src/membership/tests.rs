@@ -136,6 +136,7 @@ impl World {
             revision: None,
             earlier_upgrades: Vec::new(),
             restores: 0,
+            commit_alone: false,
             restored: None,
             id,
             requested_by,

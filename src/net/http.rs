@@ -31,7 +31,7 @@ const BODY_LIMIT: usize = 8 * 1024 * 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The `User-Agent`.
-const AGENT: &str = "Patroni/4.1.6";
+const AGENT: &str = "Patroni/5.0.0";
 
 /// Why a request failed.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -76,7 +76,8 @@ async fn handshake(
     verify: Verify,
 ) -> Result<SslStream<TcpStream>, HttpError> {
     let failed = |error: String| HttpError::Handshake { host: target.shown.clone(), error };
-    let ssl = tls_client::session(context, &target.host, verify == Verify::Full).map_err(|e| failed(e.to_string()))?;
+    let ssl = tls_client::session(context, &target.host, !matches!(verify, Verify::None | Verify::Chain))
+        .map_err(|e| failed(e.to_string()))?;
     let mut stream = SslStream::new(ssl, tcp).map_err(|e| failed(e.to_string()))?;
     match Pin::new(&mut stream).connect().await {
         Ok(()) => Ok(stream),

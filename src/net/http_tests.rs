@@ -49,7 +49,7 @@ async fn a_request_is_sent_completely_and_its_response_read() {
         "post /switchover?x=1 http/1.1\r\n",
         "authorization: basic dxnlcjpwyxnz",
         "content-type: application/json",
-        "user-agent: patroni/4.1.6",
+        "user-agent: patroni/5.0.0",
         "host: 127.0.0.1:",
     ] {
         assert!(seen.contains(part), "{part} in {seen}");

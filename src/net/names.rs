@@ -46,6 +46,8 @@ struct Known {
     since: Option<Mono>,
     /// When the running lookup began, if names are looked up at each use.
     asked: Option<Mono>,
+    /// A failure has been logged since the last result.
+    has_warned: bool,
 }
 
 impl Names {
@@ -106,7 +108,9 @@ impl Names {
             Some(known) => match tokio::time::timeout(self.timeout, &mut asking).await {
                 Ok(Ok(Ok(addresses))) => return Ok(addresses),
                 Ok(Ok(Err(error))) => {
-                    tracing::warn!("failed to resolve host {host}: {error}; using its old address");
+                    if self.lock().get_mut(&host).is_some_and(|it| !std::mem::replace(&mut it.has_warned, true)) {
+                        tracing::warn!("failed to resolve host {host}: {error}; using its old address");
+                    }
                     return Ok(known.addresses);
                 }
                 Ok(Err(_)) | Err(_) => return Ok(known.addresses),
@@ -122,7 +126,8 @@ impl Names {
         if addresses.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no address"));
         }
-        let known = Known { addresses: addresses.clone(), since: Some(self.clock.mono()), asked: None };
+        let known =
+            Known { addresses: addresses.clone(), since: Some(self.clock.mono()), asked: None, has_warned: false };
         self.lock().insert(host, known);
         Ok(addresses)
     }

@@ -1,7 +1,7 @@
 //! hyper-util's client with persistent connections that the kernel probes, for a DCS, which gets requests in every cycle.
 
 use super::names::Names;
-use super::tls::{LoadedTls, TlsError};
+use super::tls::{LoadedTls, TlsError, Verify};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, HeaderValue};
@@ -11,6 +11,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use openssl::ssl::{SslConnector, SslMethod};
+use openssl::x509::verify::X509CheckFlags;
 use std::time::Duration;
 
 /// TCP keepalive probes an idle connection, and `TCP_USER_TIMEOUT` closes one that is not acknowledged. An isolated
@@ -53,11 +54,7 @@ impl HttpPool {
         builder.pool_max_idle_per_host(2);
         let client = match tls {
             None => Connections::Plain(builder.build(tcp)),
-            Some(tls) => {
-                let mut context = SslConnector::builder(SslMethod::tls_client())?;
-                tls.apply(&mut context)?;
-                Connections::Tls(builder.build(HttpsConnector::with_connector(tcp, context)?))
-            }
+            Some(tls) => Connections::Tls(builder.build(tls_connector(tcp, tls, None)?)),
         };
         let authorization = login.and_then(|(user, password)| super::http::basic_auth(user, password));
         Ok(Self { client, authorization })
@@ -80,6 +77,31 @@ impl HttpPool {
             if error.is_connect() { NoResponse::NotSent(text) } else { NoResponse::Lost(text) }
         })
     }
+}
+
+/// Adds TLS to a connector. `protocols` is the ALPN list.
+///
+/// # Errors
+/// The certificates are invalid.
+pub fn tls_connector(
+    tcp: HttpConnector<Names>,
+    tls: &LoadedTls,
+    protocols: Option<&[u8]>,
+) -> Result<HttpsConnector<HttpConnector<Names>>, TlsError> {
+    let mut context = SslConnector::builder(SslMethod::tls_client())?;
+    protocols.map(|protocols| context.set_alpn_protos(protocols)).transpose()?;
+    tls.apply(&mut context)?;
+    let (mut connector, verify) = (HttpsConnector::with_connector(tcp, context)?, tls.verify());
+    connector.set_callback(move |session, uri| {
+        session.set_verify_hostname(verify == Verify::Full);
+        if verify != Verify::AlternativeNames {
+            return Ok(());
+        }
+        // An empty name would turn the check off, and the connector refuses such a URI.
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        super::tls_client::require_name(session, host, X509CheckFlags::NEVER_CHECK_SUBJECT)
+    });
+    Ok(connector)
 }
 
 /// A TCP connector with `TCP_NODELAY` and keepalive.

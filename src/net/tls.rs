@@ -52,6 +52,8 @@ pub enum Verify {
     /// Both the chain and the host name are checked.
     #[default]
     Full,
+    /// Like `Full`, but the certificate's common name never counts as a host name.
+    AlternativeNames,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -146,6 +148,11 @@ impl ClientTls {
 }
 
 impl LoadedTls {
+    #[must_use]
+    pub fn verify(&self) -> Verify {
+        self.verify
+    }
+
     /// Like [`ClientTls::connector`], without reading the files.
     ///
     /// # Errors

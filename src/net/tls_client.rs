@@ -2,7 +2,7 @@
 //! which takes 50 ms or more.
 
 use openssl::error::ErrorStack;
-use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslMethod, SslMode, SslOptions, SslVerifyMode};
+use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslMethod, SslMode, SslOptions, SslRef, SslVerifyMode};
 use openssl::x509::verify::X509CheckFlags;
 use std::net::IpAddr;
 
@@ -23,16 +23,21 @@ pub fn builder() -> Result<SslContextBuilder, ErrorStack> {
 /// # Errors
 /// `host` is not a valid name.
 pub fn session(context: &SslContext, host: &str, checks_name: bool) -> Result<Ssl, ErrorStack> {
-    let (mut ssl, address) = (Ssl::new(context)?, host.parse::<IpAddr>().ok());
-    if address.is_none() {
+    let mut ssl = Ssl::new(context)?;
+    if host.parse::<IpAddr>().is_err() {
         ssl.set_hostname(host)?;
     }
     if checks_name {
-        ssl.param_mut().set_hostflags(X509CheckFlags::NO_PARTIAL_WILDCARDS);
-        match address {
-            Some(address) => ssl.param_mut().set_ip(address)?,
-            None => ssl.param_mut().set_host(host)?,
-        }
+        require_name(&mut ssl, host, X509CheckFlags::empty())?;
     }
     Ok(ssl)
+}
+
+/// Requires a certificate for this name or address.
+pub(super) fn require_name(ssl: &mut SslRef, host: &str, flags: X509CheckFlags) -> Result<(), ErrorStack> {
+    ssl.param_mut().set_hostflags(flags | X509CheckFlags::NO_PARTIAL_WILDCARDS);
+    match host.parse() {
+        Ok(address) => ssl.param_mut().set_ip(address),
+        Err(_) => ssl.param_mut().set_host(host),
+    }
 }

@@ -142,12 +142,12 @@ fn the_expiry_of_a_certificate_is_read_from_its_file() {
 fn a_ca_file_expires_with_its_last_certificate_and_a_chain_with_its_first() {
     let key = PKey::from_rsa(Rsa::generate(2048).unwrap()).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let file = |name: &str, days: &[u32]| {
-        let pem: Vec<u8> = days.iter().flat_map(|days| certificate(&key, *days).to_pem().unwrap()).collect();
-        std::fs::write(dir.path().join(name), pem).unwrap();
+    let [short, long] = [3, 30].map(|days| certificate(&key, days).to_pem().unwrap());
+    let file = |name: &str, pems: &[&[u8]]| {
+        std::fs::write(dir.path().join(name), pems.concat()).unwrap();
         dir.path().join(name)
     };
-    let (both, old, new) = (file("both", &[3, 30]), file("old", &[3]), file("new", &[30]));
+    let (both, old, new) = (file("both", &[&short, &long]), file("old", &[&short]), file("new", &[&long]));
     let end = |file: &Path, setting| expiry(file, Holds::of_setting(setting)).unwrap();
     assert!(end(&old, "ctl.cacert") < end(&new, "ctl.cacert"));
     for setting in ["ctl.cacert", "restapi.cafile", "postgresql ssl_ca_file"] {

@@ -3,10 +3,10 @@
 
 use super::connection::session::SessionEnd;
 use super::process::task_activity::Activity;
-use super::{Cancel, LeaderPoint, PgError, RewindEnd, ShutdownPoint, StartAs, mpp};
+use super::{Cancel, LeaderPoint, PgError, RewindEnd, ShutdownPoint, StartAs, TimelineHead, mpp};
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
 use crate::cluster::{
-    ArchiveAccess, CallbackEvent, History, NodeStatus, PendingRestart, Postmaster, Readiness, Role, SenderWal,
+    ArchiveAccess, CallbackEvent, Fork, History, NodeStatus, PendingRestart, Postmaster, Readiness, Role, SenderWal,
     ServerFacts, SlotCopy, SlotPlan, SlotReport, StopMode, SyncNames, TimelineStart, Upstream, WalFlush, WantedSlot,
 };
 use crate::config::Settings;
@@ -58,7 +58,8 @@ pub trait SlotControl {
     async fn sync_slots(&self, plan: &SlotPlan) -> Result<SlotReport, PgError>;
 
     /// Runs after [`Self::sync_slots`]: advances a standby's logical slots and checks whether they are safe
-    /// to use. May take as long as decoding does. The result appears in the next report.
+    /// to use, or makes a primary's subscriptions durable.
+    /// May take as long as decoding does. The result appears in the next report.
     async fn advance_slots(&self, plan: &SlotPlan);
 }
 
@@ -71,8 +72,11 @@ pub trait CallbackControl {
 /// For the Citus manager.
 #[async_trait(?Send)]
 pub trait CitusControl {
-    /// An extension's node table (Citus).
-    async fn node_table(&self) -> Result<Box<dyn mpp::NodeTable>, PgError>;
+    /// The node table in this database.
+    async fn node_table(&self, database: &str) -> Result<Box<dyn mpp::NodeTable>, PgError>;
+
+    /// Creates this database and its extension, as far as they are missing.
+    async fn prepare_database(&self, database: &str) -> Result<(), PgError>;
 }
 
 /// For the supervisor: the configuration, the start, the promotion, and the commands of the rules.
@@ -138,6 +142,9 @@ pub trait PostgresControl: ServerAccess + CallbackControl + StopControl + DataCo
     /// CHECKPOINT, without a statement timeout but within `time_limit`.
     async fn checkpoint(&self, time_limit: Duration) -> Result<(), PgError>;
 
+    /// Drops each copy of a logical slot that would skip commits. Failures are logged.
+    async fn drop_skipping_copies(&self);
+
     /// Requests promotion. The new timeline gets the number `timeline` or a higher one.
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError>;
 
@@ -187,8 +194,8 @@ pub trait PostgresControl: ServerAccess + CallbackControl + StopControl + DataCo
     /// The leader's timeline, position and timeline history.
     async fn leader_point(&self, leader: &Upstream) -> Result<LeaderPoint, PgError>;
 
-    /// Whether another member's server can be reached and is not in recovery.
-    async fn accepts_writes(&self, server: &Upstream) -> bool;
+    /// Whether another member's server is not in recovery. `None`: it does not respond.
+    async fn accepts_writes(&self, server: &Upstream) -> Option<bool>;
 
     /// Whether a server that is ahead on the same history has removed the WAL that this standby is waiting for.
     async fn wal_is_removed(&self, upstream: &Upstream, from: Lsn) -> Result<bool, PgError>;
@@ -289,6 +296,12 @@ pub trait DataControl {
 
     /// Archives ready WAL segments, then runs pg_rewind. The server must be stopped.
     async fn rewind(&self, leader: &Upstream, cancel: Cancel) -> RewindEnd;
+
+    /// Reads the history file and the first segment of the timeline after this fork from another member's server.
+    async fn fetch_timeline(&self, source: &Upstream, fork: Fork) -> Result<TimelineHead, PgError>;
+
+    /// Writes them to the WAL directory of the stopped server.
+    async fn install_timeline(&self, fork: Fork, head: TimelineHead) -> Result<(), PgError>;
 
     /// Runs crash recovery in single-user mode, which leaves the server cleanly shut down.
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError>;

@@ -37,6 +37,7 @@ pub use control::{
     SlotControl, StopControl, SyncControl,
 };
 pub use server::Server;
+pub use timelines::head::TimelineHead;
 
 use crate::cluster::Upstream;
 use crate::types::{Lsn, Timeline};

@@ -195,8 +195,12 @@ impl CallbackControl for Server {
 
 #[async_trait(?Send)]
 impl CitusControl for Server {
-    async fn node_table(&self) -> Result<Box<dyn NodeTable>, PgError> {
-        mpp::node_table(&self.instance).await
+    async fn node_table(&self, database: &str) -> Result<Box<dyn NodeTable>, PgError> {
+        mpp::node_table(&self.instance, database).await
+    }
+
+    async fn prepare_database(&self, database: &str) -> Result<(), PgError> {
+        mpp::prepare(&self.instance, database).await
     }
 }
 
@@ -298,6 +302,10 @@ impl PostgresControl for Server {
         local::checkpoint(&self.instance, time_limit).await.map_err(PgError::from)
     }
 
+    async fn drop_skipping_copies(&self) {
+        self.slots.drop_skipping_copies().await;
+    }
+
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
         self.promotion.send(&self.instance, &self.timeline_files, timeline).await
     }
@@ -366,7 +374,7 @@ impl PostgresControl for Server {
         replication::leader_point(&self.instance, leader).await
     }
 
-    async fn accepts_writes(&self, server: &Upstream) -> bool {
+    async fn accepts_writes(&self, server: &Upstream) -> Option<bool> {
         replication::accepts_writes(&self.instance, server).await
     }
 

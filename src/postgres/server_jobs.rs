@@ -8,11 +8,11 @@ use super::provision::{archive, bootstrap, rewind, rewind_marker, single_user};
 use super::server::Server;
 use super::slots::copy;
 use super::{
-    Cancel, DataControl, OperationControl, PgError, RewindEnd, ShutdownPoint, StartAs, StopControl, blockers, replica,
-    uncancelled, upgrade,
+    Cancel, DataControl, OperationControl, PgError, RewindEnd, ShutdownPoint, StartAs, StopControl, TimelineHead,
+    blockers, replica, uncancelled, upgrade,
 };
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
-use crate::cluster::{Postmaster, SlotCopy, StopMode, Upstream, WantedSlot};
+use crate::cluster::{Fork, Postmaster, SlotCopy, StopMode, Upstream, WantedSlot};
 use crate::config::backup::Origin;
 use crate::net::HttpOptions;
 use crate::reports::{SenderProcess, SenderProgress, WalSender};
@@ -132,6 +132,14 @@ impl DataControl for Server {
         rewind::run(&self.configuration, &self.progress, leader, &cancel).await
     }
 
+    async fn fetch_timeline(&self, source: &Upstream, fork: Fork) -> Result<TimelineHead, PgError> {
+        self.timeline_files.fetch_head(source, fork).await
+    }
+
+    async fn install_timeline(&self, fork: Fork, head: TimelineHead) -> Result<(), PgError> {
+        self.timeline_files.install_head(fork, head).await
+    }
+
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
         rewind_marker::refuse_start(&self.instance)?;
         self.prepare_directory().await;
@@ -155,7 +163,7 @@ impl DataControl for Server {
     }
 
     async fn write_slots(&self, copies: &[SlotCopy]) -> Result<(), PgError> {
-        copy::write(&self.instance, copies)
+        copy::write(&self.instance, copies).await
     }
 }
 

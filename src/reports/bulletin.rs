@@ -5,6 +5,7 @@ use crate::client_config::Certificates;
 use crate::cluster::membership::API_PORT;
 use crate::cluster::operation::RemoteServer;
 use crate::cluster::{Cluster, Role, host_and_port};
+use crate::types::Lsn;
 use crate::types::address::{UrlParts, join};
 use serde::{Deserialize, Serialize};
 
@@ -29,10 +30,19 @@ pub struct Bulletin {
     pub serves_reads: bool,
     /// The replay lag of a standby in bytes, if it is known.
     pub lag: Option<u64>,
+    /// The end of the written or replayed WAL. Its changes are sent at once only if `is_unfed`.
+    pub position: Option<Lsn>,
+    /// It is a standby that does not stream, and lacks the tag `nostream`.
+    pub is_unfed: bool,
+    /// It is a standby whose server is full or broken.
+    pub refuses_logins: bool,
+    pub ttl_ms: Option<u64>,
     /// Maintenance mode.
     pub is_paused: bool,
     /// Whether anybody holds the leader lock. `None` if this member has not read the DCS within `ttl`.
     pub is_locked: Option<bool>,
+    /// The primary has recently told this member that it runs without the DCS.
+    pub is_in_failsafe: bool,
     /// The holder of the lock.
     pub leader: Option<String>,
     /// In maintenance mode, the member that held the lock last, if it has expired.
@@ -44,7 +54,7 @@ pub struct Bulletin {
     pub lists_all: bool,
     /// The servers among which the primary is, if this is a standby cluster or is becoming one.
     pub remote: Vec<RemoteServer>,
-    /// Only for recognizing those servers.
+    /// The `initialize` key. It is empty during a bootstrap.
     pub system_id: Option<String>,
     pub certificates: Certificates,
 }
@@ -60,6 +70,8 @@ pub struct Listed {
     /// It has no member key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_absent: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reporting: bool,
 }
 
 impl Listed {
@@ -69,13 +81,27 @@ impl Listed {
         let present = cluster.members.iter().filter_map(|member| {
             let (host, port) = host_and_port(member.data.conn_url.as_deref()?);
             let (name, api_url) = (member.name.to_string(), member.data.api_url.clone()?);
-            Some(Self { name, api_url, host: host?, port: port?, is_absent: false })
+            Some(Self {
+                is_reporting: cluster.is_reporting(&name),
+                name,
+                api_url,
+                host: host?,
+                port: port?,
+                is_absent: false,
+            })
         });
         let enrolled = cluster.enrolled().into_iter().flat_map(|membership| membership.servers());
         let absent = enrolled.filter(|(name, _)| cluster.member(name).is_none()).filter_map(|(name, member)| {
             let api_url = format!("https://{}/patroni", join(&member.address, member.ports.api.unwrap_or(API_PORT)));
             let (name, host) = (name.clone(), member.address.clone());
-            Some(Self { name, api_url, host, port: member.ports.postgres?, is_absent: true })
+            Some(Self {
+                name,
+                api_url,
+                host,
+                port: member.ports.postgres?,
+                is_absent: true,
+                is_reporting: member.is_reporting(),
+            })
         });
         present.chain(absent).collect()
     }

@@ -48,6 +48,8 @@ pub struct ServerCheckup {
     /// Certificates that the agent and the server use.
     pub certificates: Vec<CertificateFile>,
     pub slots: Vec<SlotUse>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subscriptions: Vec<SubscriptionUse>,
     /// Total size of the files in pg_wal.
     pub wal_bytes: Option<u64>,
     /// `max_wal_size` in bytes.
@@ -92,12 +94,21 @@ pub struct ServerCheckup {
     /// Whether `webhook.url` is set; `None` from an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub has_webhook: Option<bool>,
+    /// The secrets file of the cluster that `bootstrap.from_backup` copies can still be read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_source_secrets: bool,
     /// `None` without a proxy that applies pg_hba.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_unlisted_clients: Option<crate::config::hba::Unlisted>,
     /// GET /config shows secrets only to a caller with a login or a client certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub api_is_private: bool,
+    /// The key that turns off a check of the DCS's certificate, such as `etcd3.verify`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disabled_store_check: Option<String>,
+    /// `synchronous_mode_strict_placeholder` has a value, which may be a local one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_placeholder_setting: bool,
     /// The indexes that a major upgrade has yet to rebuild, each with its database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stale_indexes: Vec<String>,
@@ -222,6 +233,18 @@ pub struct SlotUse {
     /// For how many transactions it has kept VACUUM from removing catalog rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog_age: Option<u64>,
+}
+
+/// A subscription of this server, other than those of Citus.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SubscriptionUse {
+    pub name: String,
+    pub database: String,
+    /// Its `synchronous_commit` is off.
+    pub is_asynchronous: bool,
+    /// While its worker is busy: how long ago the publisher sent the change that it applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delay_seconds: Option<u64>,
 }
 
 /// `vip.address` on this host.

@@ -16,7 +16,7 @@ mod wal_sender;
 pub use bulletin::connect_command;
 pub use checkup::{
     CertificateFile, Checkup, Disk, HostCheckup, HostProblem, HostProblemKind, ServerCheckup, ServiceCheckup, SlotUse,
-    Versions, VipCheckup,
+    SubscriptionUse, Versions, VipCheckup,
 };
 pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
 pub use failsafe::{FailsafeAnswer, FailsafeCall, FailsafeCallError};

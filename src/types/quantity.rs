@@ -13,6 +13,14 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
+/// Parses a server parameter of type `bool`. PostgreSQL also accepts unambiguous prefixes there, such as `t`.
+#[must_use]
+pub fn parse_server_bool(text: &str) -> Option<bool> {
+    let text = text.to_ascii_lowercase();
+    let word = ["true", "false", "yes", "no", "off"].into_iter().find(|word| word.starts_with(&text));
+    parse_bool(word.filter(|_| !matches!(text.as_str(), "" | "o")).unwrap_or(&text))
+}
+
 /// Parses a decimal, hexadecimal or octal integer. Fractions are rounded half to even. A value with a unit is converted
 /// to `base_unit` (B, kB, MB, ms, s or min, optionally with a factor as in `16MB`). Returns `None` for an invalid
 /// number, or for a unit without `base_unit`.
@@ -27,6 +35,13 @@ pub fn parse_int(text: &str, base_unit: Option<&str>) -> Option<i64> {
         (number, unit) = leading_real(text).map_or((None, text), |(real, rest)| (Some(real), rest));
     }
     with_unit(number?, unit.trim(), base_unit).and_then(rounded)
+}
+
+/// Parses a duration that an operator has typed. Unlike PostgreSQL, this also takes `m` for minutes.
+#[must_use]
+pub fn parse_seconds(text: &str) -> Option<u64> {
+    let in_minutes = || parse_int(&format!("{}min", text.trim_end().strip_suffix('m')?), Some("s"));
+    u64::try_from(parse_int(text, Some("s")).or_else(in_minutes)?).ok()
 }
 
 /// Parses a real number, with units as in [`parse_int`].
@@ -79,7 +94,7 @@ fn convert(number: f64, unit: &str, base: BaseUnit) -> Option<f64> {
     let converted = number * (base.units.get(position)?.1 / base.size) / base.factor;
     Some(match base.units.get(position + 1) {
         Some((_, smaller)) => {
-            let step = smaller / base.size;
+            let step = smaller / base.size / base.factor;
             (converted / step).round_ties_even() * step
         }
         None => converted,
@@ -94,7 +109,8 @@ fn rounded(number: f64) -> Option<i64> {
 fn leading_integer(text: &str) -> Option<(f64, &str)> {
     let body = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
-    let (digits, radix, test): (&str, u32, fn(char) -> bool) = match body.strip_prefix("0x") {
+    let (digits, radix, test): (&str, u32, fn(char) -> bool) = match body.strip_prefix("0x").or(body.strip_prefix("0X"))
+    {
         Some(hex) if hex.starts_with(|c: char| c.is_ascii_hexdigit()) => (hex, 16, |c| c.is_ascii_hexdigit()),
         _ if body.starts_with('0') => (body, 8, |c| matches!(c, '0'..='7')),
         _ => (body, 10, |c| c.is_ascii_digit()),
@@ -135,6 +151,8 @@ mod tests {
             ("1", None, Some(1)),
             (" 0x400 MB ", Some("16384kB"), Some(64)),
             ("1MB", Some("kB"), Some(1024)),
+            ("0X1f", None, Some(31)),
+            ("1.3GB", Some("8kB"), Some(170_368)),
             ("1000 ms", Some("s"), Some(1)),
             ("1TB", Some("GB"), None),
             ("51", None, Some(51)),
@@ -161,6 +179,13 @@ mod tests {
         ] {
             assert_eq!(parse_int(text, base), number, "{text} {base:?}");
         }
+    }
+
+    #[test]
+    fn the_server_accepts_prefixes_of_booleans() {
+        assert_eq!(["T", "ye", "on", "1"].map(parse_server_bool), [Some(true); 4]);
+        assert_eq!(["fals", "n", "of", "0"].map(parse_server_bool), [Some(false); 4]);
+        assert_eq!(["o", "", "truee", " on"].map(parse_server_bool), [None; 4]);
     }
 
     #[test]

@@ -49,6 +49,32 @@ pub fn shown<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
     if is_sensitive(name) && !value.is_empty() { MASK.into() } else { mask(value) }
 }
 
+/// Whether the mask stands in for a secret in the value of a setting. Asterisks in a comment or a banner do not count.
+#[must_use]
+pub fn is_masked(name: &str, value: &str) -> bool {
+    /// Every pattern takes this for a secret.
+    const PROBE: &str = "'\u{1}'";
+    let has_mask = |text: &str| text.split(|c| c != '*').any(|run| run == MASK);
+    value.lines().map(without_comment).filter(|line| has_mask(line)).any(|line| {
+        if is_sensitive(name) {
+            // A tool may have wrapped the masked command in another.
+            let prints = |command: &str| matches!(command.split_whitespace().next(), Some("echo" | "printf"));
+            return line.split([';', '&', '|', '(', '`']).any(|command| has_mask(command) && !prints(command));
+        }
+        let probed = line.replace(MASK, PROBE);
+        mask(&probed).matches(PROBE).count() < probed.matches(PROBE).count()
+    })
+}
+
+/// A line of pg_hba.conf or of a shell command, up to its comment.
+fn without_comment(line: &str) -> &str {
+    let is_code = |code: &&str| {
+        let is_unquoted = ['"', '\''].iter().all(|quote| code.matches(*quote).count().is_multiple_of(2));
+        is_unquoted && code.chars().next_back().is_none_or(char::is_whitespace)
+    };
+    line.match_indices('#').filter_map(|(at, _)| line.get(..at)).find(is_code).unwrap_or(line)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,6 +107,7 @@ mod tests {
             ),
         ] {
             assert_eq!(mask(text), masked.replace('#', MASK));
+            assert_eq!((is_masked("", text), is_masked("", &mask(text))), (false, masked.contains('#')), "{text}");
         }
     }
 

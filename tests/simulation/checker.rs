@@ -100,10 +100,11 @@ pub fn may_be_paused(inner: &Inner, now: Mono) -> bool {
 }
 
 /// With guards, two servers never accept writes at once, whatever happens to their agents. The exceptions are a primary
-/// that maintenance mode has left running, and the remaining time of a lease that was wiped with the DCS.
+/// that maintenance mode has left running without `strict_failover`, and the remaining time of a lease that was wiped with the DCS.
 fn check_split(inner: &mut Inner, now: Mono) {
     let wiped = (0..inner.members()).any(|n| inner.has_wiped_lease(n, now));
-    if !inner.guards || may_be_paused(inner, now) || wiped {
+    let is_unprotected = may_be_paused(inner, now) && !inner.expects_strict_failover();
+    if !inner.guards || is_unprotected || inner.maintenance.has_hidden_primary || wiped {
         return;
     }
     let writable: Vec<String> =
@@ -120,6 +121,10 @@ pub fn check_unleased(inner: &mut Inner, node: usize, now: Mono) {
     let it = &mut inner.nodes[node];
     if !inner.guards && it.server.dead_disk && it.server.writable(now) && it.fence.postmaster.is_none() {
         it.agent_since = now;
+    }
+    // For this agent the pause has not ended yet. Its record keeps the others from being promoted.
+    if inner.has_missed_resume(node) {
+        inner.nodes[node].agent_since = now;
     }
     let it = &inner.nodes[node];
     let alone = !it.agent && (!inner.guards || it.is_unguarded) || inner.paused_since.is_some();

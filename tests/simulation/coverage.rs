@@ -1,6 +1,7 @@
 //! The simulation must reach every decision of the rules, or name the test that does.
 
 use super::checked_rules::all_decisions;
+use super::consumers::SlotStory;
 use super::kinds::{initialized, restoring};
 use super::parts::Part;
 use super::planned::{Action, Defect, Delay};
@@ -12,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Each decision that no run needs to reach, the reason, and the file and name of its test.
-const NOT_MODELLED: [(&str, &str, &str, &str); 3] = [
+const NOT_MODELLED: [(&str, &str, &str, &str); 2] = [
     (
         "Bug",
         "it fails a simulated run",
@@ -20,12 +21,6 @@ const NOT_MODELLED: [(&str, &str, &str, &str); 3] = [
         "promotions_and_deletions_are_refused_but_no_stop",
     ),
     ("JobRefused", "a job must begin within a cycle", "src/ha/tests/steady.rs", "a_standby_with_the_lock_is_promoted"),
-    (
-        "CopyingSlots",
-        "the model has no logical slots",
-        "tests/system/cluster/slots.rs",
-        "slots_outlive_absence_and_failover",
-    ),
 ];
 
 /// Stories instead of random episodes, so that a change of the timing does not change what is reached.
@@ -50,6 +45,7 @@ fn runs() -> Vec<Options> {
         plain(Story::Planned(Action::SwitchoverAndStop, Delay::SlowBuiltInArchiver)),
         plain(Story::DefectOfPrimary(Defect::LockedCatalog)),
         after_init(Story::FailoverToCutOffMember),
+        after_init(Story::Slots(SlotStory::RepairedCopies)),
         after_init(Story::DefectOfPrimary(Defect::HungPostmaster)),
     ];
     Sequence::ALL.into_iter().map(of_sequence).chain(others).collect()

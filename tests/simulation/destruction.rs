@@ -4,7 +4,7 @@
 use super::faults::Fault;
 use super::run::{Cluster, HEAL_BOUND};
 use super::wal::Position;
-use super::world::Inner;
+use super::world::{Inner, Node};
 use patroni::ha::sync::names;
 use patroni::types::Mono;
 use std::time::Duration;
@@ -83,6 +83,11 @@ impl Cluster {
         // The primary of a switchover can be lost with WAL that it has not acknowledged.
         self.world.lock().must_have = None;
         away.iter().filter(|(node, _)| *node != victim).for_each(|(_, fault)| fault.end(self));
+        if before == Before::Shutdown {
+            // A standby cannot start again, and vote, before its own stop has ended.
+            let stops = |node: &Node| node.server.process.as_ref().is_some_and(|it| it.stopping.is_some());
+            self.wait_for(HEAL_BOUND, || (!self.world.lock().nodes.iter().any(stops)).then_some(())).await?;
+        }
         // What is in flight at the loss proves nothing.
         self.wait(1_000, 1_000).await;
         let (acknowledged, bound) = {

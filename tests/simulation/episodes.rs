@@ -12,6 +12,9 @@ impl Cluster {
         if self.options.returns_only {
             return self.lose_successor().await;
         }
+        if self.draws_maintenance() {
+            return self.events_in_a_pause().await;
+        }
         if self.is_enrolled() && self.world.lock().rng.u32(0..5) == 0 {
             return self.destroy_host().await;
         }
@@ -189,7 +192,8 @@ impl Cluster {
             world.name(leader)
         };
         let scheduled_at = delay.map(|delay| self.time_in(delay));
-        self.request(FailoverRequest { leader: Some(name), candidate, site: None, scheduled_at }).await;
+        self.request(FailoverRequest { leader: Some(name), candidate, scheduled_at, ..FailoverRequest::default() })
+            .await;
     }
 
     async fn harm_in_switchover(&self) {

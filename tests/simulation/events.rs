@@ -5,6 +5,7 @@ use super::faults::Fault;
 use super::run::{Cluster, HEAL_BOUND, TIME_LIMIT};
 use super::service::TAKEOVER_BOUND;
 use super::world::Node;
+use patroni::cluster::NewerCommits;
 use patroni::dcs::FailoverRequest;
 use std::time::Duration;
 
@@ -14,12 +15,17 @@ pub const TOMORROW: Duration = Duration::from_secs(24 * 3600);
 impl Cluster {
     /// Two to six events, or up to twelve dense ones. Faults end in any order.
     pub async fn events_in_a_row(&self) {
+        self.run_events(async || self.next_event().await, async || ()).await;
+    }
+
+    /// `next` carries out an operator action or returns a fault. `last` runs before the remaining faults end.
+    pub async fn run_events(&self, next: impl AsyncFn() -> Option<Fault>, last: impl AsyncFn()) {
         self.world.lock().faults = true;
         let mut faults: Vec<Fault> = Vec::new();
         let (most, pause) = if self.options.dense { (12, 2_000) } else { (6, 10_000) };
         let (count, mut only_copy) = (self.world.lock().rng.u32(2..=most), None);
         for _ in 0..count {
-            if let Some(fault) = self.next_event().await {
+            if let Some(fault) = next().await {
                 only_copy = self.destroys_only_copy(&fault).or(only_copy);
                 fault.begin(self);
                 faults.push(fault);
@@ -31,6 +37,7 @@ impl Cluster {
                 self.wait(0, pause).await;
             }
         }
+        last().await;
         // Long enough for the checker to see whether a fit member takes over while the others are away.
         self.wait_for(TAKEOVER_BOUND + Duration::from_secs(40), || self.primary()).await;
         faults.iter().for_each(|fault| fault.end(self));
@@ -87,7 +94,8 @@ impl Cluster {
         None
     }
 
-    /// Maintenance mode in the midst of other events. It fences no primary, so the operator fails over only if none runs.
+    /// Maintenance mode in the midst of other events. It fences no primary, so without `strict_failover` the operator
+    /// fails over only if none runs.
     async fn pause_briefly(&self, candidate: usize) {
         self.set_pause(true).await;
         self.wait(0, 15_000).await;
@@ -96,7 +104,8 @@ impl Cluster {
             let is_primary = |node: &Node| node.server.process.as_ref().is_some_and(|it| !it.in_recovery);
             // An agent that does not run cannot stop the promotion that it has begun.
             let is_unattended = |node: &Node| !node.off && (!node.agent || node.stalled);
-            !world.nodes.iter().any(|node| is_primary(node) || is_unattended(node)) && world.rng.bool()
+            let is_safe = !world.nodes.iter().any(|node| is_primary(node) || is_unattended(node));
+            (is_safe || world.expects_strict_failover()) && world.rng.bool()
         };
         if is_due {
             self.fail_over(candidate).await;
@@ -129,27 +138,42 @@ impl Cluster {
     pub async fn schedule_switchover(&self, candidate: usize, delay: Duration) {
         let Some(leader) = self.primary().filter(|leader| *leader != candidate) else { return };
         let [leader, candidate] = [leader, candidate].map(|node| Some(self.world.lock().name(node)));
-        self.request(FailoverRequest { leader, candidate, site: None, scheduled_at: Some(self.time_in(delay)) }).await;
+        self.request(FailoverRequest {
+            leader,
+            candidate,
+            scheduled_at: Some(self.time_in(delay)),
+            ..FailoverRequest::default()
+        })
+        .await;
     }
 
     /// A manual failover. There is at most one in an episode, so that the accepted loss is that of one candidate.
     pub async fn fail_over(&self, candidate: usize) {
+        self.fail_over_with(candidate, NewerCommits::Keep).await;
+    }
+
+    pub async fn fail_over_with(&self, candidate: usize, newer_commits: NewerCommits) {
         let name = {
             let mut world = self.world.lock();
-            // The manual leaves it to the operator to stop the primary before a failover to a member outside the map.
+            // Without `strict_failover`, the operator must stop the primary before a failover to a member outside the map.
             let has_primary = world.nodes.iter().any(|node| node.server.writable(self.world.now()));
             let is_unsafe = has_primary && world.failsafe.on && !world.failsafe.map.contains(&candidate);
-            if is_unsafe || world.promise.forced.is_some() || world.has_lease(candidate, self.world.now()) {
+            if is_unsafe && !world.expects_strict_failover()
+                || world.promise.forced.is_some()
+                || world.has_lease(candidate, self.world.now())
+            {
                 return;
             }
             world.promise.forced = Some(candidate);
+            (world.maintenance.newer_commits, world.maintenance.had_manual_failover) =
+                (newer_commits, world.expects_strict_failover());
             world.name(candidate)
         };
-        self.request(FailoverRequest { leader: None, candidate: Some(name), site: None, scheduled_at: None }).await;
+        self.request(FailoverRequest { candidate: Some(name), newer_commits, ..FailoverRequest::default() }).await;
     }
 
     pub async fn withdraw_request(&self) {
-        self.request(FailoverRequest { leader: None, candidate: None, site: None, scheduled_at: None }).await;
+        self.request(FailoverRequest::default()).await;
     }
 
     pub async fn request(&self, request: FailoverRequest) {

@@ -150,6 +150,9 @@ impl Fault {
         let world = &cluster.world;
         world.log(format!("fault begins: {self:?}"));
         let now = world.now();
+        if let Self::DiskReplaced(node) | Self::Restored(node) | Self::Reinitialized(node) = *self {
+            world.lock().maintenance.must_keep.take_if(|(keeper, _)| *keeper == node);
+        }
         match *self {
             Self::AgentKilled(node) => cluster.kill_agent(node),
             Self::AgentStopped(node) => cluster.stop_agent(node),

@@ -1,10 +1,13 @@
 //! The kinds of random runs. A kind and a seed determine a run.
 
 use super::checked_rules::check;
+use super::consumers::SlotStory;
+use super::maintenance::StrictFailover;
 use super::model_config::Preset;
 use super::operations::Layout;
 use super::options;
 use super::run::{GuardSetup, Options, StandbySetup, StoreSetup};
+use super::stories::Story;
 use patroni::ha::{View, decide};
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ pub struct Kind {
     pub minutes: u64,
 }
 
-pub const KINDS: [Kind; 13] = [
+pub const KINDS: [Kind; 15] = [
     Kind { name: "random", options: drawn, minutes: 120 },
     Kind { name: "init", options: initialized, minutes: 120 },
     Kind { name: "witness", options: with_witness, minutes: 30 },
@@ -27,12 +30,14 @@ pub const KINDS: [Kind; 13] = [
         options: |seed, length| Options { dense: true, ..turning(seed, length) },
         minutes: 60,
     },
+    Kind { name: "maintenance", options: in_maintenance, minutes: 30 },
     Kind { name: "operations", options: operating, minutes: 120 },
     Kind { name: "restores", options: restoring, minutes: 120 },
     Kind { name: "operations-init", options: operating_after_init, minutes: 30 },
     Kind { name: "reporting", options: reporting, minutes: 30 },
     Kind { name: "planned", options: super::planned_at_random, minutes: 0 },
     Kind { name: "embedded", options: on_real_store, minutes: 15 },
+    Kind { name: "slots", options: consuming, minutes: 30 },
 ];
 
 /// Every feature is switched on or off by the seed, so that all of them meet.
@@ -49,6 +54,7 @@ pub fn drawn(seed: u64, length: Duration) -> Options {
         sites: one_in(5),
         wipes: one_in(5),
         archive: one_in(3),
+        strict_failover: if one_in(3) { StrictFailover::On } else { StrictFailover::Off },
         ..options(seed, length)
     }
 }
@@ -59,11 +65,17 @@ pub fn initialized(seed: u64, length: Duration) -> Options {
         preset: Preset::Init,
         guard: GuardSetup::There,
         failsafe: true,
+        strict_failover: StrictFailover::On,
         synchronous: true,
         wipes: false,
         archive: seed.is_multiple_of(2),
         ..options(seed, length)
     }
+}
+
+/// The same with the consumer of a logical slot.
+pub fn consuming(seed: u64, length: Duration) -> Options {
+    Options { story: Some(Story::Slots(SlotStory::Random)), ..initialized(seed, length) }
 }
 
 pub fn with_witness(seed: u64, length: Duration) -> Options {
@@ -82,6 +94,12 @@ pub fn dense(seed: u64, length: Duration) -> Options {
 
 pub fn dense_after_init(seed: u64, length: Duration) -> Options {
     Options { dense: true, store: StoreSetup::OnMembers, ..initialized(seed, length) }
+}
+
+/// Every episode is a pause, in a cluster from `patroni init` or in a hand-written one with `strict_failover`.
+pub fn in_maintenance(seed: u64, length: Duration) -> Options {
+    let base = if seed.is_multiple_of(3) { drawn(seed, length) } else { initialized(seed, length) };
+    Options { strict_failover: StrictFailover::InEveryEpisode, guard: GuardSetup::There, ..base }
 }
 
 fn on_real_store(seed: u64, length: Duration) -> Options {
@@ -114,5 +132,13 @@ pub fn operating_after_init(seed: u64, length: Duration) -> Options {
     let layouts = [Layout::Enrolled, Layout::Backups, Layout::Three, Layout::Pair];
     let layout = layouts[usize::try_from(seed % 4).unwrap()];
     let store = if layout == Layout::Pair { StoreSetup::External } else { StoreSetup::OnMembers };
-    Options { operations: Some(layout), preset: Preset::Init, failsafe: true, store, ..operating(seed, length) }
+    let strict_failover = StrictFailover::On;
+    Options {
+        operations: Some(layout),
+        preset: Preset::Init,
+        failsafe: true,
+        strict_failover,
+        store,
+        ..operating(seed, length)
+    }
 }

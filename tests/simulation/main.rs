@@ -8,6 +8,7 @@ mod availability;
 mod broken_rules;
 mod checked_rules;
 mod checker;
+mod consumers;
 mod coverage;
 mod destruction;
 mod episodes;
@@ -16,6 +17,7 @@ mod faults;
 mod faulty_dcs;
 mod incidents;
 mod kinds;
+mod maintenance;
 #[path = "../system/common/memory_dcs/mod.rs"]
 mod memory_dcs;
 mod mishaps;
@@ -26,6 +28,7 @@ mod model_guard;
 mod model_peers;
 mod model_postgres;
 mod model_process;
+mod model_slots;
 mod model_status;
 mod model_stop;
 mod model_voters;
@@ -67,6 +70,7 @@ use broken_rules::{
 use checked_rules::{check, checked, record_decisions};
 use destruction::Before;
 use kinds::{dense_after_init, drawn, initialized, turning, with_witness};
+use maintenance::{InPause, StrictFailover};
 use memory_dcs::MemoryStore;
 use model_config::Preset;
 use patroni::cluster::Keys;
@@ -108,6 +112,7 @@ fn options(seed: u64, length: Duration) -> Options {
         fence: true,
         guard: GuardSetup::Absent,
         failsafe: false,
+        strict_failover: StrictFailover::Off,
         forgets: false,
         standby: StandbySetup::Never,
         synchronous: seed % 2 == 1,
@@ -211,6 +216,20 @@ fn seeds_that_have_failed_pass() {
 }
 
 #[test]
+fn a_primary_that_is_promoted_and_restarted_within_one_status_stays_fenced() {
+    let seed = 1_799_503_661_195;
+    let outcome = simulate(turning(seed, RUN_LENGTH));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
+#[test]
+fn a_restart_in_maintenance_mode_starts_no_primary_after_the_lock_has_expired() {
+    let seed = 1_799_503_661_169;
+    let outcome = simulate(kinds::dense(seed, Duration::from_hours(1)));
+    assert!(outcome.violations.is_empty(), "{}", report(seed, &outcome));
+}
+
+#[test]
 fn a_restarted_primary_keeps_its_sync_standby_beside_a_foreign_one() {
     let seed = 270_102_010;
     let outcome = simulate(initialized(seed, RUN_LENGTH));
@@ -295,6 +314,46 @@ fn story_a_pause_in_a_promotion_leaves_one_primary() {
     for sequence in [paused(false), paused(true), Sequence::PausedPromotionLosesLock] {
         run_story_after_init(Story::Sequence(sequence));
     }
+}
+
+#[test]
+fn story_maintenance_mode_suspends_no_protection() {
+    InPause::ALL.into_iter().for_each(|story| run_story_after_init(Story::InPause(story)));
+}
+
+#[test]
+fn story_a_hand_written_cluster_gets_the_same_protections_from_strict_failover() {
+    for story in InPause::ALL.map(Story::InPause) {
+        let options = Options { strict_failover: StrictFailover::On, guard: GuardSetup::There, ..in_story(story, 0) };
+        let outcome = simulate(options);
+        assert!(outcome.violations.is_empty(), "{story:?}: {}", report(0, &outcome));
+    }
+}
+
+#[test]
+fn the_checker_finds_what_maintenance_mode_costs_without_strict_failover() {
+    for (story, expected) in [
+        (InPause::FailoverBehindStandby { can_fetch: true }, "a manual failover loses commits"),
+        (InPause::FailoverBehindStandby { can_fetch: false }, "has lost commits that a manual failover lacked"),
+        (InPause::RestartBesidePromoted, "becomes a primary beside"),
+        (InPause::ResumeBesideCutOffPrimary, "two servers accept writes"),
+    ] {
+        let (story, strict_failover) = (Some(Story::InPause(story)), StrictFailover::OnlyExpected);
+        let outcome = simulate(Options { story, strict_failover, ..initialized(1, Duration::ZERO) });
+        assert!(outcome.violations.iter().any(|it| it.contains(expected)), "{story:?}: {}", report(1, &outcome));
+    }
+}
+
+#[test]
+fn story_a_destroyed_candidate_costs_no_more_than_a_lost_leader() {
+    [false, true]
+        .into_iter()
+        .for_each(|has_full_socket| run_story_after_init(Story::CandidateDestroyed { has_full_socket }));
+}
+
+#[test]
+fn story_standbys_that_were_shut_down_first_elect_a_leader() {
+    run_story_after_init(Story::LeaderStoppedLast);
 }
 
 #[test]
@@ -651,7 +710,7 @@ fn the_checker_sees_a_standby_in_the_key_that_has_not_confirmed() {
 
 #[test]
 fn the_checker_sees_a_standby_in_the_key_that_is_not_waited_for() {
-    caught_from(20, LOST, synchronous(disorderly));
+    caught_from(33, LOST, synchronous(disorderly));
 }
 
 #[test]

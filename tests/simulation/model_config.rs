@@ -40,7 +40,12 @@ impl Inner {
         if self.preset == Preset::Patroni && self.failsafe.on {
             data["failsafe_mode"] = true.into();
         }
+        // The model's members have no membership directory, from which the default would follow.
+        if self.maintenance.strict_failover.is_set() {
+            data["strict_failover"] = true.into();
+        }
         self.tuning.into_config(&mut data);
+        self.configure_slots(&mut data);
         if standby {
             data["standby_cluster"] = json!({"host": super::standby::REMOTE});
         }

@@ -5,8 +5,8 @@ use super::parts::Part;
 use super::server::{Data, Server};
 use super::wal::Position;
 use async_trait::async_trait;
-use patroni::cluster::{ControlState, DataDir, SlotCopy, Upstream, WantedSlot};
-use patroni::postgres::{Cancel, DataControl, PgError, RewindEnd, StartAs};
+use patroni::cluster::{ControlState, DataDir, Fork, SlotCopy, Upstream, WantedSlot};
+use patroni::postgres::{Cancel, DataControl, PgError, RewindEnd, StartAs, TimelineHead};
 use patroni::types::{Lsn, SystemId, Timeline};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,6 +31,7 @@ impl ModelPostgres {
             standby_signal: false,
             upstream: None,
             slots: BTreeMap::new(),
+            logical: None,
             sync_names: String::new(),
             fresh: true,
         });
@@ -69,6 +70,7 @@ impl ModelPostgres {
             standby_signal: true,
             upstream: None,
             slots: BTreeMap::new(),
+            logical: None,
             sync_names: String::new(),
             fresh: false,
             ..copied
@@ -141,6 +143,7 @@ impl ModelPostgres {
             standby_signal: true,
             upstream: None,
             slots: mine.slots,
+            logical: None,
             sync_names: mine.sync_names,
             ..theirs
         });
@@ -205,6 +208,22 @@ impl DataControl for ModelPostgres {
         self.rewind_to(leader, cancel).await
     }
 
+    async fn fetch_timeline(&self, source: &Upstream, _: Fork) -> Result<TimelineHead, PgError> {
+        sleep(Duration::from_millis(200)).await;
+        self.reachable(source).map(|_| TimelineHead::default()).ok_or_else(refused)
+    }
+
+    async fn install_timeline(&self, fork: Fork, _: TimelineHead) -> Result<(), PgError> {
+        self.disk().await;
+        let mut inner = self.world.lock();
+        // A model server has replayed all of its WAL when it stops, so the job must not get here with more.
+        if inner.nodes[self.node].server.end().is_some_and(|end| end.lsn > fork.lsn) {
+            let name = inner.name(self.node);
+            inner.violate(self.world.now(), format!("{name} discards WAL that it has replayed"));
+        }
+        Ok(())
+    }
+
     async fn crash_recovery(&self, cancel: Cancel) -> Result<(), PgError> {
         self.recover_alone(cancel).await
     }
@@ -229,12 +248,13 @@ impl DataControl for ModelPostgres {
         Ok(PathBuf::from("/data.failed"))
     }
 
-    /// The model's clusters have no logical slots.
-    async fn read_slots(&self, _: &Upstream, _: &[WantedSlot]) -> Vec<SlotCopy> {
-        Vec::new()
+    async fn read_slots(&self, leader: &Upstream, wanted: &[WantedSlot]) -> Vec<SlotCopy> {
+        Vec::from_iter(self.read_original(leader, wanted))
     }
 
-    async fn write_slots(&self, _: &[SlotCopy]) -> Result<(), PgError> {
+    async fn write_slots(&self, copies: &[SlotCopy]) -> Result<(), PgError> {
+        self.disk().await;
+        copies.iter().for_each(|copy| self.write_copy(copy));
         Ok(())
     }
 

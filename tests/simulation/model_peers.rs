@@ -65,7 +65,7 @@ impl PeerTransport for ModelPeers {
 
     async fn post(&self, url: &str, body: &Value, time_limit: Duration) -> Result<PeerResponse, String> {
         // The leader acts in its next cycle, as Python Patroni does.
-        if url.ends_with("/wake") {
+        if url.ends_with("/wake") || url.ends_with("/wakeup") {
             return Ok(PeerResponse { status: 501, lsn: None, body: String::new() });
         }
         let other = node_of(url).ok_or_else(|| format!("no such host: {url}"))?;

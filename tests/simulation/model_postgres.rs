@@ -199,7 +199,7 @@ impl SlotControl for ModelPostgres {
             .filter_map(|n| inner.nodes[n].server.process.as_ref()?.upstream.as_ref()?.slot.clone())
             .collect();
         let data = inner.nodes[self.node].server.data.as_mut().ok_or_else(refused)?;
-        for slot in &plan.slots {
+        for slot in plan.slots.iter().filter(|slot| !slot.is_logical()) {
             data.slots.entry(slot.name.clone()).or_insert(slot.lsn);
         }
         if plan.drop_unknown {
@@ -207,11 +207,14 @@ impl SlotControl for ModelPostgres {
             data.slots.retain(|name, _| wanted(name));
         }
         let slots = data.slots.iter().map(|(name, lsn)| (name.clone(), *lsn, active.contains(name))).collect();
-        Ok(SlotReport { slots, ..SlotReport::default() })
+        let mut report = SlotReport { slots, ..SlotReport::default() };
+        inner.sync_logical_slot(self.node, plan, &mut report, now);
+        Ok(report)
     }
 
-    /// The model's clusters have no logical slots.
-    async fn advance_slots(&self, _: &SlotPlan) {}
+    async fn advance_slots(&self, plan: &SlotPlan) {
+        self.advance_copy(plan);
+    }
 }
 
 impl CallbackControl for ModelPostgres {
@@ -336,6 +339,10 @@ impl PostgresControl for ModelPostgres {
         Ok(())
     }
 
+    async fn drop_skipping_copies(&self) {
+        self.drop_skipping_copy();
+    }
+
     async fn promote(&self, timeline: Option<Timeline>) -> Result<(), PgError> {
         self.signal_promotion(timeline).await
     }
@@ -438,9 +445,10 @@ impl PostgresControl for ModelPostgres {
         })
     }
 
-    async fn accepts_writes(&self, server: &Upstream) -> bool {
+    async fn accepts_writes(&self, server: &Upstream) -> Option<bool> {
         sleep(Duration::from_millis(5)).await;
-        self.reachable(server).is_some_and(|other| self.world.lock().nodes[other].server.writable(self.world.now()))
+        let other = self.reachable(server)?;
+        Some(self.world.lock().nodes[other].server.writable(self.world.now()))
     }
 
     async fn record_end(&self, _: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {

@@ -27,7 +27,7 @@ impl ModelPostgres {
         let name = inner.name(self.node);
         // The consent of all members in failsafe mode is the same right as the lease.
         let leased = inner.may_lead(self.node, now) || inner.is_promised(self.node, now);
-        let paused = inner.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40));
+        let paused = inner.must_leave_servers_alone(now);
         let server = &mut inner.nodes[self.node].server;
         if server.process.is_some() {
             return Err(PgError::Program("lock file \"postmaster.pid\" already exists".to_owned()));
@@ -83,6 +83,9 @@ impl ModelPostgres {
         if !standby && !fresh && !leased {
             inner.violate(now, format!("{name} started as primary without the leader key"));
         }
+        if !standby {
+            inner.judge_new_primary(self.node, now);
+        }
         if paused {
             inner.violate(now, format!("{name} started postgres in a paused cluster"));
         }
@@ -103,6 +106,7 @@ impl ModelPostgres {
                 inner.violate(now, format!("{name} promotes without the leader key"));
             }
             inner.log(now, format!("{name} promotes"));
+            inner.judge_new_primary(self.node, now);
             let Some(process) = inner.process(self.node).filter(|p| p.in_recovery) else {
                 return Err(PgError::Program("server is not in standby mode".to_owned()));
             };

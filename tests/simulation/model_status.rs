@@ -45,6 +45,7 @@ impl Inner {
             switch_points: self.wal.history(data.end.branch).into_iter().rev().take(8).rev().collect(),
             complete_lsn: Some(data.end.lsn).filter(|end| data.replayed == *end && server.received() > Some(*end)),
             promoted_at: self.wal.history(data.end.branch).last().map(|line| line.1).filter(|_| !process.in_recovery),
+            logical_slots: if process.in_recovery { Vec::new() } else { self.logical_slots(node) },
             ..NodeStatus::default()
         })
     }

@@ -167,7 +167,7 @@ impl Inner {
         }
         let name = self.name(node);
         self.log(now, format!("{name} postgres is stopped {mode:?}"));
-        if self.paused_since.is_some_and(|since| now.since(since) > Duration::from_secs(40)) {
+        if self.must_leave_servers_alone(now) {
             self.violate(now, format!("{name} stopped postgres in a paused cluster"));
         }
         if earlier.is_some_and(|it| it.mode == StopMode::Immediate || mode == StopMode::Fast) {

@@ -99,9 +99,14 @@ impl Cluster {
 
     /// A diverged member that may have the last copy of commits keeps its data until the operator reinitializes it.
     pub async fn discard_kept_data(&self) {
-        for node in (0..self.nodes())
-            .filter(|_| self.options.wipes || self.options.dense || self.world.lock().has_promotion_by_hand)
-        {
+        let may_be_kept = {
+            let world = self.world.lock();
+            self.options.wipes
+                || self.options.dense
+                || world.has_promotion_by_hand
+                || world.maintenance.had_manual_failover
+        };
+        for node in (0..self.nodes()).filter(|_| may_be_kept) {
             let name = self.world.lock().name(node);
             let needs_copy = super::checked_rules::keeps_data(&name) || self.world.lock().is_on_undetected_twin(node);
             if needs_copy && self.primary().is_some_and(|primary| primary != node) {

@@ -123,10 +123,9 @@ impl Cluster {
         let next = self.wait_for(HEAL_BOUND, || self.primary()).await;
         let mut world = self.world.lock();
         (world.heavy_writes, world.switchover_from, world.must_have) = (false, None, None);
-        let is_service_stopped = exited.and(acted)?;
+        exited.and(acted)?;
         let end = world.nodes[next?].server.end()?;
-        // Only a service stop disconnects a client that reads, for a successor that runs.
-        let must_serve = delay == Delay::SlowSubscriber && !is_service_stopped;
+        let must_serve = delay == Delay::SlowSubscriber;
         let faults = [
             (!world.stops.commits.iter().all(|at| world.wal.contains(end, *at)), "has lost commits"),
             (delay.is_awaited(action) && !world.stops.completed.contains(&postmaster), "has aborted the server"),
@@ -150,8 +149,7 @@ impl Cluster {
         stalls().for_each(|stall| stall.end(self));
     }
 
-    /// Returns whether the service was stopped while its successor waited.
-    async fn act(&self, primary: usize, action: Action, delay: Delay) -> Option<bool> {
+    async fn act(&self, primary: usize, action: Action, delay: Delay) -> Option<()> {
         sleep(Duration::from_secs(1)).await;
         match action {
             Action::Switchover | Action::SwitchoverAndStop => self.request_switchover(primary, None, None).await,
@@ -164,7 +162,7 @@ impl Cluster {
         let mut successor_waits = action == Action::ServiceStop;
         match action {
             Action::Switchover | Action::Restart => {
-                return self.wait_for(ACTION_BOUND, || self.primary()).await.map(|_| false);
+                return self.wait_for(ACTION_BOUND, || self.primary()).await.map(drop);
             }
             Action::SwitchoverAndStop | Action::RestartAndStop => {
                 let patience = if self.world.lock().rng.bool() { ACTION_BOUND } else { Duration::from_secs(13) };
@@ -178,14 +176,15 @@ impl Cluster {
                 (0..self.nodes()).filter(|node| *node != primary).for_each(|node| Fault::NodeLost(node).end(self));
             }
         }
-        if successor_waits && delay.client().is_some() {
-            // Even with a short lease, the client gets 20 s.
-            let bound = self.world.lock().ttl.max(Duration::from_secs(20)) + TAKEOVER;
+        if successor_waits && matches!(delay, Delay::StalledSubscriber | Delay::StalledReceiver) {
+            // Even with a short lease, a physical client gets 20 s.
+            let least = Duration::from_secs(if delay == Delay::StalledSubscriber { 65 } else { 20 });
+            let bound = self.world.lock().ttl.max(least) + TAKEOVER;
             if self.wait_for(bound, || self.primary()).await.is_none() {
                 self.violate(format!("{delay:?} delays the failover for more than {} s", bound.as_secs()));
             }
         }
-        self.wait_for(ACTION_BOUND, || has_ended(primary).then_some(successor_waits)).await
+        self.wait_for(ACTION_BOUND, || has_ended(primary).then_some(())).await
     }
 
     /// The primary is replaced if it cannot serve clients, and only then.

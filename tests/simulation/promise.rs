@@ -214,6 +214,10 @@ impl Inner {
         if self.promise.level != Level::NoLoss || needs_fence && !self.is_fenced(node, now) {
             return;
         }
+        // A server that was promoted by hand keeps its commits, but no election knows of them before its `sync` key.
+        if self.is_promoted_in_pause(node) && self.published.sync_leader != Some(node) {
+            return;
+        }
         self.check_protection(node, &list.0, end, now);
         // PostgreSQL accepts the confirmations of a foreign standby until the leader has been able to react to it.
         if self.foreign.is_some_and(|foreign| !foreign.is_known(now)) {
@@ -239,6 +243,7 @@ impl Inner {
     /// A promoted member has all acknowledged commits, unless the operator forced the promotion.
     pub(super) fn judge_promotion(&mut self, node: usize, at: Position, branch: BranchId, now: Mono) {
         if self.promise.forced.take_if(|forced| *forced == node).is_some() {
+            self.judge_manual_failover(node, at, now);
             self.log(now, format!("the operator has accepted the loss of what {} lacks", self.name(node)));
             (self.promise.last, self.promise.unsettled) = (None, true);
             self.published.loss_accepted = true;

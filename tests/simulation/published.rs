@@ -47,6 +47,9 @@ impl Inner {
         let SyncState { leader, sync_standby, quorum, .. } = state;
         let name = self.name(node);
         self.log(now, format!("{name} writes sync: leader {leader:?}, standbys {sync_standby:?}, quorum {quorum}"));
+        if *quorum > 0 && *quorum as usize >= sync_standby.len() {
+            self.violate(now, format!("{name} writes a quorum of {quorum} that Python Patroni rejects"));
+        }
         self.published.sync_leader = leader.as_ref().and_then(|name| self.find(name));
         self.published.sync_standbys = sync_standby.iter().filter_map(|name| self.find(name)).collect();
         if std::mem::replace(&mut self.published.quorum, *quorum as usize) > 0 {
@@ -90,6 +93,7 @@ impl Inner {
     pub fn note_wipe(&mut self) {
         self.published = Published { since_wipe: Some(Vec::new()), lacks_system_id: true, ..Published::default() };
         self.promise.suspend();
+        self.maintenance.must_keep = None;
         (0..self.nodes.len()).for_each(|node| self.forfeit_lease(node));
     }
 

@@ -14,6 +14,8 @@ const SWITCHOVER_BOUND: Duration = Duration::from_secs(20);
 /// The outage if the candidate is lost during the stop: its WAL sender, a slow archiver, and the restart of the former
 /// leader.
 const RETURN_BOUND: Duration = Duration::from_secs(SENDER_TIMEOUT.as_secs() + 40);
+/// Beyond `ttl`: requests to the lost host that time out, and the promotion.
+const AFTER_LOST_CANDIDATE: Duration = Duration::from_secs(8);
 /// More than `maximum_wal_on_crash_recovery` in a cluster from `patroni init`.
 const LONG_RECOVERY: u64 = 300 << 20;
 
@@ -156,14 +158,43 @@ impl Cluster {
         while load().await.member(&name).is_none() {
             sleep(Duration::from_millis(100)).await;
         }
-        if let Some(members) = patroni::diagnosis::handover::failsafe_key_with(&*load().await, &name) {
+        if let Some(members) = patroni::diagnosis::handover::PrimaryIsOff::new(&*load().await, &name).failsafe {
             let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
             self.operator.write_failsafe(&map, TIME_LIMIT).await.unwrap();
             self.world.lock().failsafe.map.push(candidate);
         }
     }
 
-    fn has(&self, node: usize, wal: Position) -> bool {
+    /// The candidate's host is destroyed when the primary has begun to stop. Its socket can prevent the checkpoint.
+    pub async fn destroy_candidate(&self, has_full_socket: bool) -> Option<()> {
+        let [primary, candidate, _] = self.roles().await?;
+        let name = self.world.lock().name(candidate);
+        self.world.lock().heavy_writes = has_full_socket;
+        self.request_switchover(primary, Some(name), None).await;
+        self.wait_for(HEAL_BOUND, || self.primary().is_none().then_some(())).await?;
+        let (loss, bound) = (Fault::DiskReplaced(candidate), self.world.lock().ttl + AFTER_LOST_CANDIDATE);
+        loss.begin(self);
+        if self.wait_for(bound, || self.primary()).await.is_none() {
+            self.violate(format!("no primary for {} s after the loss of a candidate", bound.as_secs()));
+        }
+        let mut world = self.world.lock();
+        (world.heavy_writes, world.switchover_from, world.must_have) = (false, None, None);
+        Some(())
+    }
+
+    /// The cluster is shut down as the manual says, slowly enough for the member keys to expire. The leader stays off.
+    pub async fn stop_leader_last(&self) -> Option<()> {
+        let [primary, standby, third] = self.roles().await?;
+        for node in [third, standby, primary] {
+            Fault::AgentStopped(node).begin(self);
+            sleep(Duration::from_secs(20)).await;
+        }
+        Fault::NodeLost(primary).begin(self);
+        [third, standby].into_iter().for_each(|node| Fault::AgentStopped(node).end(self));
+        self.wait_for(HEAL_BOUND, || self.primary()).await.map(drop)
+    }
+
+    pub fn has(&self, node: usize, wal: Position) -> bool {
         let world = self.world.lock();
         world.nodes[node].server.end().is_some_and(|end| world.wal.contains(end, wal))
     }

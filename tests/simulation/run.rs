@@ -5,6 +5,7 @@ use super::checked_rules::{take_decisions, take_violations};
 use super::checker::check;
 use super::faulty_dcs::FaultyDcs;
 use super::incidents;
+use super::maintenance::StrictFailover;
 use super::model_config::{NO_SYNC, Preset, SyncSettings};
 use super::node::{Agent, Build};
 use super::operator::CATCH_UP;
@@ -47,6 +48,7 @@ pub struct Options {
     pub guard: GuardSetup,
     /// Failsafe mode is on, and DCS outages are more frequent.
     pub failsafe: bool,
+    pub strict_failover: StrictFailover,
     /// A deliberate defect: members accept a failsafe call and forget it immediately.
     pub forgets: bool,
     /// The synchronous mode changes during the run.
@@ -180,6 +182,7 @@ impl Cluster {
             world.voters.is_used = options.store != StoreSetup::External;
             world.voters.is_real = options.store == StoreSetup::Raft;
             world.voters.witness = (options.store == StoreSetup::WithWitness).then_some(true);
+            world.maintenance.strict_failover = options.strict_failover;
             world.failsafe.begin(options.failsafe, options.forgets);
             if options.dense && options.story.is_some() {
                 world.tuning = Tuning { has_watchdog: true, has_pre_promote: true, ..Tuning::default() };

@@ -176,6 +176,21 @@ fn a_stop_does_not_wait_for_a_standby_that_was_shut_down_before_its_host_was_los
     assert_eq!(run_seed("dense-init", 1_799_423_976_098).failure, None);
 }
 
+/// After a switchover and the loss of a host, commits pause for 23 s.
+#[test]
+#[ignore = "it fails, and the cause is not known"]
+fn commits_resume_in_time_after_a_switchover_and_a_lost_host() {
+    assert_eq!(run_seed("dense-init", 1_799_477_104_521).failure, None);
+}
+
+/// The lock of a frozen primary expires in maintenance mode. A requested restart then starts it as the primary again,
+/// which the rules allow for a primary that runs. No other member is promoted.
+#[test]
+#[ignore = "it fails, because the rules and the checker disagree on this restart"]
+fn a_frozen_primary_whose_lock_has_expired_is_restarted_in_maintenance_mode() {
+    assert_eq!(run_seed("maintenance", 1_799_503_661_248).failure, None);
+}
+
 #[test]
 fn failures_are_grouped_by_their_message() {
     let group = pattern("no primary for 60 s although a is fit to lead");

@@ -31,6 +31,7 @@ pub struct Data {
     pub standby_signal: bool,
     pub upstream: Option<Source>,
     pub slots: BTreeMap<String, Option<Lsn>>,
+    pub logical: Option<super::model_slots::ModelSlot>,
     /// `synchronous_standby_names` in its files. All processes except the checkpointer read it immediately.
     pub sync_names: String,
     /// No primary has run on it since initdb.

@@ -77,7 +77,7 @@ impl Inner {
         // A known limit: a winner that was restored from a snapshot keeps the lock while it catches up.
         let catches_up = |n: usize| !self.had_former_wal(n, now) && self.streams_from(n, now).is_some();
         let can_promote = |n: usize| self.was_standby(n, now) && self.could_receive(n, now) && !catches_up(n);
-        let automatic = !self.paused && !self.standby.section;
+        let automatic = !self.paused && !self.awaits_unfenced_primary() && !self.standby.section;
         automatic && !(0..self.members()).any(is_primary) && self.holder(now).is_none_or(can_promote)
     }
 

@@ -57,6 +57,7 @@ impl Inner {
             standby_signal: false,
             upstream: None,
             slots: BTreeMap::new(),
+            logical: None,
             sync_names: String::new(),
             fresh: false,
         });

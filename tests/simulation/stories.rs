@@ -1,5 +1,6 @@
 //! Fixed sequences of events. They run to their end, so the report lists every violation.
 
+use super::consumers::SlotStory;
 use super::destruction::Before;
 use super::events::TOMORROW;
 use super::faults::Fault;
@@ -83,11 +84,19 @@ pub enum Story {
     StandbyCluster,
     /// The primary's host is destroyed after this event.
     PrimaryDestroyed(Before),
+    /// The host of a switchover's candidate is destroyed while the primary stops.
+    CandidateDestroyed {
+        has_full_socket: bool,
+    },
+    /// All agents are stopped, and only the standbys return.
+    LeaderStoppedLast,
+    InPause(super::maintenance::InPause),
     Sequence(Sequence),
     /// The sequence in strict synchronous mode.
     StrictSequence(Sequence),
     Planned(Action, Delay),
     DefectOfPrimary(Defect),
+    Slots(SlotStory),
 }
 
 impl Cluster {
@@ -137,9 +146,16 @@ impl Cluster {
                 self.run_sequence(sequence).await
             }
             Story::PrimaryDestroyed(before) => self.destroy_host_after(before, self.primary()).await,
+            Story::CandidateDestroyed { has_full_socket } => self.destroy_candidate(has_full_socket).await,
+            Story::LeaderStoppedLast => self.stop_leader_last().await,
+            Story::InPause(story) => {
+                self.enter_quorum_mode().await;
+                self.story_in_pause(story).await
+            }
             Story::Sequence(sequence) => self.run_sequence(sequence).await,
             Story::Planned(action, delay) => self.planned_action(action, delay).await,
             Story::DefectOfPrimary(defect) => self.defect_of_primary(defect).await,
+            Story::Slots(story) => self.consume_through(story).await,
             Story::ArchiveDown => self.failover_without_archive().await,
         };
         if ended.is_none() {

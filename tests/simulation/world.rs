@@ -5,6 +5,7 @@ use super::availability::{Availability, Excuses};
 use super::model_config::Preset;
 use super::model_fence::FenceState;
 use super::model_guard::ModelGuard;
+use super::model_slots::Consumer;
 use super::model_stop::StopRecord;
 use super::model_voters::Voters;
 use super::outage::{Failsafe, Word};
@@ -100,6 +101,7 @@ pub struct Inner {
     pub foreign_branches: Vec<BranchId>,
     pub archive: Archive,
     pub operations: super::operations::Model,
+    pub consumer: Option<Consumer>,
     pub excuses: Excuses,
     /// The dynamic configuration has no setting that repairs a diverged member.
     pub lacks_repairs: bool,
@@ -111,6 +113,7 @@ pub struct Inner {
     pub paused: bool,
     pub paused_since: Option<Mono>,
     pub resumed_at: Option<Mono>,
+    pub maintenance: super::maintenance::Maintenance,
     /// Faults are being injected.
     pub faults: bool,
     /// The node that a switchover asked to step down, as long as no fault interferes.
@@ -196,6 +199,7 @@ impl World {
             foreign_branches: Vec::new(),
             archive: Archive::default(),
             operations: super::operations::Model::default(),
+            consumer: None,
             excuses: Excuses::default(),
             lacks_repairs: false,
             nodes: names.iter().map(node).collect(),
@@ -204,6 +208,7 @@ impl World {
             paused: false,
             paused_since: None,
             resumed_at: None,
+            maintenance: super::maintenance::Maintenance::default(),
             faults: false,
             switchover_from: None,
             must_have: None,
@@ -269,10 +274,12 @@ impl World {
         inner.stream_foreign(now);
         inner.note_availability(now);
         inner.note_protection(now);
+        inner.note_maintenance(now);
         for node in 0..inner.nodes.len() {
             inner.judge_return(node, now);
             inner.acknowledge(node, now);
         }
+        inner.consume(now);
         drop(inner);
         if changed {
             self.changed.notify_waiters();

@@ -92,11 +92,33 @@ securityContext:
 {{- toJson $config }}
 {{- end }}
 
+{{/* The arguments and the variables of files/configure. */}}
+{{- define "patroni.configuration" -}}
+{{- $dynamic := include "patroni.dynamic" . -}}
+args:
+{{- range $name, $value := dig "postgresql" "parameters" dict (fromJson $dynamic) }}
+- {{ printf "--%s=%s" $name (ternary $value (toJson $value) (kindIs "string" $value)) | replace "$" "$$" | toJson }}
+{{- end }}
+env:
+{{- include "patroni.store" . | nindent 0 }}
+- {name: CONFIGURATION, value: {{ $dynamic | replace "$" "$$" | toJson }}}
+- {name: KEYS, value: {{ (fromJson $dynamic).set_by_helm | join " " | toJson }}}
+- name: IS_STRICT_BY_DEFAULT
+  value: {{ and (kindIs "invalid" .Values.synchronous.strict) (fromJson $dynamic).synchronous_mode_strict | quote }}
+- {name: IS_INSTALL, value: {{ .Release.IsInstall | quote }}}
+{{- end }}
+
 {{/* The dynamic configuration of a new cluster, as JSON. Upgrades neither set nor remove the keys that this adds. */}}
 {{- define "patroni.bootstrap" -}}
 {{- $config := include "patroni.dynamic" . | fromJson }}
 {{- if and .Values.failsafeMode (not (pick $config "short_leases" "ttl" "loop_wait" "retry_timeout")) }}
 {{- $config = merge $config (dict "short_leases" true "ttl" 10 "loop_wait" 2 "retry_timeout" 4) }}
+{{- end }}
+{{- if not (hasKey $config "strict_failover") }}
+{{- $_ := set $config "strict_failover" true }}
+{{- end }}
+{{- if not (or (hasKey $config "durable_subscriptions") (include "patroni.origin" . | fromJson)) }}
+{{- $_ := set $config "durable_subscriptions" true }}
 {{- end }}
 {{- $parameters := $config.postgresql.parameters | default dict }}
 {{- if not (hasKey $parameters "max_slot_wal_keep_size") }}
@@ -171,7 +193,7 @@ securityContext:
 
 {{/* The local configuration, which a member reads when it starts. */}}
 {{- define "patroni.local" -}}
-{{- $tls := .Values.tls.existingSecret }}
+{{- $tls := include "patroni.tls" . }}
 {{- $host := ternary "hostssl" "host" (and (not (empty $tls)) .Values.tls.required) -}}
 postgresql:
   pg_hba:

@@ -36,8 +36,8 @@
 
 {{- $origin := include "patroni.origin" . | fromJson }}
 {{- if $origin.continue }}
-{{- if omit $origin "continue" "timeline" }}
-{{- fail "fromBackup.continue restores the latest data of the repository in backup, so it excludes the other values of fromBackup except timeline" }}
+{{- if omit $origin "continue" "timeline" "force" }}
+{{- fail "fromBackup.continue restores the latest data of the repository in backup, so it excludes the other values of fromBackup except timeline and force" }}
 {{- end }}
 {{- if not (.Values.backup).repo }}
 {{- fail "fromBackup.continue needs backup.repo" }}
@@ -108,6 +108,34 @@
 {{- end }}
 {{- end }}
 
+{{- /* A new pod would insist on TLS with its own CA, and could not connect to a leader that has none, or another one. */}}
+{{- $tls := include "patroni.tls" . }}
+{{- $generated := include "patroni.generatedTls" . }}
+{{- if and $tls .Values.tls.required (gt $members 1) (dig "spec" "replicas" 0 $running) }}
+{{- $former := "" }}
+{{- range $running.spec.template.spec.volumes }}
+{{- if eq .name "tls" }}
+{{- $former = dig "secret" "secretName" "" . }}
+{{- end }}
+{{- end }}
+{{- if and (ne $former $tls) (has $generated (list $former $tls)) }}
+{{- $needed := "" }}
+{{- with $former }}
+{{- $needed = dig "data" "ca.crt" "" (lookup "v1" "Secret" $.Release.Namespace .) | b64dec | trim }}
+{{- end }}
+{{- $trusted := dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace $tls) | b64dec }}
+{{- if not (and $needed (contains $needed $trusted)) }}
+{{- $key := ternary "tls.existingSecret" "tls.generate" (eq $former $generated) }}
+{{- fail (printf "%s: upgrade a running cluster with tls.required=false first, and again with true when all pods are replaced" $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* The standby leader would verify the source with a CA that has certified only this cluster. */}}
+{{- if and ($dynamic.standby_cluster).host .Values.tls.required (eq (include "patroni.generatesTls" .) "true") }}
+{{- fail "a standby cluster cannot verify its source with a generated CA: set tls.existingSecret to a certificate from the source's CA, or tls.required=false" }}
+{{- end }}
+
 {{- /* The slice of the former mode would remain, and send clients to a former leader. */}}
 {{- if not $isEndpoints }}
 {{- $hasSelector := dig "spec" "selector" dict (lookup "v1" "Service" .Release.Namespace $name) }}
@@ -122,6 +150,6 @@
 {{- $lock := lookup "v1" (ternary "Endpoints" "ConfigMap" $isEndpoints) .Release.Namespace (ternary $name (printf "%s-leader" $name) $isEndpoints) }}
 {{- $leader := dig "metadata" "annotations" "leader" "" $lock }}
 {{- if ge (trimPrefix (printf "%s-" $name) $leader | atoi) $members }}
-{{- fail (printf "members: the leader %s would be removed together with other members. Switch over to %s-0 first, or remove one member at a time" $leader $name) }}
+{{- fail (printf "members: the leader %s would be removed together with other members. Switch over to a member that stays" $leader) }}
 {{- end }}
 {{- end }}

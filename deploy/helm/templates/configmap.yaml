@@ -12,6 +12,9 @@ data:
       initdb:
       - encoding: UTF8
       - data-checksums
+      {{- if eq (toString (.Values.backup).checkRepository) "false" }}
+      check_repository: false
+      {{- end }}
       {{- with include "patroni.origin" . | fromJson }}
       method: from_backup
       from_backup: {{ toJson . }}

@@ -1,6 +1,5 @@
 # Members read `bootstrap.dcs` only when the cluster is created, so this job applies it to a cluster that exists.
 # Its pod does not have the cluster's labels, because it is not a member.
-{{- $dynamic := include "patroni.dynamic" . }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -25,17 +24,7 @@ spec:
       - name: configure
         {{- include "patroni.container" . | nindent 8 }}
         command: [sh, -c, {{ .Files.Get "files/configure" | toJson }}, configure]
-        args:
-        {{- range $name, $value := dig "postgresql" "parameters" dict (fromJson $dynamic) }}
-        - {{ printf "--%s=%s" $name (ternary $value (toJson $value) (kindIs "string" $value)) | replace "$" "$$" | toJson }}
-        {{- end }}
-        env:
-        {{- include "patroni.store" . | nindent 8 }}
-        - {name: CONFIGURATION, value: {{ $dynamic | replace "$" "$$" | toJson }}}
-        - {name: KEYS, value: {{ (fromJson $dynamic).set_by_helm | join " " | toJson }}}
-        - name: IS_STRICT_BY_DEFAULT
-          value: {{ and (kindIs "invalid" .Values.synchronous.strict) (fromJson $dynamic).synchronous_mode_strict | quote }}
-        - {name: IS_INSTALL, value: {{ .Release.IsInstall | quote }}}
+        {{- include "patroni.configuration" . | nindent 8 }}
         resources:
           requests: {cpu: 10m, memory: 32Mi}
           limits: {cpu: "1", memory: 128Mi}

@@ -11,7 +11,7 @@ spec:
   podMetricsEndpoints:
   - port: patroni
     path: /metrics
-    {{- with .Values.tls.existingSecret }}
+    {{- with include "patroni.tls" . }}
     scheme: https
     tlsConfig:
       serverName: {{ $.Release.Name }}.{{ $.Release.Namespace }}.svc

@@ -39,4 +39,11 @@ spec:
     {{- end }}
     {{- end }}
   {{- end }}
+  {{- if .Values.networkPolicy.clients }}
+  # Pods of this namespace that run `patroni connect`.
+  - from:
+    - podSelector:
+        matchLabels: {"{{ .Release.Name }}-connect": "true"}
+    ports: [{port: 8008}]
+  {{- end }}
 {{- end }}

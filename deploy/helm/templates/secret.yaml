@@ -1,7 +1,12 @@
-{{/* The rights of a job that generates a secret. Takes a list with the names of the release and of the secret. */}}
-{{- define "patroni.passwordRules" -}}
+{{/* The rights of a job that generates a secret. Takes its name. */}}
+{{- define "patroni.secretRules" -}}
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: ["{{ last . }}"], verbs: [get, patch]}
+- {apiGroups: [""], resources: [secrets], resourceNames: ["{{ . }}"], verbs: [get, patch]}
+{{- end }}
+
+{{/* The same for passwords, which only a cluster without data gets. Takes the names of the release and of the secret. */}}
+{{- define "patroni.passwordRules" -}}
+{{ include "patroni.secretRules" (last .) }}
 - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: ["data-{{ first . }}-0"], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps, endpoints], resourceNames: ["{{ first . }}-config"], verbs: [get]}
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["{{ first . }}"], verbs: [get]}

@@ -1,5 +1,6 @@
 {{- $selector := include "patroni.selector" . }}
-{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) -}}
+{{- $tls := include "patroni.tls" . }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty $tls) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -81,7 +82,7 @@ spec:
         {{- if (.Values.backup).existingSecret }}
         - {name: PATRONI_PGBACKREST_SECRETS_FILE, value: /etc/backup/secrets}
         {{- end }}
-        {{- if .Values.tls.existingSecret }}
+        {{- if $tls }}
         - {name: PATRONI_RELOAD_CERTIFICATES, value: 'true'}
         {{- end }}
         {{- with (.Values.application).database }}
@@ -110,7 +111,7 @@ spec:
         - {name: data, mountPath: /var/lib/postgresql/patroni}
         - {name: configuration, mountPath: /etc/patroni, readOnly: true}
         - {name: shared-memory, mountPath: /dev/shm}
-        {{- if .Values.tls.existingSecret }}
+        {{- if $tls }}
         - {name: tls, mountPath: /etc/tls, readOnly: true}
         {{- end }}
         {{- if (.Values.backup).existingSecret }}
@@ -130,7 +131,7 @@ spec:
         configMap: {name: {{ .Release.Name }}-patroni}
       - name: shared-memory
         emptyDir: {medium: Memory, sizeLimit: {{ .Values.sharedMemory | quote }}}
-      {{- with .Values.tls.existingSecret }}
+      {{- with $tls }}
       # Mode 0440: PostgreSQL refuses a key that all users can read.
       - name: tls
         secret:

@@ -8,16 +8,16 @@ mod runs;
 mod secrets;
 
 use crate::api::{Gateway, Snapshot};
-use crate::cluster::Cluster;
 use crate::cluster::backup::BackupState;
+use crate::cluster::{Cluster, ControlState, PgState};
 use crate::config::Settings;
 use crate::config::backup::{Policy, names};
 use crate::dcs::DcsError;
 use crate::postgres::instance::Instance;
-use crate::types::Timeline;
+use crate::types::{Lsn, Timeline};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, watch};
 
@@ -74,6 +74,8 @@ struct Signals {
     new_backup: Notify,
     /// The catalog is outdated, or the repository may have failed.
     must_inspect: AtomicBool,
+    /// As this member last found it. An agent that does not know [`BackupState::has_inherited`] drops it from the key.
+    has_inherited: AtomicBool,
 }
 
 /// The parts of a snapshot that the tasks read.
@@ -83,6 +85,10 @@ struct Facts {
     state: Arc<BackupState>,
     /// The timeline, if this member is a primary with a valid lease.
     leads_on: Option<Timeline>,
+    /// How long this member still holds the lock.
+    lease: Option<Duration>,
+    /// The shutdown checkpoint, if the server is a primary that has stopped cleanly.
+    stopped_at: Option<Lsn>,
 }
 
 impl Facts {
@@ -97,6 +103,7 @@ impl Link {
         actix::spawn(Box::pin(secrets::exchange(self.clone())));
         actix::spawn(Box::pin(repository::answer_checks(self.clone())));
         actix::spawn(Box::pin(repository::watch(self.clone())));
+        actix::spawn(Box::pin(repository::leave_signs_of_life(self.clone())));
         actix::spawn(Box::pin(lag::watch(self.clone())));
         actix::spawn(Box::pin(runs::schedule(self.clone())));
         if self.repository.is_some() {
@@ -118,16 +125,26 @@ impl Link {
         Self { repository: None, ..self.clone() }
     }
 
+    fn completed(&self, mut state: BackupState) -> BackupState {
+        state.has_inherited |= self.signals.has_inherited.load(Ordering::Relaxed);
+        state
+    }
+
     fn facts(&self) -> Facts {
         let snapshot = self.gateway.snapshot();
         let cluster = snapshot.cluster.as_ref().map(|(cluster, _)| Arc::clone(cluster)).unwrap_or_default();
-        let leads =
-            snapshot.lease_until > Some(self.gateway.clock().mono()) && snapshot.server.facts.postmaster.is_some();
+        let (now, server) = (self.gateway.clock().mono(), &snapshot.server);
+        let lease = snapshot.lease_until.filter(|until| *until > now).map(|until| until.since(now));
+        let leads = lease.is_some() && server.facts.postmaster.is_some();
+        let is_down = server.state == PgState::Stopped && server.facts.postmaster.is_none();
+        let control = server.facts.control.as_ref().filter(|it| is_down && it.state == ControlState::ShutDown);
         let status = snapshot.status.as_ref().map(|(status, _)| status).filter(|status| leads && !status.in_recovery);
         Facts {
             settings: snapshot.settings.for_repository(self.name()),
-            state: cluster.backup.as_ref().map(|all| all.of(self.name())).unwrap_or_default().into(),
+            state: self.completed(cluster.backup.as_ref().map(|all| all.of(self.name())).unwrap_or_default()).into(),
             leads_on: status.map(|status| status.timeline),
+            lease,
+            stopped_at: control.map(|control| control.checkpoint_lsn),
             cluster,
         }
     }

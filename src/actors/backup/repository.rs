@@ -2,15 +2,15 @@
 
 use super::secrets::id_of_check;
 use super::{Facts, Link};
-use crate::cluster::backup::{BackupState, Catalog, Check, CheckResult};
+use crate::cluster::backup::{BackupState, Catalog, Check, CheckResult, RunEnd};
 use crate::cluster::operation::abridged;
 use crate::config::backup::Policy;
 use crate::ha::backup::is_current;
-use crate::postgres::backup::{Repository, check, config_file, jobs};
+use crate::postgres::backup::{Repository, catalog, check, config_file, jobs, notes, verification};
 use crate::postgres::{Cancel, PgError};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tracing::warn;
+use tracing::{debug, warn};
 
 const INTERVAL: Duration = Duration::from_mins(10);
 /// After a failure, and after a promotion, when the members may still be archiving the former primary's WAL.
@@ -41,10 +41,14 @@ pub(super) async fn answer_checks(mut link: Link) {
         }
         let result = check::run(&link.instance(), pending, facts.system_id(), &never()).await;
         begun = (result.is_ok() && pending.first == *me).then(|| pending.clone());
-        let result = result.unwrap_or_else(|error| CheckResult::Obstacle(abridged(&error.to_string())));
+        let (result, expiring) =
+            result.unwrap_or_else(|error| (CheckResult::Obstacle(abridged(&error.to_string())), Vec::new()));
         let report = |state: &mut BackupState| {
             if let Some(check) = state.check.as_mut().filter(|check| check.id == pending.id) {
                 check.results.entry(me.clone()).or_insert_with(|| result.clone());
+                if check.first == *me {
+                    check.expiring.clone_from(&expiring);
+                }
             }
         };
         link.update(report).await;
@@ -53,7 +57,7 @@ pub(super) async fn answer_checks(mut link: Link) {
 
 pub(super) async fn watch(mut link: Link) {
     let clock = link.gateway.clock().clone();
-    let (mut inspected, mut due_at, mut led_on) = (None, clock.mono(), None);
+    let (mut inspected, mut due_at, mut led_on, mut last_verified) = (None, clock.mono(), None, None);
     while link.changed().await {
         let facts = link.facts();
         let (settings, state) = (&facts.settings, &facts.state);
@@ -68,11 +72,13 @@ pub(super) async fn watch(mut link: Link) {
         let awaited =
             (state.recipients.contains_key(&settings.name), facts.leads_on.filter(|_| !has_catalog || !is_ready));
         let secrets = version_of(settings.backup.secrets_file.as_deref()).await;
+        let unsaved = facts.leads_on.and(state.unsaved_verifications.last()).map(|end| end.at);
+        let is_new = unsaved.is_some() && std::mem::replace(&mut last_verified, unsaved) != unsaved;
         let reasons = Some((settings.backup.clone(), secrets, has_catalog, is_unlisted, awaited));
         if std::mem::replace(&mut led_on, facts.leads_on) != facts.leads_on {
             due_at = due_at.min(clock.mono() + RETRY);
         }
-        let is_asked = link.signals.must_inspect.swap(false, Ordering::Relaxed);
+        let is_asked = link.signals.must_inspect.swap(false, Ordering::Relaxed) || is_new;
         if !is_asked && inspected == reasons && clock.mono() < due_at {
             continue;
         }
@@ -90,19 +96,41 @@ async fn version_of(file: Option<&std::path::Path>) -> Option<(u64, std::time::S
     Some((std::os::unix::fs::MetadataExt::ino(&metadata), metadata.modified().ok()?))
 }
 
-impl Link {
-    /// Replaces the catalog in the state of this repository.
-    pub(super) fn record(&self, state: &mut BackupState, mut catalog: Catalog) {
-        if self.repository.is_some() {
-            catalog.date_windows(state);
+/// Lets a bootstrap with `continue` see that this cluster still uses the stanza.
+pub(super) async fn leave_signs_of_life(mut link: Link) {
+    let clock = link.gateway.clock().clone();
+    loop {
+        let facts = link.facts();
+        let is_ready = facts.leads_on.is_some() && facts.state.ready.contains(&facts.settings.name);
+        if let (Ok(repository), true) = (Repository::of(&facts.settings, &never()), is_ready) {
+            // The other tasks report a repository that fails.
+            if let Err(error) = notes::leave_sign_of_life(&repository, &facts.settings.name, &clock).await {
+                debug!("Could not leave a sign of life in {}: {error}", link.title());
+            }
+            tokio::time::sleep(notes::SIGN_INTERVAL).await;
+        } else if !link.changed().await {
+            return;
         }
-        state.catalog = Some(catalog);
     }
 }
 
 enum Found {
-    Catalog(Catalog),
+    Catalog {
+        catalog: Box<Catalog>,
+        has_inherited: bool,
+        /// The verifications that the repository lists now.
+        saved: Vec<RunEnd>,
+    },
     Access,
+}
+
+/// Whether the cluster has used this stanza before.
+fn was_used(facts: &Facts, policy: &Policy) -> bool {
+    facts.state.used().is_some_and(|section| {
+        let mut former = Policy::parse(section, &facts.settings.scope);
+        former.add_group(facts.settings.citus.as_ref().map(|citus| citus.group));
+        former.is_same_place(policy)
+    })
 }
 
 /// `None`: the leader has not prepared the repository yet.
@@ -126,10 +154,22 @@ async fn inspect(link: &Link, facts: &Facts, policy: &Policy, has_catalog: bool)
     {
         warn!("Could not archive the history of timeline {timeline}: {error}");
     }
-    Ok(Some(Found::Catalog(jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?.abridged())))
+    let catalog = catalog::read(&instance, &repository, (facts.system_id(), timeline), known).await?;
+    let may_have_inherited = facts.state.has_inherited || !was_used(facts, policy);
+    let has_inherited = jobs::has_inherited(&repository, may_have_inherited, catalog.checked_at).await?;
+    link.signals.has_inherited.store(has_inherited, Ordering::Relaxed);
+    let mut saved = facts.state.unsaved_verifications.clone();
+    // After a major upgrade, the list moves out of the directory that will expire.
+    if (!saved.is_empty() || !catalog.earlier.is_empty())
+        && let Err(error) = verification::save(&repository, &saved).await
+    {
+        warn!("Could not add to the list of verifications in {}: {error}", link.title());
+        saved.clear();
+    }
+    Ok(Some(Found::Catalog { catalog: Box::new(catalog.abridged()), has_inherited, saved }))
 }
 
-/// Returns whether the repository works, and the DCS records that.
+/// Returns whether the repository works, and the DCS has a catalog that needs no second look.
 async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> bool {
     let (me, now) = (&facts.settings.name, link.facts());
     // The result is out of date, or a stop of the server has caused it.
@@ -149,11 +189,15 @@ async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> 
             Err(error) => drop(state.problems.insert(me.clone(), error.clone())),
             Ok(_) => drop(state.ready.insert(me.clone())),
         }
+        let Ok(Found::Catalog { catalog, has_inherited, saved }) = &result else { return };
+        (state.disabled, state.has_inherited) = (section.cloned().or(state.disabled.take()), *has_inherited);
+        state.is_untried = false;
+        state.unsaved_verifications.retain(|end| !saved.contains(end));
         // A backup that has ended meanwhile has published a newer one.
-        if let (Ok(Found::Catalog(catalog)), true) = (&result, state.last_backup == facts.state.last_backup) {
-            link.record(state, catalog.clone());
-            state.disabled = section.cloned().or(state.disabled.take());
+        if state.last_backup == facts.state.last_backup {
+            state.catalog = Some(Catalog::clone(catalog));
         }
     };
-    link.update(change).await.is_some() && result.is_ok()
+    let is_unsettled = matches!(&result, Ok(Found::Catalog { catalog, .. }) if catalog.is_unsettled);
+    link.update(change).await.is_some() && result.is_ok() && !is_unsettled
 }

@@ -1,14 +1,15 @@
 //! Claims and runs backups and verifications.
 
 use super::{BUSY_POLL, Facts, Link};
-use crate::cluster::backup::{BackupState, Catalog, Job, Run, RunEnd};
+use crate::cluster::backup::{BackupState, Catalog, Job, Run, RunEnd, Tested};
 use crate::cluster::operation::abridged;
 use crate::config::backup::names;
 use crate::ha::backup::{self, Next, Situation};
-use crate::postgres::backup::{Repository, jobs, kept};
+use crate::postgres::backup::{Repository, catalog, jobs, kept, verification};
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{Cancel, PgError};
 use crate::types::Mono;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
@@ -24,7 +25,9 @@ struct Scheduler {
 }
 
 pub(super) async fn schedule(link: Link) {
-    if let Err(error) = jobs::remove_verification(&link.instance()).await {
+    if let Err(error) =
+        verification::remove_scratch(&link.instance()).await.and(catalog::remove_scratch(&link.instance()).await)
+    {
         warn!("{error}");
     }
     let mut scheduler = Scheduler { link, leads_since: None };
@@ -35,7 +38,7 @@ pub(super) async fn schedule(link: Link) {
         }
         // A snapshot can be older than this member's last write.
         let Some(state) = scheduler.link.update(|_| ()).await else { continue };
-        facts.state = state.into();
+        facts.state = scheduler.link.completed(state).into();
         match scheduler.next(&facts, None) {
             Some(Next::Claim(run)) => scheduler.claim(run, &facts.state).await,
             Some(Next::Start(run)) => scheduler.supervise(&run, &facts).await,
@@ -69,7 +72,8 @@ impl Scheduler {
     }
 
     fn title(&self, run: &Run) -> String {
-        let kept = run.keep.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+        let kept = run.keep.as_ref().map(|name| format!(" {name}"));
+        let kept = kept.or(run.backup.as_ref().map(|name| format!(" of {name}"))).unwrap_or_default();
         let repository = self.link.name().map(|name| format!(" for the repository {name}")).unwrap_or_default();
         format!("{}{kept}{repository}", run.job.title())
     }
@@ -84,19 +88,24 @@ impl Scheduler {
     }
 
     async fn claim(&self, mut run: Run, before: &BackupState) {
-        if run.job == Job::Verify {
+        if run.job == Job::Verify && run.backup.is_none() {
             match jobs::mark_after_backlog(&self.link.of_first().instance()).await {
                 Ok(mark) if mark.is_archived => run.marker = Some(mark.marker),
                 Ok(_) => {
                     return self
-                        .end(&run, Err("a new commit was not archived; see patronictl doctor".to_owned()))
+                        .end(
+                            &run,
+                            Err("a new commit was not archived; see patronictl doctor".to_owned()),
+                            Tested::default(),
+                        )
                         .await;
                 }
-                Err(error) => return self.end(&run, Err(error.to_string())).await,
+                Err(error) => return self.end(&run, Err(error.to_string()), Tested::default()).await,
             }
         }
         let claim = |state: &mut BackupState| {
-            if state.run.is_none() && state.last(run.job) == before.last(run.job) {
+            let is_named = run.backup.is_some();
+            if state.run.is_none() && state.last(run.job, is_named) == before.last(run.job, is_named) {
                 state.run = Some(run.clone());
             }
         };
@@ -129,8 +138,9 @@ impl Scheduler {
                 shown = text;
             }
         };
+        let mut tested = Tested::default();
         let result = tokio::select! {
-            result = Box::pin(work(&link, facts, run, &activity, &cancelled)) => result,
+            result = Box::pin(work(&link, facts, run, &activity, &cancelled, &mut tested)) => result,
             never = watch => never,
         };
         if result.is_err() && run.job != Job::Verify {
@@ -141,21 +151,26 @@ impl Scheduler {
             Err(error) if error == PgError::Cancelled || has_stopped => {
                 info!("The {} was interrupted", self.title(run))
             }
-            result => self.end(run, result.map_err(|error| error.to_string())).await,
+            result => self.end(run, result.map_err(|error| error.to_string()), tested).await,
         }
     }
 
-    async fn end(&self, run: &Run, result: Result<(Duration, Option<Catalog>), String>) {
+    async fn end(&self, run: &Run, result: Result<(Duration, Option<Catalog>), String>, tested: Tested) {
         match &result {
             Ok((took, _)) => info!("The {} has succeeded after {:.1} s", self.title(run), took.as_secs_f64()),
             Err(reason) => error!("The {} has failed: {reason}", self.title(run)),
         }
         let (error, at) = (result.as_ref().err().map(|error| abridged(error)), self.link.gateway.clock().wall());
         let (took, catalog) = result.unwrap_or_default();
-        let end = RunEnd { id: run.id.clone(), member: run.member.clone(), at, seconds: took.as_secs_f64(), error };
+        let end =
+            RunEnd { id: run.id.clone(), member: run.member.clone(), at, seconds: took.as_secs_f64(), error, tested };
+        // The backup itself may be complete, and must then not be repeated.
+        if end.error.is_some() && matches!(run.job, Job::Full | Job::Diff) {
+            self.link.signals.must_inspect.store(true, Ordering::Relaxed);
+        }
         let record = |state: &mut BackupState| {
-            state.end(run.job, end.clone());
-            catalog.iter().for_each(|catalog| self.link.record(state, catalog.clone()));
+            state.end(run, end.clone());
+            state.catalog = catalog.clone().or(state.catalog.take());
         };
         // A claim that stays makes this member repeat the run.
         for _ in 0..super::TRIES {
@@ -167,15 +182,49 @@ impl Scheduler {
     }
 }
 
+fn may_expire(facts: &Facts, catalog: &Catalog) -> bool {
+    let is_decided =
+        facts.settings.backup.policy.as_ref().is_some_and(|it| !backup::is_expiry_suspended(&facts.state, it));
+    is_decided && backup::may_expire(&facts.cluster, catalog)
+}
+
 async fn free_space(link: &Link, facts: &Facts, repository: &Repository, activity: &Activity) -> Result<bool, PgError> {
     let Some(timeline) = link.facts().leads_on else { return Ok(false) };
-    let catalog = jobs::catalog(&link.instance(), repository, facts.system_id(), timeline).await?;
-    let may_expire = || backup::may_expire(&link.facts().cluster, &catalog);
+    let known = facts.state.catalog.as_ref();
+    let catalog = catalog::read(&link.instance(), repository, (facts.system_id(), timeline), known).await?;
+    let may_expire = || may_expire(&link.facts(), &catalog);
     // A restore can begin while the repository is read.
     if !may_expire() || !jobs::can_free_space(repository, &catalog, activity).await? || !may_expire() {
         return Ok(false);
     }
-    jobs::expire(repository, &catalog).await.map(|()| true)
+    jobs::expire(&link.instance(), repository, &catalog).await.map(|()| true)
+}
+
+/// A step can fail because the repository is full. It then gets a second attempt after the expiry.
+async fn with_space<F: Future<Output = Result<(), PgError>>>(
+    (link, facts): (&Link, &Facts),
+    repository: &Repository,
+    activity: &Activity,
+    attempt: impl Fn() -> F,
+) -> Result<(), PgError> {
+    let Err(error) = attempt().await else { return Ok(()) };
+    match free_space(link, facts, repository, activity).await {
+        Ok(true) => attempt().await,
+        Err(PgError::Program(reason)) => {
+            warn!("No backup has expired: {reason}");
+            Err(error)
+        }
+        _ => Err(error),
+    }
+}
+
+/// Waits until a further repository has the WAL of its newest backup.
+async fn await_wal(link: &Link, facts: &Facts, repository: &Repository, activity: &Activity) -> Result<(), PgError> {
+    let attempt = || {
+        link.signals.new_backup.notify_one();
+        jobs::await_wal_of_backup(repository, activity)
+    };
+    with_space((link, facts), repository, activity, attempt).await
 }
 
 /// Lets an interrupted backup to another repository end first. One that hangs must not hold up this one for ever.
@@ -184,17 +233,60 @@ async fn in_turn<T>(link: &Link, backup: impl Future<Output = T>) -> T {
     backup.await
 }
 
+/// An attempt that has failed for the lack of its WAL is a backup once that arrives. Until then another one would only fill
+/// the repository, and afterwards it would count for the retention. Returns whether the schedule needs no other.
+async fn has_late_success(
+    link: &Link,
+    facts: &Facts,
+    run: &Run,
+    repository: &Repository,
+    activity: &Activity,
+) -> Result<bool, PgError> {
+    let timeline = facts.leads_on.unwrap_or_default();
+    if repository.is_relayed() && jobs::lacks_wal_of_backup(repository, timeline, activity).await? {
+        await_wal(link, facts, repository, activity).await?;
+    }
+    let is_requested = facts.state.request.as_ref().is_some_and(|request| request.id == run.id);
+    if is_requested || facts.state.last_backup.as_ref().is_none_or(|end| end.error.is_none()) {
+        return Ok(false);
+    }
+    let known = facts.state.catalog.as_ref();
+    let catalog = catalog::read(&link.instance(), repository, (facts.system_id(), timeline), known).await?;
+    Ok(catalog.open_window().is_some() && catalog.backups.last() != known.and_then(|known| known.backups.last()))
+}
+
+async fn back_up(
+    link: &Link,
+    facts: &Facts,
+    repository: &Repository,
+    is_full: bool,
+    activity: &Activity,
+) -> Result<(), PgError> {
+    let instance = link.instance();
+    let attempt =
+        || in_turn(link, jobs::back_up(&instance, repository, (is_full, facts.state.has_inherited), activity));
+    with_space((link, facts), repository, activity, attempt).await?;
+    if repository.is_relayed() {
+        await_wal(link, facts, repository, activity).await?;
+    }
+    Ok(())
+}
+
 async fn work(
     link: &Link,
     facts: &Facts,
     run: &Run,
     activity: &Activity,
     cancel: &Cancel,
+    tested: &mut Tested,
 ) -> Result<(Duration, Option<Catalog>), PgError> {
     let (instance, repository, clock) =
         (link.instance(), Repository::of(&facts.settings, cancel)?, link.gateway.clock());
-    if let Some(marker) = run.marker {
-        return Ok((jobs::verify(&instance, &repository, (facts.system_id(), marker), activity).await?, None));
+    if run.job == Job::Verify {
+        return Ok((
+            verification::run(&instance, &repository, (facts.system_id(), run), activity, tested).await?,
+            None,
+        ));
     }
     let (began, timeline) = (clock.mono(), facts.leads_on.unwrap_or_default());
     if run.job == Job::Kept {
@@ -204,34 +296,20 @@ async fn work(
         kept::complete(&instance, (&first, &own), facts.system_id(), activity).await?;
         return Ok((clock.mono().since(began), None));
     }
-    let back_up = || in_turn(link, jobs::back_up(&instance, &repository, run.job == Job::Full, activity));
-    if let Err(error) = back_up().await {
-        // The repository may be full.
-        match free_space(link, facts, &repository, activity).await {
-            Ok(true) => back_up().await?,
-            Err(PgError::Program(reason)) => {
-                warn!("No backup has expired: {reason}");
-                return Err(error);
-            }
-            _ => return Err(error),
-        }
-    }
-    if repository.is_relayed() {
-        link.signals.new_backup.notify_one();
-        jobs::await_wal_of_backup(&repository, activity).await?;
+    if !has_late_success(link, facts, run, &repository, activity).await? {
+        back_up(link, facts, &repository, run.job == Job::Full, activity).await?;
     }
     let took = clock.mono().since(began);
-    let mut catalog = jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?;
+    let history = (facts.system_id(), timeline);
+    let mut catalog = catalog::read(&instance, &repository, history, facts.state.catalog.as_ref()).await?;
     let known = facts.state.catalog.as_ref().and_then(|known| known.backups.last());
     if catalog.open_window().is_none() || catalog.backups.last() == known {
         return Err(PgError::Program("the archive lacks WAL of the new backup; see patronictl doctor".to_owned()));
     }
-    if backup::may_expire(&link.facts().cluster, &catalog)
-        && !backup::is_in_doubt(&facts.state, &catalog)
-        && catalog.backups.len() > 1
+    if may_expire(&link.facts(), &catalog) && !backup::is_in_doubt(&facts.state, &catalog) && catalog.backups.len() > 1
     {
-        jobs::expire(&repository, &catalog).await?;
-        catalog = jobs::catalog(&instance, &repository, facts.system_id(), timeline).await?;
+        jobs::expire(&instance, &repository, &catalog).await?;
+        catalog = catalog::read(&instance, &repository, history, Some(&catalog)).await?;
     }
     Ok((took, Some(catalog.abridged())))
 }

@@ -1,6 +1,8 @@
 //! The Citus manager. On the leader of a worker group it notifies the coordinator of primary changes; on the leader of
-//! the coordinator it keeps `pg_dist_node` up to date. It has its own DCS client, so it never delays a lease renewal.
+//! the coordinator it keeps `pg_dist_node` up to date in each database. It has its own DCS client, so it never delays a
+//! lease renewal.
 
+mod databases;
 mod nodes;
 #[cfg(test)]
 mod tests;
@@ -16,7 +18,8 @@ use crate::dcs::AllGroups;
 use crate::postgres::CitusControl;
 use crate::reports::{WorkerChange, WorkerEvent};
 use crate::types::Mono;
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, Recipient, WrapFuture};
+use actix::{Actor, AsyncContext, Context, Handler, Message, Recipient, WrapFuture};
+use futures_util::future::join_all;
 use nodes::NodeUpdater;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -77,8 +80,8 @@ impl Shared {
 pub struct CitusManager {
     shared: Shared,
     control: Rc<dyn CitusControl>,
-    events: mpsc::UnboundedSender<HearWorker>,
-    inbox: Option<mpsc::UnboundedReceiver<HearWorker>>,
+    /// The inbox of each database's node updater.
+    updaters: Vec<mpsc::UnboundedSender<HearWorker>>,
     /// Arrives before [`LocalReread`], when the snapshot may still hold the previous settings.
     settings: Option<Arc<Settings>>,
 }
@@ -93,10 +96,9 @@ impl CitusManager {
         snapshots: watch::Receiver<Arc<Snapshot>>,
         transport: Arc<dyn PeerTransport>,
     ) -> Self {
-        let (events, inbox) = mpsc::unbounded_channel();
         let transport = Rc::new(RefCell::new(transport));
         let shared = Shared { clock, citus, groups: Arc::new(groups), snapshots, transport };
-        Self { shared, control, events, inbox: Some(inbox), settings: None }
+        Self { shared, control, updaters: Vec::new(), settings: None }
     }
 }
 
@@ -104,14 +106,19 @@ impl Actor for CitusManager {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let Some(inbox) = self.inbox.take() else { return };
-        let shared = self.shared.clone();
-        let work = if shared.citus.is_coordinator() {
-            futures_util::future::Either::Left(NodeUpdater::new(shared, Rc::clone(&self.control), inbox).run())
-        } else {
-            futures_util::future::Either::Right(worker::tell_of_promotions(shared))
-        };
-        ctx.spawn(work.into_actor(self).map(|(), _, _| ()));
+        let (shared, last_read) = (self.shared.clone(), Rc::default());
+        for database in &shared.citus.databases {
+            ctx.spawn(databases::prepare(shared.clone(), Rc::clone(&self.control), database.clone()).into_actor(self));
+            if shared.citus.is_coordinator() {
+                let (events, inbox) = mpsc::unbounded_channel();
+                self.updaters.push(events);
+                let (control, last_read) = (Rc::clone(&self.control), Rc::clone(&last_read));
+                ctx.spawn(NodeUpdater::new(shared.clone(), control, database, inbox, last_read).run().into_actor(self));
+            }
+        }
+        if !shared.citus.is_coordinator() {
+            ctx.spawn(worker::tell_of_promotions(shared).into_actor(self));
+        }
     }
 }
 
@@ -148,11 +155,19 @@ impl Handler<ReadGroups> for CitusManager {
 impl Handler<HearWorker> for CitusManager {
     type Result = ();
 
-    /// If no node updater runs, the message is dropped, which closes the caller's channel.
-    fn handle(&mut self, message: HearWorker, _: &mut Self::Context) {
-        if self.events.send(message).is_err() {
-            tracing::debug!("ignoring a worker event: this member does not maintain pg_dist_node");
-        }
+    /// The caller waits for all databases. Its channel is closed if none has applied the event.
+    fn handle(&mut self, HearWorker { event, done }: HearWorker, _: &mut Self::Context) {
+        // All updaters get the events in the same order, so none blocks one group while another blocks a second.
+        let pass_on = |updater: &mpsc::UnboundedSender<HearWorker>| {
+            let (done, applied) = oneshot::channel();
+            updater.send(HearWorker { event: event.clone(), done }).ok().map(|()| applied)
+        };
+        let applied = join_all(self.updaters.iter().filter_map(pass_on));
+        actix::spawn(async move {
+            if applied.await.iter().any(Result::is_ok) && done.send(()).is_err() {
+                tracing::debug!("group {} did not wait for its event", event.group);
+            }
+        });
     }
 }
 

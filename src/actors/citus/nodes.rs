@@ -1,4 +1,4 @@
-//! Keeps `pg_dist_node` in line with the members of all groups. Runs on the leader of the coordinator.
+//! Keeps `pg_dist_node` of one database in line with all groups. Runs on the leader of the coordinator.
 //!
 //! Before a worker's primary changes, its row gets a different address in a transaction that stays open. Statements
 //! that use the node block, and continue on the new primary after the commit. The transaction always ends at its
@@ -15,6 +15,7 @@ use crate::sys::Alarm;
 use crate::types::Mono;
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::{debug, info, warn};
@@ -39,9 +40,14 @@ struct Waiting {
     until: Mono,
 }
 
+/// The groups as they were last read, and the cycle of that read. The updaters of all databases share it.
+pub(super) type LastRead = Rc<tokio::sync::Mutex<Option<(Mono, Rc<Groups>)>>>;
+
 pub(super) struct NodeUpdater {
     shared: Shared,
     control: Rc<dyn CitusControl>,
+    database: String,
+    last_read: LastRead,
     inbox: UnboundedReceiver<HearWorker>,
     waiting: VecDeque<Waiting>,
     table: Option<Box<dyn NodeTable>>,
@@ -55,10 +61,18 @@ pub(super) struct NodeUpdater {
 }
 
 impl NodeUpdater {
-    pub(super) fn new(shared: Shared, control: Rc<dyn CitusControl>, inbox: UnboundedReceiver<HearWorker>) -> Self {
+    pub(super) fn new(
+        shared: Shared,
+        control: Rc<dyn CitusControl>,
+        database: &str,
+        inbox: UnboundedReceiver<HearWorker>,
+        last_read: LastRead,
+    ) -> Self {
         Self {
             shared,
             control,
+            database: database.to_owned(),
+            last_read,
             inbox,
             waiting: VecDeque::new(),
             table: None,
@@ -82,6 +96,7 @@ impl NodeUpdater {
                         self.roll_back().await;
                     } else {
                         (self.again, self.compared) = (None, None);
+                        *self.last_read.lock().await = None;
                     }
                 }
                 message = self.inbox.recv() => match message {
@@ -115,7 +130,7 @@ impl NodeUpdater {
             debug!("pg_dist_node: {text}");
             return;
         }
-        warn!("could not update pg_dist_node, retrying in the next cycle: {text}");
+        warn!("could not update pg_dist_node in the database {}, retrying in the next cycle: {text}", self.database);
         self.problem = text;
         self.again = Some(self.shared.clock.mono() + AGAIN);
     }
@@ -137,9 +152,8 @@ impl NodeUpdater {
         while let Some(at) = self.waiting.iter().position(|waiting| self.may_change(waiting.message.event.group)) {
             let Some(Waiting { message, .. }) = self.waiting.remove(at) else { break };
             self.handle(&message.event).await?;
-            if message.done.send(()).is_err() {
-                debug!("group {} did not wait for its event", message.event.group);
-            }
+            // The manager may have stopped.
+            let _ = message.done.send(());
         }
         let (cycle, is_open) = {
             let snapshot = self.shared.snapshots.borrow();
@@ -147,7 +161,7 @@ impl NodeUpdater {
         };
         if !is_open && self.compared != Some(cycle) {
             self.compared = Some(cycle);
-            if let Some(groups) = self.groups().await {
+            if let Some(groups) = self.groups(Some(cycle)).await {
                 self.compare(&groups).await?;
                 self.problem.clear();
             }
@@ -160,10 +174,15 @@ impl NodeUpdater {
         self.held.as_ref().is_none_or(|held| held.group == group)
     }
 
-    async fn groups(&self) -> Option<Groups> {
-        let time_limit = self.shared.snapshots.borrow().settings.global.retry_timeout;
-        match self.shared.groups.load(time_limit).await {
-            Ok(groups) => Some(groups),
+    /// A read from `cycle` is reused. The reads are serialized, so no updater gets an older one than it has had.
+    async fn groups(&self, cycle: Option<Mono>) -> Option<Rc<Groups>> {
+        let mut last = self.last_read.lock().await;
+        if let Some((_, groups)) = last.as_ref().filter(|(read_in, _)| Some(*read_in) == cycle) {
+            return Some(Rc::clone(groups));
+        }
+        let snapshot = Arc::clone(&self.shared.snapshots.borrow());
+        match self.shared.groups.load(snapshot.settings.global.retry_timeout).await {
+            Ok(groups) => Some(Rc::clone(&last.insert((snapshot.cycle_started, Rc::new(groups))).1)),
             Err(error) => {
                 warn!("the groups of the Citus cluster could not be read: {error}");
                 None
@@ -173,13 +192,13 @@ impl NodeUpdater {
 
     async fn table(&mut self) -> Result<&dyn NodeTable, PgError> {
         if self.table.is_none() {
-            self.table = Some(self.control.node_table().await?);
+            self.table = Some(self.control.node_table(&self.database).await?);
         }
         self.table.as_deref().ok_or_else(|| PgError::NoConnection("no session".to_owned()))
     }
 
     async fn handle(&mut self, event: &WorkerEvent) -> Result<(), PgError> {
-        let groups = self.groups().await.unwrap_or_default();
+        let groups = self.groups(None).await.unwrap_or_default();
         let cluster = groups
             .get(&event.group)
             .filter(|cluster| cluster.leader_name().is_some_and(|leader| *leader == event.leader.as_str()));

@@ -34,7 +34,7 @@ impl PeerTransport for Post {
 struct Fixture {
     clock: Clock,
     store: MemoryStore,
-    nodes: Rc<RefCell<Vec<NodeRow>>>,
+    server: Rc<ScriptedCitus>,
     snapshots: watch::Sender<Arc<Snapshot>>,
     manager: actix::Addr<CitusManager>,
     post: Arc<Post>,
@@ -43,17 +43,20 @@ struct Fixture {
 impl Fixture {
     /// The manager of this group's leader.
     fn new(group: u32) -> Self {
+        Self::with_databases(group, &["postgres"])
+    }
+
+    fn with_databases(group: u32, databases: &[&str]) -> Self {
         let clock = Clock::tokio(Wall::UNIX_EPOCH);
         let store = MemoryStore::new(clock.clone());
-        let nodes = Rc::default();
-        let control = Rc::new(ScriptedCitus(Rc::clone(&nodes)));
+        let server = Rc::new(ScriptedCitus(RefCell::new([("postgres".to_owned(), Rc::default())].into())));
         let snapshot = Snapshot { cycle_open: false, ..fixture::snapshot() };
         let (snapshots, seen) = watch::channel(Arc::new(snapshot));
         let post = Arc::new(Post::default());
-        let citus = Citus { group, database: "postgres".to_owned() };
+        let citus = Citus { group, databases: databases.iter().map(|name| (*name).to_owned()).collect() };
         let groups = store.all_groups(&Keys::new("service", "batman"));
-        let manager = CitusManager::new(clock.clone(), citus, groups, control, seen, post.clone()).start();
-        let fixture = Self { clock, store, nodes, snapshots, manager, post };
+        let manager = CitusManager::new(clock.clone(), citus, groups, server.clone(), seen, post.clone()).start();
+        let fixture = Self { clock, store, server, snapshots, manager, post };
         fixture.member(0, "a", Role::Primary);
         fixture.lead(0, "a");
         fixture
@@ -101,7 +104,15 @@ impl Fixture {
 
     /// The table by group: "host" for primaries, "(host)" for other nodes.
     fn table(&self) -> String {
-        let mut rows = self.nodes.borrow().clone();
+        self.table_of("postgres")
+    }
+
+    fn nodes(&self, database: &str) -> Rc<RefCell<Vec<NodeRow>>> {
+        Rc::clone(&self.server.0.borrow()[database])
+    }
+
+    fn table_of(&self, database: &str) -> String {
+        let mut rows = self.nodes(database).borrow().clone();
         rows.sort_by_key(|row| (row.group, !row.is_primary, row.address.clone()));
         let one =
             |row: &NodeRow| if row.is_primary { row.address.host.clone() } else { format!("({})", row.address.host) };
@@ -139,8 +150,8 @@ fn what_was_changed_by_hand_is_put_back() {
     run(async || {
         let fixture = Fixture::new(0);
         fixture.add_worker().await;
-        fixture.nodes.borrow_mut().retain(|row| row.address.host != "x");
-        fixture.nodes.borrow_mut()[1].address.host = "elsewhere".to_owned();
+        fixture.nodes("postgres").borrow_mut().retain(|row| row.address.host != "x");
+        fixture.nodes("postgres").borrow_mut()[1].address.host = "elsewhere".to_owned();
         assert_eq!(fixture.table(), "a elsewhere");
         // New rows are added one round after the primary's address is changed.
         fixture.cycle(true).await;
@@ -224,5 +235,27 @@ fn a_worker_tells_the_leader_of_the_coordinator() {
         fixture.manager.do_send(AnnounceChange { change: WorkerChange::BeforeDemote, done });
         finished.await.unwrap();
         assert!(fixture.post.0.lock().unwrap().is_empty());
+    });
+}
+
+#[test]
+fn each_database_is_created_once_and_maintained_whatever_happens_to_the_others() {
+    run(async || {
+        let fixture = Fixture::with_databases(0, &["broken", "added", "postgres"]);
+        fixture.add_worker().await;
+        assert!(fixture.hear(WorkerChange::BeforeDemote, "w").await);
+        fixture.lead(1, "x");
+        fixture.member(1, "x", Role::Primary);
+        assert!(fixture.hear(WorkerChange::AfterPromote, "x").await);
+        assert_eq!([fixture.table_of("added"), fixture.table()], ["a x (w)"; 2]);
+        fixture.server.0.borrow_mut().remove("added");
+        fixture.cycle(true).await;
+        assert!(!fixture.server.0.borrow().contains_key("added"));
+
+        let worker = Fixture::with_databases(1, &["added"]);
+        for leads in [false, true] {
+            worker.cycle(leads).await;
+            assert_eq!(worker.server.0.borrow().contains_key("added"), leads);
+        }
     });
 }

@@ -57,8 +57,15 @@ pub struct ApplyDynamic {
 pub struct Conditions {
     /// The reason why `short_leases` cannot be enabled, if any.
     pub against_short_leases: Option<String>,
+    pub strictness: Strictness,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Strictness {
     /// See [`crate::cluster::Cluster::is_strict_by_default`].
-    pub is_strict_by_default: bool,
+    pub is_default: bool,
+    /// See [`crate::cluster::Cluster::commits_alone`].
+    pub is_suspended: bool,
 }
 
 /// The effective configuration after [`ApplyDynamic`], whether or not that succeeded.
@@ -116,7 +123,7 @@ pub struct ConfigStore {
     unsaved: bool,
     /// All members support short leases.
     short_leases: bool,
-    is_strict_by_default: bool,
+    strictness: Strictness,
 }
 
 enum Work {
@@ -137,7 +144,7 @@ impl ConfigStore {
             subscribers: Subscribers::default(),
             unsaved,
             short_leases: false,
-            is_strict_by_default: false,
+            strictness: Strictness::default(),
         }
     }
 
@@ -145,7 +152,8 @@ impl ConfigStore {
         let settings = source.settings();
         let global = settings.global.shortened().filter(|_| self.short_leases);
         let global = global.unwrap_or_else(|| settings.global.clone());
-        let global = if self.is_strict_by_default { global.with_strict_defaults() } else { global };
+        let mut global = if self.strictness.is_default { global.with_strict_defaults() } else { global };
+        global.synchronous_mode_strict &= !self.strictness.is_suspended;
         if global == settings.global { settings } else { Arc::new(Settings { global, ..Settings::clone(&settings) }) }
     }
 
@@ -195,8 +203,8 @@ impl ConfigStore {
             false
         });
         self.unsaved |= changed;
-        let Conditions { against_short_leases, is_strict_by_default } = message.conditions;
-        let default_has_changed = self.set_strict_default(source, is_strict_by_default);
+        let Conditions { against_short_leases, strictness } = message.conditions;
+        let strictness_has_changed = self.set_strictness(source, strictness);
         let wanted = source.settings().global.short_leases.is_some();
         let short_leases = wanted && against_short_leases.is_none();
         let switched = std::mem::replace(&mut self.short_leases, short_leases) != short_leases;
@@ -209,7 +217,7 @@ impl ConfigStore {
         }
         let dynamic = source.dynamic();
         message.reply.do_send(DynamicApplied { ticket: message.ticket, settings: settings.clone(), dynamic });
-        if changed || switched || default_has_changed {
+        if changed || switched || strictness_has_changed {
             tell(&self.subscribers.all, &settings);
         }
     }
@@ -218,7 +226,7 @@ impl ConfigStore {
         let Some(reply) = self.subscribers.heir.clone() else { return };
         let against_short_leases =
             data.contains_key(SHORT_LEASES).then(|| "the cluster is not initialized yet".to_owned());
-        let conditions = Conditions { against_short_leases, is_strict_by_default: self.is_strict_by_default };
+        let conditions = Conditions { against_short_leases, strictness: self.strictness };
         // No cycle waits for this ticket.
         self.apply(source, ApplyDynamic { ticket: Ticket { cycle: u64::MAX, index: 0 }, data, conditions, reply });
         // The job may have been cancelled.
@@ -226,11 +234,17 @@ impl ConfigStore {
     }
 
     /// Returns whether that changes the settings.
-    fn set_strict_default(&mut self, source: &dyn ConfigSource, is_on: bool) -> bool {
+    fn set_strictness(&mut self, source: &dyn ConfigSource, strictness: Strictness) -> bool {
         let before = self.in_force(source);
-        self.is_strict_by_default = is_on;
+        let was_suspended = std::mem::replace(&mut self.strictness, strictness).is_suspended;
         let after = self.in_force(source);
         match (before.global.synchronous_mode_strict, after.global.synchronous_mode_strict) {
+            (true, false) if strictness.is_suspended => {
+                tracing::warn!(
+                    "Strict synchronous mode is off until a standby streams, as --commit-alone has requested"
+                )
+            }
+            (false, true) if was_suspended => tracing::info!("Strict synchronous mode is on again"),
             (false, true) => tracing::info!("Strict synchronous mode is on: three servers can confirm commits"),
             (true, false) => {
                 tracing::info!("Strict synchronous mode is off: fewer than three servers can confirm commits")

@@ -2,7 +2,7 @@
 
 use super::run_cycle::{CONFIGURE, LOAD, OBSERVE, STATUS};
 use super::{Coordinator, Partners, ReadJournal, StopAgent, lease_timeout};
-use crate::actors::config_store::{ApplyDynamic, Conditions, DynamicApplied};
+use crate::actors::config_store::{ApplyDynamic, Conditions, DynamicApplied, Strictness};
 use crate::actors::messages::{
     ApiServed, Ask, ClusterLoaded, Executed, HostReported, Observed, ReportTo, ServerMoved, SettingsChanged,
     StatusResponse, Ticket, Wake,
@@ -24,7 +24,9 @@ impl Coordinator {
         let obstacle =
             |_| short_leases::obstacle(cluster, &self.settings.name, self.settings.store.name(), &self.watchdog);
         let against_short_leases = config.data.get(SHORT_LEASES).and_then(obstacle);
-        let conditions = Conditions { against_short_leases, is_strict_by_default: cluster.is_strict_by_default() };
+        let strictness =
+            Strictness { is_default: cluster.is_strict_by_default(), is_suspended: cluster.commits_alone() };
+        let conditions = Conditions { against_short_leases, strictness };
         if self.config.applied.as_ref().is_some_and(|(key, applied)| key == config && *applied == conditions) {
             return false;
         }

@@ -128,6 +128,7 @@ fn demoting(mode: DemoteMode) -> Round {
         released: false,
         wait_until: None,
         received: None,
+        candidate_seen_at: None,
     };
     done(finish(Memory { demotion: Some(demotion), ..Memory::default() }))
 }

@@ -28,8 +28,9 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         no_initdb_for: crate::actors::initialized::no_initdb_for(settings),
         dynamic_config: dynamic.clone().into(),
         replica_method_without_leader: methods.iter().any(|m| m.options.get("no_leader").is_some_and(truth)),
-        has_replica_scripts: methods.iter().any(|method| method.name != "basebackup"),
+        lacks_basebackup: !methods.is_empty() && methods.iter().all(|method| method.name != "basebackup"),
         is_delayed: postgresql.is_delayed(),
+        delay: postgresql.delay(),
         has_pre_promote: postgresql.pre_promote.is_some(),
         has_restore_command: restore_gate::configured(settings).is_some(),
         store: settings.store.name().to_owned(),
@@ -37,6 +38,7 @@ pub fn me(settings: &Settings, dynamic: &Map<String, Value>) -> Me {
         site: settings.site.clone(),
         raft_address: (settings.store.name() == "raft").then(|| RaftSettings::of(&settings.store).self_addr).flatten(),
         reserves_timelines: Some(true),
+        records_unfenced: Some(true),
         ends_container: crate::sys::init::ends_container(),
         removal_command: match settings.store.name() {
             "kubernetes" => crate::dcs::kubernetes::removal_command(settings),

@@ -55,6 +55,7 @@ pub(super) fn route(command: &Command) -> Route {
         | Command::CallFailsafe { .. }
         | Command::ResolvePeers(_)
         | Command::WakePeer(_)
+        | Command::AnnounceLeader(_)
         | Command::ReadOperation { .. } => Route::Peers,
         Command::StartJob(_)
         | Command::CancelJob
@@ -159,9 +160,11 @@ pub(super) fn time_limit(command: &Command, global: &DynamicConfig) -> Duration 
         | Command::QueryOwnStatus
         | Command::ProduceWal => STEP_TIMEOUT,
         Command::WatchdogActivate | Command::WatchdogDisable => DEVICE_TIMEOUT,
-        Command::Callback { .. } | Command::ResolvePeers(_) | Command::WakePeer(_) | Command::RunHostTask(_) => {
-            NOTICE_TIMEOUT
-        }
+        Command::Callback { .. }
+        | Command::ResolvePeers(_)
+        | Command::WakePeer(_)
+        | Command::AnnounceLeader(_)
+        | Command::RunHostTask(_) => NOTICE_TIMEOUT,
     }
 }
 

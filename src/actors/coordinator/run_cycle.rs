@@ -136,7 +136,7 @@ impl Coordinator {
     /// Reports to the fence whether the server may write, and stores it for the timeouts.
     fn guard(&mut self, may_write: bool) {
         self.server.may_write = may_write;
-        self.server.fenced_in = may_write && !self.settings.global.pause;
+        self.server.fenced_in = may_write && !self.memory.pause.drops_fence(&self.settings.global);
         self.fence.server(self.server.fenced_in, self.server.postmaster);
         if self.server.fenced_in {
             let ttl = self.settings.global.regular_ttl();
@@ -238,6 +238,10 @@ impl Coordinator {
     pub(super) fn show_server(&mut self, report: &ServerReport) {
         self.publisher.server(ServerReport { ended: Vec::new(), ..report.clone() });
         self.publisher.publish();
+        // The status of this cycle is that of a standby that has since been promoted and restarted.
+        if self.server.postmaster != report.facts.postmaster && !report.facts.recovery_files {
+            self.server.in_recovery.take_if(|in_recovery| *in_recovery);
+        }
         self.server.postmaster = report.facts.postmaster;
         self.guard(report.writes(self.server.in_recovery).are_possible());
         let fired = self.fence.fired();
@@ -291,7 +295,13 @@ impl Coordinator {
     }
 
     fn send(&mut self, ticket: Ticket, command: Command, ctx: &mut Ctx) {
-        let makes_primary = matches!(&command, Command::StartJob(Job::Promote { .. } | Job::StartPrimary { .. }));
+        let makes_primary = match &command {
+            Command::StartJob(Job::Promote { .. }) => true,
+            // It precedes the first lease.
+            Command::StartJob(Job::Bootstrap) => false,
+            Command::StartJob(job) => job.starts_primary(&self.publisher.newest_server().facts),
+            _ => false,
+        };
         let refused = makes_primary && self.right_has_ended();
         if makes_primary && !refused {
             self.guard(true);
@@ -375,6 +385,10 @@ impl Coordinator {
     fn finish(&mut self, view: Box<View>, finish: Box<CycleResult>, ctx: &mut Ctx) {
         cycle_log::sentence(&finish.sentence);
         self.memory = finish.memory.clone();
+        // The agent can exit after this cycle, and its guard must then leave a paused server running.
+        if self.server.fenced_in && self.memory.pause.drops_fence(&self.settings.global) {
+            self.guard(self.server.may_write);
+        }
         self.publisher.failsafe(self.shown_failsafe());
         self.publisher.lease(self.memory.shown_lease());
         self.publisher.scheduled_restart(self.memory.scheduled_restart.clone());

@@ -194,6 +194,7 @@ impl Addresses {
             peers: helpers.peers.clone().recipient(),
             pools: clients.clone().recipient(),
             loaded_rules: clients.clone().recipient(),
+            try_login: clients.clone().recipient(),
             hba_gaps: clients.clone().recipient(),
             probe: supervisor.clone().recipient(),
             reload: config.clone().recipient(),

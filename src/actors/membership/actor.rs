@@ -123,8 +123,14 @@ impl<H: Host> Worker<H> {
             HostWork::SetPassword if membership.servers().count() == 1 => host.set_password(Commit::Local).await?,
             HostWork::SetPassword => host.set_password(Commit::Synchronous).await?,
             HostWork::RemoveVote(address) => host.remove_vote(&address).await?,
-            HostWork::Erase => host.update(|state: State| state.erased()).await?,
+            HostWork::Erase => {
+                host.erase_backup_secrets().await?;
+                host.update(|state: State| state.erased()).await?;
+            }
             HostWork::Leave => {
+                if let Err(error) = host.erase_backup_secrets().await {
+                    tracing::warn!("{error}");
+                }
                 host.update(|state: State| state.erased()).await?;
                 tracing::warn!("This member was removed from the cluster: stopping");
                 host.stop();

@@ -84,6 +84,10 @@ impl Host for Agent {
         host::remove_vote(&self.settings().store, &self.clock, address).await
     }
 
+    async fn erase_backup_secrets(&self) -> Result<(), HostError> {
+        Ok(crate::postgres::backup::config_file::erase(&self.settings()).await?)
+    }
+
     fn stop(&self) {
         (self.stop)();
     }

@@ -25,6 +25,8 @@ pub enum HostError {
     Sql(#[from] SqlError),
     #[error("cannot remove the vote of {address}: {reason}")]
     Vote { address: String, reason: String },
+    #[error(transparent)]
+    Backups(#[from] crate::postgres::PgError),
     #[error("a witness cannot do the work of a leader")]
     NoServer,
 }
@@ -45,6 +47,10 @@ pub trait Host: 'static {
     async fn set_password(&self, commit: Commit) -> Result<(), HostError>;
     async fn end_replication(&self, member: &str) -> Result<(), HostError>;
     async fn remove_vote(&self, address: &str) -> Result<(), HostError>;
+    /// Only a server has any.
+    async fn erase_backup_secrets(&self) -> Result<(), HostError> {
+        Ok(())
+    }
     /// Shuts the process down cleanly.
     fn stop(&self);
 }

@@ -4,7 +4,8 @@ use super::{PeerResponse, PeerTransport};
 use crate::clock::Clock;
 use crate::cluster::MemberId;
 use crate::config::Settings;
-use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, KeyPair, Names, Verify};
+pub use crate::config::member_http::options;
+use crate::net::{HttpClient, HttpRequest, Names};
 use async_trait::async_trait;
 use hyper::Method;
 use serde_json::Value;
@@ -61,32 +62,12 @@ pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
     Arc::new(PeerHttp { client, scope: settings.scope.clone() })
 }
 
-/// The certificates and credentials of [`transport`].
-#[must_use]
-pub fn options(settings: &Settings) -> HttpOptions {
-    let ctl = &settings.ctl;
-    let key_pair = ctl.certfile.clone().map(|cert| KeyPair {
-        cert,
-        key: ctl.keyfile.clone(),
-        password: ctl.keyfile_password.as_ref().map(|p| p.reveal().to_owned()),
-    });
-    let tls = ClientTls {
-        verify: if key_pair.is_some() { Verify::Chain } else { Verify::None },
-        ca_file: ctl.cacert.clone().or_else(|| settings.restapi.cafile.clone()),
-        key_pair,
-        ciphers: None,
-    };
-    let user = ctl.authentication.as_ref().or(settings.restapi.authentication.as_ref());
-    let basic_auth = user.map(|u| (u.username.clone(), u.password.reveal().to_owned()));
-    HttpOptions { tls, basic_auth }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::settings::{BasicAuth, Secret};
     use crate::net::tls::tests::{TestCert, self_signed};
-    use crate::net::{ClientCertificates, ServerTls};
+    use crate::net::{ClientCertificates, KeyPair, ServerTls};
     use crate::test_settings::settings;
     use openssl::ssl::Ssl;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

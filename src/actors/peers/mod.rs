@@ -113,9 +113,10 @@ impl Handler<Execute> for Peers {
                     urls.iter().for_each(|url| transport.resolve_ahead(url));
                     Outcome::Ok
                 }
-                Command::WakePeer(api_url) => {
-                    // Python Patroni refuses it, and acts in its next cycle.
-                    let url = api_endpoint(api_url, "wake");
+                command @ (Command::WakePeer(api_url) | Command::AnnounceLeader(api_url)) => {
+                    // A member that refuses it acts in its next cycle.
+                    let url =
+                        api_endpoint(api_url, if matches!(command, Command::WakePeer(_)) { "wake" } else { "wakeup" });
                     actix::spawn(async move { drop(transport.post(&url, &Value::Null, POLL_TIMEOUT).await) });
                     Outcome::Ok
                 }

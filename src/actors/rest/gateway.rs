@@ -4,7 +4,7 @@ use super::member_client::MemberClient;
 use super::recovery_progress;
 use super::shared_reads::SharedReads;
 use crate::actors::citus::{HearWorker, ReadGroups};
-use crate::actors::client_manager::{AskHbaGaps, AskLoadedRules, PausePools};
+use crate::actors::client_manager::{AskHbaGaps, AskLoadedRules, PausePools, TryLogin};
 use crate::actors::config_store::ReloadLocal;
 use crate::actors::coordinator::ReadJournal;
 use crate::actors::dcs_session::{CheckStore, ReadStore, StoreWrite, WriteStore};
@@ -13,7 +13,7 @@ use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, TimedSt
 use crate::actors::monitor::checkup::AskCheckup;
 use crate::actors::peers::{AGENT_TIMED_OUT, AskPeers, POLL_TIMEOUT};
 use crate::api::ui::history::{Event, History, Latest};
-use crate::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
+use crate::api::{Freshness, Gateway, MemberRequest, ParcelKind, Snapshot, Verdict};
 use crate::clients;
 use crate::clock::Clock;
 use crate::cluster::backup::{ArchiveMark, BackupState, Catalog};
@@ -85,6 +85,7 @@ pub struct Lines {
     pub pools: Recipient<PausePools>,
     pub hba_gaps: Recipient<AskHbaGaps>,
     pub loaded_rules: Recipient<AskLoadedRules>,
+    pub try_login: Recipient<TryLogin>,
     /// Supervisor: logins to another cluster.
     pub probe: Recipient<ProbeServers>,
     /// Citus manager, in a Citus cluster.
@@ -319,6 +320,8 @@ impl Gateway for RestGateway {
                 proxy_unlisted_clients: snapshot.settings.proxy.client_check(),
                 api_is_private: snapshot.settings.restapi.verify_client == VerifyClient::Required
                     || snapshot.settings.restapi.authentication.is_some(),
+                disabled_store_check: crate::dcs::disabled_check(&snapshot.settings.store),
+                has_placeholder_setting: !snapshot.settings.global.placeholder_is_unset,
                 // Behind NAT, a host may be unable to connect to its own address.
                 shown_certificate: shown.filter(|shown| shown.expires.is_some()),
                 ..server
@@ -352,6 +355,10 @@ impl Gateway for RestGateway {
         }
     }
 
+    async fn refuses_logins(&self) -> bool {
+        self.lines().try_login.send(TryLogin).await.unwrap_or(false)
+    }
+
     async fn loaded_rules(&self) -> Option<LoadedRules> {
         tokio::time::timeout(CHECKUP_TIMEOUT, self.lines().loaded_rules.send(AskLoadedRules)).await.ok()?.ok()?
     }
@@ -377,6 +384,10 @@ impl Gateway for RestGateway {
 
     async fn write_failsafe(&self, members: indexmap::IndexMap<String, String>) -> Result<(), DcsError> {
         self.write(StoreWrite::Failsafe(members.into_iter().map(|(name, url)| (name, url.into())).collect())).await
+    }
+
+    async fn write_timeline(&self, state: crate::cluster::TimelineState) -> Result<(), DcsError> {
+        self.write(StoreWrite::Timeline(Box::new(state))).await
     }
 
     async fn write_config(&self, data: Map<String, Value>, expect: Option<Revision>) -> Result<(), DcsError> {
@@ -418,10 +429,12 @@ impl Gateway for RestGateway {
         joined(actix::spawn(async move { jobs::mark(&Instance::new(settings, clock)).await })).await
     }
 
-    async fn read_catalog_archive(&self, offset: u64) -> Result<Vec<u8>, String> {
+    async fn read_parcel(&self, kind: ParcelKind, offset: u64) -> Result<Vec<u8>, String> {
         let data_dir = self.snapshot().settings.postgresql.data_dir.clone();
-        let read =
-            tokio::task::spawn_blocking(move || crate::postgres::upgrade::read_catalog_archive(&data_dir, offset));
+        let read = tokio::task::spawn_blocking(move || match kind {
+            ParcelKind::Upgrade => crate::postgres::upgrade::read_catalog_archive(&data_dir, offset),
+            ParcelKind::Restore => crate::postgres::backup::parcel::read(&data_dir, offset),
+        });
         match tokio::time::timeout(CATALOG_ARCHIVE_TIMEOUT, read).await {
             Ok(Ok(piece)) => piece.map_err(|error| error.to_string()),
             _ => Err("reading it timed out".to_owned()),

@@ -85,6 +85,10 @@ impl Gateway for Nobody {
         Ok(())
     }
 
+    async fn write_timeline(&self, _: crate::cluster::TimelineState) -> Result<(), DcsError> {
+        Ok(())
+    }
+
     async fn write_config(&self, _: Map<String, Value>, _: Option<Revision>) -> Result<(), DcsError> {
         Ok(())
     }
@@ -101,6 +105,9 @@ impl Gateway for Nobody {
     async fn hear_worker(&self, _: WorkerEvent) {}
     async fn pause_pools(&self, _: String) -> Result<(), String> {
         unreachable!()
+    }
+    async fn refuses_logins(&self) -> bool {
+        false
     }
     async fn loaded_rules(&self) -> Option<LoadedRules> {
         unreachable!()
@@ -126,7 +133,7 @@ impl Gateway for Nobody {
     async fn mark_archive(&self) -> Result<ArchiveMark, String> {
         unreachable!()
     }
-    async fn read_catalog_archive(&self, _: u64) -> Result<Vec<u8>, String> {
+    async fn read_parcel(&self, _: crate::api::ParcelKind, _: u64) -> Result<Vec<u8>, String> {
         unreachable!()
     }
     fn history(&self) -> History {

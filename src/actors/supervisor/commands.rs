@@ -106,8 +106,9 @@ async fn dispatch(server: &Rc<Server>, command: Command) -> Outcome {
 async fn probe(server: &Server, other: &Upstream) -> Outcome {
     let deadline = server.clock.mono() + Command::PROBE_TIMEOUT;
     match server.control.accepts_writes(other).await {
-        false if server.clock.mono() >= deadline => Outcome::Unknown(format!("{} timed out", other.name)),
-        is_writable => Outcome::Writable(is_writable),
+        Some(is_writable) => Outcome::Writable(is_writable),
+        None if server.clock.mono() >= deadline => Outcome::Unknown(format!("{} timed out", other.name)),
+        None => Outcome::Unreachable(format!("{} does not respond", other.name)),
     }
 }
 

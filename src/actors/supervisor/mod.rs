@@ -6,6 +6,8 @@ mod commands;
 #[cfg(test)]
 mod job_tests;
 mod jobs;
+#[cfg(test)]
+mod redirect_tests;
 mod server;
 mod tasks;
 #[cfg(test)]

@@ -217,7 +217,7 @@ fn settings_by_role() -> Arc<Settings> {
             let mut parameters = s.postgresql.parameters.clone();
             parameters.insert("work_mem".to_owned(), value.to_owned());
             let recovery_conf = s.postgresql.recovery_conf.clone();
-            Some(RoleSettings { parameters, recovery_conf, pg_hba: None, pg_ident: None })
+            Some(RoleSettings { parameters, recovery_conf, pg_hba: None, pg_ident: None, pg_hosts: None })
         };
         (s.postgresql.by_role.primary, s.postgresql.by_role.replica) = (of("primary"), of("replica"));
     })

@@ -2,10 +2,12 @@
 
 use super::scripted_postgres::{ScriptedPostgres, not_scripted};
 use crate::cluster::operation::{Operation, RestoreReport, RestoreTask, TaskReport, UpgradeTask};
-use crate::cluster::{ControlState, Postmaster, SlotCopy, StopMode, Upstream, WantedSlot};
+use crate::cluster::{ControlState, Fork, Postmaster, SlotCopy, StopMode, Upstream, WantedSlot};
 use crate::net::HttpOptions;
 use crate::postgres::process::task_activity::Activity;
-use crate::postgres::{Cancel, DataControl, OperationControl, PgError, RewindEnd, ShutdownPoint, StartAs, StopControl};
+use crate::postgres::{
+    Cancel, DataControl, OperationControl, PgError, RewindEnd, ShutdownPoint, StartAs, StopControl, TimelineHead,
+};
 use crate::reports::{SenderProcess, SenderProgress, ServerProbe, WalSender};
 use crate::types::{Lsn, Timeline};
 use async_trait::async_trait;
@@ -146,6 +148,16 @@ impl DataControl for ScriptedPostgres {
         RewindEnd::Done
     }
 
+    async fn fetch_timeline(&self, source: &Upstream, _: Fork) -> Result<TimelineHead, PgError> {
+        if source.is_member { Ok(TimelineHead::default()) } else { not_scripted() }
+    }
+
+    async fn install_timeline(&self, _: Fork, _: TimelineHead) -> Result<(), PgError> {
+        assert!(!self.is_alive(), "WAL for a running server");
+        self.note("install_timeline");
+        Ok(())
+    }
+
     async fn crash_recovery(&self, _: Cancel) -> Result<(), PgError> {
         assert!(!self.is_alive(), "single-user mode beside a running server");
         self.note("crash_recovery");
@@ -176,7 +188,7 @@ impl DataControl for ScriptedPostgres {
     async fn read_slots(&self, leader: &Upstream, wanted: &[WantedSlot]) -> Vec<SlotCopy> {
         self.note(format!("read_slots from {}", leader.name));
         let there = wanted.iter().filter(|slot| slot.lsn.is_some());
-        there.map(|slot| SlotCopy { name: slot.name.clone(), state: vec![1] }).collect()
+        there.map(|slot| SlotCopy { name: slot.name.clone(), state: vec![1], files: Vec::new() }).collect()
     }
 
     async fn write_slots(&self, copies: &[SlotCopy]) -> Result<(), PgError> {

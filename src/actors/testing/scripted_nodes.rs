@@ -5,6 +5,7 @@ use crate::postgres::{CitusControl, PgError};
 use crate::reports::{NodeRow, NodeStep};
 use async_trait::async_trait;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,13 +14,23 @@ struct ScriptedNodes {
     open: RefCell<Option<Vec<NodeRow>>>,
 }
 
-/// A server that has only the committed rows of a node table.
-pub struct ScriptedCitus(pub Rc<RefCell<Vec<NodeRow>>>);
+/// A server that has only the committed rows of a node table in each prepared database.
+#[derive(Default)]
+pub struct ScriptedCitus(pub RefCell<BTreeMap<String, Rc<RefCell<Vec<NodeRow>>>>>);
 
 #[async_trait(?Send)]
 impl CitusControl for ScriptedCitus {
-    async fn node_table(&self) -> Result<Box<dyn NodeTable>, PgError> {
-        Ok(Box::new(ScriptedNodes { committed: Rc::clone(&self.0), open: RefCell::default() }))
+    async fn node_table(&self, database: &str) -> Result<Box<dyn NodeTable>, PgError> {
+        let committed = self.0.borrow().get(database).cloned().ok_or(PgError::Sql("no such database".to_owned()))?;
+        Ok(Box::new(ScriptedNodes { committed, open: RefCell::default() }))
+    }
+
+    async fn prepare_database(&self, database: &str) -> Result<(), PgError> {
+        if database == "broken" {
+            return Err(PgError::Sql("it cannot be created".to_owned()));
+        }
+        self.0.borrow_mut().entry(database.to_owned()).or_default();
+        Ok(())
     }
 }
 

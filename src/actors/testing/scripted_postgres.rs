@@ -315,6 +315,8 @@ impl PostgresControl for ScriptedPostgres {
         Ok(())
     }
 
+    async fn drop_skipping_copies(&self) {}
+
     async fn promote(&self, _: Option<Timeline>) -> Result<(), PgError> {
         self.note("promote");
         sleep(self.promote_takes.get()).await;
@@ -361,8 +363,8 @@ impl PostgresControl for ScriptedPostgres {
         Err(PgError::Sql("no such thing".to_owned()))
     }
 
-    async fn accepts_writes(&self, _: &Upstream) -> bool {
-        false
+    async fn accepts_writes(&self, _: &Upstream) -> Option<bool> {
+        None
     }
 
     async fn record_end(&self, _: Timeline, lsn: Lsn) -> Result<Lsn, PgError> {

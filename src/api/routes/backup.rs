@@ -15,7 +15,7 @@ use actix_web::web::Payload;
 use serde_json::{Map, Value, json};
 
 const TARGETS: [&str; 4] = ["to", "to_lsn", "to_name", "before_drop"];
-pub(super) const RESTORE_KEYS: [&str; 10] = [
+pub(super) const RESTORE_KEYS: [&str; 11] = [
     "to",
     "to_lsn",
     "to_name",
@@ -26,6 +26,7 @@ pub(super) const RESTORE_KEYS: [&str; 10] = [
     "member",
     "confirmed",
     "no_rollback",
+    "commit_alone",
 ];
 
 pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
@@ -82,6 +83,9 @@ fn refuse_while_in_use(cluster: &Cluster, repository: Option<&str>, kept: &str) 
     let state = cluster.backup.as_ref().map(|all| all.of(repository)).unwrap_or_default();
     if state.request.is_some_and(|request| request.keep.as_deref() == Some(kept)) {
         return Err(refusal(412, format!("the backup {kept} is being taken; release it when it has ended")));
+    }
+    if state.run.is_some_and(|run| run.backup.as_deref() == Some(kept)) {
+        return Err(refusal(412, format!("the backup {kept} is being verified; release it when that has ended")));
     }
     if cluster.running_operation().and_then(|it| it.restore()).is_some_and(|it| it.backup.as_deref() == Some(kept)) {
         return Err(refusal(412, format!("a restore uses the backup {kept}; release it when that is finished")));
@@ -140,6 +144,7 @@ pub(super) fn restore_request(
         member,
         is_confirmed,
         needs_way_back: !no_rollback,
+        commit_alone: false,
         mark: None,
     })
 }

@@ -9,6 +9,7 @@ use crate::config;
 use crate::config::hba::{Change, Unlisted};
 use crate::config::masked::{masked, unmask};
 use crate::dcs::DcsError;
+use crate::ha::backup::keep_secrets;
 use actix_web::web::Payload;
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
     unmask(&mut request, &config.data).map_err(|reason| refusal(400, reason))?;
     let mut data = (*config.data).clone();
     if config::patch(&mut data, &request) {
+        keep_secrets(&cluster, &mut data);
         check_rules(call, &cluster, &data).await?;
         let written = call.app.gateway.write_config(data.clone(), Some(config.revision)).await;
         if let Err(error) = written {
@@ -54,6 +56,7 @@ pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     let cluster = initialized(call, info::load(call).await?).await?;
     let stored = cluster.config.as_ref().map(|config| Arc::clone(&config.data)).unwrap_or_default();
     unmask(&mut request, &stored).map_err(|reason| refusal(400, reason))?;
+    keep_secrets(&cluster, &mut request);
     let same = cluster.config.as_ref().is_some_and(|config| config::same(&request, &config.data));
     if !same {
         check_rules(call, &cluster, &request).await?;
@@ -65,9 +68,11 @@ pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     Ok(Reply::json(200, &request))
 }
 
-/// Refuses pg_hba rules that are invalid, or that would open this member's proxy to clients that they do not admit.
+/// Refuses invalid parameter names, and pg_hba rules that are invalid or would open this member's proxy to clients
+/// that they do not admit.
 async fn check_rules(call: &Call<'_>, cluster: &Cluster, after: &Map<String, Value>) -> Result<(), Refusal> {
     let before = cluster.config.as_ref().map(|config| Arc::clone(&config.data)).unwrap_or_default();
+    config::parameters::check_new_names(&before, after).map_err(|reason| refusal(400, reason))?;
     let Some(mut change) =
         Change::between(&before, after, call.snapshot.server.version).map_err(|reason| refusal(400, reason))?
     else {

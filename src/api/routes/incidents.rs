@@ -12,7 +12,8 @@ use serde_json::json;
 use std::net::IpAddr;
 
 /// The endpoints that members call on each other. They change nothing that an operator has set.
-const INTERNAL: [&str; 9] = ["wake", "failsafe", "pg_hba", "pgbouncer", "incidents", "parcel", "probe", "citus", "mpp"];
+const INTERNAL: [&str; 10] =
+    ["wake", "wakeup", "failsafe", "pg_hba", "pgbouncer", "incidents", "parcel", "probe", "citus", "mpp"];
 
 /// GET returns the incidents and their notes. POST first adds the notes of another member.
 pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {

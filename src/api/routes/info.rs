@@ -67,6 +67,7 @@ pub async fn targets(call: &Call<'_>) -> Result<Reply, Refusal> {
 /// GET /metrics.
 pub fn metrics(call: &Call<'_>, facts: &Facts) -> Reply {
     let page = metrics::render(facts)
+        + &metrics::render_certificate(facts, call.app.tls.borrow().expiry())
         + &metrics::render_backups(facts, call.app.gateway.clock().wall())
         + &metrics::render_findings(facts, &call.app.ui.last_findings())
         + &own_metrics::render();

@@ -90,6 +90,8 @@ pub struct App {
     pub rendered: info::Rendered,
     pub join_attempts: join::Attempts,
     pub uploads: Uploads,
+    /// The TLS configuration for new connections.
+    pub tls: tokio::sync::watch::Receiver<super::tls::Tls>,
 }
 
 /// The context of one request.
@@ -206,10 +208,10 @@ impl Call<'_> {
                 self.app.gateway.reload();
                 Ok(Reply::text(202, "reload scheduled"))
             }
-            Route::Wake => {
+            Route::Wake | Route::Wakeup => {
                 self.authorize(MembersCount::AsConfigured).await?;
                 self.wake();
-                Ok(Reply::text(202, "cycle scheduled"))
+                Ok(if route == Route::Wake { Reply::text(202, "cycle scheduled") } else { Reply::text(200, "OK") })
             }
             Route::Failsafe => failsafe::post(self, payload).await,
             Route::PgHba => pg_hba::get(self).await,
@@ -276,6 +278,9 @@ impl Call<'_> {
             status.disk_write_age = Some(age.map(|age| age.as_secs_f64()));
         }
         status.disk_stalled = WAL_DISK.is_stalled(facts.now).then_some(true);
+        if self.header("user-agent").is_some_and(|agent| agent.starts_with("Patroni/") && agent.contains(" Python/")) {
+            status::for_python_member(&mut status);
+        }
         Reply::json(200, &status)
     }
 
@@ -312,8 +317,7 @@ impl Call<'_> {
     }
 
     async fn json(&self, payload: web::Payload, body: Body) -> Result<Map<String, Value>, Refusal> {
-        let timeout = self.snapshot.settings.restapi.request_timeout;
-        call::read_json(self.request, payload, &self.app.uploads, body, timeout).await
+        call::read_json(self.request, payload, &self.app.uploads, body, &self.snapshot.settings.restapi).await
     }
 
     fn header(&self, name: &str) -> Option<&str> {

@@ -4,7 +4,7 @@ use super::{Call, Refusal, backup, info, refusal, switch};
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
-use crate::api::{MemberRequest, Reply};
+use crate::api::{MemberRequest, ParcelKind, Reply};
 use crate::cluster::operation::{Assignment, OPERATION_KINDS, OperationKind, UpgradeStep, abridged, token_digest};
 use crate::cluster::purpose::{MemberRole, PurposeChange, parse_delay};
 use crate::cluster::{Cluster, Member, Operation};
@@ -13,7 +13,7 @@ use crate::config::parameters::spelled;
 use crate::config::python;
 use crate::dcs::DcsError;
 use crate::dcs::raft::{Nodes, RaftSettings};
-use crate::ha::operation::{self, Action, OperationRequest, Situation};
+use crate::ha::operation::{self, Action, OperationRequest, RestoreRequest, Situation};
 use actix_web::web::Payload;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -40,18 +40,37 @@ pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal>
     }
     call.authorize(MembersCount::AsConfigured).await?;
     if method == "DELETE" {
-        return act(call, Action::Abort, None).await;
+        return act(call, Action::Abort, None, false).await;
     }
     let body = call.json(payload, Body::Required).await?;
     let id = body.get("id").and_then(Value::as_str);
-    match (method, body.get("action").and_then(Value::as_str)) {
-        ("POST", _) => begin(call, &body).await,
-        (_, Some("finish")) => act(call, Action::Finish, id).await,
-        (_, Some("rollback")) => act(call, Action::Rollback, id).await,
-        (_, Some("confirm")) => act(call, Action::Confirm, id).await,
-        (_, Some("decline")) => act(call, Action::Abort, id).await,
-        _ => Err(refusal(400, "action must be finish or rollback, or for a restore confirm or decline")),
+    if method == "POST" {
+        return begin(call, &body).await;
     }
+    let action = match body.get("action").and_then(Value::as_str) {
+        Some("finish") => Action::Finish,
+        Some("rollback") => Action::Rollback,
+        Some("confirm") => Action::Confirm,
+        Some("decline") => Action::Abort,
+        Some("commit_alone") => Action::CommitAlone,
+        _ => {
+            return Err(refusal(
+                400,
+                "action must be finish, rollback or commit_alone, or for a restore confirm or decline",
+            ));
+        }
+    };
+    let commit_alone = match body.get("commit_alone").filter(|value| !value.is_null()).map(parse_bool) {
+        None | Some(Some(false)) => false,
+        Some(Some(true)) if matches!(action, Action::Confirm | Action::Rollback) => true,
+        _ => {
+            return Err(refusal(
+                400,
+                "commit_alone must be a boolean, and belongs to the actions confirm and rollback",
+            ));
+        }
+    };
+    act(call, action, id, commit_alone).await
 }
 
 /// Parses the body of POST /operation.
@@ -98,6 +117,7 @@ pub fn requested(body: &Map<String, Value>) -> Result<OperationRequest, String> 
         Some("switch") => (OperationRequest::Switch(switch::requested(body, flag("check")?)?), switch::KEYS.as_slice()),
         Some("restore") => {
             let requested = backup::restore_request(body, flag("confirmed")?, flag("no_rollback")?)?;
+            let requested = RestoreRequest { commit_alone: flag("commit_alone")?, ..requested };
             (OperationRequest::Restore(Box::new(requested)), backup::RESTORE_KEYS.as_slice())
         }
         _ => return Err("kind must be restart, upgrade, rotate, remove, set, switch or restore".to_owned()),
@@ -234,10 +254,11 @@ pub(super) async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, ki
     }
 }
 
-async fn act(call: &Call<'_>, action: Action, id: Option<&str>) -> Result<Reply, Refusal> {
+async fn act(call: &Call<'_>, action: Action, id: Option<&str>, commit_alone: bool) -> Result<Reply, Refusal> {
     for _ in 0..TRIES {
-        let next =
-            operation::act(&*info::load(call).await?, action).map_err(|reason| refusal(412, reason.to_string()))?;
+        let next = operation::act(&*info::load(call).await?, action);
+        let next = if commit_alone { next.and_then(operation::commit_alone) } else { next };
+        let next = next.map_err(|reason| refusal(412, reason.to_string()))?;
         if id.is_some_and(|id| id != next.id) {
             return Err(refusal(412, "another operation has begun meanwhile; see patronictl operation"));
         }
@@ -263,23 +284,28 @@ async fn write(call: &Call<'_>, operation: &Operation) -> Result<Option<Reply>, 
     }
 }
 
-/// POST /parcel: a piece of the new catalog, for a standby whose token has the digest that it wrote to the DCS.
+/// POST /parcel: a piece of an upgrade's catalog or a restore's WAL, for a member whose token has the digest that it wrote to the DCS.
 pub async fn catalog_archive(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let body = call.json(payload, Body::Required).await?;
     let text = |key| body.get(key).and_then(Value::as_str).unwrap_or_default();
     let cluster = info::load(call).await?;
-    let upgrade = cluster.running_operation().and_then(Operation::upgrade).filter(|it| it.step == UpgradeStep::Relink);
-    let expected = upgrade.and_then(|upgrade| upgrade.members.get(text("member"))?.token_digest.as_deref());
+    let operation = cluster.running_operation();
+    let expected = match operation.map(|operation| &operation.kind) {
+        Some(OperationKind::Upgrade(upgrade)) if upgrade.step == UpgradeStep::Relink => {
+            upgrade.members.get(text("member")).and_then(|it| it.token_digest.as_deref())
+        }
+        Some(OperationKind::Restore(restore)) => {
+            restore.active_second().filter(|it| it.member == text("member")).and_then(|it| it.token_digest.as_deref())
+        }
+        _ => None,
+    };
     if !expected.is_some_and(|digest| digest.as_bytes().ct_eq(token_digest(text("token")).as_bytes()).into()) {
-        return Err(refusal(403, "only a standby in an upgrade gets the parcel"));
+        return Err(refusal(403, "only a standby in an upgrade or a restore gets the parcel"));
     }
     let offset = body.get("offset").and_then(Value::as_u64).ok_or_else(|| refusal(400, "offset must be a number"))?;
-    let piece = call
-        .app
-        .gateway
-        .read_catalog_archive(offset)
-        .await
-        .map_err(|error| refusal(503, format!("no parcel: {error}")))?;
+    let kind = if operation.and_then(Operation::restore).is_some() { ParcelKind::Restore } else { ParcelKind::Upgrade };
+    let piece = call.app.gateway.read_parcel(kind, offset).await;
+    let piece = piece.map_err(|error| refusal(503, format!("no parcel: {error}")))?;
     Ok(Reply { content_type: Some("application/octet-stream"), binary: Some(piece), ..Reply::bare(200) })
 }

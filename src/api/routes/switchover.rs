@@ -5,10 +5,10 @@ use super::{Call, Refusal, info};
 use crate::api::Reply;
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
-use crate::cluster::{Cluster, Modes};
+use crate::cluster::{Cluster, Modes, NewerCommits};
 use crate::config::python::{text, truth};
 use crate::dcs::FailoverRequest;
-use crate::diagnosis::handover;
+use crate::diagnosis::handover::{self, PrimaryIsOff};
 use crate::ha::election::Request;
 use crate::types::{Mono, Wall};
 use actix_web::web::Payload;
@@ -62,6 +62,7 @@ pub struct SwitchoverRequest {
     scheduled_at: Option<Value>,
     /// The operator states that the former primary cannot accept writes.
     is_primary_off: bool,
+    newer_commits: NewerCommits,
 }
 
 impl SwitchoverRequest {
@@ -76,6 +77,7 @@ impl SwitchoverRequest {
             candidate,
             scheduled_at: body.get("scheduled_at").filter(|v| truth(v)).cloned(),
             is_primary_off: body.get("primary_is_off") == Some(&Value::Bool(true)),
+            newer_commits: NewerCommits::of(body),
         }
     }
 
@@ -139,13 +141,11 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
     if let Err(text) = handover::check_site(&cluster, request) {
         return Ok(Reply::text(412, text));
     }
-    let failsafe_key = match candidate {
-        Some(candidate) if requested.is_primary_off => handover::failsafe_key_with(&cluster, candidate),
-        _ => None,
+    let statement = match candidate {
+        Some(candidate) if requested.is_primary_off => PrimaryIsOff::new(&cluster, candidate),
+        _ => PrimaryIsOff::default(),
     };
-    if failsafe_key.is_some() {
-        Arc::make_mut(&mut cluster).failsafe.clone_from(&failsafe_key);
-    }
+    cluster = Arc::new(statement.applied_to(&cluster));
     if scheduled_at.is_none() {
         let responses = match handover::members_to_ask(&cluster, request) {
             Ok(members) => gateway.poll_peers(members).await,
@@ -155,14 +155,8 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
             return Ok(Reply::text(412, text));
         }
     }
-    if let Some(map) = failsafe_key {
-        tracing::warn!(
-            "The operator states that the former primary is off: adding {} to the failsafe key",
-            shown(candidate)
-        );
-        if let Err(error) = gateway.write_failsafe(map).await {
-            return Ok(Reply::text(503, format!("failed to write failsafe key into DCS: {error}")));
-        }
+    if let Err(text) = write_statement(call, statement, shown(candidate)).await {
+        return Ok(Reply::text(503, text));
     }
     let scheduled = scheduled_at.is_some();
     let request = FailoverRequest {
@@ -170,6 +164,7 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
         candidate: requested.candidate.clone(),
         site: requested.site.clone(),
         scheduled_at,
+        newer_commits: if action == Action::Failover { requested.newer_commits } else { NewerCommits::Keep },
     };
     if let Err(error) = gateway.write_failover(request, None).await {
         tracing::warn!("the failover key was not written: {error}");
@@ -186,6 +181,23 @@ pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<R
         Watch { old_leader, candidate: requested.candidate, site: requested.site, action, written },
     )
     .await)
+}
+
+/// Stores the operator's statement that the former primary is off. An error is the text of the response.
+async fn write_statement(call: &Call<'_>, statement: PrimaryIsOff, candidate: &str) -> Result<(), String> {
+    let gateway = &call.app.gateway;
+    if let Some(state) = statement.timeline {
+        tracing::warn!("The operator states that the former primary is off: removing its record from the timeline key");
+        gateway
+            .write_timeline(state)
+            .await
+            .map_err(|error| format!("failed to write timeline key into DCS: {error}"))?;
+    }
+    if let Some(map) = statement.failsafe {
+        tracing::warn!("The operator states that the former primary is off: adding {candidate} to the failsafe key");
+        gateway.write_failsafe(map).await.map_err(|error| format!("failed to write failsafe key into DCS: {error}"))?;
+    }
+    Ok(())
 }
 
 /// DELETE: cancels a scheduled switchover.
@@ -240,7 +252,9 @@ async fn wait_for_result(call: &Call<'_>, watch: Watch) -> Reply {
             }
         }
         if gateway.clock().mono() >= end {
-            return Reply::text(503, format!("{} status unknown", watch.action.title()));
+            let (title, seconds) = (watch.action.title(), end.since(watch.written).as_secs());
+            let text = format!("{title} status unknown after {seconds} seconds; operation may still be in progress");
+            return Reply::text(503, text);
         }
     }
 }

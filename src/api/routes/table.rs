@@ -48,6 +48,8 @@ pub enum Route {
     Reload,
     /// POST /wake
     Wake,
+    /// POST /wakeup
+    Wakeup,
     /// POST /failsafe
     Failsafe,
     /// POST /pgbouncer
@@ -94,7 +96,7 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the entire path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 46] = [
+pub const ROUTES: [(&str, &str, Route); 47] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
@@ -116,6 +118,7 @@ pub const ROUTES: [(&str, &str, Route); 46] = [
     ("POST", "reinitialize", Route::Reinitialize),
     ("POST", "reload", Route::Reload),
     ("POST", "wake", Route::Wake),
+    ("POST", "wakeup", Route::Wakeup),
     ("POST", "failsafe", Route::Failsafe),
     ("POST", "pgbouncer", Route::PausePools),
     ("GET", "pg_hba", Route::PgHba),

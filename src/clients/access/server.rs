@@ -12,6 +12,7 @@ use crate::net::Names;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::Session;
 use crate::postgres::debian;
+use crate::postgres::monitoring::service;
 use crate::types::{Mono, Wall};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -42,6 +43,7 @@ pub struct ServerRules {
     requests: watch::Sender<u64>,
     /// With the number of requests before the file was read.
     results: watch::Sender<(u64, LoadedRules)>,
+    login_requests: watch::Sender<()>,
     refuses_logins: watch::Sender<bool>,
 }
 
@@ -49,23 +51,28 @@ impl ServerRules {
     /// The file is read after this call. The caller sets the deadline.
     pub async fn get(&self) -> Option<LoadedRules> {
         self.requests.send_modify(|count| *count += 1);
+        self.login_requests.send_replace(());
         let (own, mut results) = (*self.requests.borrow(), self.results.subscribe());
         let rules = results.wait_for(|(count, _)| *count >= own).await.ok()?.1.clone();
         Some(LoadedRules { refuses_logins: *self.refuses_logins.borrow(), ..rules })
     }
 
+    /// The result of a new login, or of the last one if the new one takes long.
+    pub async fn refuses_logins(&self) -> bool {
+        let mut results = self.refuses_logins.subscribe();
+        self.login_requests.send_replace(());
+        drop(timeout(SQL_TIMEOUT, results.changed()).await);
+        *results.borrow()
+    }
+
     /// Tries a new login on a standby after a request, because TLS hides from a proxy that its clients are refused.
     pub async fn try_logins(self, snapshots: watch::Receiver<Arc<Snapshot>>) {
-        let mut requests = self.requests.subscribe();
+        let mut requests = self.login_requests.subscribe();
         let options = SessionOptions { connect_timeout: LOGIN_TIMEOUT, ..SessionOptions::short("proxy").untracked() };
         while requests.changed().await.is_ok() {
             let snapshot = Arc::clone(&snapshots.borrow());
-            let mut code = None;
-            if (snapshot.server.role, snapshot.server.state) == (Role::Replica, PgState::Running) {
-                let login = Session::open(&local_superuser(&snapshot.settings.postgresql), &options).await;
-                code = login.err().and_then(|error| error.code);
-            }
-            let refuses = code.is_some_and(|code| SERVER_FAULTS.iter().any(|class| code.starts_with(class)));
+            let is_standby = (snapshot.server.role, snapshot.server.state) == (Role::Replica, PgState::Running);
+            let refuses = is_standby && refuses_login(&snapshot.settings, &options).await;
             if !self.refuses_logins.send_replace(refuses) && refuses {
                 tracing::warn!(
                     "PostgreSQL refuses new logins, so proxies prefer other standbys; see patronictl doctor"
@@ -115,6 +122,14 @@ impl ServerRules {
                 () = sleep(observer.pause(clock.mono())) => {}
             }
         }
+    }
+}
+
+async fn refuses_login(settings: &Settings, options: &SessionOptions) -> bool {
+    match Session::open(&local_superuser(&settings.postgresql), options).await {
+        // A superuser still gets the reserved connections.
+        Ok(session) => matches!(service::connections(&session).await, Ok(Some((used, limit))) if used >= limit),
+        Err(error) => error.code.is_some_and(|code| SERVER_FAULTS.iter().any(|class| code.starts_with(class))),
     }
 }
 

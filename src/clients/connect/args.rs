@@ -6,6 +6,7 @@ use crate::cluster::membership::API_PORT;
 use crate::config::hba::{Network, Unlisted};
 use crate::config::loose;
 use crate::config::settings::{Balance, Proxy};
+use crate::net::tls::Verify;
 use crate::net::{ClientTls, HttpOptions, KeyPair};
 use crate::types::address::{UrlParts, is_one_host, join, split_host_port};
 use anyhow::{Context, ensure};
@@ -31,6 +32,9 @@ pub struct ConnectArguments {
     /// The certificate of the CA that has signed those of the REST API. Without it, HOST is asked without TLS
     #[arg(long, value_name = "FILE", value_parser = absolute)]
     pub ca_file: Option<PathBuf>,
+    /// Do not check the names in the REST API's certificates. For a CA that certifies only this cluster, as in Kubernetes
+    #[arg(long, requires = "ca_file")]
+    pub verify_ca: bool,
     /// The client certificate, if the REST API requires one
     #[arg(long, value_name = "FILE", value_parser = absolute)]
     pub cert_file: Option<PathBuf>,
@@ -46,7 +50,7 @@ pub struct ConnectArguments {
     /// The networks that may connect, separated by commas. Required unless --listen is a loopback address
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', value_parser = network)]
     pub allowlist: Vec<Network>,
-    /// Serve GET /health, /liveness and /metrics at this address
+    /// Serve GET /health, /liveness, /metrics and /targets at this address
     #[arg(long, value_name = "[IP:]PORT", value_parser = address)]
     pub http: Option<SocketAddr>,
     /// A standby with more replay lag gets no new connections, for example 16MB. Default: no limit
@@ -79,6 +83,9 @@ pub struct ConnectArguments {
     /// Install and start a systemd service with these options, instead of running in the foreground. Needs root
     #[arg(long)]
     pub install: bool,
+    /// Let --install replace a service that follows another cluster, or use members that do not respond
+    #[arg(long, requires = "install")]
+    pub replace: bool,
     /// The main process starts its workers with this option, also those of a later version.
     #[arg(long = "worker", hide = true)]
     pub(super) is_worker: bool,
@@ -125,7 +132,12 @@ impl ConnectArguments {
     pub(super) fn http_options(&self) -> HttpOptions {
         let key_pair = self.cert_file.clone().map(|cert| KeyPair { cert, key: self.key_file.clone(), password: None });
         HttpOptions {
-            tls: ClientTls { ca_file: self.ca_file.clone(), key_pair, ..ClientTls::default() },
+            tls: ClientTls {
+                ca_file: self.ca_file.clone(),
+                key_pair,
+                verify: if self.verify_ca { Verify::Chain } else { Verify::Full },
+                ..ClientTls::default()
+            },
             basic_auth: None,
         }
     }

@@ -1,7 +1,9 @@
 //! The requests of `patroni connect` to the REST API.
 
 use super::args::ConnectArguments;
-use super::choice::{Answer, Heard};
+use super::identity::Answer;
+use super::knowledge::{Heard, Polled};
+use crate::clients::knowledge::{is_fed, serves_reads};
 use crate::clients::report::Report;
 use crate::clock::Clock;
 use crate::cluster::{PgState, Role};
@@ -20,6 +22,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLLED_VALID: Duration = Duration::from_secs(5);
 /// Whatever a member says, its bulletin expires after this time.
 const LONGEST_VALID: Duration = Duration::from_secs(60);
+/// A name is looked up for each connection, because a member that restarts may get another address.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub struct Api {
     clock: Clock,
@@ -44,13 +48,14 @@ impl Watch {
         });
         let bulletin: Bulletin = serde_json::from_str(&line?).map_err(|it| it.to_string())?;
         self.until = self.clock.mono() + Duration::from_millis(bulletin.valid_ms).min(LONGEST_VALID);
-        Ok(Heard { bulletin, followers: Vec::new(), until: self.until })
+        Ok(Heard { bulletin, polled: None, until: self.until })
     }
 }
 
 impl Api {
     pub fn new(arguments: &ConnectArguments, clock: Clock) -> Self {
-        let http = HttpClient::new(arguments.http_options()).with_names(Names::system(clock.clone()));
+        let http = HttpClient::new(arguments.http_options())
+            .with_names(Names::system(clock.clone()).only_as_fallback(LOOKUP_TIMEOUT));
         Self { clock, http, uses_tls: arguments.uses_tls(), max_lag: arguments.max_lag }
     }
 
@@ -94,7 +99,7 @@ impl Api {
             heard.ok_or_else(|| format!("{url} is not the REST API of Patroni 4 (status {})", lines.status))?;
         if let Some(limit) = self.max_lag.filter(|_| heard.bulletin.serves_reads) {
             let response = self.get(api_url, &format!("replica?lag={limit}")).await;
-            heard.bulletin.lag = response.is_ok_and(|it| it.status == 200).then_some(limit);
+            heard.bulletin.lag = Some(if response.is_ok_and(|it| it.status == 200) { limit } else { u64::MAX });
         }
         Ok((heard, None))
     }
@@ -114,33 +119,25 @@ impl Api {
             .ok_or_else(|| format!("GET /cluster failed with status {}", response.status))
     }
 
-    /// The bulletin of one of these URLs, with its members. The URLs that respond must agree on the cluster.
-    pub async fn discover(&self, seeds: &[String], scope: Option<&str>) -> Result<Bulletin, String> {
+    /// The bulletins of those URLs that respond, with their members and their leader.
+    pub async fn discover(&self, seeds: &[String], scope: Option<&str>) -> Result<Vec<Bulletin>, String> {
         let ask = async |seed: &String| {
             let mut bulletin = self.listen(seed).await?.0.bulletin;
             if let Some(scope) = scope.filter(|scope| *scope != bulletin.scope) {
                 return Err(format!("{seed} belongs to the cluster {:?}, and not to {scope:?}", bulletin.scope));
             }
             if bulletin.members.is_empty() {
-                bulletin.members = self.cluster(seed, &bulletin.scope).await?.members;
+                Answer { leader: bulletin.leader, members: bulletin.members } =
+                    self.cluster(seed, &bulletin.scope).await?;
             }
             if bulletin.members.is_empty() { Err(format!("{seed} knows no members yet")) } else { Ok(bulletin) }
         };
         let (found, errors): (Vec<_>, Vec<_>) =
             join_all(seeds.iter().map(ask)).await.into_iter().partition(Result::is_ok);
-        let mut found = found.into_iter().flatten();
-        let Some(first) = found.next() else {
+        if found.is_empty() {
             return Err(errors.into_iter().filter_map(Result::err).collect::<Vec<_>>().join("; "));
-        };
-        let shares_member =
-            |other: &Bulletin| other.members.iter().any(|it| first.members.iter().any(|own| own.name == it.name));
-        match found.find(|other| other.scope != first.scope || !shares_member(other)) {
-            Some(other) => Err(format!(
-                "{:?} of {:?} and {:?} of {:?} belong to different clusters or Citus groups; name the members of only one",
-                first.name, first.scope, other.name, other.scope
-            )),
-            None => Ok(first),
         }
+        Ok(found.into_iter().flatten().collect())
     }
 }
 
@@ -151,22 +148,25 @@ fn polled(code: u16, body: &Value, until: Mono) -> Option<Heard> {
     let (scope, name) = (text("/patroni/scope")?, text("/patroni/name")?);
     let Report { leads, data, .. } = Report::parse(code, body, &scope, &name, until)?;
     let is_running = data.state == Some(PgState::Running);
-    let is_replica = is_running && data.role == Some(Role::Replica) && data.replay_lsn.is_some();
     let bulletin = Bulletin {
         scope,
         name,
         leads,
         role: data.role,
         is_running,
-        serves_reads: is_replica && !data.tags.noloadbalance() && data.replication_fault.is_none(),
+        serves_reads: data.replay_lsn.is_some() && serves_reads(&data),
+        position: data.replay_lsn.or(data.xlog_location),
+        is_unfed: data.role == Some(Role::Replica) && !is_fed(&data),
         is_paused: is_set("pause"),
         is_locked: (!is_set("failsafe_mode_is_active")).then(|| !is_set("cluster_unlocked")),
+        is_in_failsafe: is_set("failsafe_mode_is_active"),
         system_id: text("/database_system_identifier"),
         ..Bulletin::default()
     };
     let senders = body.get("replication").and_then(Value::as_array).into_iter().flatten();
     let followers = senders.filter_map(|row| Some(row.get("application_name")?.as_str()?.to_owned())).collect();
-    Some(Heard { bulletin, followers, until })
+    let dcs_last_seen = body.get("dcs_last_seen").and_then(Value::as_u64);
+    Some(Heard { bulletin, polled: Some(Polled { followers, dcs_last_seen }), until })
 }
 
 /// Translates the response to GET /cluster.

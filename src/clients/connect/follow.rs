@@ -2,12 +2,14 @@
 
 use super::args::ConnectArguments;
 use super::ask::Api;
-use super::choice::{Answer, Heard, Knowledge, Question};
+use super::identity::{Answer, Question};
+use super::knowledge::{Heard, Knowledge};
 use super::memory::Memory;
 use crate::clients::metrics::RESPONDING;
 use crate::clients::proxy::Shared;
 use crate::clients::routes::{Routes, Server};
 use crate::reports::bulletin::Bulletin;
+use crate::types::Mono;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -25,11 +27,15 @@ const QUESTION_DELAY: Duration = Duration::from_millis(200);
 /// The pauses before a request to GET /cluster or to the given members is repeated grow to this.
 const LONGEST_RETRY: Duration = Duration::from_secs(8);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
+const REMEDY: &str = "To follow that cluster instead, give its members to `patroni connect --install --replace`, or \
+    delete the file in --state-dir and start the proxy with them";
 
 enum Event {
-    Heard(String, Result<Box<Heard>, String>),
-    Discovered(Result<Box<Bulletin>, String>),
-    Answered(Answer),
+    Heard(String, Box<Heard>),
+    /// With the start of the attempt, unless a stream has broken.
+    Missed(String, Option<Mono>, String),
+    Discovered(Result<Vec<Bulletin>, String>),
+    Answered(Question, Answer),
     Lost(String),
 }
 
@@ -67,6 +73,8 @@ pub struct Follower {
     jobs: Vec<(Job, JoinHandle<()>)>,
     /// The last problem that was logged for each peer, and under the empty name for the given members.
     problems: BTreeMap<String, String>,
+    /// What was last logged about the members of other clusters.
+    strangers: Vec<String>,
     routes: watch::Sender<Routes>,
     memory: watch::Sender<Memory>,
 }
@@ -81,7 +89,17 @@ impl Follower {
         let (api, (sender, events)) = (Api::new(arguments, shared.clock.clone()), mpsc::unbounded_channel());
         let context = Rc::new(Context { api, shared, seeds: arguments.seeds(), events: sender, hurry: Notify::new() });
         let (knowledge, wanted) = (Knowledge::new(memory.borrow().clone()), arguments.scope.clone());
-        Self { context, events, knowledge, wanted, jobs: Vec::new(), problems: BTreeMap::new(), routes, memory }
+        Self {
+            context,
+            events,
+            knowledge,
+            wanted,
+            jobs: Vec::new(),
+            problems: BTreeMap::new(),
+            strangers: Vec::new(),
+            routes,
+            memory,
+        }
     }
 
     /// Must be called within a `LocalSet`.
@@ -89,6 +107,7 @@ impl Follower {
         let context = Rc::clone(&self.context);
         loop {
             self.publish();
+            self.report_strangers();
             self.assign_jobs();
             let pause = self.knowledge.next_change().map_or(Duration::MAX, |at| at.since(self.knowledge.now));
             tokio::select! {
@@ -105,7 +124,14 @@ impl Follower {
             self.knowledge.advance(shared.settings(), |name| shared.has_sessions_on(name), shared.clock.mono());
         metrics::gauge!(RESPONDING).set(self.knowledge.responding().count() as f64);
         if self.knowledge.memory != *self.memory.borrow() {
-            self.memory.send_replace(self.knowledge.memory.clone());
+            let before = self.memory.send_replace(self.knowledge.memory.clone());
+            if let Some((_, id)) =
+                before.system_id.as_ref().zip(self.knowledge.memory.system_id.as_ref()).filter(|(old, new)| old != new)
+            {
+                tracing::info!(
+                    "The cluster now has the system identifier {id}, as after a major upgrade, and is followed"
+                );
+            }
         }
         if routes == *self.routes.borrow() {
             return;
@@ -125,15 +151,42 @@ impl Follower {
         }
     }
 
+    fn report_strangers(&mut self) {
+        let known = &self.knowledge;
+        let mut now = Vec::new();
+        for (name, _) in known.peers().filter(|(name, _)| known.memory.excludes(name)) {
+            let Some(it) = known.respondent(&name).map(|it| &it.heard.bulletin) else { continue };
+            let reason = match known.memory.displaced.contains(&name) {
+                true => format!(
+                    "its address now belongs to the member {:?} of the cluster {:?}, with the system identifier {:?}",
+                    it.name,
+                    it.scope,
+                    it.system_id.as_deref().unwrap_or_default()
+                ),
+                false => "it has been in another cluster of the same name, such as a clone or a drill".to_owned(),
+            };
+            now.push(format!("{name} gets no clients: {reason}. {REMEDY}"));
+        }
+        if let Some(dispute) = &known.dispute {
+            now.push(format!(
+                "No server gets clients: {} lead different clusters, and nothing shows which one is meant. Stop the \
+                 agents of the wrong cluster, and check whether it has got commits. Then run `patroni connect --install \
+                 --replace`, or delete the file in --state-dir and restart the proxy",
+                dispute.names.join(" and ")
+            ));
+        }
+        now.iter().filter(|text| !self.strangers.contains(text)).for_each(|text| tracing::warn!("{text}"));
+        self.strangers = now;
+    }
+
     fn assign_jobs(&mut self) {
         let known = &self.knowledge;
         let mut wanted: Vec<Job> =
             known.peers().map(|(name, url)| Job::Listen { name, api_url: url.to_owned() }).collect();
-        let responding: Vec<String> = known.responding().map(|(member, _)| member.api_url.clone()).collect();
-        if responding.is_empty() {
+        if known.responding().next().is_none() {
             wanted.push(Job::Discover { scope: known.memory.scope.clone().or(self.wanted.clone()) });
         }
-        wanted.extend(known.question().map(|question| Job::Ask(question, responding)));
+        wanted.extend(known.question().map(|question| Job::Ask(question, known.referees())));
         wanted.extend(known.suspects().into_iter().map(Job::Probe));
         self.jobs.extract_if(.., |(job, _)| !wanted.contains(job)).for_each(|(_, task)| task.abort());
         wanted.retain(|job| self.jobs.iter().all(|(running, _)| running != job));
@@ -148,35 +201,39 @@ impl Follower {
     fn process(&mut self, event: Event) {
         match event {
             // The peer may just have been forgotten.
-            Event::Heard(name, _) if self.knowledge.peers().all(|(known, _)| known != name) => {}
-            Event::Heard(name, heard) => match heard.and_then(|heard| self.knowledge.hear(&name, *heard)) {
-                Ok(()) if self.problems.remove(&name).is_some() => tracing::info!("The agent of {name} responds"),
-                Ok(()) => {}
-                Err(problem) => {
-                    self.knowledge.miss(&name, self.context.shared.clock.mono());
-                    self.complain(format!("The agent of {name} does not respond: {problem}"), name);
+            Event::Heard(name, _) | Event::Missed(name, ..)
+                if self.knowledge.peers().all(|(known, _)| known != name) => {}
+            Event::Heard(name, heard) => {
+                if self.problems.remove(&name).is_some() {
+                    tracing::info!("The agent of {name} responds");
                 }
-            },
-            Event::Discovered(Ok(found)) => {
-                let memory = &mut self.knowledge.memory;
-                if memory.scope.is_none() {
-                    tracing::info!("Following the cluster {}", found.scope);
-                    (memory.scope, memory.group) = (Some(found.scope.clone()), found.group);
-                    memory.certificates = found.certificates;
-                }
-                if self.knowledge.is_own(Some(&found.scope), found.group) {
-                    self.problems.remove("");
-                    self.knowledge.learn(&found.members, true);
-                }
+                self.knowledge.hear(&name, *heard, self.context.shared.clock.mono());
             }
-            Event::Discovered(Err(problem)) => {
-                self.complain(format!("The cluster cannot be reached, and is tried again: {problem}"), String::new());
+            Event::Missed(name, tried_at, problem) => {
+                self.knowledge.miss(&name, tried_at, self.context.shared.clock.mono());
+                self.complain(format!("The agent of {name} does not respond: {problem}"), name);
             }
-            Event::Answered(answer) => self.knowledge.accept(answer),
+            Event::Discovered(found) => self.discover(found),
+            Event::Answered(question, answer) => self.knowledge.accept(&question, answer),
             Event::Lost(name) => {
                 tracing::warn!("Neither the agent nor the server of {name} responds, so its sessions are ended");
                 self.knowledge.lose(name);
             }
+        }
+    }
+
+    fn discover(&mut self, found: Result<Vec<Bulletin>, String>) {
+        let scope = self.knowledge.memory.scope.clone();
+        let advise = |problem| if scope.is_some() { format!("{problem}. {REMEDY}") } else { problem };
+        let result = found.and_then(|found| self.knowledge.discover(found).map_err(advise));
+        self.knowledge.has_lost_seeds = result.is_err();
+        if let Err(problem) = result {
+            return self
+                .complain(format!("The cluster cannot be reached, and is tried again: {problem}"), String::new());
+        }
+        self.problems.remove("");
+        if let (None, Some(scope)) = (scope, &self.knowledge.memory.scope) {
+            tracing::info!("Following the cluster {scope}");
         }
     }
 
@@ -198,7 +255,7 @@ impl Context {
         match job {
             Job::Listen { name, api_url } => self.listen(&name, &api_url).await,
             Job::Discover { scope: wanted } => self.discover(wanted.as_deref(), scope.is_some()).await,
-            Job::Ask(_, urls) => self.ask(&urls, &scope.unwrap_or_default()).await,
+            Job::Ask(question, urls) => self.ask(question, &urls, &scope.unwrap_or_default()).await,
             Job::Probe(server) => self.probe(&server).await,
         }
     }
@@ -209,19 +266,26 @@ impl Context {
     }
 
     async fn listen(&self, name: &str, api_url: &str) {
-        let tell = |heard: Result<Heard, String>| self.tell(Event::Heard(name.to_owned(), heard.map(Box::new)));
+        let tell = |heard: Result<Heard, String>, tried_at| match heard {
+            Ok(heard) => self.tell(Event::Heard(name.to_owned(), Box::new(heard))),
+            Err(problem) => self.tell(Event::Missed(name.to_owned(), tried_at, problem)),
+        };
         loop {
-            match self.api.listen(api_url).await {
+            let tried_at = self.shared.clock.mono();
+            let response = self.api.listen(api_url).await;
+            // The servers' names must not be older than that of the agent.
+            self.shared.resolve_anew();
+            match response {
                 Ok((first, watch)) => {
-                    tell(Ok(first));
+                    tell(Ok(first), None);
                     let mut watch = watch;
                     while let Some(open) = &mut watch {
                         let next = open.next().await;
                         watch.take_if(|_| next.is_err());
-                        tell(next);
+                        tell(next, None);
                     }
                 }
-                Err(problem) => tell(Err(problem)),
+                Err(problem) => tell(Err(problem), Some(tried_at)),
             }
             sleep(jittered(HURRIED_POLL)).await;
             drop(timeout(jittered(POLL - HURRIED_POLL), self.hurry.notified()).await);
@@ -235,20 +299,20 @@ impl Context {
             sleep(POLL).await;
         }
         loop {
-            self.tell(Event::Discovered(self.api.discover(&self.seeds, scope).await.map(Box::new)));
+            self.tell(Event::Discovered(self.api.discover(&self.seeds, scope).await));
             sleep(jittered(pause)).await;
             pause = if knows_members { (pause * 2).min(LONGEST_RETRY) } else { POLL };
         }
     }
 
     /// Ends with the first answer.
-    async fn ask(&self, urls: &[String], scope: &str) {
+    async fn ask(&self, question: Question, urls: &[String], scope: &str) {
         let mut pause = QUESTION_DELAY;
         loop {
             sleep(jittered(pause)).await;
             for url in urls {
                 match self.api.cluster(url, scope).await {
-                    Ok(answer) => return self.tell(Event::Answered(answer)),
+                    Ok(answer) => return self.tell(Event::Answered(question, answer)),
                     Err(problem) => tracing::debug!("{url}: {problem}"),
                 }
             }

@@ -1,6 +1,10 @@
-//! The health checks and the metrics of `patroni connect --http`.
+//! The health checks, the metrics and the targets for Prometheus of `patroni connect --http`.
 
+use super::memory::Memory;
+use crate::client_config::targets::target;
 use crate::clients::routes::Routes;
+use crate::reports::bulletin::Listed;
+use crate::types::address::UrlParts;
 use actix_web::{App, HttpRequest, HttpResponse, HttpServer, dev, web};
 use metrics_exporter_prometheus::PrometheusHandle;
 use serde_json::json;
@@ -15,16 +19,18 @@ const MAX_CONNECTIONS: usize = 32;
 pub fn server(
     socket: TcpListener,
     routes: watch::Receiver<Routes>,
+    memory: watch::Receiver<Memory>,
     meters: PrometheusHandle,
 ) -> io::Result<dev::Server> {
     let app = move || {
-        let (routes, meters) = (routes.clone(), meters.clone());
+        let (routes, memory, meters) = (routes.clone(), memory.clone(), meters.clone());
         App::new().default_service(web::to(move |request: HttpRequest| {
             std::future::ready(match request.path() {
                 "/health" => health(&routes.borrow()),
                 "/liveness" => HttpResponse::Ok().finish(),
                 "/metrics" => HttpResponse::Ok().content_type("text/plain").body(meters.render()),
-                _ => HttpResponse::NotFound().body("use /health, /liveness or /metrics\n"),
+                "/targets" => targets(&memory.borrow()),
+                _ => HttpResponse::NotFound().body("use /health, /liveness, /metrics or /targets\n"),
             })
         }))
     };
@@ -36,4 +42,16 @@ fn health(routes: &Routes) -> HttpResponse {
     let standbys: Vec<&str> = routes.replicas.iter().map(|server| server.name.as_str()).collect();
     let mut response = if routes.ready { HttpResponse::Ok() } else { HttpResponse::ServiceUnavailable() };
     response.json(json!({"primary": routes.primary().map(|server| &server.name), "standbys": standbys}))
+}
+
+/// After an error, Prometheus keeps the targets that it has.
+fn targets(memory: &Memory) -> HttpResponse {
+    let Some(scope) = memory.scope.as_ref().filter(|_| !memory.roster.is_empty()) else {
+        return HttpResponse::ServiceUnavailable().body("no member has responded yet\n");
+    };
+    let entry = |it: &Listed| {
+        let url = UrlParts::of(&it.api_url)?;
+        Some(target((&url.scheme, url.address), scope, &it.name, it.is_reporting))
+    };
+    HttpResponse::Ok().json(memory.roster.iter().filter_map(entry).collect::<Vec<_>>())
 }

@@ -67,11 +67,11 @@ async fn work(arguments: ConnectArguments, meters: Option<PrometheusHandle>) -> 
     let shared = Rc::new(Shared::standalone(Clock::system(), routes));
     let follower = spawn_local(Follower::new(&arguments, Rc::clone(&shared), publisher, memory).run());
     spawn_local(remember(file, remembered.clone()));
-    spawn_local(instruct(arguments, Rc::clone(&shared), remembered));
+    spawn_local(instruct(arguments, Rc::clone(&shared), remembered.clone()));
     tokio::select! {
         // Sessions must not outlive the task that would cut them.
         ended = follower => match ended? {},
-        result = serve(&shared, ports, control, meters) => result,
+        result = serve(&shared, ports, control, remembered, meters) => result,
     }
 }
 
@@ -79,6 +79,7 @@ async fn serve(
     shared: &Rc<Shared>,
     mut ports: [Listeners; 3],
     mut control: UnixStream,
+    memory: watch::Receiver<Memory>,
     meters: Option<PrometheusHandle>,
 ) -> anyhow::Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -95,7 +96,7 @@ async fn serve(
     let accepting = async {
         drop(timeout(FIRST_ROUTES, shared.routes.clone().wait_for(|routes| routes.ready)).await);
         if let Some((socket, meters)) = status_socket {
-            let server = status::server(socket.into_std()?, shared.routes.clone(), meters)?;
+            let server = status::server(socket.into_std()?, shared.routes.clone(), memory, meters)?;
             status = Some(server.handle());
             spawn_local(server);
         }

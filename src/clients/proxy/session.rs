@@ -4,7 +4,7 @@ use super::admission::Attempt;
 use super::balance::{Port, gains_loopback};
 use super::protocol::{self, CANNOT_CONNECT_NOW, DECLINED, Kind, Packet};
 use super::server_rules::{self, Need};
-use super::shared::{Choice, OnDrop, Shared, set_options};
+use super::shared::{Choice, OnDrop, Shared, set_options, vanished};
 use crate::clients::metrics::{BYTES, ENDED, WAITING};
 use crate::clients::routes::Server;
 use crate::config::hba::{Hop, Refusal, Transport};
@@ -14,6 +14,7 @@ use openssl::ssl::Ssl;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -383,6 +384,7 @@ impl<'a> Session<'a> {
 
     async fn relay(&mut self, (choice, mut server): Backend<'a>) -> End {
         let bytes = |direction| metrics::counter!(BYTES, "port" => self.port.name(), "direction" => direction);
+        let sockets = [self.client.as_raw_fd(), server.as_raw_fd()];
         let ((from_client, mut to_client), (from_server, mut to_server)) = (self.client.split(), server.split());
         let upstream = async {
             let drained = async {
@@ -401,6 +403,7 @@ impl<'a> Session<'a> {
             () = self.shared.withdrawn(self.port, &choice.server.name) => End::Cut,
             () = copy(from_server, &mut to_client, bytes("to_client")) => End::Closed,
             end = upstream => end,
+            () = vanished(sockets) => End::Closed,
         }
     }
 }

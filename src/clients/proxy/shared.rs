@@ -17,14 +17,18 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Clients must not be able to fill the log.
 const WARN_EVERY: Duration = Duration::from_secs(10);
+/// The time that the keepalives of [`set_options`] take, and the interval at which [`vanished`] checks it.
+const SILENCE: Duration = Duration::from_mins(1);
+const SILENCE_CHECK: Duration = Duration::from_secs(5);
 
 /// Runs a function when it is dropped, so that counts stay right however a connection ends.
 pub struct OnDrop<F: FnMut()>(pub F);
@@ -145,11 +149,13 @@ impl Shared {
     /// Chooses a server. It counts as used from now on, so that clients that arrive together are spread.
     pub fn choose(&self, port: Port, client: IpAddr) -> Option<Choice<'_>> {
         let (mut usage, now) = (self.usage.borrow_mut(), self.clock.mono());
-        for replica in self.routes.borrow().replicas.iter().filter(|_| port == Port::Replica) {
-            let refuses_logins = self.server_rules.source(replica).known.borrow().rules.refuses_logins;
+        let routes = self.routes.borrow();
+        for replica in routes.replicas.iter().filter(|_| port == Port::Replica) {
+            let refuses_logins = routes.refusing.contains(&replica.name)
+                || self.server_rules.source(replica).known.borrow().rules.refuses_logins;
             usage.entry(replica.name.clone()).or_default().refuses_logins = refuses_logins;
         }
-        let server = balance::choose(port, &self.routes.borrow(), &usage, client, now)?.clone();
+        let server = balance::choose(port, &routes, &usage, client, now)?.clone();
         let used = usage.entry(server.name.clone()).or_default();
         (used.connections, used.chosen_at) = (used.connections + 1, now);
         let gauge = metrics::gauge!(CONNECTIONS, "port" => port.name(), "member" => server.name.clone());
@@ -249,4 +255,14 @@ pub fn set_options(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(stream, Duration::from_secs(30))?;
     sockopt::set_tcp_keepintvl(stream, Duration::from_secs(10))?;
     Ok(sockopt::set_tcp_keepcnt(stream, 3)?)
+}
+
+/// Resolves when the peer of one of these sockets has acknowledged nothing for a minute. The kernel sends no keepalives
+/// while data is under way, and would retransmit it for a quarter of an hour.
+pub async fn vanished(sockets: [RawFd; 2]) {
+    let is_silent = |socket: &RawFd| crate::sys::tcp::unacknowledged_for(*socket).is_ok_and(|time| time >= SILENCE);
+    sleep(SILENCE).await;
+    while !sockets.iter().any(is_silent) {
+        sleep(SILENCE_CHECK).await;
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::types::{Lsn, Timeline, Wall};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,9 +21,21 @@ pub struct Catalog {
     pub lacks_tablespace: bool,
     /// The backups from before the last major upgrade or its rollback, oldest first.
     pub earlier: Vec<Backup>,
-    /// Only in a listing for the operator.
+    /// A timeline outside the history that a restore without the cluster would follow, or ask about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_timeline: Option<Timeline>,
+    /// A file that the last window needs is probably on its way.
+    #[serde(skip)]
+    pub is_unsettled: bool,
+    /// This and the following fields are only in a listing for the operator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<KeptBackup>,
+    /// The names of the kept backups of the repository's other stanzas.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_elsewhere: BTreeMap<String, Vec<String>>,
+    /// Oldest first, or why they cannot be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verifications: Option<Result<Vec<super::RunEnd>, String>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,13 +46,6 @@ pub struct KeptBackup {
     pub backup: Option<Backup>,
     /// Why it cannot be restored.
     pub error: Option<String>,
-}
-
-/// The end of a segment, and when the first repository got it. The time of its copy can be hours later.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Copied {
-    pub lsn: Lsn,
-    pub at: Wall,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -62,12 +68,12 @@ pub struct Backup {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Window {
     pub from: Wall,
-    /// When the last segment was archived.
+    /// The repository has all commits up to this time.
     pub to: Wall,
     pub from_lsn: Lsn,
     /// The end of that segment.
     pub to_lsn: Lsn,
-    /// The next segment, if the archive has later ones.
+    /// The next segment if the archive has later ones, or the history file that leads to it.
     pub missing: Option<String>,
 }
 
@@ -84,6 +90,11 @@ impl Window {
     #[must_use]
     pub fn last_lsn(&self) -> Lsn {
         Lsn(self.to_lsn.0.saturating_sub(1))
+    }
+
+    #[must_use]
+    pub fn lacks_history(&self) -> bool {
+        self.missing.as_ref().is_some_and(|name| name.ends_with(".history"))
     }
 }
 
@@ -112,15 +123,17 @@ impl Catalog {
         found
     }
 
-    /// Moves the end of each window of a further repository to the latest time that its WAL is known to reach.
-    pub fn date_windows(&mut self, state: &super::BackupState) {
-        let earlier = state.catalog.iter().filter(|it| it.place == self.place && it.system_id == self.system_id);
-        let ends = earlier.flat_map(|it| &it.windows).map(|it| Copied { lsn: it.to_lsn, at: it.to });
-        let known: Vec<Copied> = ends.chain(state.copied).collect();
-        for window in &mut self.windows {
-            let within = known.iter().filter(|it| (window.from_lsn..=window.to_lsn).contains(&it.lsn));
-            window.to = within.map(|it| it.at).fold(window.to, Wall::max);
-        }
+    /// The windows of an earlier catalog that a window of this one continues.
+    pub fn earlier_ends<'a>(
+        &self,
+        known: Option<&'a Self>,
+        window: &Window,
+    ) -> impl Iterator<Item = &'a Window> + use<'a> {
+        let (known, range) = (
+            known.filter(|it| it.place == self.place && it.system_id == self.system_id && it.timeline == self.timeline),
+            window.from_lsn..=window.to_lsn,
+        );
+        known.into_iter().flat_map(|it| &it.windows).filter(move |it| range.contains(&it.to_lsn))
     }
 
     /// The part that the DCS keeps.
@@ -140,25 +153,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copied_wal_extends_only_the_window_that_has_it() {
-        let at = |second| Wall::from_second(second).unwrap();
-        let window =
-            |(from, to, time)| Window { from_lsn: Lsn(from), to_lsn: Lsn(to), to: at(time), ..Window::default() };
-        let catalog = |windows: &[(u64, u64, i64)]| Catalog {
-            windows: windows.iter().copied().map(window).collect(),
-            ..Catalog::default()
-        };
-        let ends = |lsn| {
-            let (copied, mut new) =
-                (Some(Copied { lsn: Lsn(lsn), at: at(900) }), catalog(&[(10, 20, 100), (30, 70, 300)]));
-            new.date_windows(&super::super::BackupState {
-                catalog: Some(catalog(&[(10, 15, 150)])),
-                copied,
-                ..Default::default()
-            });
-            new.windows.iter().map(|it| it.to.as_second()).collect::<Vec<_>>()
-        };
-        assert_eq!([70, 71, 25].map(ends), [[150, 900], [150, 300], [150, 300]]);
+    fn an_earlier_end_counts_only_for_the_window_that_has_it() {
+        let window = |(from, to)| Window { from_lsn: Lsn(from), to_lsn: Lsn(to), ..Window::default() };
+        let (new, mut known) = (Catalog::default(), Catalog { windows: vec![window((10, 15))], ..Catalog::default() });
+        let count = |known: &Catalog, own| new.earlier_ends(Some(known), &window(own)).count();
+        assert_eq!([(10, 20), (30, 70), (10, 14)].map(|own| count(&known, own)), [1, 0, 0]);
+        known.timeline = Timeline(7);
+        assert_eq!(count(&known, (10, 20)), 0);
     }
 
     #[test]

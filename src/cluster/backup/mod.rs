@@ -2,17 +2,21 @@
 //! by compare-and-swap only. No HA cycle depends on it, and Patroni ignores it.
 
 mod catalog;
+pub mod expiry;
 mod moment;
 mod target;
 
-pub use catalog::{Backup, Catalog, Copied, KeptBackup, Window};
+pub use catalog::{Backup, Catalog, KeptBackup, Window};
 pub use target::{ArchiveMark, Plan, Point, TableName, Target, WalPoint, utc};
 
 use super::Revision;
-use crate::types::{Timeline, Wall};
+use crate::types::{Lsn, Timeline, Wall};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// How many verifications of a repository are remembered.
+pub const KEPT_VERIFICATIONS: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,6 +26,9 @@ pub struct BackupState {
     pub revision: Option<Revision>,
     /// The last section that worked, so that `enable` can continue with it after its removal.
     pub disabled: Option<Map<String, Value>>,
+    /// That section was disabled before it has ever worked.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_untried: bool,
     pub check: Option<Check>,
     /// The members that wait for secrets.
     pub recipients: BTreeMap<String, Recipient>,
@@ -42,9 +49,21 @@ pub struct BackupState {
     /// The last run for a kept backup. It has no effect on the schedule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_kept: Option<RunEnd>,
-    /// In a further repository: the newest WAL that the leader has copied from the first.
+    /// The last verification of a backup that the operator has named. It has no effect on the schedule either.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub copied: Option<Copied>,
+    pub last_named_verification: Option<RunEnd>,
+    /// The verifications that the leader has yet to add to the list in the repository, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unsaved_verifications: Vec<RunEnd>,
+    /// In a further repository: the shutdown checkpoint of the leader, once that has copied all WAL before it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copied_for_stop: Option<Lsn>,
+    /// When the cluster first used the stanza, that had backups which are older than the default retention.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_inherited: bool,
+    /// The keys of the hosts in [`super::membership::Membership::exposed_backups`] that are no danger to this repository.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub safe_from: BTreeSet<String>,
     /// The state of each further repository. The fields above are those of the first.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub repositories: BTreeMap<String, BackupState>,
@@ -73,7 +92,16 @@ pub struct Check {
     /// The repository may be full, so reading the cluster's stanza is enough.
     #[serde(default)]
     pub is_read_only: bool,
+    /// The cluster has used the stanza, so a repository without it may not be mounted.
+    #[serde(default)]
+    pub expects_stanza: bool,
+    /// Nobody has decided yet how long the backups that the stanza has already are kept.
+    #[serde(default)]
+    pub inherits: bool,
     pub results: BTreeMap<String, CheckResult>,
+    /// With `inherits`: the labels of the backups that the retention removes, according to the first member.
+    #[serde(default)]
+    pub expiring: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -111,6 +139,9 @@ pub struct Request {
     /// The name of a kept backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
+    /// The label or the name of the backup to verify. `None`: the newest, with all WAL since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
 }
 
 /// The claim of one member. pgBackRest's own locks work only within a host.
@@ -124,9 +155,11 @@ pub struct Run {
     pub activity: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunEnd {
     pub id: String,
     pub member: String,
@@ -134,6 +167,40 @@ pub struct RunEnd {
     /// For a verification, the time of the restore without `pg_amcheck`.
     pub seconds: f64,
     pub error: Option<String>,
+    #[serde(flatten)]
+    pub tested: Tested,
+}
+
+/// What a verification has restored, as far as it has got.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tested {
+    /// The label of the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+    /// Its name, if it is a kept one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_commit: Option<Wall>,
+    /// As in [`Catalog::foreign_timeline`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_timeline: Option<Timeline>,
+}
+
+impl Request {
+    #[must_use]
+    pub fn new(id: String, job: Job) -> Self {
+        Self { id, job, keep: None, backup: None }
+    }
+}
+
+impl Run {
+    #[must_use]
+    pub fn new(request: Request, member: String) -> Self {
+        let Request { id, job, keep, backup } = request;
+        Self { id, job, member, marker: None, activity: String::new(), keep, backup }
+    }
 }
 
 impl Job {
@@ -160,9 +227,11 @@ impl BackupState {
         serde_json::to_string(self).unwrap_or_default()
     }
 
+    /// `is_named`: the operator has chosen the backup.
     #[must_use]
-    pub fn last(&self, job: Job) -> Option<&RunEnd> {
+    pub fn last(&self, job: Job, is_named: bool) -> Option<&RunEnd> {
         match job {
+            Job::Verify if is_named => self.last_named_verification.as_ref(),
             Job::Full | Job::Diff => self.last_backup.as_ref(),
             Job::Verify => self.last_verification.as_ref(),
             Job::Kept => self.last_kept.as_ref(),
@@ -189,11 +258,30 @@ impl BackupState {
         Self { repositories, ..self.clone() }
     }
 
+    /// The section of the stanza that the cluster has last used.
+    #[must_use]
+    pub fn used(&self) -> Option<&Map<String, Value>> {
+        self.disabled.as_ref().filter(|_| !self.is_untried)
+    }
+
+    /// What cannot be derived from the repository, and so outlasts `backup enable` and `backup disable`.
+    #[must_use]
+    pub fn lasting(&self) -> Self {
+        let Self { disabled, is_untried, unsaved_verifications, has_inherited, safe_from, .. } = self.clone();
+        Self { disabled, is_untried, unsaved_verifications, has_inherited, safe_from, ..Self::default() }
+    }
+
     /// Records the result of a run, and removes its claim and its request.
-    pub fn end(&mut self, job: Job, end: RunEnd) {
+    pub fn end(&mut self, run: &Run, end: RunEnd) {
         self.run.take_if(|run| run.id == end.id && run.member == end.member);
         self.request.take_if(|request| request.id == end.id);
-        *match job {
+        let unsaved = &mut self.unsaved_verifications;
+        if run.job == Job::Verify && !unsaved.contains(&end) {
+            unsaved.push(end.clone());
+            unsaved.drain(..unsaved.len().saturating_sub(KEPT_VERIFICATIONS));
+        }
+        *match run.job {
+            Job::Verify if run.backup.is_some() => &mut self.last_named_verification,
             Job::Full | Job::Diff => &mut self.last_backup,
             Job::Verify => &mut self.last_verification,
             Job::Kept => &mut self.last_kept,

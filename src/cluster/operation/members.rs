@@ -3,6 +3,7 @@
 use crate::cluster::membership::{Phase, Rotated};
 use crate::cluster::purpose::Purpose;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Rotate {
@@ -16,6 +17,9 @@ pub struct Rotate {
 pub struct Assignment {
     pub member: String,
     pub purpose: Purpose,
+    /// The parameters that the member gets back if the change fails or is aborted. `None`: they do not change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_parameters: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

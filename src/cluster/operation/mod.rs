@@ -13,11 +13,13 @@ mod upgrade;
 pub use generation::EarlierUpgrade;
 pub use members::{Assignment, Removal, RemovalStep, Rotate};
 pub use restart::{RollingRestart, Turn};
-pub use restore::{Restore, RestoreStep, Restored};
+pub use restore::{Parcel, Restore, RestoreStep, Restored, Second, SecondProgress};
 pub use restore_task::{RestoreReport, RestoreTask, RestoreWork};
 pub use switch::{OtherCluster, RemoteServer, Side, StopPoint, Switch, SwitchStep};
 pub use task::{TaskReport, TaskState, UpgradeTask, UpgradeWork};
-pub use upgrade::{Direction, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest};
+pub use upgrade::{
+    Direction, LOGICAL_STALL_TIMEOUT, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest,
+};
 
 use super::{Revision, SavedRestore, SavedSwitch, SavedUpgrade};
 use crate::types::Wall;
@@ -25,6 +27,11 @@ use serde::{Deserialize, Serialize};
 
 /// The kinds that this agent can take part in.
 pub const OPERATION_KINDS: [&str; 7] = ["restart", "upgrade", "rotate", "remove", "set", "switch", "restore"];
+
+/// For a restore or a rollback in strict mode that leaves the new primary without a standby.
+pub const WAITS_FOR_COPY: &str = "No standby is ready for the new primary, so commits will wait until one is copied, which \
+    can take hours. `patronictl operation --commit-alone` lets it commit alone until then; the loss of its host loses \
+    those commits.";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Operation {
@@ -46,6 +53,10 @@ pub struct Operation {
     pub restores: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
+    /// The operator accepts commits without a standby once a restore or a rollback has replaced the data. It is passed on
+    /// from record to record, until the primary clears it for the first standby.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub commit_alone: bool,
     #[serde(flatten)]
     pub kind: OperationKind,
 }
@@ -94,6 +105,7 @@ impl Operation {
             earlier_upgrades: Vec::new(),
             restores: 0,
             restored: None,
+            commit_alone: false,
             kind: OperationKind::Unknown,
         };
         let parsed = serde_json::from_slice(value).ok().or_else(of_newer_agent).unwrap_or_else(invalid);
@@ -153,10 +165,21 @@ impl Operation {
         }
     }
 
+    /// Whether `commit_alone` is in effect. Until the data is replaced, the former primary has its standbys.
+    #[must_use]
+    pub fn commits_alone(&self) -> bool {
+        let is_replaced = match &self.kind {
+            OperationKind::Restore(restore) => !restore.can_be_undone(),
+            OperationKind::Upgrade(upgrade) => upgrade.direction == Direction::RolledBack,
+            _ => true,
+        };
+        self.commit_alone && is_replaced
+    }
+
     /// The record after a failure or, without an error, an abort. After a rollback, the restore waits as before.
     #[must_use]
     pub fn cancel_restore(&self, error: Option<String>) -> Self {
-        let mut next = Self { error, ..self.clone() };
+        let mut next = Self { error, commit_alone: false, ..self.clone() };
         let OperationKind::Restore(restore) = &mut next.kind else { return next };
         restore.prepared = None;
         if std::mem::take(&mut restore.is_rollback) {

@@ -32,6 +32,14 @@ pub struct Restore {
     /// The end of the history that the restore discards.
     pub way_back: Option<WalPoint>,
     pub plan: Option<Plan>,
+    /// The plan is that of this attempt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_resolved: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second: Option<Second>,
+    /// The WAL of the prepared timeline, for the second member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parcel: Option<Parcel>,
     /// The recovered data, until the cluster is committed to it.
     pub prepared: Option<Restored>,
     /// What the member is doing.
@@ -51,6 +59,44 @@ pub enum RestoreStep {
     Install,
     Follow,
     Wait,
+}
+
+/// The member that recovers the same data at the same time, and is the first standby of the restored primary.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Second {
+    pub member: String,
+    pub progress: SecondProgress,
+    pub activity: String,
+    /// SHA-256 of the token with which it fetches the parcel.
+    pub token_digest: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SecondProgress {
+    Unpacking,
+    Replaying,
+    /// Its scratch directory is at the target.
+    Recovered,
+    /// It has also replayed the prepared timeline.
+    Ready,
+    Installed,
+    /// It is copied like the other members.
+    Failed,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Parcel {
+    pub size: u64,
+    /// SHA-256.
+    pub digest: String,
+}
+
+impl Second {
+    #[must_use]
+    pub fn new(member: String) -> Self {
+        Self { member, progress: SecondProgress::Unpacking, activity: String::new(), token_digest: None }
+    }
 }
 
 /// The generation of the data that a restore has begun. All later timelines descend from this one.
@@ -79,7 +125,28 @@ impl Restore {
 
     pub fn recover_again(&mut self) {
         (self.attempt, self.prepared) = (self.attempt.saturating_add(1), None);
+        (self.is_resolved, self.parcel) = (false, None);
+        self.second = self.second.take().map(|second| Second::new(second.member));
         self.go_to(RestoreStep::Recover);
+    }
+
+    /// The second member, unless it has failed or the restore no longer waits for it.
+    #[must_use]
+    pub fn active_second(&self) -> Option<&Second> {
+        self.second.as_ref().filter(|second| second.progress != SecondProgress::Failed && self.step < RestoreStep::Wait)
+    }
+
+    /// Whether this member is the second one and still needs its scratch directory, so that it must not be copied.
+    #[must_use]
+    pub fn has_work_for_second(&self, member: &str) -> bool {
+        self.active_second().is_some_and(|it| it.member == member && it.progress < SecondProgress::Installed)
+    }
+
+    /// The member that needs no copy, as far as that is known yet.
+    #[must_use]
+    pub fn recovered_standby(&self) -> Option<&str> {
+        let second = self.active_second()?;
+        (second.progress >= SecondProgress::Recovered).then_some(&second.member)
     }
 
     #[must_use]
@@ -98,6 +165,13 @@ impl Restore {
     }
 
     pub(super) fn progress(&self) -> String {
+        match self.active_second().filter(|second| !second.activity.is_empty()) {
+            Some(second) => format!("{}; {} is {}", self.step_text(), second.member, second.activity),
+            None => self.step_text(),
+        }
+    }
+
+    fn step_text(&self) -> String {
         let member = &self.member;
         match self.step {
             RestoreStep::Recover => format!("recovering in a scratch directory on {member}"),

@@ -1,6 +1,6 @@
 //! A member's local work in a restore. It runs in the background, beside the HA cycles, and can be repeated.
 
-use super::restore::Restored;
+use super::restore::{Parcel, Restored};
 use crate::cluster::Upstream;
 use crate::cluster::backup::{Plan, Target, WalPoint};
 use crate::types::{Lsn, Timeline};
@@ -15,7 +15,7 @@ pub struct RestoreTask {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RestoreWork {
-    /// Restore a backup into the scratch directory, replay up to the target, and shut down.
+    /// Find the backup and the point for the target, and restore that backup into the scratch directory.
     Recover {
         system_id: String,
         target: Target,
@@ -29,6 +29,12 @@ pub enum RestoreWork {
         /// The archive must be complete up to here.
         reaches: Option<Lsn>,
     },
+    /// Restore the newest backup into the scratch directory, because the plan will probably need it.
+    Unpack { backup: Option<String>, repository: Option<String>, timeline: Timeline },
+    /// Restore the backup of the plan unless that is done, replay up to its point, and shut down.
+    Replay { plan: Plan, is_second: bool },
+    /// Fetch the WAL of the prepared timeline from the first member's REST API, and replay it in the scratch directory.
+    CatchUp { plan: Plan, prepared: Restored, api_url: String, parcel: Parcel },
     /// Promote the scratch server to this timeline or a later one, give its roles the current passwords, and stop it.
     Prepare {
         plan: Plan,
@@ -41,6 +47,9 @@ pub enum RestoreWork {
         /// The cluster's timeline, if it has left that of `proven`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         current: Option<Timeline>,
+        /// Write the parcel for a second member.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_second: bool,
     },
     /// Check that the stopped primary has archived all commits, and read the WAL after `proven`.
     CheckArchive { proven: Option<WalPoint> },
@@ -60,4 +69,8 @@ pub struct RestoreReport {
     pub prepared: Option<Restored>,
     pub way_back: Option<WalPoint>,
     pub warnings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parcel: Option<Parcel>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_digest: Option<String>,
 }

@@ -6,6 +6,9 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// How long a planned stop waits by default for a logical client that makes no progress, and would lose changes.
+pub const LOGICAL_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Upgrade {
     /// The major versions.

@@ -5,11 +5,13 @@ mod origin;
 mod policy;
 mod scratch;
 mod secrets;
+mod secrets_id;
 
 pub use origin::{Origin, detached};
-pub use policy::{Location, Policy};
+pub use policy::{Location, Policy, Retention};
 pub use scratch::ScratchParameters;
 pub use secrets::Secrets;
+pub use secrets_id::keep_secrets_ids;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -7,8 +7,18 @@ use serde_json::{Map, Value};
 use std::path::PathBuf;
 
 const METHOD: &str = "from_backup";
-const KEYS: [&str; 9] =
-    ["continue", "repo", "stanza", "options", "secrets_file", "to", "timeline", "backup", "scratch_parameters"];
+const KEYS: [&str; 10] = [
+    "continue",
+    "repo",
+    "stanza",
+    "options",
+    "secrets_file",
+    "to",
+    "timeline",
+    "backup",
+    "scratch_parameters",
+    "force",
+];
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Origin {
@@ -21,6 +31,8 @@ pub struct Origin {
     /// A label, or the name of a kept backup.
     pub backup: Option<String>,
     pub scratch_parameters: ScratchParameters,
+    /// The operator insists on a timeline that is superseded, or on a stanza that is in use.
+    pub force: bool,
 }
 
 impl Origin {
@@ -64,6 +76,7 @@ impl Origin {
             timeline,
             backup: text("backup"),
             scratch_parameters: ScratchParameters::of_section(section)?,
+            force: given("force").map_or(Some(false), parse_bool).ok_or("force must be a boolean")?,
         })
     }
 

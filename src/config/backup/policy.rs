@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_hours(24);
+const KEPT: &str = "repo1-retention-full";
 const MAX_SECONDS: i64 = 36_500 * 86_400;
 /// Options that the agent sets, or with which it could not rely on the repository.
 const RESERVED: [&str; 12] = [
@@ -36,6 +37,8 @@ pub struct Policy {
     /// The time after midnight UTC from which `every` counts. `None`: it counts from the last backup.
     pub at: Option<Duration>,
     pub retention: Duration,
+    /// The section sets the retention, by its key or by pgBackRest's option.
+    pub has_retention: bool,
     pub verify_every: Option<Duration>,
     pub options: BTreeMap<String, String>,
     pub replace_archive_command: bool,
@@ -56,7 +59,17 @@ pub struct Location<'a> {
     pub path: &'a str,
 }
 
+/// Which full backups stay, with those that depend on them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// Those of these last days, and the one before them.
+    Days(u64),
+    Count(usize),
+}
+
 impl Policy {
+    pub const DEFAULT_RETENTION: Duration = Duration::from_hours(14 * 24);
+
     /// `None`: backups are not enabled.
     #[must_use]
     pub fn of_dynamic(dynamic: &Map<String, Value>, scope: &str) -> Option<Self> {
@@ -107,6 +120,7 @@ impl Policy {
             Some(0) => Some(None),
             _ => interval(value).map(Some),
         };
+        let retention = reader.read("retention", of_interval, interval);
         let mut policy = Self {
             repo: reader.read("repo", "a string", scalar).unwrap_or_default().trim_end_matches('/').to_owned(),
             stanza: reader.read("stanza", of_name, name).unwrap_or_else(|| scope.replace(|c| !is_in_name(c), "_")),
@@ -114,7 +128,8 @@ impl Policy {
             every: reader.read("every", of_interval, interval).unwrap_or(DAY),
             full_every: reader.read("full_every", of_interval, interval).unwrap_or(DAY * 7),
             at: reader.read("at", "a time of day in quotes, such as '02:30'", time_of_day),
-            retention: reader.read("retention", of_interval, interval).unwrap_or(DAY * 14),
+            retention: retention.unwrap_or(Self::DEFAULT_RETENTION),
+            has_retention: retention.is_some(),
             verify_every: reader.read("verify_every", of_interval, or_never).flatten(),
             options: reader.options(),
             replace_archive_command: reader.read("replace_archive_command", "a boolean", parse_bool).unwrap_or(false),
@@ -122,11 +137,23 @@ impl Policy {
             scratch_parameters: ScratchParameters::of_section(section),
             problems: reader.problems,
         };
+        policy.has_retention |= policy.options.contains_key(KEPT);
         if policy.location().is_none() {
             let text = "backup.repo must be an absolute path, or s3://, gs:// or azure://BUCKET/PATH without a login";
             policy.problems.push(text.to_owned());
         }
         policy
+    }
+
+    /// The retention that pgBackRest applies. `None`: its option is not a number.
+    #[must_use]
+    pub fn limit(&self) -> Option<Retention> {
+        let is_time = self.options.get("repo1-retention-full-type").is_some_and(|unit| unit == "time");
+        match self.options.get(KEPT) {
+            None => Some(Retention::Days(self.retention.as_secs().div_ceil(DAY.as_secs()))),
+            Some(days) if is_time => days.parse().ok().map(Retention::Days),
+            Some(count) => count.parse().ok().map(Retention::Count),
+        }
     }
 
     /// Refuses secrets that pgBackRest would show in an error.

@@ -1,5 +1,6 @@
 //! The operator's parameters for the scratch server of a restore or a verification.
 
+use crate::config::parameters::check_name;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -38,13 +39,7 @@ impl ScratchParameters {
 
     fn add(&mut self, name: &str, value: &Value) -> Result<(), String> {
         let name = name.trim().to_ascii_lowercase();
-        let is_word = |word: &str| {
-            word.starts_with(|c: char| !c.is_ascii_digit())
-                && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-        };
-        if !name.split('.').all(is_word) {
-            return Err(format!("\"{}\" is not the name of a parameter", name.escape_debug()));
-        }
+        check_name(&name)?;
         let text = match value {
             Value::Null => return Ok(()),
             // `edit-config --set` splits the name of an extension's parameter at its dot.
@@ -81,7 +76,9 @@ mod tests {
 
     #[test]
     fn reserved_and_malformed_names_are_refused() {
-        for text in ["Archive_Library=x", "include=/x", "data_directory=/x", "a 1\nport=1", "=1", "a.=1", "work_mem"] {
+        for text in
+            ["Archive_Library=x", "include=/x", "data_directory=/x", "a 1\nport=1", "=1", "a.=1", "a.b.c=1", "work_mem"]
+        {
             assert!(ScratchParameters::of_arguments(&[text.to_owned()]).is_err(), "{text}");
         }
     }

@@ -29,6 +29,17 @@ impl Secrets {
         NAMES.contains(&name)
     }
 
+    /// Warns of a value that seems to end in a comment. It is used as it is, because a repository can have been created
+    /// with it.
+    #[must_use]
+    pub fn comment_warning<'a>(mut values: impl Iterator<Item = (&'a str, &'a str)>) -> Option<String> {
+        let (name, _) = values.find(|(name, value)| Self::is_secret(name) && value.contains(" #"))?;
+        Some(format!(
+            "the value of {name} includes a # and the text after it, because a secrets file can have comments only on \
+             lines of their own"
+        ))
+    }
+
     /// Those in pgBackRest's environment variables, overridden by those in the file. `-` is standard input.
     pub fn collect(file: Option<&Path>) -> Result<Self, String> {
         let mut secrets = Self::default();
@@ -108,6 +119,10 @@ mod tests {
             secrets.add_lines(text).unwrap();
             assert_eq!(secrets.0, [("repo1-s3-key".to_owned(), "a=b".to_owned())].into());
         }
+        let warning = |value| Secrets::comment_warning([(Secrets::PASSPHRASE, value)].into_iter());
+        assert!(
+            warning("hunter2 # from the vault").is_some_and(|it| !it.contains("hunter2")) && warning("a#b").is_none()
+        );
         let error = Secrets::default().add_lines("\nhunter2=").unwrap_err();
         assert!(error.starts_with("line 2 ") && !error.contains("hunter2"), "{error}");
     }

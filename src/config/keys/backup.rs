@@ -37,7 +37,7 @@ pub const DYNAMIC: &[Key] = &[
     key("replace_archive_command", FLAG, "overrides a configured `archive_command` or `archive_library`")
         .checked()
         .default_is("false"),
-    key("secrets_id", TEXT, "identifies the secrets that `patronictl backup enable` has distributed").checked(),
+    key("secrets_id", TEXT, "identifies the secrets that `patronictl backup enable` has distributed; other changes keep it while `repo` is the same").checked(),
     key(
         "repositories",
         DICTIONARY,

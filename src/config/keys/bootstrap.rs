@@ -1,7 +1,7 @@
 //! `bootstrap`: read only by the member that creates the cluster.
 
 use super::dynamic;
-use super::row::rule::{DICTIONARY, Rule, TEXT, TEXTS};
+use super::row::rule::{DICTIONARY, FLAG, Rule, TEXT, TEXTS};
 use super::row::{Change, Key, key};
 
 pub const KEYS: &[Key] = &[
@@ -20,12 +20,20 @@ pub const KEYS: &[Key] = &[
     key(
         "method",
         TEXT,
-        "how the first data directory is created: [`from_backup`](../operating/backups.md#bootstrap-from-a-backup), or \
+        "how the first data directory is created: [`from_backup`](../operating/restore.md#bootstrap-from-a-backup), or \
          the name of a section with a command; see [an example](../operating/archiving.md#restore-into-a-new-cluster)",
     )
     .checked()
     .default("initdb")
     .values("a name")
+    .takes(Change::New),
+    key(
+        "check_repository",
+        FLAG,
+        "initdb waits until the repository in `bootstrap.dcs.backup` has shown that the stanza has no backups",
+    )
+    .checked()
+    .default_is("true")
     .takes(Change::New),
     key("pg_hba", TEXTS, "lines appended to the `pg_hba.conf` that initdb writes")
         .values("a list of lines")

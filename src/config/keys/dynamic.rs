@@ -2,7 +2,7 @@
 
 use super::postgresql;
 use super::row::rule::{
-    Check, DICTIONARY, FLAG, PORT, Rule, Spelling, TEXT, TEXTS, at_least, bytes, one_of, seconds, spelled,
+    Check, DICTIONARY, FLAG, Rule, Spelling, TEXT, TEXTS, at_least, bytes, one_of, seconds, spelled,
 };
 use super::row::{Change, Key, key};
 
@@ -73,7 +73,8 @@ pub const KEYS: &[Key] = &[
         "primary_stop_client_timeout",
         seconds(-1),
         "seconds that a service stop waits for replication clients that are no members, and any planned stop for a \
-         stalled logical client; 0: the agent disconnects none without a permanent slot; -1: `ttl` - `loop_wait` (at least 20), and 30",
+         stalled logical client; 0: the agent disconnects none without a permanent slot; \
+         -1: `ttl` - `loop_wait` (at least 20), but no limit for a logical client without a copy of its slot, and 60",
     )
     .default("-1"),
     key(
@@ -97,6 +98,13 @@ pub const KEYS: &[Key] = &[
         "the primary keeps running during a DCS outage as long as all other members acknowledge it",
     )
     .default("false"),
+    key(
+        "strict_failover",
+        FLAG,
+        "maintenance mode and a manual failover keep the protections of an automatic failover; see \
+         [Strict failover](../operating/failover.md#strict-failover)",
+    )
+    .default_is("on in a cluster from `patroni init`, otherwise off"),
     key("backup", Rule::Section(super::backup::DYNAMIC), "").checked(),
     key("standby_cluster", Rule::Section(STANDBY_CLUSTER), "makes this a standby cluster")
         .checked()
@@ -144,6 +152,14 @@ pub const KEYS: &[Key] = &[
         "every logical slot on the primary survives restarts and failovers, and a lost one is not created again; on by \
          default in a cluster from `patroni init`; see [Logical replication](../operating/logical-replication.md)",
     ),
+    key(
+        "durable_subscriptions",
+        FLAG,
+        "in a synchronous mode, set `synchronous_commit = on` for each subscription that has it off; `patroni init` and \
+         the Helm chart turn it on for a new cluster; see \
+         [A cluster that subscribes](../operating/logical-replication.md#a-cluster-that-subscribes)",
+    )
+    .default("false"),
     key("ignore_slots", TEXTS, "slots that the agent does not manage; a slot must match every field of one item")
         .values("a list of mappings with `name`, `type`, `database`, `plugin`"),
 ];
@@ -168,15 +184,18 @@ pub const STRICT_PLACEHOLDER: Key = key(
     "in strict mode, use a placeholder standby name instead of `*`. A local value applies unless the dynamic \
          configuration sets one",
 )
-.default_is("as for `synchronous_mode_strict`");
+.default_is("true");
 
 const STANDBY_CLUSTER: &[Key] = &[
     key("host", TEXT, "host of the remote cluster").any_of().values("one host, or several separated by commas"),
-    key("port", PORT, "port of the remote cluster; 5432 if unset")
+    key("port", Rule::Check(Check::Ports), "port of the remote cluster; 5432 if unset")
         .any_of()
         .values("from 1 to 65535, one value or one per host"),
     key("restore_command", TEXT, "fetches WAL from the remote cluster's archive").any_of(),
     key("primary_slot_name", TEXT, "slot on the remote server; it must already exist").checked(),
+    key("application_name", TEXT, "name of the standby leader's connection to the remote server")
+        .checked()
+        .default_is("the member's name"),
     key("create_replica_methods", TEXTS, "how the standby leader is cloned; `basebackup` if unset")
         .checked()
         .takes(Change::Next),

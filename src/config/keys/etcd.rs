@@ -51,6 +51,22 @@ pub const KEYS: &[Key] = &[
     key("username", TEXT, "etcd user").env().checked(),
     key("password", TEXT, "password of that user").env().checked(),
     key("cacert", TEXT, "CA for etcd's certificates").env().checked().protects().values("a PEM file"),
+    key("verify", FLAG, "verify etcd's certificate; `false` lets anybody on the network pose as etcd")
+        .env()
+        .checked()
+        .default("true"),
+    key("verify_hostname", FLAG, "check that the certificate names the host; `false` checks only the CA")
+        .env()
+        .checked()
+        .default("true"),
+    key(
+        "hostname_checks_common_name",
+        FLAG,
+        "accept a certificate without DNS names in `subjectAltName` if its common name is the host's name",
+    )
+    .env()
+    .checked()
+    .default("true"),
     key("cert", TEXT, "client certificate").env().checked().protects().values("a PEM file"),
     key("key", TEXT, "private key of `cert`").env().checked().protects().values("a PEM file"),
 ];

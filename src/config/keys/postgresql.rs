@@ -98,6 +98,9 @@ pub const KEYS: &[Key] = &[
     key("pg_ident_replica", TEXTS, "replaces `pg_ident` on a replica").values("a list of lines"),
     key("pg_ident_standby_leader", TEXTS, "replaces `pg_ident` on a standby leader").values("a list of lines"),
     PG_HOSTS,
+    key("pg_hosts_primary", TEXTS, "replaces `pg_hosts` on the primary").values("a list of lines"),
+    key("pg_hosts_replica", TEXTS, "replaces `pg_hosts` on a replica").values("a list of lines"),
+    key("pg_hosts_standby_leader", TEXTS, "replaces `pg_hosts` on a standby leader").values("a list of lines"),
     key("custom_conf", TEXT, "file that `postgresql.conf` includes instead of `postgresql.base.conf`").values("a path"),
     key(
         "recovery_conf",

@@ -74,6 +74,14 @@ pub const KEYS: &[Key] = &[
     .default("5")
     .lenient(),
     key(
+        "max_request_body_size",
+        strictly(between(1024, 16 << 20)),
+        "bytes in the body of a request, including those of other members; a larger one gets status 413",
+    )
+    .env()
+    .default("4194304")
+    .lenient(),
+    key(
         "server_tokens",
         any_case(&["minimal", "productonly", "original"]),
         "`Server` header. `productonly`: `Patroni`; `minimal`: with the version; `original`: no header",

@@ -39,6 +39,9 @@ pub struct DynamicConfig {
     pub check_timeline: bool,
     pub pause: bool,
     pub failsafe_mode: bool,
+    /// `None`: not set, and not a cluster from `patroni init`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub strict_failover: Option<bool>,
     pub synchronous_mode: SynchronousMode,
     pub synchronous_mode_strict: bool,
     /// `synchronous_mode_strict_placeholder`: without standbys, strict mode waits for the previous ones or for a
@@ -72,6 +75,9 @@ pub struct DynamicConfig {
     /// Every logical slot on the primary is permanent. `None`: not set, and not a cluster from `patroni init`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_logical_slots: Option<bool>,
+    /// In a synchronous mode, the commits of subscriptions wait for the synchronous standbys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub durable_subscriptions: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,7 +126,14 @@ impl DynamicConfig {
     /// These values for a cluster from `patroni init`.
     #[must_use]
     pub fn enrolled(self) -> Self {
-        Self { keep_logical_slots: self.keep_logical_slots.or(Some(true)), ..self }
+        let strict_failover = self.strict_failover.or(Some(true));
+        Self { keep_logical_slots: self.keep_logical_slots.or(Some(true)), strict_failover, ..self }
+    }
+
+    /// Whether the protections of an automatic failover also apply in maintenance mode and in a manual failover.
+    #[must_use]
+    pub fn has_strict_failover(&self) -> bool {
+        self.strict_failover == Some(true)
     }
 
     /// Whether `keep_logical_slots` applies. A standby cluster has no logical slots.

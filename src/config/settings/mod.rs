@@ -81,8 +81,8 @@ pub struct MembershipSettings {
 pub struct Citus {
     /// 0 is the coordinator.
     pub group: u32,
-    /// The database that has the extension.
-    pub database: String,
+    /// The databases that have the extension: at least one, without duplicates.
+    pub databases: Vec<String>,
 }
 
 impl Citus {
@@ -123,6 +123,8 @@ pub struct RestApi {
     pub request_queue_size: u32,
     pub handshake_timeout: std::time::Duration,
     pub request_timeout: std::time::Duration,
+    /// In bytes.
+    pub max_request_body_size: u32,
     /// `minimal`, `productonly` or `original`, as written.
     pub server_tokens: String,
     /// Whether `/ui` is served.

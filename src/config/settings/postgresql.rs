@@ -22,6 +22,8 @@ pub struct Bootstrap {
     pub post_bootstrap: Option<String>,
     /// Whether `users` is set. It has no effect, and the agent logs that at bootstrap.
     pub users: bool,
+    /// `check_repository` is off.
+    pub skips_repository_check: bool,
 }
 
 /// A custom bootstrap or replica creation method: its section as written.
@@ -117,6 +119,7 @@ pub struct RoleSettings {
     pub recovery_conf: IndexMap<String, String>,
     pub pg_hba: Option<Vec<String>>,
     pub pg_ident: Option<Vec<String>>,
+    pub pg_hosts: Option<Vec<String>>,
 }
 
 /// The settings of each role that has overrides.
@@ -144,12 +147,18 @@ impl Settings {
         let Some(own) = role.and_then(|role| self.postgresql.by_role.of(role)).cloned() else {
             return Arc::clone(self);
         };
-        let RoleSettings { parameters, recovery_conf, pg_hba, pg_ident } = own;
+        let RoleSettings { parameters, recovery_conf, pg_hba, pg_ident, pg_hosts } = own;
         let common = self.postgresql.clone();
-        let mut postgresql = Postgresql { parameters, recovery_conf, pg_hba, pg_ident, ..common };
+        let mut postgresql = Postgresql { parameters, recovery_conf, pg_hba, pg_ident, pg_hosts, ..common };
         // The checkup of a standby compares its rules with those of a primary.
-        let Postgresql { parameters, recovery_conf, pg_hba, pg_ident, .. } = common;
-        postgresql.by_role.primary.get_or_insert(RoleSettings { parameters, recovery_conf, pg_hba, pg_ident });
+        let Postgresql { parameters, recovery_conf, pg_hba, pg_ident, pg_hosts, .. } = common;
+        postgresql.by_role.primary.get_or_insert(RoleSettings {
+            parameters,
+            recovery_conf,
+            pg_hba,
+            pg_ident,
+            pg_hosts,
+        });
         Arc::new(Self { postgresql, ..Self::clone(self) })
     }
 }

@@ -35,6 +35,10 @@ pub(super) fn apply(check: Check, value: &Value, around: &Surroundings<'_>) -> R
             collect(items.iter().map(|item| item.as_str().ok_or("is not a list of strings")), around)
         }
         Check::StoreWords => collect(text.unwrap_or("").split(',').map(|word| Ok(word.trim())), around),
+        Check::Ports if crate::config::standby_cluster::are_ports(&crate::config::python::text(value)) => {
+            Ok(Vec::new())
+        }
+        Check::Ports => Err("contains a wrong value".to_owned()),
         Check::Ipv4 if text.is_some_and(is_ipv4) => Ok(Vec::new()),
         Check::Ipv4 => Err("Is not a valid ipv4 address".to_owned()),
         Check::Ipv6 if text.is_some_and(|t| t.parse::<std::net::Ipv6Addr>().is_ok()) => Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! `patroni --validate-config`: Patroni 4.1's checks and messages, plus the location of each key and warnings for
+//! `patroni --validate-config`: Patroni's checks and messages, plus the location of each key and warnings for
 //! problems that Patroni ignores.
 
 mod advice;

@@ -169,18 +169,20 @@ fn either(rules: &[Rule], value: &Value, around: &Surroundings<'_>) -> Outcome {
 fn section(rows: &[Key], map: &Map<String, Value>, around: &Surroundings<'_>) -> Outcome {
     let mut outcome = Outcome::default();
     let belong = |one: &Key, next: &Key| {
-        one.presence == next.presence && matches!(one.presence, Presence::AnyOf | Presence::AtMostOne)
+        one.presence == next.presence
+            && matches!(one.presence, Presence::AnyOf | Presence::AtMostOne | Presence::ExactlyOne)
     };
+    let is_exclusive = |row: &Key| matches!(row.presence, Presence::AtMostOne | Presence::ExactlyOne);
     for group in rows.chunk_by(belong) {
         let given: Vec<&Key> = group.iter().filter(|row| map.contains_key(row.name)).collect();
         let checked = match group.first().map(|row| (row.presence, row.rule)) {
             Some((Presence::Required, _) | (Presence::Optional, Rule::Programs)) => group.iter().collect(),
-            Some((Presence::AnyOf, _)) if given.is_empty() => group.iter().collect(),
+            Some((Presence::AnyOf | Presence::ExactlyOne, _)) if given.is_empty() => group.iter().collect(),
             Some((Presence::Unchecked, _)) => Vec::new(),
             _ => given,
         };
         match checked.as_slice() {
-            [first, second, ..] if first.presence == Presence::AtMostOne => {
+            [first, second, ..] if is_exclusive(first) && map.contains_key(second.name) => {
                 outcome.failures.push(several(group, second.name));
             }
             checked => checked.iter().for_each(|row| outcome.add(one(row, map, around))),

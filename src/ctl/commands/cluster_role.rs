@@ -35,7 +35,7 @@ impl Aim {
 
 pub async fn demote(context: &mut Context<'_>, args: &DemoteCluster) -> Result<(), CtlError> {
     let section = json!({"host": args.host, "port": args.port, "primary_slot_name": args.primary_slot_name,
-        "restore_command": args.restore_command});
+        "application_name": args.application_name, "restore_command": args.restore_command});
     let mut section = section.as_object().cloned().unwrap_or_default();
     section.retain(|_, value| truth(value));
     if !["host", "port", "restore_command"].into_iter().any(|key| section.contains_key(key)) {

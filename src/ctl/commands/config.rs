@@ -33,13 +33,18 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     let missing = || CtlError::message(format!("The config key does not exist in the cluster {name}"));
     let stored = cluster.config.clone().ok_or_else(missing)?;
     let before = edit::text(&stored.data);
-    let (after, data) = match changed(context, args, &stored.data)? {
+    let (mut after, mut data) = match changed(context, args, &stored.data)? {
         Some(mut data) => {
             crate::config::masked::unmask(&mut data, &stored.data).map_err(CtlError::Message)?;
             (edit::text(&data), data)
         }
         None => edit::in_editor(&before, &name)?,
     };
+    let given = data.clone();
+    crate::ha::backup::keep_secrets(&cluster, &mut data);
+    if data != given {
+        after = edit::text(&data);
+    }
     // Key order is irrelevant.
     if data == *stored.data {
         if !args.quiet {

@@ -1,7 +1,7 @@
 //! `--dry-run` of `switchover` and `failover`: the election on the members' present state.
 
 use super::candidate;
-use crate::cluster::{Cluster, Member, Modes, PeerStatus};
+use crate::cluster::{Cluster, Member, Modes, NewerCommits, PeerStatus};
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::context::Context;
@@ -9,7 +9,6 @@ use crate::dcs::FailoverRequest;
 use crate::diagnosis::handover;
 use crate::diagnosis::succession::verdict;
 use crate::diagnosis::units::bytes;
-use crate::ha::election::Request;
 use crate::types::Lsn;
 use serde_json::json;
 
@@ -26,7 +25,8 @@ pub(super) async fn run(
     let responses: Vec<PeerStatus> =
         others.iter().map(|(member, response)| response.peer(member.name.as_str())).collect();
     let request = candidate::request(requested);
-    let (lines, has_winner) = forecast(cluster, &responses, request, leader.first().and_then(|(_, it)| it.location()));
+    let (lines, has_winner) =
+        forecast(cluster, &responses, requested, leader.first().and_then(|(_, it)| it.location()));
     context.console.line(&lines.join("\n"));
     let leader = leader.iter().find(|(_, response)| response.result.is_ok()).map(|(member, _)| **member);
     let winners = handover::successors(cluster, &responses, request).ok();
@@ -63,9 +63,10 @@ async fn warn_of_hosts(context: &mut Context<'_>, winners: &[&Member], leader: O
 fn forecast(
     cluster: &Cluster,
     responses: &[PeerStatus],
-    request: Request<'_>,
+    requested: &FailoverRequest,
     written: Option<Lsn>,
 ) -> (Vec<String>, bool) {
+    let request = candidate::request(requested);
     let result = handover::election(cluster, responses, request);
     let mut lines = vec!["Dry run: nothing is changed.".to_owned()];
     lines.extend(result.candidates.iter().map(|it| format!("  {}: {}", it.name, verdict(&it.verdict))));
@@ -83,6 +84,13 @@ fn forecast(
         lines.push("It is not on the cluster's history. All commits since it diverged would be lost.".to_owned());
         return (lines, true);
     };
+    let catches_up = request.leader.is_none()
+        && requested.newer_commits == NewerCommits::Keep
+        && cluster.global().0.has_strict_failover();
+    let source = request.candidate.and_then(|name| result.candidate(result.candidate(name)?.source.as_ref()?));
+    let source = source.filter(|_| catches_up);
+    lines.extend(source.map(|source| format!("It would first catch up from {}.", source.name)));
+    let position = position.max(source.and_then(|source| source.shared).unwrap_or_default());
     let known = result.candidates.iter().filter_map(|candidate| candidate.shared).chain([cluster.last_lsn()]).max();
     let missing = written.or(known).unwrap_or_default().ahead_of(position);
     let is_synchronous = Modes::of(cluster).synchronous && request.leader.is_some();
@@ -131,8 +139,8 @@ mod tests {
                 timeline: Some(Timeline(timeline)),
                 ..PeerStatus::unreachable("b")
             };
-            let request = Request { leader: None, candidate: Some("b"), site: None };
-            let (lines, has_winner) = forecast(&cluster, &[candidate], request, Some(Lsn(900)));
+            let request = FailoverRequest { candidate: Some("b".to_owned()), ..FailoverRequest::default() };
+            let (lines, has_winner) = forecast(&cluster, &[candidate], &request, Some(Lsn(900)));
             assert!(has_winner && lines.concat().contains(expected), "{timeline}, {replayed}: {lines:?}");
         }
     }

@@ -14,6 +14,9 @@ use crate::diagnosis::units::span;
 use serde_json::json;
 use std::time::Duration;
 
+const TWO_MEMBERS: &str = "WARNING: with two members, the primary commits alone while its standby is down, and the loss of \
+    its host loses those commits. To replace a host without that risk, let the new one join first.";
+
 pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlError> {
     if args.action != MemberAction::Set && (args.role.is_some() || args.delay.is_some() || !args.pg.is_empty()) {
         return Err(CtlError::Usage("--role, --delay and --pg belong to patronictl member set".to_owned()));
@@ -31,7 +34,12 @@ pub async fn run(context: &mut Context<'_>, args: &Member) -> Result<(), CtlErro
         (MemberAction::List, Some(_)) => Err(CtlError::Usage("'list' takes no member".to_owned())),
         (MemberAction::Set, Some(name)) => super::member_set::run(context, &scope, &cluster, name, args).await,
         (MemberAction::Set | MemberAction::Remove, None) => Err(CtlError::Usage("Missing argument 'NAME'.".to_owned())),
-        (MemberAction::Remove, Some(name)) => remove(context, &scope, membership, name, args.force).await,
+        (MemberAction::Remove, Some(name)) => {
+            if cluster.ends_strict_mode(name) {
+                context.console.line(TWO_MEMBERS);
+            }
+            remove(context, &scope, membership, name, args.force).await
+        }
     }
 }
 
@@ -86,15 +94,18 @@ async fn remove(
         if !entry.is_reporting() {
             context.console.line(&format!("{} that name it must be printed again.", crate::client_config::FIXED_LISTS));
         }
+        context.console.line(
+            "If Prometheus uses the output of `patronictl dsn --prometheus`, print that again too, and reload Prometheus.",
+        );
         let cluster = context.load(scope).await?;
         let authority = if rest.authority.is_some() { " and `patronictl rotate certificates --authority`" } else { "" };
         context.console.line(&match cluster.enrolled().is_some_and(|it| !it.exposed_passwords.contains(name)) {
-            true => "It has erased the cluster's passwords and the authority's key. Its disk still has the data, and \
-                     the secrets of the backup repository if there is one."
+            true => "It has erased the cluster's passwords, the authority's key and the secrets of the backups. Its \
+                     disk still has the data, and any secrets file that you have put there."
                 .to_owned(),
             false => format!(
                 "It could not be reached, so its disk has the cluster's secrets. Run `patronictl rotate \
-                 passwords`{authority}."
+                 passwords`{authority}. If the cluster has backups, `patronictl doctor` says what to do for those."
             ),
         });
     }

@@ -2,8 +2,8 @@
 
 use super::{config, operation};
 use crate::client_config::FIXED_LISTS;
+use crate::cluster::Cluster;
 use crate::cluster::purpose::{MemberRole, Purpose, PurposeChange};
-use crate::cluster::{Cluster, STRICT_FROM};
 use crate::ctl::context::Context;
 use crate::ctl::member_args::Member;
 use crate::ctl::{CtlError, config_check};
@@ -22,8 +22,7 @@ pub(super) async fn run(
     let change = change(args)?;
     let entry = cluster.enrolled().and_then(|membership| membership.members.get(name));
     let entry = entry.ok_or_else(|| CtlError::message(MembershipRefusal::NotMember(name.to_owned()).to_string()))?;
-    let (before, after) = (&entry.purpose, entry.purpose.with(&change));
-    after.check().map_err(CtlError::Message)?;
+    let (before, after) = (&entry.purpose, entry.purpose.changed(&change).map_err(CtlError::Message)?);
     if after == *before {
         context.console.line("Not changed");
         return Ok(());
@@ -76,18 +75,13 @@ fn change(args: &Member) -> Result<PurposeChange, CtlError> {
 /// The effects that the operator must agree to.
 fn costs(cluster: &Cluster, name: &str, before: &Purpose, after: &Purpose) -> Vec<String> {
     let steps_back = after.role == MemberRole::Reporting && before.role != after.role;
-    let (global, confirming) = (cluster.global().0, cluster.confirming_servers());
-    let ends_strict_mode = global.strict_is_unset
-        && global.synchronous_mode_strict
-        && confirming.len() == STRICT_FROM
-        && confirming.contains(&name);
     let costs = [
         (
             steps_back && cluster.leader_name().is_some_and(|leader| *leader == name),
             "is the leader, so another member takes over first.",
         ),
         (
-            steps_back && ends_strict_mode,
+            steps_back && cluster.ends_strict_mode(name),
             "is one of three servers that confirm commits. With two, commits go on without a standby.",
         ),
         (

@@ -16,6 +16,7 @@ mod member_set;
 mod operation;
 mod pause;
 mod probe;
+mod promotion;
 mod query;
 mod raft;
 mod reinit;
@@ -62,7 +63,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Rotate(args) => member::rotate(context, args).await,
         Command::Token(args) => token::run(context, args).await,
         Command::Operation(args) => operation::run(context, args).await,
-        Command::Pause(args) => pause::run(context, args, true).await,
+        Command::Pause(args) => pause::pause(context, args).await,
         Command::Query(args) => query::run(context, args).await,
         Command::Raft(args) => raft::run(context, args).await,
         // Handled before the configuration is loaded.
@@ -74,7 +75,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Remove(args) => remove::run(context, args).await,
         Command::Restart(args) => restart::run(context, args).await,
         Command::Restore(args) => restore::run(context, args).await,
-        Command::Resume(args) => pause::run(context, args, false).await,
+        Command::Resume(args) => pause::resume(context, args).await,
         Command::Sessions(args) => sessions::run(context, args).await,
         Command::ShowConfig(args) => config::show(context, args).await,
         Command::SwitchCluster(args) => switch_cluster::run(context, args).await,

@@ -2,7 +2,7 @@
 //! sends requests and reads the record.
 
 use crate::cluster::Operation;
-use crate::cluster::operation::{OperationKind, OperationState, UpgradeStep};
+use crate::cluster::operation::{OperationKind, OperationState, UpgradeStep, WAITS_FOR_COPY};
 use crate::ctl::context::{Context, QUICK};
 use crate::ctl::output::ReportFormat;
 use crate::ctl::{CtlError, operation_args, select};
@@ -18,6 +18,9 @@ pub async fn run(context: &mut Context<'_>, args: &operation_args::Operation) ->
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let mut operation = match args.abort {
         true => Some(send(context, &name, Method::DELETE, None).await?),
+        false if args.commit_alone => {
+            Some(send(context, &name, Method::PATCH, Some(&json!({"action": "commit_alone"}))).await?)
+        }
         false => context.load(&name).await?.operation.map(std::sync::Arc::unwrap_or_clone),
     };
     let is_pretty = args.format == ReportFormat::Pretty;
@@ -38,6 +41,9 @@ fn report(operation: &Operation) -> String {
     lines.extend(
         operation.error.as_ref().filter(|_| operation.is_running()).map(|error| format!("Last error: {error}")),
     );
+    if operation.commits_alone() {
+        lines.push("The primary commits alone until a standby streams".to_owned());
+    }
     if let Some(upgrade) = operation.upgrade() {
         lines.extend(upgrade.members.iter().map(|(name, member)| format!("  {name}: {}", member.progress.label())));
     }
@@ -65,6 +71,16 @@ pub(super) fn confirm(context: &mut Context<'_>, force: bool, prompt: &str) -> R
     } else {
         Err(CtlError::message("Aborted; nothing was changed"))
     }
+}
+
+/// Says that the new primary will have no standby, and returns whether the operator wants it to commit alone. Only a
+/// terminal is asked, because a script has no answer for this question.
+pub(super) fn offer_commit_alone(context: &mut Context<'_>, force: bool) -> Result<bool, CtlError> {
+    context.console.line(WAITS_FOR_COPY);
+    if force || !context.console.is_terminal() {
+        return Ok(false);
+    }
+    context.console.confirm("Commit alone until then?")
 }
 
 /// Who runs the command.

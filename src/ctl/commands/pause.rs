@@ -2,9 +2,10 @@
 
 use crate::cluster::{Cluster, Member, Modes};
 use crate::ctl::CtlError;
-use crate::ctl::args::Pause;
-use crate::ctl::context::{Context, QUICK};
+use crate::ctl::args::{Pause, Resume};
+use crate::ctl::context::{Context, QUICK, store_error};
 use crate::ctl::select;
+use crate::ha::failsafe::unfenced_primary_advice;
 use hyper::Method;
 use serde_json::json;
 use std::time::Duration;
@@ -12,18 +13,60 @@ use std::time::Duration;
 /// The polling interval for `--wait`.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Sets or removes `pause` through the first member that responds.
-pub async fn run(context: &mut Context<'_>, args: &Pause, pause: bool) -> Result<(), CtlError> {
+pub async fn pause(context: &mut Context<'_>, args: &Pause) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let cluster = context.load(&name).await?;
-    if Modes::of(&cluster).paused == pause {
+    set(context, &name, &cluster, args, true).await
+}
+
+pub async fn resume(context: &mut Context<'_>, args: &Resume) -> Result<(), CtlError> {
+    let name = context.cluster_name(args.common.cluster_name.as_ref())?;
+    let cluster = context.load(&name).await?;
+    if args.primary_is_off
+        && let Some(state) = cluster.timeline_key_without_unfenced()
+    {
+        context.store(&name)?.write_timeline(&state, context.time_limit()).await.map_err(store_error)?;
+        let primaries = Vec::from_iter(cluster.timeline_state.unfenced.keys().map(String::as_str)).join(", ");
+        context.console.line(&format!("The cluster no longer waits for {primaries}"));
+        // An earlier `resume` has asked for the option.
+        if !Modes::of(&cluster).paused {
+            return Ok(());
+        }
+    }
+    let result = set(context, &name, &cluster, &args.common, false).await;
+    if !args.primary_is_off {
+        warn_of_unfenced_primary(context, &name, &cluster).await;
+    }
+    result
+}
+
+/// Says what the election waits for, if the primary was lost in maintenance mode.
+async fn warn_of_unfenced_primary(context: &mut Context<'_>, name: &str, before: &Cluster) {
+    if before.timeline_state.unfenced.is_empty() {
+        return;
+    }
+    let Ok(cluster) = context.load(name).await else { return };
+    if let Some(primary) = cluster.unfenced_primary(&cluster.global().0).filter(|_| cluster.is_unlocked()) {
+        context.console.line(&format!("Warning: no standby is promoted. {}.", unfenced_primary_advice(primary)));
+    }
+}
+
+/// Sets or removes `pause` through the first member that responds.
+async fn set(
+    context: &mut Context<'_>,
+    name: &str,
+    cluster: &Cluster,
+    args: &Pause,
+    pause: bool,
+) -> Result<(), CtlError> {
+    if Modes::of(cluster).paused == pause {
         let word = if pause { "already" } else { "not" };
         return Err(CtlError::message(format!("Cluster is {word} paused")));
     }
     let body = json!({"pause": pause.then_some(true)});
-    for member in select::leader_first(&cluster) {
+    for member in select::leader_first(cluster) {
         match context.request(member, Method::PATCH, "config", Some(&body), QUICK).await {
-            Ok(response) if response.status == 200 && args.wait => return wait(context, &name, &cluster, pause).await,
+            Ok(response) if response.status == 200 && args.wait => return wait(context, name, cluster, pause).await,
             Ok(response) if response.status == 200 => success(context, pause),
             Ok(response) => {
                 let (word, status, text) = (if pause { "pause" } else { "resume" }, response.status, response.text());
@@ -57,7 +100,9 @@ async fn wait(context: &mut Context<'_>, name: &str, before: &Cluster, pause: bo
         let members = cluster.members.iter();
         let mut late: Vec<&Member> =
             members.filter(|m| known(m).is_some() && m.data.pause.unwrap_or(false) != pause).collect();
-        if late.is_empty() {
+        // The loss of the primary causes no failover until it has removed its record.
+        let is_recorded = |m: &Member| cluster.timeline_state.unfenced.contains_key(m.name.as_str());
+        if late.is_empty() && (pause || !cluster.members.iter().any(is_recorded)) {
             break;
         }
         if context.clock.mono() >= end {

@@ -63,10 +63,13 @@ pub async fn run(context: &mut Context<'_>, args: &Query) -> Result<(), CtlError
     let password = if args.password { Some(context.console.prompt_hidden("Password")?) } else { None };
     let name = context.cluster_name(args.cluster_name.as_ref())?;
     let mut repeat = Repeat::new(args.watch)?;
-    let clusters = context.load_all(&name).await?;
-    let member = select::any(&clusters, args.role, args.member.as_deref())?;
+    let (mut clusters, mut is_repetition) = (context.load_all(&name).await?, false);
     while repeat.again(context).await {
-        let outcome = match member {
+        // The role may have moved. While the DCS is down, the last member is asked.
+        if std::mem::replace(&mut is_repetition, true) {
+            clusters = context.load_all(&name).await.unwrap_or(clusters);
+        }
+        let outcome = match select::any(&clusters, args.role, args.member.as_deref())? {
             Some(member) => ask(context, member, args, password.as_deref(), &sql).await?,
             None => failure(context, no_connection(args)),
         };

@@ -1,18 +1,22 @@
 //! `patronictl switchover` and `patronictl failover`.
 
-use super::candidate;
 use super::switchover_result::{self, Response};
-use crate::cluster::{Cluster, Member, Modes};
+use super::{candidate, promotion};
+use crate::cluster::{Cluster, Member, Modes, NewerCommits};
 use crate::ctl::args::{Failover, Switchover};
 use crate::ctl::context::{Context, LONG, store_error};
 use crate::ctl::groups::{Extent, NO_GROUP};
 use crate::ctl::output::Format;
 use crate::ctl::{CtlError, rows};
 use crate::dcs::FailoverRequest;
-use crate::diagnosis::handover;
+use crate::diagnosis::handover::PrimaryIsOff;
+use crate::ha::failsafe::unfenced_primary_advice;
 use crate::net::http::{HttpError, HttpResponse};
 use hyper::Method;
 use serde_json::{Map, Value, json};
+
+const REWINDS_LATER: &str = "Standbys with newer commits are rewound only after patronictl resume. In strict mode, commits \
+    wait until one standby follows.";
 
 /// The arguments common to both commands.
 struct SwitchoverRequest<'a> {
@@ -23,6 +27,7 @@ struct SwitchoverRequest<'a> {
     site: Option<&'a str>,
     scheduled: Option<&'a str>,
     is_primary_off: bool,
+    newer_commits: NewerCommits,
     dry_run: bool,
     force: bool,
 }
@@ -30,6 +35,10 @@ struct SwitchoverRequest<'a> {
 impl SwitchoverRequest<'_> {
     fn action(&self) -> &'static str {
         if self.switchover { "switchover" } else { "failover" }
+    }
+
+    fn title(&self) -> &'static str {
+        if self.switchover { "Switchover" } else { "Failover" }
     }
 }
 
@@ -49,6 +58,7 @@ pub async fn switchover(context: &mut Context<'_>, args: &Switchover) -> Result<
             site,
             scheduled,
             is_primary_off: false,
+            newer_commits: NewerCommits::Keep,
             dry_run,
             force,
         },
@@ -68,6 +78,7 @@ pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), 
         site,
         scheduled: None,
         is_primary_off: args.primary_is_off,
+        newer_commits: if args.discard_newer_commits { NewerCommits::Discard } else { NewerCommits::Keep },
         dry_run,
         force,
     };
@@ -75,7 +86,7 @@ pub async fn failover(context: &mut Context<'_>, args: &Failover) -> Result<(), 
 }
 
 async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Result<(), CtlError> {
-    let (name, action) = (requested.cluster, requested.action());
+    let (name, action, title) = (requested.cluster, requested.action(), requested.title());
     if requested.candidate.is_some() && requested.site.is_some() {
         return Err(CtlError::message("--candidate and --site are mutually exclusive options"));
     }
@@ -92,16 +103,15 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
     }
     let request = complete(context, &clusters.main, requested)?;
     let stated = request.candidate.as_deref().filter(|_| requested.is_primary_off);
-    let failsafe_key = stated.and_then(|candidate| handover::failsafe_key_with(&clusters.main, candidate));
+    let statement = stated.map(|candidate| PrimaryIsOff::new(&clusters.main, candidate)).unwrap_or_default();
     if requested.dry_run {
-        let failsafe = failsafe_key.or_else(|| clusters.main.failsafe.clone());
-        return super::dry_run::run(context, &Cluster { failsafe, ..Cluster::clone(&clusters.main) }, &request).await;
+        return super::dry_run::run(context, &statement.applied_to(&clusters.main), &request).await;
     }
     let behind =
         if requested.switchover { candidate::warn(context, &clusters.main, &request).await } else { Vec::new() };
     let former = clusters.main.leader_name().map(ToString::to_string);
     if !requested.force {
-        confirm(context, requested, former.as_deref(), request.scheduled_at.as_deref())?;
+        confirm(context, requested, &clusters.main, &request)?;
     }
     if request.scheduled_at.is_none() {
         candidate::await_replay(context, &behind, requested.force.then_some(candidate::FORCED_WAIT)).await;
@@ -114,10 +124,12 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
                 let members = (leader, request.candidate.as_deref());
                 note = switchover_result::complete(context, name, members, &mut response).await;
             }
+            let warning = promotion::complete(context, (name, &clusters.main), title, &mut response).await;
             let Response { status, text } = response;
-            let text = note.map_or(text.clone(), |note| format!("{text}\n{note}"));
+            let discards = status == 200 && requested.newer_commits == NewerCommits::Discard;
+            let warning = warning.or((discards && Modes::of(&clusters.main).paused).then(|| REWINDS_LATER.to_owned()));
+            let text = Vec::from_iter([Some(text), note, warning].into_iter().flatten()).join("\n");
             if !matches!(status, 200 | 202) {
-                let title = if requested.switchover { "Switchover" } else { "Failover" };
                 context.console.failure(&format!("{title} failed, details: {status}, {text}"));
                 context.console.result(&result("failed", former.as_deref(), None, &text));
                 return Ok(());
@@ -136,18 +148,40 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
             tracing::warn!("Failing over to DCS");
             let now = context.timestamp(true);
             context.console.line(&format!("{now} Could not {action} using Patroni api, falling back to DCS"));
-            let store = context.store(name)?;
-            // A leader that is off holds the lock until it expires.
-            if let Some(members) = failsafe_key {
-                let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
-                store.write_failsafe(&map, context.time_limit()).await.map_err(store_error)?;
-            }
-            store.write_failover(&request, None, context.time_limit()).await.map_err(store_error)?;
+            write_request(context, (name, &clusters.main), statement, &request).await?;
             context.console.result(&result("requested", former.as_deref(), None, &reason));
             clusters
         }
     };
     context.console.write(&rows::members(&clusters, name, false, Format::Pretty));
+    Ok(())
+}
+
+/// Writes the request to the DCS. A leader that is off holds the lock until it expires, so no member has received it.
+async fn write_request(
+    context: &mut Context<'_>,
+    (name, cluster): (&str, &Cluster),
+    statement: PrimaryIsOff,
+    request: &FailoverRequest,
+) -> Result<(), CtlError> {
+    let unfenced = statement.applied_to(cluster).timeline_state;
+    let unfenced = unfenced.unfenced_beside(None, &cluster.global().0).map(unfenced_primary_advice);
+    let store = context.store(name)?;
+    if let Some(state) = statement.timeline {
+        store.write_timeline(&state, context.time_limit()).await.map_err(store_error)?;
+    }
+    if let Some(members) = statement.failsafe {
+        let map = members.into_iter().map(|(name, url)| (name, url.into())).collect();
+        store.write_failsafe(&map, context.time_limit()).await.map_err(store_error)?;
+    }
+    store.write_failover(request, None, context.time_limit()).await.map_err(store_error)?;
+    if let Some(advice) = unfenced {
+        context.console.line(&format!("Warning: the request waits until that primary has stopped. {advice}."));
+    } else if request.leader.is_none() && cluster.global().0.has_strict_failover() {
+        let text =
+            "Check the result with patronictl list. A standby that is ahead of the new leader is shown as diverged.";
+        context.console.line(text);
+    }
     Ok(())
 }
 
@@ -177,7 +211,7 @@ fn complete(
     }
     let scheduled_at = if requested.switchover { ask_time(context, modes, requested)? } else { None };
     let site = requested.site.filter(|_| candidate.is_none()).map(str::to_owned);
-    Ok(FailoverRequest { leader, candidate, site, scheduled_at })
+    Ok(FailoverRequest { leader, candidate, site, scheduled_at, newer_commits: requested.newer_commits })
 }
 
 fn ask_leader(
@@ -262,13 +296,18 @@ fn ask_time(
 fn confirm(
     context: &mut Context<'_>,
     requested: &SwitchoverRequest<'_>,
-    current: Option<&str>,
-    scheduled_at: Option<&str>,
+    cluster: &Cluster,
+    request: &FailoverRequest,
 ) -> Result<(), CtlError> {
     let (name, action) = (requested.cluster, requested.action());
-    let demoting = current.map(|c| format!(", demoting current leader {c}")).unwrap_or_default();
-    let demoting = demoting + &requested.site.map(|site| format!(" and switching to site {site}")).unwrap_or_default();
-    let (prompt, refusal) = match scheduled_at {
+    let mut demoting = cluster.leader_name().map(|c| format!(", demoting current leader {c}")).unwrap_or_default();
+    let candidate = request.candidate.as_deref().and_then(|name| cluster.member(name));
+    let target = candidate.map_or(requested.site, |member| member.data.site.as_deref());
+    let current = cluster.status.current_site.as_deref().filter(|site| !site.is_empty());
+    if let Some((from, to)) = current.zip(target).filter(|(from, to)| from != to) {
+        demoting += &format!(" in site {from} and switching to site {to}");
+    }
+    let (prompt, refusal) = match &request.scheduled_at {
         Some(at) => (
             format!("Are you sure you want to schedule switchover of cluster {name} at {at}{demoting}?"),
             format!("Aborting scheduled {action}"),
@@ -304,6 +343,9 @@ async fn send(
     }
     if requested.is_primary_off {
         body.insert("primary_is_off".to_owned(), true.into());
+    }
+    if request.newer_commits == NewerCommits::Discard {
+        body.insert(NewerCommits::FLAG.to_owned(), true.into());
     }
     let body = Value::Object(body);
     let shown = |e: HttpError| e.to_string();

@@ -1,8 +1,9 @@
 //! What has become of a switchover. The REST responses are Patroni's: they give no reason, and end after 20 s.
 
-use crate::cluster::{Member, SwitchoverState};
+use crate::cluster::{Member, SwitchoverState, is_table_sync_slot};
 use crate::ctl::ask;
 use crate::ctl::context::Context;
+use crate::reports::Checkup;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -44,6 +45,13 @@ pub(super) async fn complete(
     let state = final_state(context, leader).await;
     if state == Some(SwitchoverState::LacksSlots) && response.status != 200 {
         "Switchover failed".clone_into(&mut response.text);
+        if let Some(slot) = table_sync_slot(context, leader).await {
+            return Some(format!(
+                "A subscriber is still synchronizing a table with slot {slot}, so {name} remains the leader. Try again \
+                 when it has finished. If its subscription no longer exists, run \
+                 SELECT pg_drop_replication_slot('{slot}') on {name}."
+            ));
+        }
         return Some(format!(
             "The candidate has no usable copy of a logical slot, so {name} remains the leader. Run patronictl doctor, \
              and try again when it has one. To give up the slot, drop it or add it to ignore_slots."
@@ -69,6 +77,11 @@ pub(super) async fn complete(
              failover; see patronictl incidents."
         )
     })
+}
+
+async fn table_sync_slot(context: &Context<'_>, leader: &Member) -> Option<String> {
+    let checkup: Checkup = ask::all(context, &[leader], "doctor", ask::LOOK_TIMEOUT).await.first()?.read()?;
+    checkup.server.slots.into_iter().map(|slot| slot.name).find(|name| is_table_sync_slot(name))
 }
 
 /// An agent that does not respond has confirmed nothing.

@@ -1,7 +1,6 @@
 //! `patronictl token`: the tokens for `patroni join`.
 
 use super::operation;
-use crate::config::loose::parse_int;
 use crate::ctl::CtlError;
 use crate::ctl::context::Context;
 use crate::ctl::member_args::{Token, TokenAction};
@@ -9,6 +8,7 @@ use crate::ctl::output::{Format, Rows};
 use crate::membership::token::{self, DEFAULT_TTL, JoinToken, MAX_TTL};
 use crate::membership::{self};
 use crate::types::Wall;
+use crate::types::quantity::parse_seconds;
 use serde_json::json;
 use std::time::Duration;
 
@@ -42,8 +42,7 @@ async fn list(context: &mut Context<'_>, scope: &str, format: Format) -> Result<
 }
 
 async fn create(context: &mut Context<'_>, scope: &str, ttl: Option<&str>, format: Format) -> Result<(), CtlError> {
-    let seconds = |text: &str| parse_int(&json!(text), Some("s")).and_then(|seconds| u64::try_from(seconds).ok());
-    let ttl = ttl.map_or(Some(DEFAULT_TTL), |text| seconds(text).map(Duration::from_secs));
+    let ttl = ttl.map_or(Some(DEFAULT_TTL), |text| parse_seconds(text).map(Duration::from_secs));
     let ttl = ttl.filter(|ttl| !ttl.is_zero() && *ttl <= MAX_TTL);
     let ttl = ttl.ok_or_else(|| CtlError::Usage("--ttl must be from 1s to 30d, such as 30min or 12h".to_owned()))?;
     let cluster = context.load(scope).await?;

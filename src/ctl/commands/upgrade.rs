@@ -23,7 +23,7 @@ pub async fn run(context: &mut Context<'_>, args: &operation_args::Upgrade) -> R
     match (args.to, args.finish, args.rollback) {
         (Some(to), false, false) => upgrade(context, &name, to, args).await,
         (None, true, false) if !has_options => finish(context, &name, args.force).await,
-        (None, false, true) if !has_options => rollback(context, &name, args.force).await,
+        (None, false, true) if !has_options => rollback(context, &name, args).await,
         _ => Err(CtlError::Usage(
             "Give one of --to VERSION, --finish and --rollback. --check, --keep and --format need --to".to_owned(),
         )),
@@ -94,6 +94,7 @@ async fn upgrade(
                 upgrade.from
             ));
         }
+        only_standby(&cluster, &upgrade).iter().for_each(|text| context.console.line(text));
         context.console.line("Take a backup and test the application. Then run patronictl upgrade --finish.");
     }
     Ok(())
@@ -117,6 +118,7 @@ fn plan(cluster: &Cluster, upgrade: &Upgrade) -> String {
     if upgrade.kept.is_none() {
         lines.push(format!("No standby stays on {from}: once {to} has started, only a backup leads back."));
     }
+    lines.extend(only_standby(cluster, upgrade));
     let transfer = transfer(upgrade);
     if let Some(size) = upgrade.parcel_estimate.filter(|_| transfer > 0.0).map(bytes) {
         lines.push(format!(
@@ -125,6 +127,21 @@ fn plan(cluster: &Cluster, upgrade: &Upgrade) -> String {
     }
     lines.push(format!("Estimated write downtime: {:.0} s", downtime(upgrade)));
     lines.join("\n") + "\n"
+}
+
+/// The warning if the kept standby leaves strict mode without a spare one.
+fn only_standby(cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
+    let kept = upgrade.kept.as_ref()?;
+    let may_confirm = |name: &&String| {
+        let is_allowed = cluster.member(name).is_some_and(|it| it.data.tags.may_confirm() && !it.is_delayed());
+        is_allowed && !cluster.is_reporting(name) && *name != kept && **name != upgrade.leader
+    };
+    match upgrade.members.keys().filter(may_confirm).collect::<Vec<_>>().as_slice() {
+        [only] if cluster.needs_standby() => {
+            Some(format!("Until --finish, {only} is the only standby. In strict mode, commits wait while it is down."))
+        }
+        _ => None,
+    }
 }
 
 /// The seconds for sending the new catalog to all standbys.
@@ -141,8 +158,8 @@ fn under_way(cluster: &Cluster) -> Result<&Upgrade, CtlError> {
     cluster.running_operation().and_then(Operation::upgrade).ok_or_else(|| CtlError::message("no upgrade is under way"))
 }
 
-async fn act(context: &mut Context<'_>, name: &str, action: &str) -> Result<Operation, CtlError> {
-    let begun = operation::send(context, name, Method::PATCH, Some(&json!({"action": action}))).await?;
+async fn act(context: &mut Context<'_>, name: &str, request: &Value) -> Result<Operation, CtlError> {
+    let begun = operation::send(context, name, Method::PATCH, Some(request)).await?;
     operation::watch(context, name, begun).await
 }
 
@@ -170,10 +187,10 @@ async fn finish(context: &mut Context<'_>, name: &str, force: bool) -> Result<()
         force,
         &format!("Remove the files of PostgreSQL {from} from all members? No rollback is possible afterwards."),
     )?;
-    operation::verdict(&act(context, name, "finish").await?)
+    operation::verdict(&act(context, name, &json!({"action": "finish"})).await?)
 }
 
-async fn rollback(context: &mut Context<'_>, name: &str, force: bool) -> Result<(), CtlError> {
+async fn rollback(context: &mut Context<'_>, name: &str, args: &operation_args::Upgrade) -> Result<(), CtlError> {
     let cluster = context.load(name).await?;
     let upgrade = under_way(&cluster)?;
     if upgrade.step.can_be_undone() {
@@ -181,11 +198,15 @@ async fn rollback(context: &mut Context<'_>, name: &str, force: bool) -> Result<
             "the new version has not been started; use patronictl operation --abort, which loses nothing",
         ));
     }
+    let mut commit_alone = args.commit_alone;
     if let Some(loss) = loss(&cluster, upgrade) {
         context.console.line(&loss);
-        confirm(context, force, &format!("Roll {name} back to PostgreSQL {}?", upgrade.from))?;
+        confirm(context, args.force, &format!("Roll {name} back to PostgreSQL {}?", upgrade.from))?;
+        if !commit_alone && cluster.needs_standby() {
+            commit_alone = operation::offer_commit_alone(context, args.force)?;
+        }
     }
-    let ended = act(context, name, "rollback").await?;
+    let ended = act(context, name, &json!({"action": "rollback", "commit_alone": commit_alone})).await?;
     match ended.upgrade().is_some_and(|upgrade| upgrade.direction == Direction::RolledBack) {
         true => operation::verdict(&ended),
         false => Err(CtlError::message(ended.error.unwrap_or_else(|| "the rollback has failed".to_owned()))),

@@ -8,7 +8,7 @@ use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::failover::{Attempts, Effect, Next, Retries, Rotation, TermGuard};
 use crate::dcs::{DcsError, ServerCluster, ServerClusters, StoreServer};
 use crate::net::pool::{HttpPool, NoResponse};
-use crate::net::{ClientTls, KeyPair, Names, TlsError};
+use crate::net::{Names, TlsError};
 use crate::types::Mono;
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Full, Limited};
@@ -60,14 +60,7 @@ pub(super) struct Access {
 impl Access {
     /// Reads the TLS files, so that invalid ones are reported immediately.
     pub(super) fn new(settings: &EtcdSettings, names: Names) -> Result<Self, TlsError> {
-        let key_pair = settings.cert.as_ref().map(|cert| KeyPair {
-            cert: cert.clone(),
-            key: settings.key.clone(),
-            password: None,
-        });
-        let files = ClientTls { ca_file: settings.cacert.clone(), key_pair, ..ClientTls::default() };
-        // SRV records may require TLS later.
-        let tls = (settings.https || settings.srv.is_some()).then(|| files.load()).transpose()?;
+        let tls = settings.tls().map(|files| files.load()).transpose()?;
         let login = settings.authentication.as_ref().map(|a| (a.username.as_str(), a.password.reveal()));
         Ok(Self { pool: HttpPool::new(names.clone(), tls.as_ref(), login)?, names })
     }

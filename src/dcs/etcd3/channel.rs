@@ -2,12 +2,9 @@
 
 use super::error::Failure;
 use crate::net::Names;
-use crate::net::pool::tcp_connector;
+use crate::net::pool::{tcp_connector, tls_connector};
 use crate::net::tls::LoadedTls;
 use etcd_client::Channel;
-use hyper_openssl::client::legacy::HttpsConnector;
-use hyper_util::client::legacy::connect::HttpConnector;
-use openssl::ssl::{SslConnector, SslMethod};
 use std::time::Duration;
 use tonic::transport::Endpoint;
 
@@ -33,16 +30,11 @@ pub(super) fn open(
     let tcp = tcp_connector(names, connect_timeout);
     Ok(Channel::Tonic(match tls.filter(|_| url.starts_with("https://")) {
         None => endpoint.connect_with_connector_lazy(tcp),
-        Some(tls) => endpoint.connect_with_connector_lazy(with_tls(tcp, tls)?),
+        Some(tls) => {
+            let connector = tls_connector(tcp, tls, Some(ALPN_HTTP_2)).map_err(|e| Failure::Refused(e.to_string()))?;
+            endpoint.connect_with_connector_lazy(connector)
+        }
     }))
-}
-
-fn with_tls(tcp: HttpConnector<Names>, tls: &LoadedTls) -> Result<HttpsConnector<HttpConnector<Names>>, Failure> {
-    let refused = |text: String| Failure::Refused(text);
-    let mut builder = SslConnector::builder(SslMethod::tls_client()).map_err(|e| refused(e.to_string()))?;
-    builder.set_alpn_protos(ALPN_HTTP_2).map_err(|e| refused(e.to_string()))?;
-    tls.apply(&mut builder).map_err(|e| refused(e.to_string()))?;
-    HttpsConnector::with_connector(tcp, builder).map_err(|e| refused(e.to_string()))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use crate::clock::Clock;
 use crate::dcs::failover::Rotation;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest, Verify, srv};
 use crate::types::Mono;
+use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use hickory_resolver::{config::NameServerConfig, net::NetError};
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -106,8 +107,10 @@ impl Discovery {
 
     async fn ask(&self, servers: &[NameServerConfig]) -> Vec<String> {
         let mut reason = "there is no record".to_owned();
-        for service in self.services() {
-            let records = srv::lookup(&service.name, servers).await;
+        // The queries run at once, so a name server that is down delays the search once, and not for each service.
+        let query = |service: Service| async move { (srv::lookup(&service.name, servers).await, service) };
+        let mut responses: FuturesOrdered<_> = self.services().into_iter().map(query).collect();
+        while let Some((records, service)) = responses.next().await {
             let found = records.unwrap_or_else(|error| {
                 reason = error.to_string();
                 Vec::new()
@@ -221,14 +224,29 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_service_with_records_counts() {
-        let (server, asked) = name_server(&[("_etcd-ssl", 1), ("_etcd-ssl", 2), ("_etcd", 3)]).await;
+        let (server, _) = name_server(&[("_etcd-ssl", 1), ("_etcd-ssl", 2), ("_etcd", 3)]).await;
         let mut found = discovery(None).ask(&[server]).await;
         found.sort();
         assert_eq!(found, ["https://localhost:1", "https://localhost:2"]);
-        assert_eq!(asked.lock().len(), 3);
         let (server, asked) = name_server(&[]).await;
         assert_eq!(discovery(None).ask(&[server]).await, Vec::<String>::new());
         assert_eq!(asked.lock().len(), 6);
+    }
+
+    #[tokio::test]
+    async fn no_query_waits_for_another_while_a_name_server_is_silent() {
+        let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let (server, asked) = name_server(&[("_etcd", 3)]).await;
+        let (search, servers) = (discovery(None), [srv::server_at(silent.local_addr().unwrap()), server]);
+        let first_queries = async {
+            let (mut buffer, mut names) = ([0; 512], std::collections::BTreeSet::new());
+            while names.len() < 6 && asked.lock().is_empty() {
+                let length = silent.recv(&mut buffer).await.unwrap();
+                names.insert(Packet::parse(&buffer[..length]).unwrap().questions[0].qname.to_string());
+            }
+            names.len()
+        };
+        assert_eq!(tokio::join!(search.ask(&servers), first_queries), (vec!["http://localhost:3".to_owned()], 6));
     }
 
     #[tokio::test]
@@ -272,7 +290,7 @@ mod tests {
             assert!(end.is_err());
         }
         // The second call does not repeat the lookup.
-        assert_eq!(asked.lock().len(), 2);
+        assert_eq!(asked.lock().iter().filter(|name| name.starts_with("_etcd-client.")).count(), 1);
         assert!(caller.rotation().is_configured("http://localhost:7"));
         let all: Vec<String> = (0..3)
             .map(|_| {

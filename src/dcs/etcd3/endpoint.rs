@@ -5,7 +5,7 @@ use super::channel;
 use super::error::{AUTH_NOT_ENABLED, Failure};
 use super::settings::EtcdSettings;
 use crate::net::tls::LoadedTls;
-use crate::net::{ClientTls, KeyPair, Names, TlsError};
+use crate::net::{ClientTls, Names, TlsError};
 use etcd_client::{Client, ConnectOptions};
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -37,14 +37,7 @@ impl PartialEq for Access {
 impl Access {
     /// Reads the TLS files, so that invalid ones are reported immediately.
     pub(super) fn new(settings: &EtcdSettings, names: Names) -> Result<Self, TlsError> {
-        let key_pair = settings.cert.as_ref().map(|cert| KeyPair {
-            cert: cert.clone(),
-            key: settings.key.clone(),
-            password: None,
-        });
-        let files = ClientTls { ca_file: settings.cacert.clone(), key_pair, ..ClientTls::default() };
-        // SRV records may require TLS later.
-        let tls = (settings.https || settings.srv.is_some()).then(|| Tls::read(files)).transpose()?;
+        let tls = settings.tls().map(Tls::read).transpose()?;
         let login = settings.authentication.as_ref().map(|a| (a.username.clone(), a.password.reveal().to_owned()));
         Ok(Self { login, tls, names, open: Mutex::default() })
     }

@@ -1,8 +1,9 @@
 //! The configuration sections `etcd3` and `etcd`.
 
-use crate::config::loose::{Count, Words};
+use crate::config::loose::{Count, Flag, Words};
 use crate::config::settings::{BasicAuth, Secret};
 use crate::config::{Section, Store, StoreKind};
+use crate::net::{ClientTls, KeyPair, Verify};
 use crate::types::address::{UrlParts, is_one_host, join, split_host_port};
 use hyper::http::uri::Authority;
 use std::path::PathBuf;
@@ -25,6 +26,8 @@ pub struct EtcdSettings {
     pub cacert: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
+    /// `verify`, `verify_hostname` and `hostname_checks_common_name`.
+    pub verify: Verify,
     /// `username` and `password`.
     pub authentication: Option<BasicAuth>,
 }
@@ -74,6 +77,7 @@ impl EtcdSettings {
             cacert: section.path("cacert"),
             cert: section.path("cert"),
             key: section.path("key"),
+            verify: verification(section),
             authentication: match login {
                 (Some(username), password) => {
                     Some(BasicAuth { username, password: Secret::new(password.unwrap_or_default()) })
@@ -83,6 +87,28 @@ impl EtcdSettings {
         };
         etcd.check_protection(section);
         etcd
+    }
+
+    /// How to connect with TLS. `None` without it; SRV records may require it later.
+    pub(in crate::dcs) fn tls(&self) -> Option<ClientTls> {
+        let key_pair = self.cert.clone().map(|cert| KeyPair { cert, key: self.key.clone(), password: None });
+        let ca_file = self.cacert.clone().filter(|_| self.verify != Verify::None);
+        (self.https || self.srv.is_some()).then_some(ClientTls {
+            ca_file,
+            key_pair,
+            ciphers: None,
+            verify: self.verify,
+        })
+    }
+
+    /// The key that turns off a check of etcd's certificate.
+    #[must_use]
+    pub fn disabled_check(&self) -> Option<&'static str> {
+        match self.tls()?.verify {
+            Verify::None => Some("verify"),
+            Verify::Chain => Some("verify_hostname"),
+            Verify::Full | Verify::AlternativeNames => None,
+        }
     }
 
     /// Rejects security settings that would have no effect.
@@ -99,9 +125,22 @@ impl EtcdSettings {
         } else if self.cert.is_none() && self.key.is_some() {
             section.problem("key", &format!("requires {name}.cert"));
         }
+        if let Some(key) = self.disabled_check() {
+            section.warn(format!("{name}.{key} is off, so another host can pose as etcd and read or change all keys"));
+        }
         if self.authentication.is_none() && section.text("password").is_some() {
             section.problem("password", &format!("requires {name}.username"));
         }
+    }
+}
+
+fn verification(section: &Section<'_>) -> Verify {
+    let is_off = |key| !section.value_or_default::<Flag>(key).0;
+    match ["verify", "verify_hostname", "hostname_checks_common_name"].map(is_off) {
+        [true, ..] => Verify::None,
+        [_, true, _] => Verify::Chain,
+        [.., true] => Verify::AlternativeNames,
+        _ => Verify::Full,
     }
 }
 

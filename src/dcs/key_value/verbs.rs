@@ -197,9 +197,14 @@ impl Dcs for KeyValueDcs {
         expect: Option<Revision>,
         time_limit: Duration,
     ) -> Result<(), DcsError> {
-        let FailoverRequest { leader, candidate, site, scheduled_at } = request;
-        let value =
-            Failover::to_json(leader.as_deref(), candidate.as_deref(), site.as_deref(), scheduled_at.as_deref());
+        let FailoverRequest { leader, candidate, site, scheduled_at, newer_commits } = request;
+        let value = Failover::to_json(
+            leader.as_deref(),
+            candidate.as_deref(),
+            site.as_deref(),
+            scheduled_at.as_deref(),
+            *newer_commits,
+        );
         self.put("failover", &value, over(expect), Retries::OneRound, time_limit).await.map(|_| ())
     }
 

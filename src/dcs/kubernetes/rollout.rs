@@ -4,14 +4,16 @@
 //! so it can stop the only healthy member. This runs in its own pod, so it also works with members that cannot start.
 
 use super::caller::Caller;
-use super::exchange::{Failure, Request};
+use super::exchange::{Failure, Request, refusal};
 use super::options::Options;
-use super::passwords::{self, Wanted};
+use super::passwords::{self, Files, KEEP, Wanted};
 use super::segment;
 use crate::clock::Clock;
 use crate::cluster::{MemberData, Role};
 use crate::config::Store;
+use crate::types::Wall;
 use serde_json::{Map, Value, json};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -19,6 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A pod is replaced after this many equal decisions in a row. That gives the leader a regular `loop_wait` to make the
 /// previous one synchronous again.
 const CONFIRMATIONS: u32 = 3;
+const SERVICE_INTERVAL: Duration = Duration::from_mins(1);
 const CONTAINER: &str = "patroni";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,14 +35,26 @@ pub struct Rollout {
     /// The name of a StatefulSet with the update strategy OnDelete
     statefulset: String,
     /// Only remove the settings of RollingUpdate, which prevent a change to OnDelete, and exit
-    #[arg(long)]
+    #[arg(long, group = "task")]
     prepare: bool,
     /// Only generate the Secret of the same name for a new cluster, or protect an existing one from pruning, and exit
-    #[arg(long, conflicts_with = "prepare")]
+    #[arg(long, group = "task")]
     passwords: bool,
     /// Only do the same for the Secret NAME-app, which has the login and the connection strings of an application
-    #[arg(long, num_args = 2, value_names = ["DATABASE", "OWNER"], conflicts_with_all = ["prepare", "passwords"])]
+    #[arg(long, num_args = 2, value_names = ["DATABASE", "OWNER"], group = "task")]
     application: Vec<String>,
+    /// With --application: add this CA certificate to the Secret, and strings that verify the server with it
+    #[arg(long, value_name = "FILE", requires = "application")]
+    ca_file: Option<PathBuf>,
+    /// Only generate the Secret NAME-generated-tls, or renew its certificate if that expires within a year, and exit
+    #[arg(long, group = "task")]
+    certificate: bool,
+    /// Only print the number of pods that the StatefulSet is to have, or 0 if it does not exist, and exit
+    #[arg(long, group = "task")]
+    replicas: bool,
+    /// Also create the Services that keep Kubernetes from deleting the Endpoints with the cluster's state
+    #[arg(long, conflicts_with = "task")]
+    state_services: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,36 +148,87 @@ fn next_step(pods: &[Pod], replicas: u64) -> Step {
 }
 
 impl Rollout {
-    /// Passes each change of its state to `log`.
+    /// Passes each change of its state to `log`, and returns the output. `issue` gets the namespace and the name, and the
+    /// stored certificates, and returns those that are to be written.
     ///
     /// # Errors
     /// If it cannot start, or if a task that only runs once fails. Other failures are logged and retried.
-    pub fn run(&self, log: impl Fn(&str)) -> std::io::Result<()> {
+    pub fn run(
+        &self,
+        log: impl Fn(&str),
+        issue: impl FnOnce((&str, &str), &Files, Wall) -> std::io::Result<Files>,
+    ) -> std::io::Result<Option<String>> {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let section = Map::from_iter([("labels".to_owned(), json!({}))]);
             let caller = Caller::new(Options::of(&Store::new("kubernetes", section)), Clock::system());
             let (namespace, name) = (self.namespace.as_str(), self.statefulset.as_str());
             let secret = match self.application.as_slice() {
-                [database, owner] => Some(Wanted::for_application(name, namespace, database, owner)?),
+                [database, owner] => {
+                    let authority = self.ca_file.as_ref().map(|file| {
+                        std::fs::read_to_string(file)
+                            .map_err(|error| std::io::Error::other(format!("{}: {error}", file.display())))
+                    });
+                    Some(Wanted::for_application(name, namespace, database, owner, authority.transpose()?)?)
+                }
+                _ if self.certificate => {
+                    let issue = |stored: &Files| issue((namespace, name), stored, Clock::system().wall());
+                    Some(Wanted::for_tls(&caller, (namespace, name), issue, REQUEST_TIMEOUT).await?)
+                }
                 _ => self.passwords.then(|| Wanted::for_agents(name)).transpose()?,
             };
             if let Some(secret) = secret {
                 log(&passwords::ensure(&caller, (namespace, name), secret, REQUEST_TIMEOUT).await?);
-                return Ok(());
+                return Ok(None);
+            }
+            if self.replicas {
+                let set = caller.fetch::<Value>(&self.path(), REQUEST_TIMEOUT).await.map_err(std::io::Error::other)?;
+                return Ok(Some(set.map_or(0, |set| set["spec"]["replicas"].as_u64().unwrap_or(1)).to_string()));
             }
             if self.prepare {
                 let patch = Request::patch(self.path(), json!({"spec": {"updateStrategy": {"rollingUpdate": null}}}));
                 let response = caller.ask_once(&patch, REQUEST_TIMEOUT).await.map_err(std::io::Error::other)?;
-                return if response.code == 404 { Err(std::io::Error::other(self.missing())) } else { Ok(()) };
+                return if response.code == 404 { Err(std::io::Error::other(self.missing())) } else { Ok(None) };
             }
             // PID 1 ignores a signal that it does not handle.
             let mut terminate = signal(SignalKind::terminate())?;
             tokio::select! {
-                () = self.supervise(&caller, log) => {}
+                () = self.supervise(&caller, &log) => {}
+                () = self.keep_services(&caller, &log), if self.state_services => {}
                 _ = terminate.recv() => {}
             }
-            Ok(())
+            Ok(None)
         })
+    }
+
+    /// The Services are not among the manifests, so that `kubectl delete -k` leaves the state in their Endpoints.
+    async fn keep_services(&self, caller: &Caller, log: impl Fn(&str)) {
+        loop {
+            let result = self.create_services(caller, &log).await;
+            if let Err(error) = &result {
+                log(&format!("Could not create the services for the cluster's state: {error}"));
+            }
+            tokio::time::sleep(if result == Ok(true) { SERVICE_INTERVAL } else { INTERVAL }).await;
+        }
+    }
+
+    /// `false`: the StatefulSet does not exist.
+    async fn create_services(&self, caller: &Caller, log: impl Fn(&str)) -> Result<bool, String> {
+        let set = caller.fetch::<Value>(&self.path(), REQUEST_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let Some(set) = set else { return Ok(false) };
+        let annotations: Map<_, _> = KEEP.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
+        for name in ["config", "sync", "failover"].map(|suffix| format!("{}-{suffix}", self.statefulset)) {
+            let service = json!({
+                "apiVersion": "v1", "kind": "Service", "spec": {"clusterIP": "None"},
+                "metadata": {"name": name, "labels": set["spec"]["selector"]["matchLabels"], "annotations": annotations},
+            });
+            let request = Request::post(format!("/api/v1/namespaces/{}/services", segment(&self.namespace)), service);
+            match caller.ask_once(&request, REQUEST_TIMEOUT).await.map_err(|error| error.to_string())? {
+                response if response.code < 400 => log(&format!("Created the service {name}")),
+                response if response.code == 409 => {}
+                response => return Err(refusal(response.code, &response.body).to_string()),
+            }
+        }
+        Ok(true)
     }
 
     async fn supervise(&self, caller: &Caller, log: impl Fn(&str)) {

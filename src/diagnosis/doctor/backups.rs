@@ -5,7 +5,9 @@ use super::{Check, ClusterReport, Findings, Severity};
 use crate::cluster::Operation;
 use crate::cluster::backup::{Job, utc};
 use crate::cluster::operation::RestoreStep;
-use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE, addressed};
+use crate::diagnosis::backups::{
+    BackupStatus, STOPPED, STOPPED_ADVICE, SUSPENDED, SUSPENDED_ADVICE, addressed, foreign_timeline,
+};
 
 const CRITICAL_LAG_SECONDS: u64 = 300;
 const ARCHIVER_ADVICE: &str = "Check the primary's log for errors of archive_command. If the repository is full, lower \
@@ -17,6 +19,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     if let Some(operation) = report.cluster.running_operation() {
         restore(operation, out);
     }
+    source_secrets(report, out);
     let status = BackupStatus::of(report.cluster, report.now);
     match (status.enabled, report.global.standby_cluster.is_some()) {
         (true, false) => {
@@ -100,10 +103,43 @@ fn enabled(status: &BackupStatus, leader: Option<&str>, lag_advice: &str, out: &
         let advice = "Repair its access to the repository. A leader without it takes no backups.";
         out.add(severity, Check::Repository, Some(member.as_str()), problem.as_str(), advice);
     }
+    stanza(status, out);
     backup(status, out);
     window(status, out);
     lag(status, lag_advice, out);
     verification(status, out);
+}
+
+/// What others have written to the stanza, or could read there.
+fn stanza(status: &BackupStatus, out: &mut Findings) {
+    if let Some(timeline) = status.foreign_timeline {
+        let severity = if status.has_other_writer { Severity::Critical } else { Severity::Warning };
+        let advice = "If another cluster archives to this stanza, stop it. Then begin a higher timeline by a switchover, \
+                      or by a restart of the only member's agent, and take a full backup.";
+        out.add(severity, Check::Repository, None, foreign_timeline(timeline), advice);
+    }
+    if status.expiry_suspended {
+        out.warning(Check::Backup, None, SUSPENDED, SUSPENDED_ADVICE);
+    }
+    if !status.exposed_to.is_empty() {
+        let text =
+            format!("the backup secrets may still be on the disk of a removed host: {}", status.exposed_to.join(", "));
+        let advice = "If that disk is erased or destroyed, run `patronictl backup enable --keep-secrets`. Otherwise \
+                      revoke the storage keys, and give new ones and a new repository to patronictl backup enable, \
+                      without a passphrase, so that it generates one.";
+        out.warning(Check::Passwords, None, text, advice);
+    }
+}
+
+/// A copy needs the secrets of its source only for its bootstrap.
+fn source_secrets(report: &ClusterReport<'_>, out: &mut Findings) {
+    for member in report.members.iter().filter(|it| it.checkup.as_ref().is_some_and(|it| it.server.has_source_secrets))
+    {
+        let text = "it can still read the backups of the cluster that this one was copied from";
+        let advice = "Remove the file in bootstrap.from_backup.secrets_file. With the Helm chart, remove fromBackup from \
+                      the values, and delete its secret.";
+        out.warning(Check::Passwords, Some(member.name()), text, advice);
+    }
 }
 
 fn lag(status: &BackupStatus, repair: &str, out: &mut Findings) {
@@ -182,13 +218,14 @@ fn verification(status: &BackupStatus, out: &mut Findings) {
 mod tests {
     use super::super::tests::{server, sick};
     use super::*;
-    use crate::cluster::backup::{Backup, Run, RunEnd, Window};
+    use crate::cluster::backup::{Backup, Request, Run, RunEnd, Window};
     use crate::types::Wall;
     use serde_json::json;
 
     /// The findings that are not OK after a change to sound backups. `a` is the leader.
     fn problems(change: impl FnOnce(&mut BackupStatus)) -> Vec<String> {
-        let end = RunEnd { id: String::new(), member: "b".into(), at: Wall::UNIX_EPOCH, seconds: 1.0, error: None };
+        let end =
+            RunEnd { id: String::new(), member: "b".into(), at: Wall::UNIX_EPOCH, seconds: 1.0, ..RunEnd::default() };
         let mut status = BackupStatus {
             last_backup: Some(Backup::default()),
             windows: vec![Window { missing: Some("x".into()), ..Window::default() }, Window::default()],
@@ -212,14 +249,7 @@ mod tests {
         assert_eq!(problems(|_| ()), [""; 0]);
         assert_eq!(problems(|it| it.last_verification = None), [""; 0]);
         assert_eq!(problems(|it| it.backup_overdue = true), ["CRITICAL backup"]);
-        let run = Run {
-            id: String::new(),
-            job: Job::Verify,
-            member: "b".into(),
-            marker: None,
-            activity: String::new(),
-            keep: None,
-        };
+        let run = Run::new(Request::new(String::new(), Job::Verify), "b".into());
         assert_eq!(problems(|it| it.running = Some(run.clone())), [""; 0]);
         assert_eq!(problems(|it| (it.running, it.awaits_verification) = (Some(run), true)), ["WARNING backup"]);
         assert_eq!(problems(|it| it.backup_error = error()), ["CRITICAL backup"]);
@@ -231,6 +261,15 @@ mod tests {
         assert_eq!(problems(|it| it.archive_failing = true), ["WARNING archive lag"]);
         assert_eq!(problems(|it| it.archive_lag_seconds = Some(60)), ["WARNING archive lag"]);
         assert_eq!(problems(|it| it.archive_lag_seconds = Some(300)), ["CRITICAL archive lag"]);
+        let foreign = Some(crate::types::Timeline(3));
+        assert_eq!(problems(|it| it.foreign_timeline = foreign), ["WARNING repository"]);
+        assert_eq!(
+            problems(|it| (it.foreign_timeline, it.has_other_writer) = (foreign, true)),
+            ["CRITICAL repository"]
+        );
+        assert_eq!(problems(|it| it.expiry_suspended = true), ["WARNING backup"]);
+        assert_eq!(problems(|it| it.exposed_to.push("c".to_owned())), ["WARNING passwords"]);
+        assert_eq!(sick(|report| server(report, 1).has_source_secrets = true).len(), 1);
         let both = ["a", "b"].map(|name| (name.to_owned(), "no".to_owned()));
         assert_eq!(problems(|it| it.problems.extend(both)), ["CRITICAL repository", "WARNING repository"]);
     }
@@ -261,14 +300,7 @@ mod tests {
 
     #[test]
     fn the_first_backup_may_take_its_time() {
-        let run = Run {
-            id: String::new(),
-            job: Job::Full,
-            member: "a".into(),
-            marker: None,
-            activity: String::new(),
-            keep: None,
-        };
+        let run = Run::new(Request::new(String::new(), Job::Full), "a".into());
         assert_eq!(problems(|it| *it = BackupStatus { running: Some(run), ..BackupStatus::default() }), [""; 0]);
         assert_eq!(problems(|it| *it = BackupStatus::default()), ["CRITICAL restore window"]);
     }

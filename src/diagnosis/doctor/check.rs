@@ -69,6 +69,7 @@ checks! {
     StoreVersion = "store version",
     StoreVoters = "store voters",
     StoreWrites = "store writes",
+    Subscription = "subscription",
     Ttl = "ttl",
     Unit = "unit",
     Verification = "verification",

@@ -45,6 +45,10 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 fn machine(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, checkup: &Checkup, out: &mut Findings) {
     let name = Some(member_report.name());
     store(report, name, checkup.store_seconds, out);
+    if let Some(key) = &checkup.server.disabled_store_check {
+        let advice = "Give etcd a certificate that names its address, set cacert to its CA, and remove that key.";
+        out.warning(Check::Certificate, name, format!("{key} is off, so another host can pose as etcd"), advice);
+    }
     let is_kept = report.cluster.kept_version(member_report.name()).is_some();
     for missing in checkup.server.missing.iter().filter(|_| !is_kept) {
         let advice = "Check the log of its agent, and retry.";

@@ -4,6 +4,7 @@ use super::{Check, ClusterReport, Findings, MemberReport, Severity};
 use crate::cluster::{HistoryLine, ReplicationFault, slot_name};
 use crate::diagnosis::succession::reason;
 use crate::diagnosis::units::bytes;
+use crate::ha::failsafe::{unfenced_primary_reason, unfenced_primary_remedy};
 use crate::ha::forecast::Standstill;
 use crate::reports::MemberStatus;
 use crate::types::{Lsn, Timeline, Wall};
@@ -23,6 +24,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
         if Some(&member_report.member.name) != report.cluster.leader_name() || report.global.standby_cluster.is_some() {
             replication(report, member_report, out);
         }
+        lost_delay(member_report, out);
         pending_restart(report, member_report, out);
         foreign_standbys(member_report, out);
     }
@@ -160,6 +162,14 @@ fn replication(report: &ClusterReport<'_>, member_report: &MemberReport<'_>, out
     out.ok(Check::Replication, name, format!("{}, {lag}", state.unwrap_or_default()));
 }
 
+fn lost_delay(member_report: &MemberReport<'_>, out: &mut Findings) {
+    if member_report.member.data.delay_ended == Some(true) {
+        let text = "its delay has ended: a repair has brought its data to the present";
+        let advice = "Use a backup to undo earlier mistakes. It is delayed in full again when the delay has passed.";
+        out.warning(Check::Replication, Some(member_report.name()), text, advice);
+    }
+}
+
 /// A delayed standby without an archive finds out only when it connects again, after its delay. Its WAL cannot reach
 /// further than the size of its `pg_wal` beyond the position of replay.
 fn has_lost_its_wal(report: &ClusterReport<'_>, standby: &MemberReport<'_>, replayed: Option<Lsn>) -> bool {
@@ -203,20 +213,40 @@ fn replication_fault(
         Ok(status) => status.replication_fault,
         Err(_) => member_report.member.data.replication_fault,
     };
+    let key = report.cluster.timeline_key();
+    let is_ahead_of_candidate = key.is_some_and(|key| key.ahead_of_candidate.contains_key(member_report.name()));
+    let is_paused =
+        member_report.status.as_ref().is_ok_and(|it| it.xlog.as_ref().is_some_and(|xlog| xlog.paused == Some(true)));
     Some(match fault? {
+        ReplicationFault::Diverged if is_ahead_of_candidate => (
+            "the standby keeps its data, because it has commits that a manual failover could not fetch",
+            "Run `patronictl failover --candidate` for it to continue from its data, or `patronictl reinit` to discard \
+             those commits.",
+        ),
         ReplicationFault::Diverged if is_unverified => (
             "the standby has diverged, and can have commits that the cluster lost when the DCS was empty",
-            "Read its log before you run `patronictl reinit`, which discards its data.",
+            "Read its log before you run `patronictl reinit`, which discards its data. A failover to it continues from \
+             that data instead.",
+        ),
+        ReplicationFault::Diverged if is_paused && member_report.member.is_delayed() => (
+            "the delayed standby has diverged, and is not repaired while its replay is paused",
+            "Read from it what you need, because a repair ends its delay. Then run `SELECT pg_wal_replay_resume()`.",
         ),
         ReplicationFault::Diverged => (
             "the standby has diverged: it has replayed WAL that is not in the cluster's history",
             "Unless its log says that the data directory is kept, run `patronictl reinit` for it, or set \
              remove_data_directory_on_diverged_timelines. A rewind needs use_pg_rewind, and checksums or wal_log_hints \
-             since before the failover.",
+             since before the failover. Its log says if a rewind could keep discarded rows.",
         ),
         ReplicationFault::MissingWal => (
             "the WAL that it needs has been removed from its upstream server",
-            "Run `patronictl reinit` for it, provide a restore_command, or set remove_data_directory_on_missing_wal.",
+            match member_report.member.data.copy_obstacle {
+                Some(obstacle) => obstacle.advice(),
+                None if report.global.remove_data_directory_on_missing_wal => {
+                    "It is being copied again. If that fails, read its log, or run `patronictl reinit` for it."
+                }
+                None => crate::cluster::CopyObstacle::SettingOff.advice(),
+            },
         ),
     })
 }
@@ -280,6 +310,10 @@ fn succession(report: &ClusterReport<'_>, out: &mut Findings) {
             let text =
                 format!("no member can take over: PostgreSQL on {member} accepts writes without the leader lock");
             out.critical(Check::Failover, None, text, "Start the agent of that member, or stop its PostgreSQL.");
+        }
+        Some(Standstill::UnfencedPrimary { member }) => {
+            let text = format!("no member can take over: {}", unfenced_primary_reason(member));
+            out.critical(Check::Failover, None, text, &format!("{}.", unfenced_primary_remedy(member)));
         }
         Some(Standstill::MemberStarting { member }) => {
             let text = format!("a failover would wait for {member}, which has a newer timeline and is starting");

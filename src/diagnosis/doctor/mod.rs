@@ -20,6 +20,7 @@ mod sites;
 mod slots;
 pub mod stale_indexes;
 mod startup;
+mod subscriptions;
 mod vip;
 
 pub use adoption::{CLIENT_CA_REMEDY, until_restart, wal_limit_for};
@@ -158,9 +159,8 @@ impl<'a> MemberReport<'a> {
         self.member.name.as_str()
     }
 
-    /// Only this implementation publishes `reserves_timelines`.
     fn runs_python(&self) -> bool {
-        self.member.data.reserves_timelines != Some(true)
+        self.member.runs_python()
     }
 
     fn state(&self) -> Option<&str> {
@@ -215,6 +215,7 @@ pub fn examine(report: &ClusterReport<'_>) -> Vec<Finding> {
     absent::examine(report, &mut findings);
     machines::examine(report, &mut findings);
     slots::examine(report, &mut findings);
+    subscriptions::examine(report, &mut findings);
     stale_indexes::examine(report, &mut findings);
     host::examine(report, &mut findings);
     startup::examine(report, &mut findings);

@@ -1,12 +1,20 @@
 //! Checks for settings that conflict with each other or with the cluster's topology.
 
 use super::{Check, ClusterReport, Findings, MemberReport};
+use crate::config::masked;
 use crate::config::settings::SynchronousMode;
+use crate::ha::sync::placeholder;
 
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let before = out.0.len();
     for complaint in &report.complaints {
         out.warning(Check::Settings, None, complaint.clone(), "Correct it with `patronictl edit-config`.");
+    }
+    for key in report.cluster.config.iter().flat_map(|config| masked::places(&config.data)) {
+        let text = format!("{key} holds the mask of GET /config instead of a secret, which Python Patroni would apply");
+        let advice = "Set the real value with `patronictl edit-config`; patroni.dynamic.json in the data directory of a \
+                      member with this agent still has it. Give the tool that writes the configuration a login for GET.";
+        out.about(&key, |out| out.critical(Check::Settings, None, text, advice));
     }
     if report.global.maximum_lag_on_failover == 0 {
         let text = "maximum_lag_on_failover is 0: a standby with any lag cannot take over";
@@ -51,6 +59,12 @@ fn synchronous(report: &ClusterReport<'_>, out: &mut Findings) {
         out.warning(Check::Settings, None, text, "Add a member, or turn synchronous_mode_strict off.");
     }
     let leader = report.members.iter().find(|p| Some(&p.member.name) == leader);
+    let is_chosen = leader.and_then(|it| it.checkup.as_ref()).is_some_and(|it| it.server.has_placeholder_setting);
+    let version = leader.and_then(|it| it.status.as_ref().ok()?.server_version?);
+    let receivers = leader.into_iter().flat_map(MemberReport::replication_clients);
+    if let Some(doubt) = placeholder::doubt(report.cluster, global, version, receivers).filter(|_| !is_chosen) {
+        out.warning(Check::Settings, None, doubt, placeholder::ADVICE);
+    }
     if let Some("off" | "local") = leader.and_then(|p| p.setting("synchronous_commit")) {
         let text = "synchronous_mode is on, but synchronous_commit lets commits return without a standby";
         out.critical(Check::Settings, None, text, "Set synchronous_commit to on.");

@@ -1,7 +1,7 @@
 //! Checks what replication slots retain, and whether they survive a failover.
 
 use super::{Check, ClusterReport, Findings, MemberReport};
-use crate::cluster::slot_name;
+use crate::cluster::{is_table_sync_slot, slot_name};
 use crate::config::settings::STRICT_PLACEHOLDER_NAME;
 use crate::diagnosis::units::bytes;
 use crate::ha::permanent_slots;
@@ -69,6 +69,12 @@ fn retention(member: Option<&str>, slot: &SlotUse, free: Option<u64>, out: &mut 
             let advice = "Wait, or reconnect its consumer. Until then, it could miss changes after such a failover.";
             out.warning(Check::Slot, member, text, advice);
         }
+        _ if is_table_sync_slot(name) && !active => {
+            let text =
+                format!("{text} for the first synchronization of a subscriber's table, which delays a switchover");
+            let advice = "Wait until the subscriber has finished. If its subscription no longer exists, drop the slot.";
+            out.warning(Check::Slot, member, text, advice);
+        }
         _ if held > WAL_WARNING => out.warning(Check::Slot, member, format!("{text}{inactive}"), advice),
         _ if let Some(age) = slot.catalog_age.filter(|age| *age > AGE_WARNING && kind == "logical") => {
             let text = format!("{text} and the dead catalog rows of {age} transactions{inactive}");
@@ -118,6 +124,13 @@ fn survives(report: &ClusterReport<'_>, leader: &MemberReport<'_>, name: &str) -
 mod tests {
     use super::super::tests::{server, sick};
     use super::*;
+
+    #[test]
+    fn an_unused_slot_of_a_table_synchronization_is_named() {
+        let slot = SlotUse { name: "pg_1_sync_2_3".into(), kind: "logical".into(), ..SlotUse::default() };
+        let found = sick(|report| server(report, 0).slots = vec![slot.clone()]);
+        assert!(found.len() == 1 && found[0].contains("delays a switchover"), "{found:?}");
+    }
 
     #[test]
     fn every_awaited_slot_that_cannot_confirm_is_named() {

@@ -3,7 +3,8 @@
 use super::{Check, ClusterReport, Findings};
 
 pub const ADVICE: &str = "Run REINDEX INDEX CONCURRENTLY for each on the primary, unless `patronictl operation` shows that \
-    the upgrade is still doing so. Drop any invalid index whose name ends with _ccnew, which an interrupted build has left.";
+    the upgrade is still doing so. For an exclusion constraint, omit CONCURRENTLY; its table is blocked meanwhile. \
+    Drop any invalid index whose name ends with _ccnew, which an interrupted build has left.";
 
 #[must_use]
 pub fn text(indexes: &[String]) -> String {

@@ -25,7 +25,7 @@ impl Election<'_> {
         self.may_lead(entry)?;
         if self.is_forced(entry) {
             // A request that cannot be met must not hold back the others.
-            let is_unsafe = unaware_primary(self.cluster, &entry.peer.name, self.responses).is_some();
+            let is_unsafe = unaware_primary(self.cluster, self.global, &entry.peer.name, self.responses).is_some();
             return if is_unsafe { self.is_in_failsafe_map(entry) } else { Ok(()) };
         }
         self.is_in_failsafe_map(entry)?;
@@ -79,8 +79,12 @@ impl Election<'_> {
     }
 
     fn may_keep_its_data(&self, entry: &Entry<'_>) -> bool {
-        let has_reason =
-            |key: &TimelineState| key.unverified_until.is_some() || key.promoted_by_hand.contains_key(&entry.peer.name);
+        let name = &entry.peer.name;
+        let has_reason = |key: &TimelineState| {
+            key.unverified_until.is_some()
+                || key.promoted_by_hand.contains_key(name)
+                || key.ahead_of_candidate.contains_key(name)
+        };
         entry.position.is_none() && self.cluster.timeline_key().is_some_and(has_reason)
     }
 

@@ -3,6 +3,7 @@
 
 mod catch_up;
 mod eligibility;
+mod python;
 mod returning;
 mod verdict;
 mod votes;
@@ -143,14 +144,19 @@ impl Entry<'_> {
 pub fn elect(election: &Election<'_>) -> ElectionResult {
     let mut result = election.by_present_positions();
     election.add_winners_that_catch_up(&mut result);
+    election.add_winners_that_python_awaits(&mut result);
     result
 }
 
 impl<'a> Election<'a> {
     fn by_present_positions(&self) -> ElectionResult {
+        self.ranked(Ranking::Own)
+    }
+
+    fn ranked(&self, ranking: Ranking) -> ElectionResult {
         let entries = self.entries();
         let mut verdicts: Vec<Verdict> = entries.iter().map(|entry| self.eligibility(entry, &entries)).collect();
-        let choice = self.choose(&entries, &mut verdicts);
+        let choice = self.choose(&entries, &mut verdicts, ranking);
         let name = |entry: &Entry<'_>| entry.peer.name.clone();
         let is_synchronous = self.mode() != SynchronousMode::Off;
         let has_confirmed_commits = |entry: &Entry<'_>| is_synchronous && !entry.is_on_unproven_timeline();
@@ -160,6 +166,7 @@ impl<'a> Election<'a> {
             votes: self.votes(entry, &entries).map(name).collect(),
             source: self.source_for(entry, &entries).map(name),
             must_catch_up: false,
+            replaces_python: false,
             has_all_commits: self.has_shutdown_checkpoint(entry, &entries) || has_confirmed_commits(entry),
             has_shutdown_checkpoint: self.has_shutdown_checkpoint(entry, &entries),
             ahead: entries.iter().filter(|other| other.is_ahead_of(entry)).map(name).collect(),
@@ -227,31 +234,26 @@ impl<'a> Election<'a> {
         entries
     }
 
-    fn choose(&self, entries: &[Entry<'_>], verdicts: &mut [Verdict]) -> Choice {
+    fn choose(&self, entries: &[Entry<'a>], verdicts: &mut [Verdict], ranking: Ranking) -> Choice {
         let wait = |member: &str, reason| Choice::Wait { member: member.to_owned(), reason };
         // A member with a full disk will probably crash in its promotion, so others get time to catch up from it.
         let has_time = self.left_of(self.global.regular_ttl()).is_some();
         let awaits_other = has_time && verdicts.iter().any(Verdict::lacks_only_wal);
         let rank = |(entry, verdict): (&Entry<'_>, &Verdict)| {
-            self.rank(entry, verdict).filter(|rank| *rank != Rank::DiskFull || !awaits_other)
+            self.rank(entry, verdict, ranking).filter(|rank| *rank != Rank::DiskFull || !awaits_other)
         };
         let ranks: Vec<Option<Rank>> = entries.iter().zip(verdicts.iter()).map(rank).collect();
         let best = ranks.iter().flatten().min().copied();
-        if matches!(self.occasion, Occasion::Vacancy { .. }) && best != Some(Rank::Primary) {
-            if let Some(primary) = entries.iter().find(|entry| entry.is_primary()) {
-                return wait(&primary.peer.name, WaitReason::StillPrimary);
-            }
-            // The report of a member whose key has expired may be old.
-            let mut reports = self.responses.iter().filter(|peer| self.cluster.member(&peer.name).is_some());
-            if let Some(primary) = reports.find_map(|peer| peer.unfenced_primary.as_deref()) {
-                return wait(primary, WaitReason::Unfenced);
-            }
+        if best != Some(Rank::Primary)
+            && let Some((primary, reason)) = self.other_primary(entries)
+        {
+            return wait(primary, reason);
         }
         let is_finalist = |at: &usize| best.is_some() && ranks.get(*at) == Some(&best);
         let finalists = || entries.iter().enumerate().filter(|(at, _)| is_finalist(at));
         let mut winners = Vec::new();
         for (at, entry) in finalists() {
-            let lost = finalists().find_map(|(_, rival)| self.outranks(rival, entry));
+            let lost = finalists().find_map(|(_, rival)| self.outranks(rival, entry, ranking));
             match (lost, verdicts.get_mut(at)) {
                 (Some(lost), Some(verdict)) => *verdict = lost,
                 _ => winners.push(entry),
@@ -284,8 +286,30 @@ impl<'a> Election<'a> {
         Choice::among(winners.iter().map(|winner| winner.peer.name.clone()).collect())
     }
 
+    /// A member that accepts writes, or may do so. No standby is chosen beside it.
+    fn other_primary(&self, entries: &[Entry<'a>]) -> Option<(&'a str, WaitReason)> {
+        let recorded = self.cluster.unfenced_primary(self.global).map(|name| (name, WaitReason::LeftInPause));
+        if !matches!(self.occasion, Occasion::Vacancy { .. }) {
+            return recorded;
+        }
+        if let Some(primary) = entries.iter().find(|entry| entry.is_primary()) {
+            return Some((&primary.peer.name, WaitReason::StillPrimary));
+        }
+        // The report of a member whose key has expired may be old.
+        let mut reports = self.responses.iter().filter(|peer| self.cluster.member(&peer.name).is_some());
+        let probed = reports.find_map(|peer| peer.unfenced_primary.as_deref());
+        recorded.or(probed.map(|name| (name, WaitReason::Unfenced)))
+    }
+
+    /// Whether no other member has been promoted since this one, or may have been.
+    fn is_last_primary(&self, name: &str) -> bool {
+        let lineage = self.cluster.lineage();
+        lineage.reservation().is_none_or(|(_, member)| member == name)
+            && !lineage.is_begun_by_other(lineage.timeline(), name)
+    }
+
     /// The group of candidates that this member is in. Only the best group that is not empty is compared by position.
-    fn rank(&self, entry: &Entry<'_>, verdict: &Verdict) -> Option<Rank> {
+    fn rank(&self, entry: &Entry<'_>, verdict: &Verdict, ranking: Ranking) -> Option<Rank> {
         let is_vacancy = matches!(self.occasion, Occasion::Vacancy { .. });
         // A leader steps down for the requested candidate or not at all.
         let is_selective = self.request.is_some_and(|r| r.candidate.or(r.site).is_some());
@@ -296,9 +320,16 @@ impl<'a> Election<'a> {
         let is_overdue = is_vacancy && self.left_of(self.global.regular_ttl()).is_none();
         let is_absent = is_overdue && self.cluster.member(&entry.peer.name).is_none();
         let has_stepped_down = self.request.is_some_and(|r| r.leader == Some(&entry.peer.name));
-        match verdict {
+        let is_shared = ranking == Ranking::SharedWithPython;
+        let is_lapsed = is_shared && self.request.is_some_and(|r| r.candidate.is_none());
+        let lacks_only_space = *verdict == Verdict::Ineligible(Obstacle::DiskFull);
+        match if is_shared && lacks_only_space { &Verdict::Eligible } else { verdict } {
             Verdict::Eligible if entry.is_primary() => Some(Rank::Primary),
-            Verdict::Eligible if self.is_requested(entry) && !is_absent => Some(Rank::Requested),
+            Verdict::Eligible if self.is_requested(entry) && !is_absent && !is_lapsed => Some(Rank::Requested),
+            // A switchover that fails in maintenance mode must not leave the cluster without a primary.
+            Verdict::Eligible if has_stepped_down && self.global.pause && is_vacancy => {
+                self.is_last_primary(&entry.peer.name).then_some(Rank::SteppedDown)
+            }
             _ if only_requested && seeks_leader => None,
             Verdict::Eligible if has_stepped_down && !is_overdue => Some(Rank::SteppedDown),
             Verdict::Eligible => Some(Rank::Standby),
@@ -308,7 +339,7 @@ impl<'a> Election<'a> {
     }
 
     /// The verdict for `entry` if `rival` comes before it.
-    fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>) -> Option<Verdict> {
+    fn outranks(&self, rival: &Entry<'_>, entry: &Entry<'_>, ranking: Ranking) -> Option<Verdict> {
         let member = rival.peer.name.clone();
         let is_former = self.is_former_leader(&rival.peer.name);
         // Python Patroni and earlier agents go on deferring to a stalled member, so it must not defer to them forever.
@@ -331,7 +362,11 @@ impl<'a> Election<'a> {
             }
             // A member without a key may be unable to reach the DCS, and so to take the lock.
             Ordering::Equal if !is_former && self.cluster.member(&member).is_some() => {
-                (preference(rival) > preference(entry)).then_some(Verdict::Outranked { member })
+                let is_preferred = match ranking {
+                    Ranking::Own => preference(rival) > preference(entry),
+                    Ranking::SharedWithPython => self.precedes_in_every_version(rival.peer, entry.peer),
+                };
+                is_preferred.then_some(Verdict::Outranked { member })
             }
             _ => None,
         }
@@ -390,6 +425,14 @@ impl<'a> Election<'a> {
         // The former leader has had `primary_start_timeout` already.
         !self.is_former_leader(&peer.name) || winner.peer.highest_timeline() < peer.highest_timeline()
     }
+}
+
+/// How eligible members are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ranking {
+    Own,
+    /// Without the preferences for a site and a free disk.
+    SharedWithPython,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

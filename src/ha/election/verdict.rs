@@ -104,6 +104,8 @@ pub struct Candidate {
     pub source: Option<String>,
     /// It wins only because it can catch up from `source`.
     pub must_catch_up: bool,
+    /// It wins only because the Python members that come before it have not taken the lock.
+    pub replaces_python: bool,
     /// If it is eligible, it has every acknowledged commit.
     pub has_all_commits: bool,
     /// It has all WAL that the leader of a switchover has written.
@@ -144,6 +146,8 @@ pub enum WaitReason {
     StillPrimary,
     /// The member's agent and its guard have exited, and its PostgreSQL accepts writes.
     Unfenced,
+    /// It was a primary in maintenance mode, and nothing has shown since that it is fenced or stopped.
+    LeftInPause,
     /// It has a newer timeline on disk and cannot report its position yet. The wait ends after `left`.
     Starting { left: Duration },
     /// The member's server runs, but its agent could not read the position in time. The wait ends after `left`.

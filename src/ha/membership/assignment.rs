@@ -4,8 +4,8 @@
 use super::removal::{hand_over, would_block_commits};
 use super::{Me, NO_LEADER, Step, Task, global, lagging};
 use crate::cluster::membership::{Enrolled, Membership};
-use crate::cluster::operation::{Assignment, OperationState};
-use crate::cluster::purpose::{MemberRole, PurposeChange};
+use crate::cluster::operation::{Assignment, OperationKind, OperationState};
+use crate::cluster::purpose::{MemberRole, Purpose, PurposeChange};
 use crate::cluster::{Cluster, Operation};
 use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
@@ -23,8 +23,7 @@ pub(in crate::ha) fn plan(
     if entry.is_witness() {
         return Err(MembershipRefusal::Witness(name.to_owned()));
     }
-    let purpose = entry.purpose.with(change);
-    purpose.check().map_err(MembershipRefusal::Purpose)?;
+    let purpose = entry.purpose.changed(change).map_err(MembershipRefusal::Purpose)?;
     if purpose.role == MemberRole::Reporting && !entry.is_reporting() {
         let others = membership.regular_servers().filter(|(other, _)| *other != name);
         let running = others.filter_map(|(other, _)| cluster.member(other)).filter(|other| other.is_running());
@@ -39,14 +38,29 @@ pub(in crate::ha) fn plan(
             return Err(MembershipRefusal::NeededForCommits(name.to_owned()));
         }
     }
-    Ok(Assignment { member: name.to_owned(), purpose })
+    let former_parameters = Some(entry.purpose.parameters.clone()).filter(|former| *former != purpose.parameters);
+    Ok(Assignment { member: name.to_owned(), purpose, former_parameters })
+}
+
+/// Takes back the parameters of a change that has failed or was aborted, since the server may be unable to start with
+/// them. The role and the delay stay: votes, elections and replay may rely on them already.
+pub(super) fn undo(cluster: &Cluster, membership: &Membership, me: &Me) -> Option<Task> {
+    let is_given_up = |it: &&Operation| matches!(it.state, OperationState::Failed | OperationState::Aborted);
+    let OperationKind::Set(wanted) = &cluster.operation.as_deref().filter(is_given_up)?.kind else { return None };
+    let former = wanted.former_parameters.as_ref().filter(|_| me.leads)?;
+    let entry =
+        membership.members.get(&wanted.member).filter(|it| it.purpose.parameters == wanted.purpose.parameters)?;
+    let purpose = Purpose { parameters: former.clone(), ..entry.purpose.clone() };
+    let mut next = membership.next_version();
+    next.members.insert(wanted.member.clone(), Enrolled { purpose, ..entry.clone() });
+    Some(Task::Write(Box::new(next)))
 }
 
 pub(super) fn step(
     cluster: &Cluster,
     membership: &Membership,
     operation: &Operation,
-    Assignment { member: name, purpose }: &Assignment,
+    Assignment { member: name, purpose, .. }: &Assignment,
     me: &Me,
 ) -> Step {
     let is_reporting = purpose.role == MemberRole::Reporting;

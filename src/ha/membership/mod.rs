@@ -9,7 +9,7 @@ mod tests;
 
 use crate::cluster::membership::{Certificate, Enrolled, Membership, Ports};
 use crate::cluster::operation::{OperationKind, OperationState, abridged};
-use crate::cluster::{Cluster, Operation};
+use crate::cluster::{Cluster, Member, Operation};
 use crate::config::DynamicConfig;
 use crate::reports::host::{HostReport, HostWork, Order};
 use crate::types::Wall;
@@ -27,10 +27,10 @@ const RENEW_BEFORE: jiff::SignedDuration = jiff::SignedDuration::from_hours(120 
 pub struct Me {
     pub host: HostReport,
     pub leads: bool,
-    /// Its settings let it be a synchronous standby at any time, and the operator has not taken its data away.
+    /// Its settings let it be a synchronous standby at any time.
     pub may_confirm: bool,
-    /// Its server runs with the cluster's present data.
-    pub has_present_data: bool,
+    /// Its server leads or streams.
+    pub has_data: bool,
     /// For how long it has seen the operation at the current step.
     pub waited: Duration,
     pub now: Wall,
@@ -80,6 +80,10 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     if removal::must_stop(cluster, me) {
         return Some(removal::erase_and_leave(membership, own, me));
     }
+    // Before `Apply`, which may be what has failed.
+    if let Some(undo) = assignment::undo(cluster, membership, me) {
+        return Some(undo);
+    }
     let step = operation(cluster).and_then(|operation| match &operation.kind {
         OperationKind::Rotate(rotate) => Some((operation, rotation::step(membership, operation, rotate, me))),
         OperationKind::Remove(removal) => Some((operation, removal::step(cluster, membership, operation, removal, me))),
@@ -92,7 +96,13 @@ pub fn next_task(cluster: &Cluster, me: &Me) -> Option<Task> {
     {
         let reason = step.as_ref().err().map_or("the step keeps failing; see the log of the leader", String::as_str);
         let seconds = step_timeout(cluster).as_secs();
-        let error = abridged(&format!("{reason} (timeout: {seconds} s). Run the command again to continue"));
+        let advice = match &operation.kind {
+            OperationKind::Set(wanted) if wanted.former_parameters.is_some() => {
+                "The member gets its former parameters back. Remove the cause, and run the command again"
+            }
+            _ => "Run the command again to continue",
+        };
+        let error = abridged(&format!("{reason} (timeout: {seconds} s). {advice}"));
         let failed = Operation { state: OperationState::Failed, error: Some(error), ..(*operation).clone() };
         return Some(Task::Record(Box::new(failed)));
     }
@@ -121,8 +131,13 @@ fn published(cluster: &Cluster, membership: &Membership, own: &Enrolled, me: &Me
     }
     let certificate = me.host.own_certificate.as_ref().filter(|certificate| **certificate != own.certificate);
     let ports = me.host.ports.map_or(own.ports, |ports| Ports { raft: own.ports.raft, ..ports });
-    let generation = me.has_present_data.then(|| cluster.generation()).flatten();
-    let confirms = generation.or_else(|| own.confirms.clone()).filter(|_| me.may_confirm);
+    let first_data = cluster.system_id().filter(|_| me.has_data && !own.has_had_data()).map(|id| id.to_string());
+    // A new server must not turn strict mode on for a primary without a standby, which would wait for its whole copy.
+    let streams = |it: &Member| it.data.replication_state.as_deref() == Some("streaming");
+    let has_standby =
+        cluster.members.iter().any(|it| streams(it) && cluster.confirming_servers().contains(&it.name.as_str()));
+    let in_copy = (has_standby || cluster.is_strict_by_default()).then(String::new);
+    let confirms = first_data.or_else(|| own.confirms.clone()).or(in_copy).filter(|_| me.may_confirm);
     let wanted = (me.host.applied, &me.host.next_key, ports, &confirms);
     if (own.applied, &own.next_key, own.ports, &own.confirms) == wanted && certificate.is_none() {
         return None;

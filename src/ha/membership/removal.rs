@@ -4,7 +4,7 @@
 use super::{Me, NO_LEADER, Step, Task, global, lagging};
 use crate::cluster::membership::{Enrolled, Membership};
 use crate::cluster::operation::{OperationKind, OperationState, Removal, RemovalStep};
-use crate::cluster::{Cluster, Member, Operation, PgState, STRICT_FROM, slot_name};
+use crate::cluster::{Cluster, Member, Operation, PgState, slot_name};
 use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::refusal::MembershipRefusal;
@@ -58,7 +58,7 @@ pub(super) fn would_block_commits(
     let is_strict = global.synchronous_mode_strict && global.synchronous_mode != SynchronousMode::Off;
     let would_block = match global.strict_is_unset {
         // The default ends with this member, unless enough servers remain. One standby satisfies it.
-        true => running <= 1 && cluster.confirming_servers().iter().filter(|it| **it != name).count() >= STRICT_FROM,
+        true => running <= 1 && cluster.is_strict_without(name),
         false => running <= global.synchronous_node_count as usize,
     };
     is_strict && cluster.member(name).is_some() && would_block

@@ -195,21 +195,26 @@ fn the_secrets_of_a_removed_server_are_exposed_unless_it_has_erased_them() {
 }
 
 #[test]
-fn a_server_counts_for_strict_mode_from_its_first_copy_until_its_settings_exclude_it() {
+fn a_server_counts_for_strict_mode_during_its_first_copy_and_until_its_settings_exclude_it() {
     let mut cluster = cluster(&json!({"initialize": "7000000000000000001", "config": {"synchronous_mode": "quorum"}}));
-    for (name, may_confirm, has_present_data, is_strict) in [
-        ("a", true, true, false),
-        ("b", true, true, false),
-        ("c", true, false, false),
+    for name in ["a", "b"] {
+        cluster = with_written(&cluster, next_task(&cluster, &Me { may_confirm: true, has_data: true, ..me(name) }));
+    }
+    let joining = Me { may_confirm: true, has_data: false, ..me("c") };
+    let without_standby = with_written(&cluster, next_task(&cluster, &joining));
+    assert!(!global(&without_standby).synchronous_mode_strict, "commits would wait for the copy");
+    cluster.members[1].data.replication_state = Some("streaming".to_owned());
+    for (name, may_confirm, has_data, is_strict) in [
+        ("c", true, false, true),
         ("c", true, true, true),
         // It is stopped, or copied again.
         ("c", true, false, true),
+        ("b", true, false, true),
         ("c", false, true, false),
-        ("c", true, false, false),
         ("c", true, true, true),
     ] {
-        cluster = with_written(&cluster, next_task(&cluster, &Me { may_confirm, has_present_data, ..me(name) }));
-        assert_eq!(global(&cluster).synchronous_mode_strict, is_strict, "{name} {may_confirm} {has_present_data}");
+        cluster = with_written(&cluster, next_task(&cluster, &Me { may_confirm, has_data, ..me(name) }));
+        assert_eq!(global(&cluster).synchronous_mode_strict, is_strict, "{name} {may_confirm} {has_data}");
     }
     // The removal itself ends the default.
     cluster.members.retain(|member| member.name != "c");
@@ -283,4 +288,33 @@ fn a_change_of_role_continues_from_the_keys_alone() {
     next.members.values_mut().take(2).for_each(|member| member.applied = 2);
     assert_eq!(next_task(&during("c", &json!({"membership": next})), &leader), None);
     assert_eq!(shown(next_task(&during("c", &json!({"membership": next, "members/c": null})), &leader)), "done");
+}
+
+#[test]
+fn the_parameters_of_a_change_that_was_given_up_are_taken_back() {
+    let before = cluster(&json!({}));
+    let parameters = [("work_mem".to_owned(), Some("8MB".to_owned()))].into();
+    let change = PurposeChange { role: Some(MemberRole::Reporting), delay: None, parameters };
+    let wanted = plan_assignment(&before, &global(&before), before.enrolled().unwrap(), "c", &change).unwrap();
+    let operation =
+        Operation { kind: OperationKind::Set(wanted), ..assign(&before, "c", MemberRole::Reporting).unwrap() };
+    let running = Cluster { operation: Some(Arc::new(operation.clone())), ..before };
+    let written = with_written(&running, next_task(&running, &me("a")));
+    let late = Me { waited: step_timeout(&written), ..me("b") };
+    let Some(Task::Record(failed)) = next_task(&written, &late) else { panic!("no timeout") };
+    assert!(failed.error.as_ref().unwrap().contains("gets its former parameters back"));
+    let ended = |state| Operation { state, ..operation.clone() };
+    for (record, member, kept) in [
+        (*failed.clone(), "a", 0),
+        (*failed, "b", 1),
+        (ended(OperationState::Aborted), "a", 0),
+        (ended(OperationState::Done), "a", 1),
+    ] {
+        let over = Cluster { operation: Some(Arc::new(record)), ..written.clone() };
+        // No host has applied the change.
+        let after = with_written(&over, next_task(&over, &me(member)));
+        let entry = &after.enrolled().unwrap().members["c"];
+        assert_eq!((entry.purpose.parameters.len(), entry.is_reporting()), (kept, true), "{member}");
+        assert_eq!(next_task(&after, &me(member)), Some(Task::Run(HostWork::Apply)));
+    }
 }

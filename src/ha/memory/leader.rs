@@ -17,6 +17,9 @@ pub struct RaceMemory {
     /// A read of the DCS has failed since the last one that showed a leader.
     #[serde(default)]
     pub has_missed_reads: bool,
+    /// The cluster has been paused since this member last saw a leader outside maintenance mode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_seen_pause: bool,
 }
 
 /// What keeps this member out of the leader race.

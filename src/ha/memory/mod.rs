@@ -12,7 +12,8 @@ pub use leader::{
 pub use operation::{OperationMemory, ReplayTrial, ServerClaim};
 pub use replication::{Handover, LogicalMemory, RepairMemory, SlotMemory, Stall};
 pub use server::{
-    BootstrapMemory, CallbackMemory, JobMemory, PauseMemory, ScheduledRestart, StartEvent, StartMemory, StopEvent,
+    BootstrapMemory, CallbackMemory, JobMemory, PauseFence, PauseMemory, ScheduledRestart, StartEvent, StartMemory,
+    StopEvent,
 };
 pub use stop::{Archiving, DemoteMode, Demotion, LinkCheck, ProcessEnd};
 

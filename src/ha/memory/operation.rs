@@ -20,6 +20,9 @@ pub struct OperationMemory {
     pub transfer: Option<(u64, Mono)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_trial: Option<ReplayTrial>,
+    /// What the second member of a restore has last reported, and when the member that waits for it first saw that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second: Option<(String, Mono)>,
     /// What the operation does with the local server.
     pub claim: Option<ServerClaim>,
 }

@@ -12,12 +12,24 @@ pub struct RepairMemory {
     /// Why the local standby cannot follow the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_fault: Option<ReplicationFault>,
+    /// Why it is not copied for missing WAL, as last logged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_obstacle: Option<crate::cluster::CopyObstacle>,
     /// The local standby is not streaming although its upstream is ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stall: Option<Stall>,
     /// When replay was last seen waiting for `recovery_min_apply_delay`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_delay_at: Option<Mono>,
+    /// The local timeline and the cluster's, if a delayed standby needs no further redirection between them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirected: Option<(Timeline, Timeline)>,
+    /// The log has said that a repair waits for a paused replay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_told_of_pause: bool,
+    /// When a repair has brought a delayed standby to the present, until its delay has passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delay_ended_at: Option<Mono>,
     /// The cluster's timeline for which the standby was restarted to leave an abandoned one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted_for: Option<Timeline>,
@@ -41,10 +53,6 @@ pub struct RepairMemory {
     /// The restored timeline for which this agent has begun to replace the data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_for: Option<Timeline>,
-    /// The server has run since this agent has started, and since it has last tried pg_rewind after a restore. So no
-    /// interrupted rewind has changed the data directory.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_run: bool,
 }
 
 /// A standby that makes no progress.
@@ -91,6 +99,9 @@ pub struct LogicalMemory {
     /// When the standby that may restart got its turn.
     pub turn_since: Option<Mono>,
     pub handover: Option<Handover>,
+    /// The last slots of first table synchronizations, and when they appeared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub table_syncs: Option<(String, Mono)>,
     /// The slots that were last chosen for `synchronized_standby_slots`.
     pub awaited: Vec<String>,
     /// A position that enough standbys had flushed, and when.

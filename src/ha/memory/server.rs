@@ -1,6 +1,7 @@
 //! The state of jobs, starts and callbacks.
 
 use crate::cluster::{Postmaster, Role, ScheduledRestartData};
+use crate::config::DynamicConfig;
 use crate::ha::{JobId, RequestId};
 use crate::types::{Mono, Wall};
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,28 @@ pub struct PauseMemory {
     /// The server has been down since a cycle of the pause.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_left_stopped: bool,
+    #[serde(rename = "pause_fence", default, skip_serializing_if = "crate::ha::takeover::is_default")]
+    pub fence: PauseFence,
+}
+
+/// Whether maintenance mode may disarm the fence under `strict_failover`. Only `rules::every_cycle::unfenced` sets this.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PauseFence {
+    /// Other members may still rely on the fence.
+    #[default]
+    Kept,
+    /// Nobody relies on it: the server is no primary, or has become one without a lease.
+    Dropped,
+    /// The `timeline` key records this server as unfenced.
+    Recorded,
+}
+
+impl PauseMemory {
+    /// Whether maintenance mode lets the server accept writes after its lease has expired.
+    #[must_use]
+    pub fn drops_fence(&self, global: &DynamicConfig) -> bool {
+        global.pause && !(global.has_strict_failover() && self.fence == PauseFence::Kept)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

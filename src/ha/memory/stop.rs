@@ -95,6 +95,9 @@ pub struct Demotion {
     /// The position of the furthest candidate, while the stopped primary of a switchover waits for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received: Option<UnchangedLsn>,
+    /// When the candidate of a switchover last responded during the stop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub candidate_seen_at: Option<Mono>,
 }
 
 /// The progress of the agent's shutdown.

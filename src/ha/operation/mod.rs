@@ -14,7 +14,9 @@ pub use restore::RestoreRequest;
 use super::membership::{plan_assignment, plan_removal, plan_rotation};
 use super::refusal::{MembershipRefusal, Refusal, SwitchRefusal};
 use crate::cluster::membership::Rotated;
-use crate::cluster::operation::{OperationKind, OperationState, RemovalStep, Upgrade};
+use crate::cluster::operation::{
+    Direction, OperationKind, OperationState, RemovalStep, Upgrade, UpgradeStep, WAITS_FOR_COPY,
+};
 use crate::cluster::purpose::PurposeChange;
 use crate::cluster::{Cluster, Member, Operation};
 use crate::config::DynamicConfig;
@@ -90,6 +92,11 @@ pub fn begin(
     let last = cluster.operation.as_deref();
     let mut earlier_upgrades: Vec<_> = last.iter().flat_map(|last| last.upgrades()).collect();
     earlier_upgrades.drain(..earlier_upgrades.len().saturating_sub(KEPT_UPGRADES));
+    let commit_alone = match requested {
+        OperationRequest::Restore(requested) => requested.commit_alone,
+        OperationRequest::Upgrade { .. } => false,
+        _ => cluster.commits_alone(),
+    };
     Ok(Operation {
         revision: last.and_then(|last| last.revision),
         id,
@@ -102,6 +109,7 @@ pub fn begin(
             .map_or(0, |last| last.restores)
             .saturating_add(matches!(requested, OperationRequest::Restore(_)).into()),
         restored: cluster.restored().cloned(),
+        commit_alone,
         kind,
     })
 }
@@ -165,6 +173,8 @@ pub enum Action {
     Confirm,
     Finish,
     Rollback,
+    /// Also accepted after the operation has ended, because a copy can outlast it.
+    CommitAlone,
 }
 
 /// The record after a request.
@@ -172,12 +182,17 @@ pub enum Action {
 /// # Errors
 /// The reason for a refusal, with its remedy.
 pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, Refusal> {
+    if action == Action::CommitAlone {
+        return commit_alone(cluster.operation.as_deref().ok_or(Refusal::Idle)?.clone());
+    }
     let is_open = |last: &&Operation| {
         let aborts_stranded =
             action == Action::Abort && last.upgrade().is_some_and(|it| upgrade::is_stranded(cluster, it));
         last.is_running() || aborts_stranded
     };
     let mut next = cluster.operation.as_deref().filter(is_open).ok_or(Refusal::Idle)?.clone();
+    // The operator decides again for each replacement of the data.
+    next.commit_alone &= action != Action::Rollback;
     if let Some(restore) = next.restore() {
         return Ok(restore::act(cluster, &next, restore, action)?);
     }
@@ -194,6 +209,24 @@ pub fn act(cluster: &Cluster, action: Action) -> Result<Operation, Refusal> {
         (OperationKind::Switch(switch), Action::Abort) => next.state = switch::abort(cluster, switch)?,
         (OperationKind::Unknown, _) => return Err(Refusal::UnknownKind),
         _ => return Err(Refusal::OtherKind(summary)),
+    }
+    Ok(next)
+}
+
+/// The record with the operator's consent to commits without a standby.
+///
+/// # Errors
+/// The operation does not replace the data of the standbys.
+pub fn commit_alone(operation: Operation) -> Result<Operation, Refusal> {
+    let restores = operation.restore().is_some_and(|restore| operation.is_running() || !restore.can_be_undone());
+    let rolls_back =
+        operation.upgrade().is_some_and(|it| it.step == UpgradeStep::Rollback || it.direction == Direction::RolledBack);
+    if !restores && !rolls_back {
+        return Err(Refusal::KeepsStandbys);
+    }
+    let mut next = Operation { commit_alone: true, ..operation };
+    if let OperationKind::Restore(restore) = &mut next.kind {
+        restore.warnings.retain(|text| text != WAITS_FOR_COPY);
     }
     Ok(next)
 }

@@ -2,9 +2,10 @@
 
 use super::{Action, Situation, is_in_service};
 use crate::cluster::backup::{ArchiveMark, Target};
-use crate::cluster::operation::{OperationKind, OperationState, Restore, RestoreStep, abridged};
-use crate::cluster::{Cluster, Member, Operation, slot_name};
+use crate::cluster::operation::{OperationKind, OperationState, Restore, RestoreStep, Second, abridged};
+use crate::cluster::{Cluster, Member, Operation, PgState, slot_name};
 use crate::config::backup::Policy;
+use crate::config::settings::CrossSite;
 use crate::ha::permanent_slots;
 use crate::ha::refusal::RestoreRefusal;
 use crate::types::Timeline;
@@ -19,6 +20,7 @@ pub struct RestoreRequest {
     pub member: Option<String>,
     pub is_confirmed: bool,
     pub needs_way_back: bool,
+    pub commit_alone: bool,
     /// `None`: no primary is running.
     pub mark: Option<ArchiveMark>,
 }
@@ -41,12 +43,14 @@ pub(super) fn plan(situation: &Situation<'_>, requested: &RestoreRequest) -> Res
     if requested.needs_way_back && requested.mark.as_ref().is_some_and(|mark| !mark.is_archived) {
         return Err(RestoreRefusal::ArchiveBehind);
     }
+    let member = choose_member(cluster, requested.member.as_deref(), None)?;
     Ok(Restore {
         target: requested.target.clone(),
         timeline: requested.timeline,
         backup: requested.backup.clone(),
         repository: requested.repository.clone(),
-        member: choose_member(cluster, requested.member.as_deref(), None)?,
+        second: choose_second(cluster, &member),
+        member,
         step: RestoreStep::Recover,
         serial: 0,
         attempt: 0,
@@ -56,6 +60,8 @@ pub(super) fn plan(situation: &Situation<'_>, requested: &RestoreRequest) -> Res
         marker: requested.mark.as_ref().map(|mark| mark.marker),
         way_back: None,
         plan: None,
+        is_resolved: false,
+        parcel: None,
         prepared: None,
         activity: String::new(),
         warnings: readers(cluster, requested.mark.as_ref()).into_iter().collect(),
@@ -74,6 +80,26 @@ fn choose_member(cluster: &Cluster, wanted: Option<&str>, last: Option<&str>) ->
     let is_allowed = |member: &&Member| !member.data.tags.nofailover() && wanted.is_none_or(|it| member.name == it);
     let best = cluster.members.iter().filter(is_allowed).min_by_key(drawbacks);
     best.map(|member| member.name.to_string()).ok_or(RestoreRefusal::NoMember)
+}
+
+/// A member that can confirm the commits of `first`. The leader's disk is used only if commits would otherwise wait.
+fn choose_second(cluster: &Cluster, first: &str) -> Option<Second> {
+    let (sites, needs_standby) = (cluster.global().0.synchronous_cross_site, cluster.needs_standby());
+    let site = &cluster.member(first)?.data.site;
+    let leads = |member: &Member| cluster.leader_name() == Some(&member.name);
+    let is_allowed = |member: &&Member| {
+        let name = member.name.as_str();
+        let lacks_repository = cluster.backup.as_ref().is_some_and(|state| state.problems.contains_key(name));
+        let may_confirm = member.data.tags.may_confirm() && !member.is_delayed() && !cluster.is_reporting(name);
+        name != first && may_confirm && !lacks_repository && (needs_standby || !leads(member))
+    };
+    let drawbacks = |member: &&Member| {
+        let is_excluded = sites.is_exclusive() && (member.data.site == *site) != (sites == CrossSite::LocalOnly);
+        let is_being_copied = member.data.state == Some(PgState::CreatingReplica);
+        (is_excluded, is_being_copied, leads(member), member.data.tags.nofailover(), !is_in_service(cluster, member))
+    };
+    let best = cluster.members.iter().filter(is_allowed).min_by_key(drawbacks)?;
+    Some(Second::new(best.name.to_string()))
 }
 
 /// Names those who have read WAL that the restore discards.
@@ -111,6 +137,7 @@ pub(super) fn act(
         Action::Rollback => {
             restore.way_back.ok_or(RestoreRefusal::NoWayBack)?;
             (next.member, next.is_rollback) = (choose_member(cluster, None, Some(&restore.member))?, true);
+            next.second = choose_second(cluster, &next.member);
             next.recover_again();
         }
         Action::Finish if can_be_undone => return Err(RestoreRefusal::OtherStep),

@@ -121,3 +121,22 @@ fn among_equal_standbys_one_that_is_up_to_date_is_kept() {
         assert_eq!(begun(&view, &UPGRADE).unwrap().upgrade().unwrap().kept.as_deref(), Some(kept));
     }
 }
+
+#[test]
+fn commits_go_on_alone_only_after_the_data_is_replaced_and_each_rollback_asks_again() {
+    let at = |step, direction, commit_alone| {
+        let mut operation = Operation { commit_alone, ..begun(&three(), &UPGRADE).unwrap() };
+        let OperationKind::Upgrade(upgrade) = &mut operation.kind else { panic!() };
+        (upgrade.step, upgrade.direction) = (step, direction);
+        three().cluster_with(|cluster| cluster.operation = Some(operation.into())).cluster.unwrap()
+    };
+    for (step, direction, expected) in [
+        (UpgradeStep::Wait, Direction::Forward, Err(Refusal::KeepsStandbys)),
+        (UpgradeStep::Rollback, Direction::Forward, Ok(false)),
+        (UpgradeStep::Finish, Direction::RolledBack, Ok(true)),
+    ] {
+        let next = act(&at(step, direction, false), Action::CommitAlone);
+        assert_eq!(next.map(|next| next.commits_alone()), expected, "{step:?}");
+    }
+    assert!(!act(&at(UpgradeStep::Wait, Direction::Forward, true), Action::Rollback).unwrap().commit_alone);
+}

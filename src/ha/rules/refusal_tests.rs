@@ -37,3 +37,18 @@ fn a_manual_failover_in_maintenance_mode_violates_nothing() {
     let trace = run(&next.ended(Job::PreparePromotion { timeline: None, timeout: None }, prepared), &world());
     assert!(matches!(trace.job(), Some(Job::Promote { .. })), "{trace:?}");
 }
+
+#[test]
+fn data_is_neither_rewound_nor_exchanged_without_a_reason() {
+    use super::repair::discard::{self, Reason};
+    use crate::cluster::operation::{RestoreTask, RestoreWork, UpgradeTask, UpgradeWork};
+    let view = view().leader("b");
+    let leader = || Box::new(crate::ha::upstream::to_leader(&view, view.cluster.as_ref().unwrap()).unwrap().1);
+    assert_eq!(attempt(&view, Job::Rewind { upstream: leader() }), Some((vec!["INV-5"], false)));
+    let cycle = &mut Cycle::new(&view);
+    assert!(matches!(discard::start(cycle, "test", Reason::Rewind(leader())), Err(EarlyExit::Refused(_))));
+    let install = RestoreTask { id: "1-0".to_owned(), work: RestoreWork::Install };
+    assert!(matches!(discard::run_restore_task(cycle, install), Err(EarlyExit::Refused(_))));
+    let revert = UpgradeTask { id: "1".to_owned(), from: 17, to: 18, work: UpgradeWork::Revert };
+    assert!(matches!(discard::run_upgrade_task(cycle, revert), Err(EarlyExit::Refused(_))));
+}

@@ -5,6 +5,7 @@
 
 pub mod appearance;
 pub mod names;
+pub mod placeholder;
 pub mod senders;
 mod sites;
 pub mod stalls;
@@ -40,6 +41,9 @@ pub struct SyncMemory {
     /// Since when strict mode has had no synchronous standby, and whether the remedy has been logged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<(Mono, bool)>,
+    /// Since when [`placeholder::doubt`] has had a reason, and whether that has been logged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placeholder_doubt: Option<(Mono, bool)>,
     /// The replay position of a standby that commits wait for, until it connects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<UnchangedLsn>,

@@ -3,12 +3,13 @@
 //! PostgreSQL lets any connection with a listed `application_name` confirm commits. Addresses do not identify a member,
 //! because NAT and proxies change them. A name is in use by a foreign connection if
 //! - slots are used, and a connection of that name does not use the member's slot,
-//! - there are several connections of that name, or
+//! - there are several connections of that name,
+//! - the member's key has shown for a full `ttl` that its server is down, or
 //! - the connection has confirmed WAL that the member's key does not show for a full `ttl`.
 
 use super::NameSet;
 use super::appearance::Changed;
-use crate::cluster::{Cluster, Member, ReplicationConnection, slot_name};
+use crate::cluster::{Cluster, Member, PgState, ReplicationConnection, slot_name};
 use crate::config::DynamicConfig;
 use crate::types::{Lsn, Mono, PgVersion};
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,9 @@ struct Name {
     confirmed: Lsn,
     /// For how long it has not.
     waited: Duration,
+    /// For how long the member's key has shown that its server is down.
+    #[serde(default, skip_serializing_if = "Duration::is_zero")]
+    down_for: Duration,
     /// There were several connections at the last check.
     shared: bool,
     /// One of several connections is left. It is the member's when the member has received WAL beyond this position.
@@ -113,6 +117,7 @@ impl Senders {
                 findings.needs_wal = true;
             }
             state.compare(member.and_then(|member| member.data.xlog_location), &confirming, step);
+            state.note_state(member.and_then(|member| member.data.state), &confirming, step, context.global);
             let wrong_slot = confirming.iter().any(|row| !context.fits_slot(row, name));
             if wrong_slot || state.shared || state.proof.is_some() || state.waited >= context.global.regular_ttl() {
                 self.foreign.insert(name);
@@ -138,6 +143,24 @@ impl Name {
             self.waited = Duration::ZERO;
         } else {
             self.waited += step;
+        }
+    }
+
+    /// A server that is down reports no position and has no connection. After its start, it has to show what was
+    /// confirmed in its name.
+    fn note_state(
+        &mut self,
+        state: Option<PgState>,
+        rows: &[&ReplicationConnection],
+        step: Duration,
+        global: &DynamicConfig,
+    ) {
+        let is_down =
+            matches!(state, Some(PgState::Stopped | PgState::Crashed | PgState::StartFailed | PgState::RestartFailed));
+        self.down_for = if is_down { self.down_for + step } else { Duration::ZERO };
+        if self.down_for >= global.ttl {
+            self.confirmed = rows.iter().filter_map(|row| row.flush_lsn).max().unwrap_or_default();
+            self.waited = self.waited.max(global.regular_ttl());
         }
     }
 }

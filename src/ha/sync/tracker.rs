@@ -175,7 +175,8 @@ impl Tracker {
         let mut ordered: Vec<_> = standbys.iter().filter(near).collect();
         ordered.sort_by_key(|standby| (is_overtaken(standby), standby.nofailover));
         let mut ordered = wanted.sites.arrange(ordered, |standby| standby.site);
-        ordered.sort_by_key(|standby| is_overtaken(standby));
+        // A preferred site must not leave the cluster without a successor.
+        ordered.sort_by_key(|standby| (is_overtaken(standby), standby.nofailover));
         let mut others = 0;
         for standby in ordered {
             let is_other = !wanted.sites.prefers(standby.site);

@@ -45,8 +45,10 @@ pub(in crate::ha) struct World {
     pub(in crate::ha) other_record: Option<Operation>,
     pub(in crate::ha) write_operation: Option<Outcome>,
     pub(in crate::ha) write_config: Option<Outcome>,
-    /// The server of the former leader accepts writes.
+    /// The servers that are probed accept writes.
     pub(in crate::ha) writable: bool,
+    /// They run as standbys. By default they do not respond.
+    pub(in crate::ha) in_recovery: bool,
     pub(in crate::ha) probe_times_out: bool,
     /// The members that do not accept a connection at once.
     pub(in crate::ha) connections: std::collections::BTreeMap<&'static str, Outcome>,
@@ -215,7 +217,8 @@ impl World {
             },
             Command::RunTask(_) => Outcome::Task(self.task.clone().unwrap_or(operation::TaskState::Running)),
             Command::ProbeServer(_) if self.probe_times_out => Outcome::Unknown("timed out".to_owned()),
-            Command::ProbeServer(_) => Outcome::Writable(self.writable),
+            Command::ProbeServer(_) if self.writable || self.in_recovery => Outcome::Writable(self.writable),
+            Command::ProbeServer(_) => Outcome::Unreachable("no".to_owned()),
             Command::AwaitConnection(to) => self.connections.get(to.name.as_str()).cloned().unwrap_or(Outcome::Ok),
             Command::DeleteSync(_) => self.write_sync.clone().unwrap_or(Outcome::Ok),
             Command::SetSyncNames(names) => self.set_names.clone().unwrap_or_else(|| self.listed(view, names)),

@@ -38,8 +38,9 @@ pub(crate) fn view() -> View {
         no_initdb_for: None,
         dynamic_config: Arc::new([("ttl".to_owned(), 30.into())].into_iter().collect()),
         replica_method_without_leader: false,
-        has_replica_scripts: false,
+        lacks_basebackup: false,
         is_delayed: false,
+        delay: Duration::ZERO,
         has_pre_promote: false,
         has_restore_command: false,
         store: "etcd3".to_owned(),
@@ -47,6 +48,7 @@ pub(crate) fn view() -> View {
         site: None,
         raft_address: None,
         reserves_timelines: None,
+        records_unfenced: None,
         ends_container: false,
         removal_command: String::new(),
     };
@@ -296,9 +298,13 @@ impl View {
         let ports = Ports { postgres: Some(5432), ..Ports::default() };
         let host = |name: &str| (name.to_owned(), Enrolled { address: name.to_owned(), ports, ..Enrolled::default() });
         let members = ["a", "b", "c"].map(host).into();
-        self.cluster_with(|c| {
+        self.strict_failover().cluster_with(|c| {
             c.membership = Some(Arc::new(Membership { id: "x".into(), members, ..Membership::default() }))
         })
+    }
+
+    pub(in crate::ha) fn strict_failover(self) -> Self {
+        self.change(|v| v.global.strict_failover = Some(true))
     }
 
     pub(in crate::ha) fn without_dcs(mut self) -> Self {

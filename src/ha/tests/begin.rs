@@ -195,6 +195,24 @@ fn a_complete_bootstrap_is_not_given_up() {
 }
 
 #[test]
+fn a_leader_from_a_backup_proves_nothing_about_the_members_with_other_data() {
+    let recorded = |timeline| {
+        let view =
+            view().primary().cluster_with(|c| *c = Cluster { initialize: Some(String::new()), ..Cluster::default() });
+        let view = view.change(|v| {
+            (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true);
+            v.status.as_mut().unwrap().timeline = timeline;
+            v.server.facts.control.as_mut().unwrap().timeline = timeline;
+        });
+        let trace = run(&view, &world());
+        let mut before_lock = trace.asked.iter().take_while(|it| !matches!(it, Command::AcquireLeader));
+        before_lock.find_map(|it| if let Command::WriteTimeline(key) = it { key.unverified_until } else { None })
+    };
+    let timelines = [1, 3].map(crate::types::Timeline);
+    assert_eq!(timelines.map(|it| recorded(it).map(|limit| limit.0.0)), [None, Some(3)]);
+}
+
+#[test]
 fn a_new_cluster_gives_way_to_data_that_came_meanwhile() {
     let view = view().primary().cluster_with(|c| c.initialize = Some("1234567890".to_owned()));
     let view = view.change(|v| (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true));

@@ -256,6 +256,32 @@ fn the_end_of_a_replica() {
 }
 
 #[test]
+fn a_leader_without_a_successor_keeps_the_lock_for_the_copy_of_its_last_wal() {
+    use crate::cluster::backup::{Backup, BackupState, Catalog};
+    let began = after(&ending(leading()), &world());
+    let end = |world: World, seconds: u64, change: fn(&mut BackupState, Lsn)| {
+        let view = leading().down(ControlState::ShutDown).change(|v| v.server.state_since = v.now - secs(seconds));
+        let catalog = Some(Catalog { backups: vec![Backup::default()], ..Catalog::default() });
+        let mut own = BackupState { catalog, ready: ["a".to_owned()].into(), ..BackupState::default() };
+        change(&mut own, view.server.facts.control.as_ref().unwrap().checkpoint_lsn);
+        let data = serde_json::json!({"backup": {"repo": "/r", "repositories": {"far": {"repo": "/far"}}}});
+        let view = view.cluster_with(|c| {
+            let data = data.as_object().cloned().unwrap().into();
+            c.config = Some(crate::cluster::ClusterConfig { data, revision: Default::default() });
+            c.backup = Some(BackupState::default().changed(Some("far"), |it| *it = own.clone()).into());
+        });
+        let trace = run(&over(ending(view), began.clone(), stopped()), &world);
+        assert_eq!(trace.release().is_some(), trace.finish.exit.is_some());
+        (trace.release().is_some(), trace.logged("repository far may lack"))
+    };
+    assert_eq!(end(world(), 14, |_, _| ()), (false, false));
+    assert_eq!(end(world(), 0, |it, checkpoint| it.copied_for_stop = Some(checkpoint)), (true, false));
+    assert_eq!(end(world().peer(peer("b", 100_000)), 0, |_, _| ()), (true, false), "the successor copies");
+    assert_eq!(end(world(), 15, |_, _| ()), (true, true));
+    assert_eq!(end(world(), 0, |it, _| it.ready.clear()), (true, true), "the repository is down");
+}
+
+#[test]
 fn the_end_of_a_leader() {
     let began = after(&ending(leading()), &world());
     let phase = JobPhase::ShutDown { checkpoint: Lsn(1100), release: Lsn(1050) };

@@ -1,7 +1,7 @@
 //! A replication connection counts for a member only if it is that member's.
 
 use super::sync::{key, leading, listed, steps, streams};
-use crate::cluster::{ReplicationConnection, ReplicationFault, SyncNames};
+use crate::cluster::{PgState, ReplicationConnection, ReplicationFault, SyncNames};
 use crate::config::settings::SynchronousMode;
 use crate::ha::testing::*;
 use crate::ha::{Command, View};
@@ -69,6 +69,20 @@ fn a_member_leaves_the_key_while_its_name_is_in_foreign_use() {
             assert!(!step(&mut view).logged(WARNING), "{mode:?}: {what}: it is logged once");
         }
     }
+}
+
+#[test]
+fn a_connection_in_the_name_of_a_stopped_member_is_foreign_after_ttl() {
+    let stopped =
+        |view: View| view.member_with("b", |m| (m.data.state, m.data.xlog_location) = (Some(PgState::Stopped), None));
+    let mut view = stopped(healthy(SynchronousMode::Quorum));
+    let verdicts = [(); 5].map(|()| is_foreign(&step(&mut view)));
+    assert!(!verdicts[1] && verdicts[4], "{verdicts:?}");
+    // A key that is out of date for a moment, as in a restart.
+    let mut view = stopped(healthy(SynchronousMode::Quorum));
+    step(&mut view);
+    view.cluster = healthy(SynchronousMode::Quorum).cluster;
+    assert_eq!([(); 5].map(|()| is_foreign(&step(&mut view))), [false; 5]);
 }
 
 #[test]

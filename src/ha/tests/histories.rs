@@ -97,6 +97,24 @@ fn a_promotion_reserves_a_number_that_no_member_has_used() {
 }
 
 #[test]
+fn a_promotion_is_announced_to_the_python_standbys_that_wait_for_it() {
+    for (version, is_ours, tagged, is_woken) in [
+        ("5.0.0", false, "{}", true),
+        ("5.0.0", false, r#"{"replicatefrom": "gone"}"#, true),
+        ("5.0.0", false, r#"{"nostream": true}"#, false),
+        ("5.0.0", true, "{}", false),
+        ("4.1.6", false, "{}", false),
+    ] {
+        let view = cluster().member_with("b", |m| {
+            (m.data.version, m.data.reserves_timelines) = (Some(version.to_owned()), is_ours.then_some(true));
+            m.data.tags = tags(serde_json::from_str(tagged).unwrap());
+        });
+        let trace = does(view, world(), WON, Some(JobKind::Promote));
+        assert_eq!(trace.all().any(|it| matches!(it, Command::AnnounceLeader(_))), is_woken, "{version} {tagged}");
+    }
+}
+
+#[test]
 fn a_promotion_waits_for_its_reservation_for_one_ttl() {
     let refused = || world().change(|w| w.write_timeline = Some(Outcome::Unknown("late".to_owned())));
     let first = run(&cluster().leader("a"), &refused());

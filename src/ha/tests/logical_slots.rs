@@ -297,3 +297,41 @@ fn a_new_primary_makes_its_copy_a_failover_slot() {
         assert!(leader.plan().enable_failover.is_empty());
     }
 }
+
+#[test]
+fn a_switchover_waits_for_the_first_synchronization_of_a_table() {
+    let stops = |run: &mut Run, seconds| run.after(seconds).finish.memory.demotion.is_some();
+    let synchronizing = |leader, candidate| {
+        let mut run = Run(Run::leader().0.failover(leader, candidate));
+        run.copies(Ready, Ready).server().replication.clear();
+        run.server().table_sync_slots = vec!["pg_1_sync_2_3".into()];
+        run
+    };
+    let mut leader = synchronizing(Some("a"), Some("c"));
+    assert!(!stops(&mut leader, 0) && !stops(&mut leader, 89));
+    let mut late = Run(leader.0.clone());
+    assert!(late.after(1).logged("pg_1_sync_2_3") && late.0.memory.switchover == Some(SwitchoverState::LacksSlots));
+    assert!(late.0.memory.demotion.is_none());
+    leader.server().table_sync_slots.clear();
+    assert!(stops(&mut leader, 0));
+    let mut between_tables = synchronizing(Some("a"), Some("c"));
+    assert!(!stops(&mut between_tables, 0));
+    between_tables.server().table_sync_slots.clear();
+    assert!(!stops(&mut between_tables, 1) && stops(&mut between_tables, 20));
+    assert!(!stops(&mut synchronizing(Some("a"), None), 0));
+    assert!(stops(&mut synchronizing(None, Some("c")), 0), "a manual failover");
+}
+
+#[test]
+fn only_the_leader_in_a_synchronous_mode_makes_subscriptions_durable() {
+    for (is_set, mode, expected) in [
+        (true, SynchronousMode::Quorum, true),
+        (true, SynchronousMode::Off, false),
+        (false, SynchronousMode::On, false),
+    ] {
+        let mut leader = Run::leader();
+        (leader.0.global.durable_subscriptions, leader.0.global.synchronous_mode) = (is_set, mode);
+        assert_eq!(plan_of(&leader.0).durable_subscriptions, expected);
+        assert!(!plan_of(&leader.as_standby()).durable_subscriptions);
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::sync::key;
 use crate::cluster::ReplicationFault::{Diverged, MissingWal};
-use crate::cluster::{PgState, ReplicationFault, Role};
+use crate::cluster::{CopyObstacle, PgState, ReplicationFault, Role};
 use crate::ha::invariant::{Invariant, check_round};
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobKind, JobResult, Round, View};
@@ -150,11 +150,34 @@ fn the_old_data_is_deleted_first_only_without_room_and_beside_another_copy() {
         ("another one goes first", lacking(backed_up(), "0"), None),
         ("another one is stopping for it", with(backed_up(), "c", PgState::Stopping, Some(MissingWal)), None),
         ("another one is being copied", with(backed_up(), "c", PgState::CreatingReplica, None), None),
-        ("a script", lacking(allowed(), "a").change(|v| v.me.has_replica_scripts = true), None),
+        ("a script", lacking(allowed(), "a").change(|v| v.me.lacks_basebackup = true), None),
     ] {
         let trace = run(&later(view, &gone, 30), &gone);
         let how = trace.job().map(|job| if matches!(job, Job::CopyBeside { .. }) { "beside" } else { "first" });
         assert_eq!(how, expected, "{what}");
+    }
+}
+
+#[test]
+fn of_two_standbys_without_room_the_one_with_less_wal_deletes_first() {
+    let lacking = |view: View, name, lsn| {
+        view.member(name, lsn).member_with(name, |m| m.data.replication_fault = Some(MissingWal))
+    };
+    for (other, published, reported, expected) in [
+        ("0", 2000, Some(2000), None),
+        ("c", 1000, Some(1000), None),
+        ("c", 900, Some(900), Some(CopyObstacle::OtherGoesFirst)),
+        ("0", 1000, Some(1000), Some(CopyObstacle::OtherGoesFirst)),
+        ("c", 2000, None, Some(CopyObstacle::NoRoom)),
+        ("c", 2000, Some(900), Some(CopyObstacle::NoRoom)),
+    ] {
+        let view = lacking(lacking(allowed(), "a", 1000), other, published);
+        let view = view.change(|v| v.memory.repair.lacked_room_at = Some(v.now));
+        let world = responses(&[("b", true)]).change(|w| w.peers.extend(reported.map(|lsn| peer(other, lsn))));
+        let trace = run(&later(view, &world, 30), &world);
+        let found = (trace.member_key().unwrap().copy_obstacle, trace.job().is_some());
+        assert_eq!(found, (expected, expected.is_none()), "{other} at {published}, {reported:?}");
+        assert!(!trace.logged("remove_data_directory_on_missing_wal"));
     }
 }
 

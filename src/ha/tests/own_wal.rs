@@ -86,3 +86,23 @@ fn a_diverged_member_that_finds_the_lock_is_not_promoted() {
     assert!(run(&holder(800), &world()).logged("Releasing the leader key: this member is diverged"));
     does(holder(0), world(), PROMOTED, Some(JobKind::Promote));
 }
+
+#[test]
+fn a_switchover_in_a_pause_checks_the_wal_and_can_be_taken_back() {
+    let view = || {
+        behind(cluster())
+            .paused()
+            .failover(Some("b"), Some("a"))
+            .cluster_with(|c| c.status.optime = Some(Lsn(CONFIRMED)))
+    };
+    let first = run(&view(), &wal_until(Some(1000)));
+    assert_eq!((reads(&first), first.job()), (vec![SEGMENT], None));
+    let failed = run(&after(view(), &first, 10), &wal_until(Some(1000)));
+    assert!(failed.job().is_none() && failed.release().is_some(), "{:#?}", failed.finish.log);
+    let withdraws = |it: &Command| matches!(it, Command::WriteFailover { leader: Some(_), candidate: None, .. });
+    assert!(failed.all().any(withdraws));
+    let former = |candidate| cluster().paused().failover(Some("a"), candidate);
+    assert!(run(&former(None), &wal_until(None)).asked.contains(&Command::AcquireLeader));
+    let healthy = world().peer(peer("c", 1000));
+    assert!(!run(&former(Some("c")), &healthy).asked.contains(&Command::AcquireLeader));
+}

@@ -81,8 +81,17 @@ fn topics() -> Vec<Vec<Change>> {
                 let stop = Some(JobId(40));
                 let role = Role::Primary;
                 let archiving = Archiving::Due;
-                v.memory.demotion =
-                    Some(Demotion { mode, stop, stopped: None, role, archiving, released, wait_until, received: None });
+                v.memory.demotion = Some(Demotion {
+                    mode,
+                    stop,
+                    stopped: None,
+                    role,
+                    archiving,
+                    released,
+                    wait_until,
+                    received: None,
+                    candidate_seen_at: None,
+                });
             })
         })
     };

@@ -339,17 +339,15 @@ fn a_failover_key_decides_who_may_race() {
     assert_eq!(trace.finish.memory.rewind, crate::ha::rewind::RewindState::Check);
 }
 
+fn changes_request(trace: &Trace) -> bool {
+    trace.all().any(|command| matches!(command, Command::WriteFailover { .. }))
+}
+
 #[test]
 fn in_pause_only_a_named_candidate_takes_over() {
     let key = |leader, candidate| cluster().paused().failover(leader, candidate);
     let trace = does(key(Some("b"), Some("a")), world(), &format!("PAUSE: {WON}"), Some(JobKind::Promote));
-    assert!(trace.finish.commands.contains(&Command::WriteFailover {
-        leader: None,
-        candidate: Some("a".to_owned()),
-        site: None,
-        scheduled_at: None,
-        expect: Some(Revision(3))
-    }));
+    assert!(!changes_request(&trace), "it stays until the promotion has ended");
     let alone = "PAUSE: no action. I am (a)";
     logs(key(Some("b"), None), world(), alone);
     logs(key(Some("b"), Some("c")), world(), alone);
@@ -357,6 +355,14 @@ fn in_pause_only_a_named_candidate_takes_over() {
     // the candidate is missing and this member is the primary: the key is cleared
     let trace = logs(key(Some("b"), Some("gone")).primary(), world(), "PAUSE: acquired session lock as a leader");
     assert!(trace.logged("removing failover key because failover candidate is not running"));
+}
+
+#[test]
+fn a_switchover_in_pause_is_taken_back_if_pre_promote_fails() {
+    let view = cluster().leader("a").paused().failover(Some("b"), Some("a"));
+    let trace = run(&view.change(|v| v.memory.promotion.pre_promote_failed = true), &world());
+    let withdraws = |it: &Command| matches!(it, Command::WriteFailover { leader: Some(_), candidate: None, .. });
+    assert!(trace.job().is_none() && trace.release().is_some() && trace.all().any(withdraws));
 }
 
 #[test]
@@ -369,17 +375,10 @@ fn a_request_for_later_keeps_its_time_in_pause() {
     };
     let view = later(cluster().primary().paused().failover(Some("a"), Some("b")));
     let trace = logs(view, world(), "PAUSE: acquired session lock as a leader");
-    assert!(trace.finish.commands.contains(&Command::WriteFailover {
-        leader: None,
-        candidate: Some("b".to_owned()),
-        site: None,
-        scheduled_at: Some("2026-05-01T14:00+02".to_owned()),
-        expect: Some(Revision(3))
-    }));
-    // the remaining request also waits
+    assert!(!changes_request(&trace));
     let leading = later(self::view().primary().leader("a").member("b", 1000).paused().failover(None, Some("b")));
     let trace = logs(leading, world().peer(peer("b", 1000)), "PAUSE: no action. I am (a), the leader with the lock");
-    assert!(!trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })));
+    assert!(!changes_request(&trace));
 }
 
 #[test]

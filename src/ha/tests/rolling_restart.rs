@@ -32,6 +32,7 @@ fn a_new_leader_with_a_lowered_limit_restarts_in_place_before_all_standbys() {
         error: None,
         earlier_upgrades: Vec::new(),
         restores: 0,
+        commit_alone: false,
         restored: None,
         kind: OperationKind::Restart(planned_by_b),
     };

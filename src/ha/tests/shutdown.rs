@@ -73,7 +73,7 @@ const ROWS: &[Row] = &[
     },
     Row {
         name: "stalled logical client",
-        limit: 30,
+        limit: 60,
         step: EndSender(0),
         facts: |time| with_sender(Some(1 << 30), |it| it.stalled = time),
         look_alikes: &[
@@ -86,11 +86,13 @@ const ROWS: &[Row] = &[
         name: "other client in a service stop",
         limit: 20,
         step: EndSender(0),
-        facts: |_| service_stop(Some(1 << 30)),
+        facts: |_| service_stop(None),
         look_alikes: &[
             |it| it.senders[0].is_dispensable = false,
             // A physical client that keeps up.
-            |it| it.senders[0].sender.logical_backlog = None,
+            |it| it.senders[0].is_blocked = false,
+            // A logical client that makes progress, and whose slot has no copy.
+            |it| it.senders[0].sender.logical_backlog = Some(1 << 30),
             |it| it.is_shut_down = true,
             |it| it.service_timeout = None,
             |it| it.is_checkpointer_busy = true,
@@ -224,6 +226,13 @@ fn limits_that_depend_on_the_backlog_or_on_the_timeout() {
         let mut facts = StopFacts { service_timeout, client_timeout, ..service_stop(None) };
         facts.senders[0].is_permanent = is_permanent;
         assert_eq!(seconds(&facts), Some(limit));
+    }
+    for (configured, is_permanent, limit) in [(None, false, None), (Some(40), false, Some(40)), (None, true, Some(20))]
+    {
+        let mut facts =
+            StopFacts { client_timeout: configured.map(Duration::from_secs), ..service_stop(Some(1 << 30)) };
+        facts.senders[0].is_permanent = is_permanent;
+        assert_eq!(seconds(&facts), limit);
     }
     for (stalled, limit) in [(89, None), (90, Some(0))] {
         let facts = with_sender(Some(0), |it| it.stalled = Duration::from_secs(stalled));

@@ -102,6 +102,75 @@ fn synchronous_standbys_are_chosen_by_site() {
     }
 }
 
+#[test]
+fn a_standby_that_may_take_over_comes_before_a_preferred_site() {
+    for (sites, tagged, list) in
+        [(PreferRemote, "c", "b"), (Balanced, "c", "b"), (PreferLocal, "b", "c"), (RemoteOnly, "c", "c")]
+    {
+        for (mode, list) in [(On, list.to_owned()), (Quorum, format!("ANY 1 ({list})"))] {
+            let view = streams(placed(leading(mode), "a b c"), &[("b", "async", 1000), ("c", "async", 1000)])
+                .member_with(tagged, |m| m.data.tags = tags(json!({"nofailover": true})))
+                .change(|v| v.global.synchronous_cross_site = sites);
+            assert!(steps(&run(&view, &world())).contains(&format!("list {list}")), "{sites:?} {mode:?}");
+        }
+    }
+}
+
+/// `c` runs Python Patroni, and would win here. It leaves the lock to `b`, which has more WAL or is in the leader's site.
+#[test]
+fn no_member_waits_for_ever_for_one_that_ranks_by_other_rules() {
+    let full = |lsn| PeerStatus { disk_full: true, ..response("b", lsn) };
+    let eager = |name| PeerStatus { tags: tags(json!({"failover_priority": 9})), ..response(name, 1000) };
+    let tagged = PeerStatus { tags: tags(json!({"nofailover": true})), ..response("b", 1001) };
+    let at = |name| response(name, 1000);
+    for (what, responses, to, after) in [
+        ("the requested site is behind", vec![response("b", 1001), at("c")], Some("west"), Some(2)),
+        ("the requested site is not", vec![at("b"), at("c")], Some("west"), Some(30)),
+        ("a full disk in the leader's site", vec![full(1000), eager("c")], None, Some(30)),
+        ("a full disk with more WAL", vec![full(1001), at("c")], None, Some(2)),
+        ("less WAL", vec![full(999), at("c")], None, None),
+        ("a lower priority and no better site", vec![at("b"), eager("c")], Some("west"), None),
+        ("not eligible", vec![tagged, at("c")], Some("west"), None),
+    ] {
+        for is_python in [true, false] {
+            let view = placed(view(), "a b c")
+                .cluster_with(|c| c.status.current_site = site("a"))
+                .member_with("b", |m| m.data.reserves_timelines = Some(true))
+                .member_with("c", |m| m.data.reserves_timelines = (!is_python).then_some(true));
+            let (cluster, global) = (view.cluster.as_ref().unwrap(), &view.global);
+            let request = to.map(|site| Request { leader: Some("a"), candidate: None, site: Some(site) });
+            let wins = |seconds: &u64| {
+                let occasion = Occasion::Vacancy { former_leader: Some("a"), elapsed: secs(*seconds) };
+                let result = elect(&Election { cluster, global, responses: &responses, request, occasion });
+                assert!(result.winners().contains(&"c".to_owned()), "{what}");
+                result.candidate("b").is_some_and(|b| b.replaces_python) && result.winners().contains(&"b".to_owned())
+            };
+            assert_eq!((0..60).find(wins), after.filter(|_| is_python), "{what}");
+        }
+    }
+}
+
+#[test]
+fn a_member_with_a_full_disk_holds_the_lock_only_until_a_python_member_has_its_wal() {
+    use crate::ha::takeover::{Origin, Takeover};
+    for (lsn, held_for, is_released) in [(900, 0, false), (1000, 0, true), (900, 30, true)] {
+        let view = view().leader("a").member("b", lsn).change(|v| {
+            let takeover = Takeover::new(v.now - secs(held_for), Origin::Elected, None, Vec::new());
+            v.memory.takeover = Some(Takeover { replaces_python: true, ..takeover }.into());
+            v.server.facts.disk_full = true;
+        });
+        let view = view.member_with("a", |m| m.data.reserves_timelines = Some(true));
+        let view = view.member_with("b", |m| m.data.reserves_timelines = None);
+        // A delayed standby would never catch up.
+        let view = view.member("c", 1).member_with("c", |m| {
+            (m.data.reserves_timelines, m.data.tags) = (None, tags(json!({"nofailover": true})));
+        });
+        // Only an election shows that `b` can take over.
+        let trace = run(&view, &world().peer(PeerStatus::unreachable("b")));
+        assert_eq!((trace.release().is_some(), trace.job()), (is_released, None), "{lsn} after {held_for} s");
+    }
+}
+
 fn strictly_remote(view: View, mode: &str) -> View {
     let dynamic =
         json!({"synchronous_mode": mode, "synchronous_mode_strict": true, "synchronous_cross_site": "Remote_Only"});

@@ -95,9 +95,31 @@ fn others_follow_the_standby_leader_and_the_remote_archive() {
 
 #[test]
 fn in_pause_without_a_leader_the_upstream_stays() {
-    let trace = logs(standby().paused(), world(), "PAUSE: no action. I am (a)");
-    assert_eq!(wanted(&trace), None);
+    let follows_another = World { recovery: Some((true, false)), ..world() };
+    let trace = logs(standby().paused(), follows_another, "PAUSE: no action. I am (a)");
     assert!(!trace.all().any(|c| matches!(c, Command::ReloadRecovery { .. })));
+    // The member that follows the remote server takes its lock back.
+    let won = world().change(|w| w.reload = standby().paused().leader("a").cluster.ok());
+    let trace =
+        logs(standby().paused(), won.clone(), "PAUSE: promoted self to a standby leader by acquiring session lock");
+    assert_eq!((trace.member_key().unwrap().role, trace.job()), (Some(Role::StandbyLeader), None));
+    // A restarted agent knows it by its WAL receiver.
+    for (port, is_remote) in [(5433, true), (5432, false)] {
+        let adopted = standby().paused().change(|v| {
+            let conninfo = Some(format!("user=a host=far,farther port={port} sslmode=prefer"));
+            let status = "streaming".to_owned();
+            v.status.as_mut().unwrap().receiver = Some(crate::cluster::WalReceiver {
+                status,
+                timeline: crate::types::Timeline(1),
+                slot_name: None,
+                conninfo,
+                latest_end_lsn: None,
+            });
+        });
+        let trace = run(&adopted, &World { recovery: Some((true, false)), ..won.clone() });
+        assert_eq!(trace.sentence().contains("acquiring session lock"), is_remote);
+    }
+    logs(standby().paused().failover(None, Some("b")), won, "PAUSE: no action. I am (a)");
     // The leader of a paused standby cluster is not a primary, and keeps the lock.
     let trace = logs(leading().paused(), world(), &format!("PAUSE: {LEADS}"));
     assert_eq!(trace.release(), None);
@@ -210,6 +232,10 @@ fn a_promotion_of_the_remote_server_is_noticed_by_its_history_file() {
     let trace =
         logs(rewinds(leading()), point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default())), LEADS);
     assert!(!trace.asked.iter().any(|c| matches!(c, Command::QueryLeader(_))));
+    // The remote cluster has skipped the next number.
+    let skipped = rewinds(leading()).change(|v| v.server.facts.newest_timeline = Some(Timeline(3)));
+    let w = point(true, 3, &[(1, 900)]).change(|w| w.history = Some(History::default()));
+    does(skipped, w, "running pg_rewind from remote_member", Some(JobKind::Rewind));
     // A new timeline of the leader has the same effect on its replicas.
     let grown = rewinds(following().member_with("b", |m| m.data.timeline = Some(Timeline(2))));
     let w = point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default()));

@@ -52,7 +52,31 @@ fn a_voter_stays_in_the_key_until_another_has_its_commits() {
     for (lsn, wanted) in [(900, &["list ANY 1 (c)"][..]), (1000, &["list ANY 1 (c)", "key a 0 c"])] {
         let c = ("c", "quorum", lsn);
         let view = listed(streams(key(leading(Quorum), "a", 1, &["b", "c"]), &[c]), "ANY 1 (b,c)");
-        assert_eq!(steps(&run(&strict(view), &become_sync(&[c]))), wanted);
+        // Python Patroni cannot use a key that requires as many votes as it has voters.
+        for view in [strict(view.clone()), view] {
+            assert_eq!(steps(&run(&view, &become_sync(&[c]))), wanted);
+        }
+    }
+}
+
+#[test]
+fn the_failsafe_key_keeps_a_standby_while_commits_wait_for_it() {
+    let map = ["a", "b", "c"].map(|name| (name.to_owned(), format!("http://{name}:8008/patroni")));
+    let leader = |rows: &[(&str, &str, u64)]| {
+        let view = listed(streams(key(leading(Quorum), "a", 0, &["b"]), rows), "ANY 1 (b,c)");
+        view.change(|v| v.global.failsafe_mode = true).cluster_with(|c| {
+            c.members.retain(|member| member.name == "a" || rows.iter().any(|row| member.name == row.0));
+            c.failsafe = Some(map.clone().into());
+        })
+    };
+    for (view, expected) in [
+        (strict(leader(&[])), &["a", "b"][..]),
+        (leader(&[]), &["a"]),
+        (strict(leader(&[("c", "quorum", 1000)])), &["a", "c"]),
+    ] {
+        let commands = run(&view, &world()).finish.commands;
+        let key = commands.iter().find_map(|it| if let Command::WriteFailsafe(key) = it { Some(key) } else { None });
+        assert_eq!(Vec::from_iter(key.unwrap().keys()), expected);
     }
 }
 

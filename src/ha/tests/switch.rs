@@ -37,6 +37,7 @@ fn record(side: Side, step: SwitchStep) -> Operation {
         error: None,
         earlier_upgrades: Vec::new(),
         restores: 0,
+        commit_alone: false,
         restored: None,
         kind: OperationKind::Switch(Box::new(switch)),
     }

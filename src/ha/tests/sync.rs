@@ -246,7 +246,7 @@ fn quorum_takes_the_steps_of_the_resolver() {
             "one is gone, and no other standby has what it confirmed",
             listed(streams(key(leading(Quorum), "a", 1, &["b", "c"]), &[("c", "quorum", 900)]), "ANY 1 (b,c)"),
             become_sync(&[("c", "quorum", 900)]),
-            &["list ANY 1 (c)", "key a 1 c"],
+            &["list ANY 1 (c)"],
         ),
         (
             "one is gone, and the other has all",

@@ -46,6 +46,7 @@ pub(super) fn at(step: UpgradeStep, me: &str, progress: [MemberProgress; 3]) -> 
         error: None,
         earlier_upgrades: Vec::new(),
         restores: 0,
+        commit_alone: false,
         restored: None,
         kind: OperationKind::Upgrade(Box::new(upgrade)),
     };
@@ -297,6 +298,7 @@ fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
             released: false,
             wait_until: None,
             received: None,
+            candidate_seen_at: None,
         });
     });
     let trace = run(&demoting, &world());

@@ -36,8 +36,8 @@ pub(super) fn ancestors(history: &str) -> Vec<(Timeline, Lsn)> {
     lines
 }
 
-/// The size with which each backup's position lies in its first segment.
-pub(super) fn segment_size(backups: &[(Backup, String)]) -> u64 {
+/// For backups that do not record it: the size with which each one's position lies in its first segment.
+pub(super) fn infer_segment_size(backups: &[(Backup, String)]) -> u64 {
     const DEFAULT_SIZE: u64 = 16 << 20;
     let fits =
         |size: &u64| backups.iter().all(|(it, name)| segment_name(it.timeline, it.start_lsn.0 / size, *size) == *name);
@@ -117,7 +117,21 @@ impl Archive {
         lacking
     }
 
-    /// The backups that can be restored on this history, and their windows without the time of the end.
+    /// The last segment before the first hole in both archives together, unless that hole is before `from`.
+    pub fn before_hole(&self, other: &Self, from: Segment) -> Option<Segment> {
+        let mut runs: Vec<_> = self.runs.iter().chain(&other.runs).collect();
+        runs.sort_by_key(|(timeline, run)| (*timeline, run.start));
+        let mut last: Option<Segment> = None;
+        for (timeline, run) in runs {
+            if let Some(last) = last.filter(|last| run.start > last.1 + 1 && *last >= from) {
+                return Some(last);
+            }
+            last = last.max(Some((*timeline, run.end.saturating_sub(1))));
+        }
+        None
+    }
+
+    /// The backups that can be restored on this history, and their windows. Each ends at the time of its last backup.
     pub fn windows(&self, mut backups: Vec<Backup>) -> (Vec<Backup>, Vec<Window>) {
         let (runs, mut windows) = (self.own_runs(), Vec::<Window>::new());
         backups.sort_by_key(|backup| backup.stop_lsn);
@@ -132,6 +146,7 @@ impl Archive {
                 let from = backup.ended_at;
                 windows.push(Window { from, to: from, from_lsn: backup.stop_lsn, to_lsn, missing });
             }
+            windows.last_mut().filter(|_| is_usable).into_iter().for_each(|it| it.to = it.to.max(backup.ended_at));
             is_usable
         });
         (backups, windows)
@@ -189,6 +204,18 @@ mod tests {
     }
 
     #[test]
+    fn a_hole_is_where_neither_archive_has_a_segment() {
+        let archive = |all: &[(u32, Range<u64>)]| Archive {
+            runs: all.iter().map(|(of, run)| (Timeline(*of), run.clone())).collect(),
+            ..Archive::new(SIZE, Timeline(1), "")
+        };
+        let source = archive(&[(1, 2..4), (1, 6..9), (1, 10..20), (2, 15..17), (3, 18..19)]);
+        let hole = |from| source.before_hole(&archive(&[(1, 0..7)]), (Timeline(1), from)).map(|it| (it.0.0, it.1));
+        assert_eq!([0, 8, 9].map(hole), [Some((1, 8)), Some((1, 8)), Some((2, 16))]);
+        assert_eq!(archive(&[(1, 0..9), (2, 5..7), (3, 7..8)]).before_hole(&archive(&[]), (Timeline(1), 0)), None);
+    }
+
+    #[test]
     fn a_history_that_goes_back_ends_its_earlier_timelines_there() {
         let ends: Vec<u64> =
             ancestors("1\t0/1\tx\n2\t0/7\tx\n3\t0/4\tx\n4\t0/5\tx\n").iter().map(|it| it.1.0).collect();
@@ -197,6 +224,6 @@ mod tests {
 
     #[test]
     fn the_segment_size_follows_from_the_backups() {
-        assert_eq!(segment_size(&[(backup(1, 8), "000000010000000000000002".to_owned())]), 64 << 20);
+        assert_eq!(infer_segment_size(&[(backup(1, 8), "000000010000000000000002".to_owned())]), 64 << 20);
     }
 }

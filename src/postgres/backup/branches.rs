@@ -8,6 +8,7 @@ use super::survey::Contents;
 use super::{failure, wal};
 use crate::cluster::backup::{Backup, Target, utc};
 use crate::postgres::PgError;
+use crate::postgres::data_dir::history;
 use crate::types::{Lsn, Timeline, Wall};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -65,6 +66,7 @@ pub(super) async fn require_latest(
     contents: &Contents<'_>,
     target: &Target,
 ) -> Result<(), PgError> {
+    require_histories(recovery, contents).await?;
     let mut others = branches(&recovery.survey.archive, &contents.backups().collect::<Vec<_>>());
     let Some(first_fork) = others.iter().map(|branch| branch.start).min() else { return Ok(()) };
     let (chosen, backups) = (recovery.survey.archive.timeline, &recovery.survey.catalog.backups);
@@ -91,6 +93,20 @@ pub(super) async fn require_latest(
         format!("a lower timeline was in use after timeline {chosen}, which may be from a promotion by mistake"),
         others.iter().map(Branch::describe).chain([describe(chosen, activity)]).collect(),
     )
+}
+
+/// The WAL of a timeline without its history file cannot be replayed, and can have any number of commits.
+async fn require_histories(recovery: &Recovery<'_>, contents: &Contents<'_>) -> Result<(), PgError> {
+    let Some(highest) = contents.above(&recovery.survey.archive).await? else { return Ok(()) };
+    let known = contents.newest_before(Timeline(u32::MAX)).await?;
+    if highest <= known {
+        return Ok(());
+    }
+    failure(format!(
+        "the repository has WAL of timeline {highest}, but lacks its history file {}. Use another repository, or archive \
+         that file from the pg_wal of a member. To restore without the commits on timeline {highest}, add --timeline {known}",
+        history::file_name(highest)
+    ))
 }
 
 fn refuse(reason: String, choices: Vec<String>) -> Result<(), PgError> {

@@ -1,9 +1,10 @@
 //! A member's check of a repository, before backups are enabled.
 
+use super::output::Stanza;
 use super::pgbackrest::{PROBE, Repository};
 use super::work_directory::WorkDirectory;
-use super::{QUERY_TIMEOUT, config_file, failure, on_disk};
-use crate::cluster::backup::{Check, CheckResult};
+use super::{QUERY_TIMEOUT, config_file, failure, jobs, on_disk};
+use crate::cluster::backup::{Backup, Check, CheckResult, expiry, utc};
 use crate::cluster::operation::{UpgradeTask, UpgradeWork};
 use crate::config::backup::{Policy, Secrets, command_word, discards};
 use crate::postgres::configuration::parameters;
@@ -14,8 +15,11 @@ use crate::postgres::connection::session::Session;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::Program;
 use crate::postgres::{Cancel, PgError, programs};
+use crate::types::Wall;
 use std::path::Path;
 
+/// The labels pass through the DCS.
+const NAMED: usize = 50;
 const ARCHIVING: &str = "SELECT name, reset_val, sourcefile FROM pg_catalog.pg_settings \
     WHERE name IN ('archive_mode', 'archive_command', 'archive_library')";
 
@@ -41,7 +45,13 @@ fn probe(repository: &Repository, check: &Check, member: &str) -> Repository {
     probe
 }
 
-pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &Cancel) -> Result<CheckResult, PgError> {
+/// Also returns the labels for [`Check::expiring`].
+pub async fn run(
+    instance: &Instance,
+    check: &Check,
+    system_id: &str,
+    cancel: &Cancel,
+) -> Result<(CheckResult, Vec<String>), PgError> {
     let (settings, policy) = (instance.settings(), policy(instance, check));
     let repository = repository(instance, &policy, cancel);
     let is_down =
@@ -58,8 +68,14 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
     config_file::require_agreement(&settings, &policy).await?;
     config_file::write(&settings, &policy, repository.config_file.clone()).await?;
     repository.require_known_options().await?;
-    let place = &repository.place;
-    match repository.read_stanza().await? {
+    let (place, generations) = (&repository.place, repository.generations().await?);
+    match generations.last() {
+        None if check.expects_stanza => {
+            return failure(format!(
+                "{place} no longer has the cluster's backups. If it is a directory, check that it is mounted. If they \
+                 are lost, add --start-anew"
+            ));
+        }
         Some(stanza) if stanza.system_id != system_id => {
             return failure(format!("{place} has the backups of another cluster; choose another path or --stanza"));
         }
@@ -69,8 +85,12 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
                  add --reuse if no other cluster writes there"
             ));
         }
-        Some(_) if check.is_read_only => return Ok(result),
         _ => {}
+    }
+    let inherited = if check.inherits { generations.as_slice() } else { &[] };
+    let result = (result, expiring(inherited, &policy, instance.clock().wall())?);
+    if check.is_read_only && !generations.is_empty() {
+        return Ok(result);
     }
     let is_first = check.first == settings.name;
     if !is_first && !is_visible(&probe(&repository, check, &check.first)).await? {
@@ -82,6 +102,25 @@ pub async fn run(instance: &Instance, check: &Check, system_id: &str, cancel: &C
         written.and(clean_up(instance, check, cancel).await)?;
     }
     Ok(result)
+}
+
+/// The backups that the retention removes from a stanza that the cluster takes over. The default must not decide that.
+fn expiring(generations: &[Stanza], policy: &Policy, now: Wall) -> Result<Vec<String>, PgError> {
+    if let (old @ [oldest, ..], false) = (jobs::inherited(generations, now).as_slice(), policy.has_retention) {
+        return failure(format!(
+            "{} has {} backups that are older than the default retention of 14 days, the oldest from {}. Say how long \
+             backups are kept, such as with --retention 365d",
+            policy.place(),
+            old.len(),
+            utc(oldest.ended_at)
+        ));
+    }
+    let all: Vec<Backup> = generations.iter().flat_map(|it| &it.backups).map(|(backup, _)| backup.clone()).collect();
+    let expiring = policy.limit().map(|retention| expiry::expiring(&all, retention, now)).unwrap_or_default();
+    let mut labels: Vec<String> = expiring.iter().take(NAMED).map(|backup| backup.label.clone()).collect();
+    let last = expiring.last().filter(|_| expiring.len() > NAMED);
+    labels.extend(last.map(|last| format!("and {} more, up to {}", expiring.len() - NAMED, last.label)));
+    Ok(labels)
 }
 
 /// Reading the stanza also proves the passphrase.
@@ -163,5 +202,49 @@ async fn try_version(real: &Repository, initdb: Program, dir: &Path, major: u32)
     match Repository::new(&real.program, file, &policy, &real.cancel).create_probe(&data_dir).await {
         Err(PgError::Program(reason)) => failure(format!("PostgreSQL {major} could not be backed up: {reason}")),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::output::{DEFAULT_RETENTION, SEGMENT_SIZE, parse_stanza};
+    use super::*;
+    use serde_json::{Value, json};
+
+    const DAY: i64 = 86_400;
+
+    /// Full backups of these ages in days, as `pgbackrest info` shows them on day 1000.
+    fn stanza(ages: &[i64], annotation: &Value) -> Stanza {
+        let backup = |age: &i64| {
+            json!({"label": format!("{age}F"), "type": "full", "database": {"id": 1}, "annotation": annotation,
+                "archive": {"start": "000000010000000100000000"}, "lsn": {"start": "1/28", "stop": "1/100"},
+                "timestamp": {"start": 0, "stop": (1000 - age) * DAY}, "info": {"size": 1, "repository": {"delta": 1}}})
+        };
+        let info = json!({"backup": ages.iter().map(backup).collect::<Vec<_>>()});
+        parse_stanza(&info, &json!({"id": 1, "version": "17", "system-id": 7}), "s").unwrap()
+    }
+
+    #[test]
+    fn the_default_retention_does_not_decide_about_inherited_backups() {
+        let expired = |ages: &[i64], annotation: Value, section: Value| {
+            let policy = Policy::parse(section.as_object().unwrap(), "s");
+            let now = Wall::from_second(1000 * DAY).unwrap();
+            expiring(&[stanza(ages, &annotation)], &policy, now).map(|labels| labels.join(" ")).ok()
+        };
+        assert_eq!(expired(&[300, 90, 30], json!({}), json!({})), None);
+        assert_eq!(expired(&[30], json!({}), json!({})), None, "it would expire in two weeks");
+        assert_eq!(expired(&[13], json!({}), json!({})).unwrap(), "");
+        assert_eq!(expired(&[300, 90, 30], json!({}), json!({"retention": "60d"})).unwrap(), "300F");
+        assert_eq!(expired(&[300, 90], json!({}), json!({"options": {"repo1-retention-full": 2}})).unwrap(), "300F");
+        assert_eq!(expired(&[22, 15], json!({DEFAULT_RETENTION: "y"}), json!({})).unwrap(), "22F");
+        assert_eq!(expired(&[22, 15], json!({DEFAULT_RETENTION: "suspended"}), json!({})), None);
+        let upgraded = [stanza(&[20], &json!({})), stanza(&[1], &json!({DEFAULT_RETENTION: "y"}))];
+        assert!(jobs::inherited(&upgraded, Wall::from_second(1000 * DAY).unwrap()).is_empty());
+    }
+
+    #[test]
+    fn a_backup_records_the_segment_size_that_its_position_does_not_show() {
+        let sizes = ["67108864", "5"].map(|size| stanza(&[1], &json!({SEGMENT_SIZE: size})).annotated_size);
+        assert_eq!(sizes, [Some(64 << 20), None]);
     }
 }

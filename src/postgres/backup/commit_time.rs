@@ -14,6 +14,8 @@ use std::ops::Range;
 
 /// Segments that are read at once.
 const STEP: u64 = 3;
+/// A long transaction at the end of the archive must not double the time of a restore.
+pub(super) const DESCRIBED_SEGMENTS: usize = 32;
 
 /// The history that the cluster was on at this time, if a restore has left it since. Only the times in backups and in
 /// commits count, because a copy of the repository gives its files new ones.
@@ -77,6 +79,33 @@ async fn last_commit(reader: Reader<'_>) -> Result<Option<Wall>, PgError> {
     Ok(None)
 }
 
+/// The time of the last commit in a range, if one of its last `limit` segments has any.
+pub(super) async fn last_in(reader: Reader<'_>, range: Range<Lsn>, limit: usize) -> Result<Option<Wall>, PgError> {
+    let archive = reader.archive;
+    for number in (archive.number(range.start)..range.end.0.div_ceil(archive.segment_size)).rev().take(limit) {
+        let part = archive.start_of(number).max(range.start)..archive.start_of(number + 1).min(range.end);
+        if let Some((_, at)) = reader.scan(part, Some("Transaction"), wal::commit_time).await?.last() {
+            return Ok(Some(*at));
+        }
+    }
+    Ok(None)
+}
+
+/// Describes the end of the WAL that a restore replays, for the operator.
+pub(super) async fn describe_end(reader: Reader<'_>, range: Range<Lsn>) -> Result<String, PgError> {
+    let end = range.end;
+    match last_in(reader, range, DESCRIBED_SEGMENTS).await {
+        Ok(Some(at)) => Ok(format!("last commit: {}", precise(at))),
+        // The replay reports damage.
+        Ok(None) | Err(PgError::Program(_)) => Ok(format!("LSN {end}")),
+        Err(other) => Err(other),
+    }
+}
+
+fn precise(time: Wall) -> String {
+    time.strftime("%Y-%m-%d %H:%M:%S%.6f UTC").to_string()
+}
+
 /// Returns the point and its description.
 pub(super) async fn find(
     recovery: &mut Recovery<'_>,
@@ -113,7 +142,9 @@ pub(super) async fn find(
             .take_while(|(_, at)| *at <= time)
             .last();
     }
-    let of_last = last.map(|(_, at)| format!(" (last commit: {})", at.strftime("%Y-%m-%d %H:%M:%S%.6f UTC")));
+    // The end of a backup is a switch of the segment, so that proves as much as a later commit.
+    is_passed |= catalog.backups.iter().any(|it| it.stop_lsn <= window.to_lsn && it.ended_at >= time);
+    let of_last = last.map(|(_, at)| format!(" (last commit: {})", precise(at)));
     let description = utc(time) + &of_last.unwrap_or_default();
     let generation = if contents.is_superseded { format!(" --backup {}", backup.label) } else { String::new() };
     match last.filter(|(lsn, _)| *lsn >= backup.stop_lsn) {

@@ -3,7 +3,9 @@
 use super::{failure, on_disk};
 use crate::config::Settings;
 use crate::config::backup::{Policy, Secrets};
+use crate::postgres::upgrade::layout::entries;
 use crate::postgres::{PgError, files};
+use crate::sys::durable;
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -20,6 +22,24 @@ pub async fn stored_secrets(settings: &Settings, id: &str) -> Option<Secrets> {
 
 pub async fn store_secrets(settings: &Settings, id: &str, secrets: &Secrets) -> Result<(), PgError> {
     write_private(secrets_path(settings, id), serde_json::to_string(secrets).unwrap_or_default()).await
+}
+
+/// On a removed host: removes every file into which the agent has written a secret. The operator's own files stay.
+pub async fn erase(settings: &Settings) -> Result<(), PgError> {
+    let dir = settings.backup.dir.clone();
+    let erase = move || {
+        let listed = |dir: &Path| if dir.exists() { entries(dir) } else { Ok(Vec::new()) };
+        let has_secrets = |name: &str| {
+            ["pgbackrest.conf", "check.conf"].contains(&name) || name.starts_with("secrets-") && name.ends_with(".json")
+        };
+        let others: Vec<PathBuf> = listed(&dir.join("repositories"))?.iter().map(std::fs::DirEntry::path).collect();
+        for dir in others.iter().chain([&dir]).filter(|dir| dir.is_dir()) {
+            let mut files = listed(dir)?.into_iter().filter(|file| has_secrets(&file.file_name().to_string_lossy()));
+            files.try_for_each(|file| durable::remove_file(&file.path()))?;
+        }
+        Ok(())
+    };
+    on_disk("erase the secrets of the backups", erase).await
 }
 
 async fn distributed(settings: &Settings, policy: Option<&Policy>) -> Secrets {

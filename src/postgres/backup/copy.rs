@@ -63,6 +63,8 @@ pub struct Roles {
 pub struct NewCluster {
     pub plan: Plan,
     pub warnings: Vec<String>,
+    /// The timeline that the restore has begun.
+    pub timeline: Timeline,
     /// The dynamic configuration at the time of the backup.
     pub dynamic: Map<String, Value>,
 }
@@ -178,11 +180,13 @@ impl<'a> Request<'a> {
     }
 
     /// Leaves a stopped primary. One that `continues` in the stanza keeps the WAL of its new timeline for the archiver.
+    /// `condition` runs meanwhile, and its failure undoes the restore.
     pub async fn new_cluster(
         &self,
         installation: Installation,
         roles: &Roles,
         continues: bool,
+        condition: impl Future<Output = Result<(), PgError>>,
     ) -> Result<NewCluster, PgError> {
         let contents = Contents::read_for(self.repository, None, self.target, self.backup).await?;
         let (mut locations, mut unreadable) = (vec![self.dir.to_owned()], Vec::new());
@@ -199,9 +203,10 @@ impl<'a> Request<'a> {
             recovery.reject(backup, error).await?;
         }
         let ending = if continues { Ending::PromoteForCluster } else { Ending::Promote };
-        match self.adapt(&mut recovery, &contents, roles, ending).await {
+        let result = tokio::try_join!(self.adapt(&mut recovery, &contents, roles, ending), condition);
+        match result {
             Err(error) => self.undo(&installation, locations, error).await,
-            done => done,
+            Ok((done, ())) => Ok(done),
         }
     }
 
@@ -232,9 +237,9 @@ impl<'a> Request<'a> {
         // Standbys fetch the history file of every number.
         let control = recovery.installation.control_data(self.dir, &self.repository.cancel).await?;
         recovery.survey.write_histories(self.dir.join("pg_wal"), control.timeline).await?;
-        let dir = self.dir.to_owned();
+        let (dir, timeline) = (self.dir.to_owned(), control.timeline);
         on_disk("prepare the data directory", move || detach_files(&dir, &control)).await?;
-        Ok(NewCluster { plan, warnings, dynamic })
+        Ok(NewCluster { plan, warnings, timeline, dynamic })
     }
 }
 

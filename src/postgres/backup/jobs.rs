@@ -1,25 +1,23 @@
-//! The regular work on a repository: markers, the catalog, backups and verifications.
+//! The regular work on a repository: markers, backups and their expiry.
 
-use super::archive::segment_name;
+use super::archive::{Archive, segment_name};
+use super::output::{DEFAULT_RETENTION, SEGMENT_SIZE, Stanza};
 use super::pgbackrest::Repository;
-use super::recovery::{Placement, Recovery};
-use super::scratch::{self, Ending, Installation, Scratch};
-use super::survey::{Contents, Survey};
+use super::survey::Contents;
 use super::target::local_history;
-use super::work_directory::{WorkDirectory, tablespaces};
 use super::{QUERY_TIMEOUT, failure, on_disk, relay};
-use crate::cluster::backup::{ArchiveMark, Catalog, Point, WalPoint};
+use crate::cluster::backup::{ArchiveMark, Backup, Catalog, WalPoint, expiry};
+use crate::config::backup::Policy;
 use crate::postgres::PgError;
+use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
-use crate::postgres::connection::{conninfo, local};
 use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
-use crate::postgres::monitoring::host::DATABASES;
 use crate::postgres::process::activity::unchanged_for;
 use crate::postgres::process::program::pause;
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::provision::archive::ready_segments;
-use crate::types::{Lsn, PgVersion, Timeline};
+use crate::types::{Lsn, Timeline, Wall};
 use std::time::Duration;
 
 const ARCHIVE_POLL: Duration = Duration::from_millis(50);
@@ -31,22 +29,14 @@ const MARKER: &str = "SELECT pg_catalog.pg_current_wal_insert_lsn(), pg_catalog.
     pg_catalog.set_config('synchronous_commit', 'local', false)";
 const SWITCH: &str = "SELECT pg_catalog.pg_switch_wal(), setting, \
     pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'";
+const SIZE: &str = "SELECT setting FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'";
 const READERS: &str = "SELECT slot_type || ' slot', slot_name::text FROM pg_catalog.pg_replication_slots \
     WHERE NOT temporary UNION SELECT 'replication client', application_name FROM pg_catalog.pg_stat_replication";
-/// Statements for the current database. Nobody would release the locks of a prepared transaction, an event trigger can
-/// forbid the installation of amcheck, and pg_amcheck cannot use the version of it that an upgrade has kept.
-const PREPARATIONS: &str = "SELECT pg_catalog.format('ROLLBACK PREPARED %L', gid), 1 FROM pg_catalog.pg_prepared_xacts \
-        WHERE database = pg_catalog.current_database() \
-    UNION ALL SELECT 'UPDATE pg_catalog.pg_event_trigger SET evtenabled = $$D$$ WHERE evtenabled <> $$D$$', 2 \
-    UNION ALL SELECT 'ALTER EXTENSION amcheck UPDATE', 3 FROM pg_catalog.pg_available_extensions \
-        WHERE name = 'amcheck' AND installed_version <> default_version ORDER BY 2";
 /// Finds the advisory lock that pgBackRest holds during a backup.
 const BACKUP_LOCK: &str = "SELECT FROM pg_catalog.pg_locks WHERE locktype = 'advisory' AND objsubid = 1 \
     AND (classid::int8 << 32) | objid::int8 = 12340078987004321";
 const LOCK_POLL: Duration = Duration::from_secs(1);
 const LOCK_ROUNDS: u32 = 120;
-/// A rollback can have many files to remove.
-const PREPARATION_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Commits a marker on the primary, and waits up to 30 s until it is archived.
 pub async fn mark(instance: &Instance) -> Result<ArchiveMark, PgError> {
@@ -147,37 +137,10 @@ pub async fn probe(repository: &Repository, system_id: &str) -> Result<(), PgErr
     Contents::read(repository, Some(system_id)).await.map(drop)
 }
 
-async fn survey(
-    instance: &Instance,
-    repository: &Repository,
-    system_id: &str,
-    at: Timeline,
-    activity: &Activity,
-) -> Result<Survey, PgError> {
-    let contents = Contents::read(repository, Some(system_id)).await?;
-    contents.survey(at, local_history(&instance.data_dir(), at), activity).await
-}
-
-pub async fn catalog(
-    instance: &Instance,
-    repository: &Repository,
-    system_id: &str,
-    at: Timeline,
-) -> Result<Catalog, PgError> {
-    let activity = &Activity::new(instance.clock().clone());
-    let mut catalog = survey(instance, repository, system_id, at, activity).await?.catalog;
-    let live = tablespaces(&instance.data_dir());
-    if let Some(last) = catalog.backups.last().filter(|_| !live.is_empty()) {
-        let saved = repository.tablespaces(&last.label).await?;
-        catalog.lacks_tablespace = live.keys().any(|oid| !saved.contains_key(oid));
-    }
-    Ok(catalog)
-}
-
 pub async fn back_up(
     instance: &Instance,
     repository: &Repository,
-    is_full: bool,
+    (is_full, has_inherited): (bool, bool),
     activity: &Activity,
 ) -> Result<(), PgError> {
     // The session of an interrupted backup keeps pgBackRest's lock until its checkpoint has ended.
@@ -189,8 +152,29 @@ pub async fn back_up(
         activity.begin("waiting for the end of another pgBackRest backup");
         pause(LOCK_POLL, &repository.cancel).await?;
     }
+    let rows = session.query_within(SIZE, QUERY_TIMEOUT).await?;
     drop(session);
-    repository.back_up(instance, is_full, activity).await
+    let size = rows.first().and_then(|row| row.text(0)).map(|size| format!("{SEGMENT_SIZE}={size}"));
+    let is_default = instance.settings().backup.policy.as_ref().is_some_and(|policy| !policy.has_retention);
+    let annotations: Vec<String> = size
+        .into_iter()
+        .chain(is_default.then(|| format!("{DEFAULT_RETENTION}={}", if has_inherited { "suspended" } else { "y" })))
+        .collect();
+    repository.back_up(instance, is_full, &annotations, activity).await
+}
+
+/// Whether the newest backup of a further repository can still get its WAL, because no later segment has arrived.
+pub async fn lacks_wal_of_backup(
+    repository: &Repository,
+    timeline: Timeline,
+    activity: &Activity,
+) -> Result<bool, PgError> {
+    let contents = Contents::read(repository, None).await?;
+    let Some((backup, first)) = contents.stanza.backups.last().filter(|it| it.0.timeline == timeline) else {
+        return Ok(false);
+    };
+    let archive = contents.list(Archive::new(contents.segment_size(), timeline, ""), first, activity).await?;
+    Ok(archive.runs.iter().all(|(of, run)| *of != timeline || run.end <= archive.number(backup.end().lsn)))
 }
 
 /// Waits until a further repository has the WAL of its newest backup.
@@ -201,12 +185,35 @@ pub async fn await_wal_of_backup(repository: &Repository, activity: &Activity) -
 }
 
 /// Removes the backups beyond the retention. pgBackRest keeps the newest full one, whichever history that is on.
-pub async fn expire(repository: &Repository, catalog: &Catalog) -> Result<(), PgError> {
+pub async fn expire(instance: &Instance, repository: &Repository, catalog: &Catalog) -> Result<(), PgError> {
     let contents = Contents::read(repository, Some(&catalog.system_id)).await?;
     if contents.backups().filter(|backup| backup.is_full).last() != catalog.last_full() {
         return Ok(());
     }
-    repository.expire().await
+    let all: Vec<Backup> = contents.earlier.iter().chain(contents.backups()).cloned().collect();
+    let is_good = |it: &Backup| !it.has_bad_pages && (catalog.backups.contains(it) || contents.earlier.contains(it));
+    let retention = instance.settings().backup.policy.as_ref().and_then(Policy::limit);
+    repository.expire(retention.and_then(|it| expiry::safe_count(&all, is_good, it, instance.clock().wall()))).await
+}
+
+/// The backups that are older than the default retention, unless that has applied to the stanza since they were taken.
+pub(super) fn inherited(generations: &[Stanza], now: Wall) -> Vec<&Backup> {
+    let all = generations.iter().flat_map(|stanza| stanza.backups.iter().map(move |(backup, _)| (stanza, backup)));
+    let since = all.rev().take_while(|(stanza, backup)| stanza.under_default.get(&backup.label) != Some(&true));
+    let is_old = |backup: &&Backup| {
+        Duration::try_from(now.duration_since(backup.ended_at)).is_ok_and(|age| age > Policy::DEFAULT_RETENTION)
+    };
+    let mut old: Vec<&Backup> = since.map(|(_, backup)| backup).filter(is_old).collect();
+    old.reverse();
+    old
+}
+
+/// Without `is_suspected`, only a backup that was taken while the expiry was suspended shows it. The backups of a running
+/// cluster need not have any annotation.
+pub async fn has_inherited(repository: &Repository, is_suspected: bool, now: Wall) -> Result<bool, PgError> {
+    let generations = repository.generations().await?;
+    let was_suspended = generations.iter().any(|stanza| stanza.under_default.values().any(|has_applied| !has_applied));
+    Ok((is_suspected || was_suspended) && !inherited(&generations, now).is_empty())
 }
 
 /// Whether a backup is beyond the retention. No new backup replaces it, so the one that would stay is read.
@@ -220,80 +227,4 @@ pub async fn can_free_space(repository: &Repository, catalog: &Catalog, activity
         return failure(format!("the backup {} is damaged", kept.label));
     }
     Ok(true)
-}
-
-/// Restores up to the marker, checks the result, and removes it. Returns the time until the server was ready.
-pub async fn verify(
-    instance: &Instance,
-    repository: &Repository,
-    (system_id, marker): (&str, WalPoint),
-    activity: &Activity,
-) -> Result<Duration, PgError> {
-    remove_verification(instance).await?;
-    if repository.is_relayed() {
-        relay::await_wal(repository, marker, relay::PATIENCE, activity).await?;
-    }
-    let survey = survey(instance, repository, system_id, marker.timeline, activity).await?;
-    let installation = Installation::of(instance, survey.major).await?;
-    let (dir, live) = (verification_directory(instance).scratch(), Some(instance.data_dir()));
-    let placement = Placement::Below(dir.with_file_name("tablespaces"));
-    let recovery = Recovery::new(repository, installation, survey, (dir, placement), live, activity);
-    let result = restore_and_check(recovery, Point::After(marker.lsn), &instance.settings().postgresql.database).await;
-    remove_verification(instance).await.and(result)
-}
-
-fn verification_directory(instance: &Instance) -> WorkDirectory {
-    let purpose = instance.settings().backup.name.as_ref().map_or("verify".to_owned(), |name| format!("verify-{name}"));
-    WorkDirectory::new(&instance.data_dir(), &purpose)
-}
-
-/// Also removes what an agent that was killed has left.
-pub async fn remove_verification(instance: &Instance) -> Result<(), PgError> {
-    let directory = verification_directory(instance);
-    scratch::end_leftovers(&directory.scratch(), &instance.bin("postgres")).await;
-    on_disk("remove the scratch directory", move || directory.remove()).await
-}
-
-/// Removes what would block or fail pg_amcheck on sound data. Only for a copy that is removed afterwards.
-async fn prepare_for_amcheck(server: &Scratch, database: &str) -> Result<(), PgError> {
-    let session = server.connect(database).await?;
-    for row in session.query_within(PREPARATIONS, QUERY_TIMEOUT).await? {
-        session.query_within(row.text(0).unwrap_or_default(), PREPARATION_TIMEOUT).await?;
-    }
-    Ok(())
-}
-
-async fn restore_and_check(mut recovery: Recovery<'_>, point: Point, database: &str) -> Result<Duration, PgError> {
-    let (activity, major) = (recovery.activity, recovery.survey.major);
-    let began = activity.clock().mono();
-    recovery.unpack_for(point.lsn()).await?;
-    // A restore would go on with an older backup, but the operator must learn of the damage.
-    if let Some(reason) = recovery.failed.values().next_back() {
-        return failure(reason);
-    }
-    activity.begin("replaying WAL");
-    let server = recovery.replay(point, Ending::Promote).await?;
-    let took = activity.clock().mono().since(began);
-    if major >= 14 {
-        activity.begin("running pg_amcheck");
-        for row in server.connect(database).await?.query_within(DATABASES, QUERY_TIMEOUT).await? {
-            let name = row.text(0).unwrap_or_default();
-            // pg_amcheck decides whether this is a failure.
-            if let Err(error) = prepare_for_amcheck(&server, name).await {
-                tracing::warn!("Could not prepare the database {name} of the restored copy for pg_amcheck: {error}");
-            }
-        }
-        let conn = conninfo::format(&server.conninfo(database), PgVersion(major * 10_000));
-        let program = recovery.installation.program("pg_amcheck").arg(format!("--maintenance-db={conn}"));
-        // The copy has no other client, so a lock that is still held would never be released.
-        let program = program.env("PGOPTIONS", &(server.options() + " -c lock_timeout=10min"));
-        let finished = program.args(["--all", "--install-missing"]).run(&recovery.repository.cancel).await?;
-        if !finished.success() {
-            let report: Vec<&str> =
-                finished.stdout.lines().chain(finished.stderr.lines()).map(str::trim).take(6).collect();
-            return failure(format!("pg_amcheck has failed on the restored data: {}", report.join(" ")));
-        }
-    }
-    recovery.stop(server).await?;
-    Ok(took)
 }

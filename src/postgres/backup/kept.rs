@@ -4,7 +4,7 @@
 use super::pgbackrest::Repository;
 use super::relay::{self, Relay};
 use super::survey::Contents;
-use super::{failure, jobs, on_disk};
+use super::{catalog, failure, jobs, on_disk, verification};
 use crate::cluster::Cluster;
 use crate::cluster::backup::{Catalog, KeptBackup};
 use crate::config::backup::names;
@@ -13,7 +13,7 @@ use crate::postgres::instance::Instance;
 use crate::postgres::process::task_activity::Activity;
 use crate::types::Timeline;
 use futures_util::{StreamExt, stream};
-use std::path::Path;
+use std::collections::BTreeMap;
 
 /// How many are read at a time.
 const READERS: usize = 4;
@@ -32,7 +32,7 @@ pub async fn copy_files(
         return Ok(());
     }
     own.register(instance, false).await?;
-    jobs::back_up(instance, &own, true, activity).await
+    jobs::back_up(instance, &own, (true, false), activity).await
 }
 
 /// On the primary: adds the WAL that makes the files consistent.
@@ -64,21 +64,43 @@ async fn require_sound(contents: &Contents<'_>, activity: &Activity) -> Result<(
     }
 }
 
-/// The catalog for the operator, with the kept backups.
+/// The catalog for the operator, with the kept backups and the verifications.
 pub async fn with_catalog(instance: &Instance, repository: &Repository, cluster: &Cluster) -> Result<Catalog, PgError> {
     let (system_id, timeline) =
         (cluster.initialize.as_deref().unwrap_or_default(), cluster.timeline().max(Timeline(1)));
-    let mut catalog = jobs::catalog(instance, repository, system_id, timeline).await?;
-    if let (Some(name), Some(state)) = (&repository.name, &cluster.backup) {
-        catalog.date_windows(&state.of(Some(name)));
-    }
-    catalog.kept = list(repository, &Activity::new(instance.clock().clone())).await?;
+    let state = cluster.backup.as_ref().map(|all| all.of(repository.name.as_deref())).unwrap_or_default();
+    let activity = &Activity::new(instance.clock().clone());
+    let (catalog, kept, elsewhere, verifications) = tokio::join!(
+        catalog::read(instance, repository, (system_id, timeline), state.catalog.as_ref()),
+        list(repository, activity),
+        of_other_stanzas(repository),
+        verification::list(repository, &state.unsaved_verifications)
+    );
+    let verifications = Some(verifications.map_err(|error| error.to_string()));
+    let catalog = catalog?;
+    // The storage keys may be limited to the cluster's own stanza.
+    let catalog = Catalog { kept: kept?, kept_elsewhere: elsewhere.unwrap_or_default(), verifications, ..catalog };
     Ok(catalog)
+}
+
+/// The names of the directories are not encrypted.
+pub async fn names(parent: &Repository) -> Result<Vec<String>, PgError> {
+    Ok(parent.entries(&parent.kept_directory()).await?.into_iter().filter(|name| names::is_valid(name)).collect())
+}
+
+/// A cluster that was restored after the loss of all hosts has a new stanza, and its kept backups stay in the former one.
+async fn of_other_stanzas(own: &Repository) -> Result<BTreeMap<String, Vec<String>>, PgError> {
+    let mut found = BTreeMap::new();
+    for stanza in own.entries("kept").await?.into_iter().filter(|stanza| *stanza != own.stanza) {
+        let names = self::names(&own.of_stanza(&stanza)).await?;
+        found.extend(Some((stanza, names)).filter(|(_, names)| !names.is_empty()));
+    }
+    Ok(found)
 }
 
 /// Oldest first.
 async fn list(parent: &Repository, activity: &Activity) -> Result<Vec<KeptBackup>, PgError> {
-    let names = parent.entries(&parent.kept_directory()).await?.into_iter().filter(|name| names::is_valid(name));
+    let names = self::names(parent).await?;
     let found: Vec<_> =
         stream::iter(names).map(|name| describe(parent, name, activity)).buffered(READERS).collect().await;
     let mut found: Vec<KeptBackup> = found.into_iter().flatten().collect();
@@ -108,13 +130,9 @@ pub async fn release(instance: &Instance, parent: &Repository, name: &str) -> Re
         return failure(format!("{} has no kept backup {name}; see patronictl backup list", parent.place));
     }
     own.delete(&instance.data_dir()).await?;
-    let settings = instance.settings();
-    let is_directory =
-        settings.backup.policy.as_ref().and_then(|it| it.location()).is_some_and(|it| it.kind == "posix");
-    let Some(path) = own.kept_path().filter(|_| is_directory) else { return Ok(()) };
+    let Some(path) = own.directory() else { return Ok(()) };
     // pgBackRest leaves these empty directories. Anything that the operator has put there stays.
-    let tidy =
-        move || ["archive", "backup", ""].iter().for_each(|it| _ = std::fs::remove_dir(Path::new(&path).join(it)));
+    let tidy = move || ["archive", "backup", ""].iter().for_each(|it| _ = std::fs::remove_dir(path.join(it)));
     on_disk("remove the directory", move || {
         tidy();
         Ok(())

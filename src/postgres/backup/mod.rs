@@ -2,6 +2,7 @@
 
 mod archive;
 mod branches;
+pub mod catalog;
 pub mod check;
 mod commit_time;
 pub mod config_file;
@@ -10,8 +11,10 @@ mod dropped;
 pub mod jobs;
 pub mod kept;
 pub mod lag;
+pub mod notes;
 pub(super) mod origin;
 mod output;
+pub mod parcel;
 mod pgbackrest;
 mod reader;
 mod recovery;
@@ -24,8 +27,10 @@ pub(super) mod saved;
 mod scratch;
 mod scratch_settings;
 pub mod sources;
+mod space;
 mod survey;
 mod target;
+pub mod verification;
 mod wal;
 mod work_directory;
 

@@ -4,25 +4,29 @@
 use super::copy::{Request, Roles, major_for};
 use super::pgbackrest::Repository;
 use super::scratch::{self, Installation};
+use super::survey::Contents;
 use super::work_directory::WorkDirectory;
-use super::{config_file, failure, on_disk};
+use super::{config_file, failure, notes, on_disk};
+use crate::cluster::HistoryLine;
 use crate::cluster::backup::Target;
-use crate::config::backup::{Origin, Secrets, detached, names};
+use crate::config::backup::{Origin, Policy, Secrets, detached, names};
 use crate::config::{cache, patch};
+use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
+use crate::postgres::process::program::pause;
 use crate::postgres::process::progress::{ProgressBoard, ProgressReader};
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::upgrade::layout::move_entries;
 use crate::postgres::{Cancel, PgError};
 use crate::reports::Work;
+use crate::sys::durable;
 use crate::types::Timeline;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::{info, warn};
 
-/// A repository that is unreachable must not keep a new cluster from starting.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_secs(5);
 
 /// The new cluster's own repository. `None` without the section `backup`.
 async fn own_repository(instance: &Instance, cancel: &Cancel) -> Result<Option<Repository>, PgError> {
@@ -38,13 +42,45 @@ async fn has_backups(repository: &Repository) -> Result<bool, PgError> {
     Ok(entries.iter().any(|name| names::is_label(name)))
 }
 
-/// Fails if the cluster's stanza is known to have backups. They can only be those of another cluster.
+/// Fails if the cluster's stanza has backups, which can only be those of another cluster. It waits for the answer, because
+/// an empty database would take the writes that are meant for a lost one.
 pub(in crate::postgres) async fn require_unused_stanza(instance: &Instance, cancel: &Cancel) -> Result<(), PgError> {
-    let look = async {
-        let repository = own_repository(instance, cancel).await.ok()??;
-        has_backups(&repository).await.ok()?.then_some(repository.place)
+    let look = async || {
+        let settings = instance.settings();
+        let Some(policy) = &settings.backup.policy else { return Ok(None) };
+        let mut repository = Repository::of(&settings, cancel)?;
+        // `backup enable` can supply the passphrase later.
+        if config_file::write(&settings, policy, repository.config_file.clone()).await.is_err() {
+            repository.config_file.set_file_name("check.conf");
+            let plain = Policy { encrypt: false, ..policy.clone() };
+            config_file::write(&settings, &plain, repository.config_file.clone()).await?;
+        }
+        Ok(has_backups(&repository).await?.then_some(repository.place))
     };
-    let Ok(Some(place)) = tokio::time::timeout(LOOK_TIMEOUT, look).await else { return Ok(()) };
+    let waiting = |cause: &dyn std::fmt::Display| {
+        warn!(
+            "No database is created until the backup repository has shown that it has no backups of a lost cluster: \
+             {cause}. To skip this check, set bootstrap.check_repository to false (in the Helm chart, \
+             backup.checkRepository=false)"
+        );
+    };
+    let place = loop {
+        if instance.settings().bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.skips_repository_check) {
+            return Ok(());
+        }
+        let slow = async {
+            tokio::time::sleep(RETRY).await;
+            waiting(&"it has not responded yet");
+            std::future::pending().await
+        };
+        match tokio::select! { found = look() => found, never = slow => never } {
+            Ok(Some(place)) => break place,
+            Ok(None) => return Ok(()),
+            Err(PgError::Cancelled) => return Err(PgError::Cancelled),
+            Err(error) => waiting(&error),
+        }
+        pause(RETRY, cancel).await?;
+    };
     failure(format!(
         "{place} has the backups of another cluster, so no empty database is created. If that cluster is lost, restore \
          it with the bootstrap method from_backup and its key continue (in the Helm chart, fromBackup.continue=true). \
@@ -103,6 +139,23 @@ pub(in crate::postgres) async fn restore(
     result.and(forgotten.await).and(clear().await)
 }
 
+/// A timeline that was right for one restore can stay in the configuration until the next.
+async fn require_current(repository: &Repository, timeline: Timeline) -> Result<(), PgError> {
+    let Some(later) = Contents::read(repository, None).await?.restored_after(timeline).await? else { return Ok(()) };
+    failure(format!(
+        "timeline {timeline} is superseded: a restore has since begun timeline {later} in {}, and its commits would be \
+         missing. Remove from_backup.timeline for the latest data, or set from_backup.force to restore timeline \
+         {timeline} anyway",
+        repository.place
+    ))
+}
+
+/// PostgreSQL records the end of the restore like an operator's target, after which the members discard what they have.
+fn with_own_reason(history: &str) -> String {
+    let start = history.trim_end().rsplit_once('\t').map(|(start, _)| start);
+    start.map_or_else(|| history.to_owned(), |start| format!("{start}\t{}\n", HistoryLine::BOOTSTRAP))
+}
+
 async fn fill(
     instance: &Instance,
     origin: &Origin,
@@ -116,6 +169,9 @@ async fn fill(
         (names::kept_or_label(origin.backup.as_deref()), source(instance, origin, cancel).await?);
     let repository = &kept.map(|name| whole.of_kept(name)).unwrap_or(whole);
     info!("Restoring {} to {target}", repository.place);
+    if let (Some(timeline), Target::Latest, None, false) = (origin.timeline, target, &origin.backup, origin.force) {
+        require_current(repository, Timeline(timeline)).await?;
+    }
     let major = major_for(repository, target, backup).await?;
     repository.require_support(major).await?;
     let installation =
@@ -128,12 +184,18 @@ async fn fill(
     };
     let (dir, activity) = (directory.scratch(), &Activity::printed(|line| info!("{line}")).publishing(&progress));
     let request = Request { repository, target, timeline: origin.timeline.map(Timeline), backup, dir: &dir, activity };
-    let restored = request.new_cluster(installation, &roles, origin.source.is_none()).await?;
+    let continues = origin.source.is_none();
+    let is_gone = async {
+        if continues && !origin.force { notes::require_silence(repository, instance.clock()).await } else { Ok(()) }
+    };
+    let restored = request.new_cluster(installation, &roles, continues, is_gone).await?;
     info!("Restored to {}", restored.plan.description);
     restored.warnings.iter().for_each(|warning| warn!("After the restore: {warning}"));
     let (mut dynamic, data_dir) = (detached(restored.dynamic), instance.data_dir());
     instance.settings().bootstrap.iter().for_each(|bootstrap| _ = patch(&mut dynamic, &bootstrap.dcs));
+    let history = dir.join("pg_wal").join(history::file_name(restored.timeline));
     let install = move || {
+        durable::replace(&history, with_own_reason(&std::fs::read_to_string(&history)?).as_bytes(), 0o600)?;
         cache::save(&dir, &dynamic).map_err(std::io::Error::other)?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&data_dir)?;
         std::fs::set_permissions(&data_dir, dir.metadata()?.permissions())?;

@@ -3,11 +3,13 @@
 use crate::cluster::backup::Backup;
 use crate::types::{Timeline, Wall};
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 const WRONG_PASSPHRASE: &str = "the repository cannot be decrypted. Supply its passphrase as repo1-cipher-pass in a \
     secrets file, or choose another repository or stanza";
 
 /// One generation of a stanza, with its backups. A major upgrade begins a new one, and so does its rollback.
+#[derive(Default)]
 pub struct Stanza {
     pub system_id: String,
     pub major: u32,
@@ -15,7 +17,15 @@ pub struct Stanza {
     pub(super) archive: String,
     /// Each with the name of its first segment.
     pub(super) backups: Vec<(Backup, String)>,
+    /// The size of a WAL segment, if a backup has that annotation.
+    pub(super) annotated_size: Option<u64>,
+    /// The backups that were taken without a retention of the operator's: their labels, and whether the default applied.
+    pub(super) under_default: BTreeMap<String, bool>,
 }
+
+/// The annotations of a backup. pgBackRest itself does not show the size of a segment.
+pub(super) const SEGMENT_SIZE: &str = "patroni-wal-segment-size";
+pub(super) const DEFAULT_RETENTION: &str = "patroni-default-retention";
 
 /// One line for the operator. The dump of an HTTP request is left out, because it can name the access key.
 pub(super) fn explain(message: &str) -> String {
@@ -43,7 +53,14 @@ pub(super) fn time(seconds: &Value) -> Option<Wall> {
 pub(super) fn parse_stanza(info: &Value, database: &Value, name: &str) -> Option<Stanza> {
     let (id, version) = (database.get("id")?, database.get("version")?.as_str()?);
     let own = info.get("backup")?.as_array()?.iter().filter(|backup| backup.pointer("/database/id") == Some(id));
+    let size_of = |backup: &Value| backup.get("annotation")?.get(SEGMENT_SIZE)?.as_str()?.parse::<u64>().ok();
+    let is_valid = |size: &u64| size.is_power_of_two() && (1 << 20..=1 << 30).contains(size);
+    let default_of = |backup: &Value| {
+        Some((backup.get("label")?.as_str()?.to_owned(), backup.get("annotation")?.get(DEFAULT_RETENTION)? == "y"))
+    };
     Some(Stanza {
+        annotated_size: own.clone().find_map(size_of).filter(is_valid),
+        under_default: own.clone().filter_map(default_of).collect(),
         system_id: database.get("system-id")?.as_u64()?.to_string(),
         major: version.split('.').next()?.parse().ok()?,
         archive: format!("archive/{name}/{version}-{id}"),

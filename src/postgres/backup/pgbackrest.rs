@@ -4,7 +4,7 @@ use super::failure;
 use super::output::{Stanza, explain, parse_stanza, time};
 use crate::cluster::backup::Backup;
 use crate::config::Settings;
-use crate::config::backup::{self, Policy, command, command_word};
+use crate::config::backup::{self, Policy, Secrets, command, command_word};
 use crate::postgres::connection::local;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::activity::unchanged_for;
@@ -49,6 +49,7 @@ pub struct Repository {
     pub is_foreign: bool,
     /// The path in the storage, without a trailing slash.
     root: String,
+    is_directory: bool,
 }
 
 impl Repository {
@@ -84,12 +85,20 @@ impl Repository {
             kept: None,
             is_foreign: false,
             root,
+            is_directory: policy.location().is_some_and(|it| it.kind == "posix"),
         }
     }
 
     #[must_use]
     pub fn of_kept(&self, name: &str) -> Self {
         Self { kept: Some(name.to_owned()), place: format!("the kept backup {name} in {}", self.place), ..self.clone() }
+    }
+
+    /// Another stanza in the same repository, for its kept backups.
+    #[must_use]
+    pub fn of_stanza(&self, stanza: &str) -> Self {
+        let place = self.place.replace(&format!("(stanza {})", self.stanza), &format!("(stanza {stanza})"));
+        Self { stanza: stanza.to_owned(), place, ..self.clone() }
     }
 
     /// Whether the agent copies the WAL to it. The time of a file then says nothing about its commits.
@@ -105,6 +114,11 @@ impl Repository {
 
     pub(super) fn kept_path(&self) -> Option<String> {
         Some(format!("{}/{}/{}", self.root, self.kept_directory(), self.kept.as_ref()?))
+    }
+
+    /// `None` for object storage.
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        self.is_directory.then(|| self.kept_path().unwrap_or_else(|| self.root.clone()).into())
     }
 
     /// pgBackRest prefers its environment to its file, and the agent's environment describes the first repository.
@@ -143,13 +157,25 @@ impl Repository {
             Ok(finished) if finished.success() => Ok(finished.stdout),
             Ok(finished) => {
                 let text = finished.stderr.split_once("ERROR: ").map_or(finished.stderr.as_str(), |(_, rest)| rest);
-                failure(format!("pgBackRest exited with code {}: {}", finished.code, explain(text)))
+                self.refused(format!("pgBackRest exited with code {}: {}", finished.code, explain(text))).await
             }
             Err(PgError::TimedOut(_)) => failure(format!("{} does not respond; check its address", self.place)),
             Err(PgError::Program(_)) if crate::sys::find_program(&self.program.to_string_lossy()).is_none() => {
                 failure("pgBackRest is not installed; install the package pgbackrest, or set pgbackrest.program")
             }
             Err(other) => Err(other),
+        }
+    }
+
+    /// Fails with pgBackRest's reason, and with a mistake in the secrets that would explain it.
+    async fn refused<T>(&self, reason: String) -> Result<T, PgError> {
+        if !["passphrase", "request failed with 40", "base64"].iter().any(|sign| reason.contains(sign)) {
+            return failure(reason);
+        }
+        let options = tokio::fs::read_to_string(&self.config_file).await.unwrap_or_default();
+        match Secrets::comment_warning(options.lines().filter_map(|line| line.split_once('='))) {
+            Some(cause) => failure(format!("{cause}. {reason}")),
+            None => failure(reason),
         }
     }
 
@@ -184,11 +210,14 @@ impl Repository {
         let program = if label.is_some() { program.idle_for_at_most(SHORT) } else { program.within(SHORT) };
         // A message can quote bytes that were decrypted with the wrong passphrase.
         let output = self.run(program).await?.replace(char::is_control, " ");
-        let Ok([info]) = serde_json::from_str::<[Value; 1]>(&output) else { return failure(explain(&output)) };
+        let Ok([info]) = serde_json::from_str::<[Value; 1]>(&output) else {
+            return self.refused(explain(&output)).await;
+        };
+        let message = info.pointer("/repo/0/status/message").and_then(Value::as_str);
         match info.pointer("/repo/0/status/code").and_then(Value::as_u64) {
             Some(0 | 2) => Ok(Some(info)),
             Some(1 | 3) => Ok(None),
-            _ => failure(explain(info.pointer("/repo/0/status/message").and_then(Value::as_str).unwrap_or(&output))),
+            _ => self.refused(explain(message.unwrap_or(&output))).await,
         }
     }
 
@@ -298,10 +327,17 @@ impl Repository {
         self.run(self.with_login(name, instance).await?.within(LONG)).await.map(drop)
     }
 
-    pub(super) async fn back_up(&self, instance: &Instance, is_full: bool, activity: &Activity) -> Result<(), PgError> {
+    pub(super) async fn back_up(
+        &self,
+        instance: &Instance,
+        is_full: bool,
+        annotations: &[String],
+        activity: &Activity,
+    ) -> Result<(), PgError> {
         let attempt = async |zone: Option<String>| {
             let program = self.with_login("backup", instance).await?.envs(zone.map(|zone| ("TZ".to_owned(), zone)));
             let program = program.arg(if is_full { "--type=full" } else { "--type=diff" });
+            let program = program.args(annotations.iter().map(|pair| format!("--annotation={pair}")));
             // The caller waits for the WAL, for as long as its copy makes progress.
             let program = program.args(self.is_relayed().then_some("--no-archive-check"));
             self.run(with_progress(program, "copying the files".to_owned(), None, activity)).await.map(drop)
@@ -313,8 +349,11 @@ impl Repository {
         }
     }
 
-    pub(super) async fn expire(&self) -> Result<(), PgError> {
-        self.run(self.command("expire").env(PAGE_ERROR, "n")).await.map(drop)
+    /// A `count` of full backups replaces the configured retention.
+    pub(super) async fn expire(&self, count: Option<usize>) -> Result<(), PgError> {
+        let options =
+            count.map(|it| [format!("--repo1-retention-full={it}"), "--repo1-retention-full-type=count".into()]);
+        self.run(self.command("expire").env(PAGE_ERROR, "n").args(options.into_iter().flatten())).await.map(drop)
     }
 
     pub(super) async fn has_expired_backups(&self) -> Result<bool, PgError> {
@@ -346,7 +385,7 @@ impl Repository {
     }
 
     pub(super) async fn push(&self, file: &Path) -> Result<(), PgError> {
-        let program = self.command("archive-push").arg("--no-archive-async");
+        let program = self.command("archive-push").arg("--no-archive-async").ending_with_agent();
         let program = program.arg(std::path::absolute(file).as_deref().unwrap_or(file));
         let is_history = file.extension().is_some_and(|it| it == "history");
         self.run(if is_history { program.within(SHORT) } else { program.idle_for_at_most(SHORT) }).await.map(drop)

@@ -3,16 +3,15 @@
 use super::archive::segment_name;
 use super::pgbackrest::Repository;
 use super::reader::Reader;
-use super::scratch::{self, Ending, Installation, Launch, RESERVE, Scratch};
+use super::scratch::{self, Ending, Installation, Launch, Scratch};
 use super::survey::Survey;
 use super::work_directory::{self, tablespaces};
-use super::{failure, on_disk};
+use super::{failure, on_disk, space};
 use crate::cluster::backup::{Backup, Point, Target};
 use crate::postgres::PgError;
 use crate::postgres::process::task_activity::Activity;
 use crate::types::{Lsn, Timeline};
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 const WAL_PAGE: u64 = 8192;
@@ -34,6 +33,8 @@ pub(super) struct Recovery<'a> {
     /// The data directory of this host's member.
     pub live: Option<PathBuf>,
     pub activity: &'a Activity,
+    /// The operator has not chosen this host, so an estimate of the space is enough to give up.
+    pub is_optional: bool,
     unpacked: Option<Unpacked>,
     /// The backups that could not be restored, with the reasons.
     pub failed: BTreeMap<String, String>,
@@ -64,6 +65,7 @@ impl<'a> Recovery<'a> {
             placement,
             live,
             activity,
+            is_optional: false,
             unpacked: None,
             failed: BTreeMap::new(),
         }
@@ -78,7 +80,7 @@ impl<'a> Recovery<'a> {
     pub async fn unpack_for(&mut self, lsn: Lsn) -> Result<Backup, PgError> {
         let candidates: Vec<Backup> = self.survey.catalog.candidates(lsn).into_iter().cloned().collect();
         for backup in &candidates {
-            if !self.failed.contains_key(&backup.label) && self.unpack(backup).await? {
+            if !self.failed.contains_key(&backup.label) && self.unpack(backup, false).await? {
                 return Ok(backup.clone());
             }
         }
@@ -86,6 +88,15 @@ impl<'a> Recovery<'a> {
             Some(reason) => failure(reason),
             None => self.survey.outside(Target::Lsn(lsn)),
         }
+    }
+
+    /// Makes the directory equal to this backup. `is_present`: an earlier task has restored it, and no server has run since.
+    pub async fn unpack_label(&mut self, label: &str, is_present: bool) -> Result<(), PgError> {
+        let Some(backup) = self.survey.catalog.backups.iter().find(|it| it.label == label).cloned() else {
+            return failure(format!("the backup {label} or its WAL is no longer in the repository"));
+        };
+        self.unpack(&backup, is_present).await?;
+        self.failed.get(label).map_or(Ok(()), failure)
     }
 
     /// pgBackRest fetches WAL only for a data directory, and that of any backup serves.
@@ -110,7 +121,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// `false`: pgBackRest could not restore this backup.
-    async fn unpack(&mut self, backup: &Backup) -> Result<bool, PgError> {
+    async fn unpack(&mut self, backup: &Backup, is_present: bool) -> Result<bool, PgError> {
         if self.unpacked.as_ref().is_some_and(|it| it.backup == *backup && !it.has_run) {
             return Ok(true);
         }
@@ -128,14 +139,25 @@ impl<'a> Recovery<'a> {
         };
         let places: BTreeMap<String, PathBuf> = own.iter().map(place).collect();
         if !self.dir.join("base").exists() {
-            self.require_space(backup, &places)?;
+            space::require_total(&self.dir, &places, backup.size)?;
+            if self.is_optional {
+                let (dir, places, live, size) = (self.dir.clone(), places.clone(), live.clone(), backup.size);
+                on_disk("measure the tablespaces", move || Ok(space::require_each(&dir, &places, &live, size)))
+                    .await??;
+            }
         }
         let (dir, kept) = (self.dir.clone(), places.clone());
         on_disk("prepare the directory", move || work_directory::clear_leftovers(&dir, &kept)).await?;
         let maps = places.iter().map(|(oid, path)| format!("--tablespace-map={oid}={}", path.display()));
-        let program = self.repository.restore(backup, &self.dir, self.activity).args(maps);
-        if let Err(error) = self.repository.run(program).await {
-            return self.reject(backup, error).await;
+        let program = || self.repository.restore(backup, &self.dir, self.activity).args(maps);
+        if !is_present {
+            let restored = tokio::select! {
+                restored = self.repository.run(program()) => restored,
+                full = space::watch(&self.dir, &places) => return Err(full),
+            };
+            if let Err(error) = restored {
+                return self.reject(backup, error).await;
+            }
         }
         let limit = Timeline(self.survey.archive.timeline.0.saturating_add(1));
         self.survey.write_histories(self.dir.join("pg_wal"), limit).await?;
@@ -155,20 +177,6 @@ impl<'a> Recovery<'a> {
         self.repository.read_stanza().await?;
         self.failed.insert(backup.label.clone(), format!("the backup {} cannot be restored: {reason}", backup.label));
         Ok(false)
-    }
-
-    fn require_space(&self, backup: &Backup, places: &BTreeMap<String, PathBuf>) -> Result<(), PgError> {
-        let device = |path: &PathBuf| path.ancestors().find_map(|it| it.metadata().ok()).map(|it| it.dev());
-        let disks: BTreeMap<_, _> =
-            places.values().chain([&self.dir]).map(|it| (device(it), scratch::free_bytes(it))).collect();
-        let (free, needed) = (disks.into_values().flatten().sum::<u64>(), backup.size + backup.size / 10 + RESERVE);
-        if free < needed {
-            let (dir, needed, free) = (self.dir.display(), needed >> 20, free >> 20);
-            return failure(format!(
-                "{dir} needs {needed} MiB, but {free} MiB are free; free space, or use another host"
-            ));
-        }
-        Ok(())
     }
 
     fn window_end(&self, backup: &Backup) -> Lsn {
@@ -238,7 +246,12 @@ impl<'a> Recovery<'a> {
     pub async fn replay(&mut self, point: Point, ending: Ending) -> Result<Scratch, PgError> {
         self.require_safe(point)?;
         self.unpacked.iter_mut().for_each(|unpacked| unpacked.has_run = true);
-        let (restore_command, timeline) = (self.repository.restore_command(&self.dir), self.timeline_for(point).await?);
+        self.replay_along(self.timeline_for(point).await?, point, ending).await
+    }
+
+    /// The WAL of this timeline must be in the archive or in the directory.
+    pub async fn replay_along(&self, timeline: Timeline, point: Point, ending: Ending) -> Result<Scratch, PgError> {
+        let restore_command = self.repository.restore_command(&self.dir);
         let launch = Launch {
             installation: &self.installation,
             dir: &self.dir,

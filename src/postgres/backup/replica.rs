@@ -6,9 +6,9 @@ use super::survey::Contents;
 use super::work_directory::{clear_leftovers, tablespaces};
 use super::{QUERY_TIMEOUT, failure, on_disk, reader, sources};
 use crate::cluster::Upstream;
+use crate::postgres::connection::member_session;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::{ReplicationSession, member_connection};
-use crate::postgres::connection::session::Session;
 use crate::postgres::data_dir::directory;
 use crate::postgres::data_dir::names::is_tablespace_of;
 use crate::postgres::data_dir::unfinished::{self, Writer};
@@ -183,9 +183,9 @@ async fn fetch_wal(
 }
 
 async fn current_files(instance: &Instance, source: &Upstream) -> Result<Vec<(String, Vec<u8>)>, PgError> {
-    let conn = member_connection(instance, source, &instance.rewind_user());
-    let rows =
-        Session::open(&conn, &SessionOptions::unlimited()).await?.query_within(CURRENT_FILES, QUERY_TIMEOUT).await?;
+    let mut conn = member_connection(instance, source, &instance.rewind_user());
+    let session = member_session::open(instance, &mut conn, &SessionOptions::unlimited()).await?;
+    let rows = session.query_within(CURRENT_FILES, QUERY_TIMEOUT).await?;
     let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text.replace('\n', "")).ok();
     let files = rows.iter().filter_map(|row| Some((row.text(0)?.to_owned(), decode(row.text(1)?)?)));
     Ok(files.filter(|(name, _)| !name.contains('/')).collect())

@@ -18,6 +18,8 @@ struct Saved {
 
 /// Writes the record of any kind of operation to its file.
 pub(in crate::postgres) async fn write(instance: &Instance, record: &Operation) -> Result<(), PgError> {
+    // A restored DCS must not get a consent back that has ended.
+    let record = &Operation { commit_alone: false, ..record.clone() };
     let data_dir = instance.data_dir();
     if record.restore().is_none() {
         return upgrade::saved::write(&data_dir, record).await;

@@ -7,6 +7,7 @@ use crate::cluster::backup::{Plan, Target, WalPoint};
 use crate::config::Settings;
 use crate::postgres::process::task_activity::Activity;
 use crate::postgres::{Cancel, PgError};
+use crate::types::Timeline;
 use std::time::Duration;
 
 /// The leader copies a segment within seconds, unless a repository is down.
@@ -32,15 +33,29 @@ pub(super) fn of_plan(settings: &Settings, plan: &Plan, cancel: &Cancel) -> Resu
     Ok(candidates(settings, plan.repository.as_deref(), plan.kept.as_deref(), cancel)?.swap_remove(0))
 }
 
-/// Gives the leader time to copy the WAL that the primary has archived for this restore. Without that WAL, a target
-/// that is searched from the end would silently be an earlier one. Other targets are refused later if they need it.
-pub async fn await_marker(
+/// Gives the leader time to copy the WAL that the first repository has, including the `marker` that the primary has archived
+/// for this restore. Without that WAL, a target that is searched from the end would silently be an earlier one. Other
+/// targets are refused later if they need it. `current` is the cluster's timeline.
+pub async fn await_copy(
+    settings: &Settings,
     source: &Repository,
-    (target, marker): (&Target, Option<WalPoint>),
+    (target, current, marker): (&Target, Timeline, Option<WalPoint>),
     activity: &Activity,
 ) -> Result<(), PgError> {
-    let Some(marker) = marker.filter(|_| source.name.is_some() && source.kept.is_none()) else { return Ok(()) };
-    match relay::await_wal(source, marker, COPY_DELAY, activity).await {
+    if source.name.is_none() || source.kept.is_some() {
+        return Ok(());
+    }
+    let wait = async {
+        if let Some(marker) = marker {
+            relay::await_wal(source, marker, COPY_DELAY, activity).await?;
+        }
+        if target.depends_on_end() {
+            relay::await_copy((&Repository::of(settings, &source.cancel)?, source), current, COPY_DELAY, activity)
+                .await?;
+        }
+        Ok(())
+    };
+    match wait.await {
         Err(PgError::Program(reason)) if target.depends_on_end() => {
             failure(format!("{reason}. Wait until it has the newest WAL, or give a time or an LSN that it reaches"))
         }

@@ -1,6 +1,6 @@
 //! Reads what a repository can restore along one history.
 
-use super::archive::{Archive, ancestors, segment_size};
+use super::archive::{Archive, ancestors, infer_segment_size};
 use super::output::Stanza;
 use super::pgbackrest::Repository;
 use super::{failure, on_disk};
@@ -31,7 +31,7 @@ pub(super) struct Contents<'a> {
     pub stanza: Stanza,
     pub timelines: BTreeSet<Timeline>,
     /// The backups of the generations before it.
-    earlier: Vec<Backup>,
+    pub earlier: Vec<Backup>,
     /// A later generation exists, or this is a kept backup. The timeline and the settings of a member do not apply.
     pub is_superseded: bool,
     /// The only backup that may be used.
@@ -52,7 +52,7 @@ fn generation_for(all: &[Stanza], target: &Target, label: Option<&str>) -> Optio
 fn restores_in(history: &str, timeline: Timeline) -> BTreeSet<Timeline> {
     let lines = history::parse(history);
     let children = lines.iter().skip(1).map(|line| line.timeline).chain([timeline]);
-    lines.iter().zip(children).filter(|(line, _)| line.is_recovery_target()).map(|(_, child)| child).collect()
+    lines.iter().zip(children).filter(|(line, _)| line.is_restore()).map(|(_, child)| child).collect()
 }
 
 impl<'a> Contents<'a> {
@@ -101,8 +101,12 @@ impl<'a> Contents<'a> {
         self.stanza.backups.iter().map(|(backup, _)| backup)
     }
 
+    pub fn segment_size(&self) -> u64 {
+        self.stanza.annotated_size.unwrap_or_else(|| infer_segment_size(&self.stanza.backups))
+    }
+
     /// `None`: the archive lacks the file, or has a placeholder.
-    async fn history(&self, timeline: Timeline) -> Result<Option<String>, PgError> {
+    pub async fn history(&self, timeline: Timeline) -> Result<Option<String>, PgError> {
         if !self.timelines.contains(&timeline) {
             return Ok(None);
         }
@@ -135,6 +139,27 @@ impl<'a> Contents<'a> {
             found.extend(restores_in(&history, *timeline).into_iter().filter(|restored| *restored > last));
         }
         Ok(found)
+    }
+
+    /// The newest timeline after this one that a restore has begun.
+    pub async fn restored_after(&self, limit: Timeline) -> Result<Option<Timeline>, PgError> {
+        for timeline in self.timelines.iter().rev().filter(|it| **it > limit) {
+            let history = self.history(*timeline).await?.unwrap_or_default();
+            if let Some(restored) = restores_in(&history, *timeline).last().filter(|it| **it > limit) {
+                return Ok(Some(*restored));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The highest timeline in the repository, if it is above that of the listing. A restore that has only the repository
+    /// follows it or, without its history file, asks the operator.
+    pub async fn above(&self, listed: &Archive) -> Result<Option<Timeline>, PgError> {
+        let mut highest = listed.runs.iter().map(|(timeline, _)| *timeline).max();
+        if self.timelines.last().is_some_and(|last| *last > listed.timeline) {
+            highest = highest.max(Some(self.newest_before(Timeline(u32::MAX)).await?));
+        }
+        Ok(highest.filter(|highest| *highest > listed.timeline))
     }
 
     /// The segments of a listing along another history. The file of an ancestor may be missing in the archive.
@@ -170,18 +195,10 @@ impl<'a> Contents<'a> {
             None => self.history(timeline).await?.unwrap_or_default(),
         };
         let oldest = stanza.backups.iter().map(|(_, segment)| segment.as_str()).min().unwrap_or_default();
-        let empty = Archive::new(segment_size(&stanza.backups), timeline, &history);
+        let empty = Archive::new(self.segment_size(), timeline, &history);
         let archive = self.list(empty, oldest, activity).await?;
         let allowed = self.backups().filter(|backup| self.label.as_ref().is_none_or(|label| *label == backup.label));
-        let (backups, mut windows) = archive.windows(allowed.cloned().collect());
-        for window in &mut windows {
-            let name = archive.name(archive.number(window.to_lsn).saturating_sub(1));
-            let end = match repository.is_relayed() {
-                true => backups.iter().filter(|it| it.stop_lsn <= window.to_lsn).map(|it| it.ended_at).max(),
-                false => repository.archived_at(&stanza.archive, &name).await?,
-            };
-            window.to = end.unwrap_or_default().max(window.from);
-        }
+        let (backups, windows) = archive.windows(allowed.cloned().collect());
         let (place, system_id) = (repository.place.clone(), stanza.system_id.clone());
         let catalog = Catalog {
             checked_at: now,
@@ -190,9 +207,8 @@ impl<'a> Contents<'a> {
             timeline,
             backups,
             windows,
-            lacks_tablespace: false,
             earlier: self.earlier.clone(),
-            kept: Vec::new(),
+            ..Catalog::default()
         };
         Ok(Survey { catalog, archive, directory: stanza.archive.clone(), major: stanza.major, history })
     }
@@ -202,8 +218,9 @@ impl Survey {
     /// The error for a target that no window has.
     pub fn outside<T>(&self, target: impl std::fmt::Display) -> Result<T, PgError> {
         let windows = self.catalog.windows.iter().rev().take(3).rev().map(|it| {
-            let hole = it.missing.as_ref().map(|name| format!("; the segment {name} is missing")).unwrap_or_default();
-            format!("from {} to {} (LSN {} to {}{hole})", utc(it.from), utc(it.to), it.from_lsn, it.to_lsn)
+            let hole =
+                it.missing.as_ref().map(|name| format!(", where the segment {name} is missing")).unwrap_or_default();
+            format!("from {} (LSN {}) to LSN {}{hole}", utc(it.from), it.from_lsn, it.to_lsn)
         });
         let earlier = self.catalog.earlier.last().map(|it| {
             format!(
@@ -212,6 +229,11 @@ impl Survey {
             )
         });
         let text = match windows.collect::<Vec<_>>().join(" and ") {
+            list if list.is_empty() && self.history.is_empty() && self.archive.timeline.0 > 1 => format!(
+                "no backup leads to timeline {}, and the repository lacks its history file {}; see patronictl backup list",
+                self.archive.timeline,
+                history::file_name(self.archive.timeline)
+            ),
             list if list.is_empty() => {
                 format!("no backup leads to timeline {}; see patronictl backup list", self.archive.timeline)
             }
@@ -252,7 +274,7 @@ mod tests {
         let at = |second| Wall::from_second(second).unwrap();
         let all = [(17, 10), (18, 20), (17, 30)].map(|(major, second)| {
             let backup = Backup { label: format!("{second}F"), ended_at: at(second), ..Backup::default() };
-            Stanza { system_id: String::new(), major, archive: String::new(), backups: vec![(backup, String::new())] }
+            Stanza { major, backups: vec![(backup, String::new())], ..Stanza::default() }
         });
         let by_time = [5, 15, 25, 35].map(|second| generation_for(&all, &Target::Time(at(second)), None));
         assert_eq!(by_time, [None, Some(0), Some(1), Some(2)]);

@@ -46,7 +46,7 @@ async fn choose_history(
 
 fn require_unambiguous(current: &Survey, lsn: Lsn) -> Result<(), PgError> {
     let (archive, lines) = (&current.archive, history::parse(&current.history));
-    let is_after_restore = lines.iter().any(|line| line.is_recovery_target() && line.lsn < lsn);
+    let is_after_restore = lines.iter().any(|line| line.is_restore() && line.lsn < lsn);
     let has_left = |of: Timeline| of != archive.timeline && lines.iter().all(|it| it.timeline != of || it.lsn < lsn);
     match archive.runs.iter().rfind(|(of, run)| run.contains(&archive.number(lsn)) && has_left(*of)) {
         Some((other, _)) if is_after_restore => Err(PgError::Conclusive(format!(
@@ -85,12 +85,15 @@ pub(super) async fn resolve(
             warnings.extend(
                 last.missing.map(|it| format!("the archive lacks the segment {it}, so later WAL is not replayed")),
             );
-            let description = match (&kept, &repository) {
-                (Some(name), _) => format!("the end of the kept backup {name}, which was taken at {}", utc(last.from)),
-                (None, Some(_)) => format!("{target}, which reaches LSN {}", last.to_lsn),
-                (None, None) => format!("{target}, which was written at {}", utc(last.to)),
+            let point = last_record(recovery, last.to_lsn).await?;
+            let start = recovery.unpack_for(point.lsn()).await?.start_lsn;
+            let description = match &kept {
+                Some(name) => format!("the end of the kept backup {name}, which was taken at {}", utc(last.from)),
+                None => {
+                    format!("{target} ({})", commit_time::describe_end(recovery.reader(), start..last.to_lsn).await?)
+                }
             };
-            (last_record(recovery, last.to_lsn).await?, description)
+            (point, description)
         }
         Target::SegmentsBefore(lsn) => (last_record(recovery, *lsn).await?, "the state before the restore".to_owned()),
     };
@@ -108,7 +111,7 @@ pub(super) async fn resolve(
     Ok(Resolved { plan: Plan { backup: backup.label, timeline, point, description, repository, kept }, loss, warnings })
 }
 
-async fn last_record(recovery: &mut Recovery<'_>, before: Lsn) -> Result<Point, PgError> {
+pub(super) async fn last_record(recovery: &mut Recovery<'_>, before: Lsn) -> Result<Point, PgError> {
     let archive = &recovery.survey.archive;
     let range = archive.start_of(archive.number(before).saturating_sub(1))..archive.start_of(archive.number(before));
     recovery.prepare_reading(Lsn(range.end.0.saturating_sub(1))).await?;

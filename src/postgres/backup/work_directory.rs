@@ -92,6 +92,10 @@ impl WorkDirectory {
         self.root.join("new")
     }
 
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.root.join(name)
+    }
+
     /// Records for which task the scratch directory has reached this stage.
     pub fn mark(&self, stage: &str, id: &str) -> io::Result<()> {
         make(&self.scratch())?;

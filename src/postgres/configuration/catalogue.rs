@@ -3,7 +3,7 @@
 
 use super::values::readable;
 use crate::types::PgVersion;
-use crate::types::quantity::{parse_bool, parse_int, parse_real};
+use crate::types::quantity::{parse_bool, parse_int, parse_real, parse_server_bool};
 use std::sync::LazyLock;
 
 const TEXT: &str = include_str!("catalogue.txt");
@@ -31,7 +31,7 @@ pub fn judge(name: &str, value: &str, version: PgVersion) -> Verdict {
     }
     let (kind, rest) = rule.split_once(' ').unwrap_or((rule, ""));
     let taken = match kind {
-        "bool" => parse_bool(value).is_some(),
+        "bool" => parse_server_bool(value).is_some(),
         "enum" => {
             let taken = |word: &str| match word {
                 "bool" => parse_bool(value).is_some(),

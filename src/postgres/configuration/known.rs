@@ -3,7 +3,7 @@
 
 use super::catalogue::{self, Verdict};
 use super::parameters::Parameters;
-use crate::config::parameters::is_recovery;
+use crate::config::parameters::{check_name, is_recovery};
 use crate::postgres::instance::Instance;
 use crate::sys;
 use crate::types::PgVersion;
@@ -19,7 +19,7 @@ const NARROWER_THAN_TYPE: [&str; 2] = ["log_min_messages", "standard_conforming_
 /// Removes unknown parameters and invalid values, and clamps numbers to their bounds. Returns a warning for each
 /// change.
 ///
-/// Names with a dot belong to extensions and are kept. Recovery parameters are validated when they are written. Names
+/// Valid names with a dot belong to extensions and are kept. Recovery parameters are validated when written. Names
 /// that are not in the catalogue, and all names of a newer major version, are checked with the `postgres` binary. They
 /// are kept if it lists or accepts them, or if its list is unavailable, unless it rejects their values.
 pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, version: PgVersion) -> Vec<String> {
@@ -27,6 +27,10 @@ pub(crate) async fn fit(instance: &Instance, parameters: &mut Parameters, versio
     let (mut listed, mut unjudged) = (None, Vec::new());
     let mut fitted = Parameters::with_capacity(parameters.len());
     for (name, value) in std::mem::take(parameters) {
+        if let Err(reason) = check_name(&name) {
+            complaints.push(format!("Removing unexpected parameter={} from the config: {reason}", name.escape_debug()));
+            continue;
+        }
         if name.contains('.') || is_recovery(&name) {
             fitted.insert(name, value);
             continue;
@@ -201,6 +205,14 @@ mod tests {
                 "Removing unexpected parameter=force_parallel_mode value=on from the config",
             ]
         );
+    }
+
+    #[tokio::test]
+    async fn a_name_that_would_spoil_the_file_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let given = [("my.x = 1\nwork_mem", "1GB"), ("my.bad name", "1"), ("a.b.c", "1"), ("a b", "1"), ("my.x", "1")];
+        let (parameters, complaints) = fitted(&instance(dir.path(), "exit 1"), &given, 160_000).await;
+        assert_eq!((parameters, complaints.len()), (vec!["my.x=1".to_owned()], 4));
     }
 
     #[tokio::test]

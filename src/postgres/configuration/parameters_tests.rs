@@ -21,7 +21,7 @@ fn the_agents_own_parameters_win() {
 fn citus_gets_what_it_needs() {
     let found = |given: &[(&str, &str)]| {
         let mut settings = settings(Path::new("/data"));
-        settings.citus = Some(crate::config::Citus { group: 1, database: "d".to_owned() });
+        settings.citus = Some(crate::config::Citus { group: 1, databases: vec!["d".to_owned()] });
         settings.postgresql.parameters.extend(given.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())));
         let found = server_parameters(&settings, Path::new("/etc/pg"), Some(PgVersion(150_000)));
         let names = ["shared_preload_libraries", "max_prepared_transactions", "wal_level", "citus.local_hostname"];

@@ -10,7 +10,7 @@ use crate::postgres::PgError;
 use crate::postgres::connection::conninfo::{self, Conninfo};
 use crate::postgres::connection::pgpass;
 use crate::types::PgVersion;
-use crate::types::quantity::parse_bool;
+use crate::types::quantity::parse_server_bool;
 use tracing::warn;
 
 /// Since 12, an included file may set these, which would stop or promote a standby. They are set to empty.
@@ -85,7 +85,8 @@ fn trigger_file_names(version: PgVersion) -> (&'static str, &'static str) {
 #[must_use]
 pub fn of_method(section: &Parameters) -> Recovery {
     let mut settings = section.clone();
-    let standby = parameters::remove(&mut settings, "standby_mode").as_deref().and_then(parse_bool) == Some(true);
+    let standby =
+        parameters::remove(&mut settings, "standby_mode").as_deref().and_then(parse_server_bool) == Some(true);
     let primary_conninfo =
         parameters::remove(&mut settings, "primary_conninfo").and_then(|text| conninfo::parse(&text));
     Recovery { standby, primary_conninfo, settings }
@@ -146,7 +147,7 @@ pub(crate) fn written(name: &str, value: &str, version: PgVersion) -> (Option<St
 /// `pause_at_recovery_target` became `recovery_target_action` in 9.5.
 fn rename_pause(settings: &mut Parameters, version: PgVersion) {
     if version.at_least(90_500) {
-        let pause = parameters::remove(settings, "pause_at_recovery_target").as_deref().and_then(parse_bool);
+        let pause = parameters::remove(settings, "pause_at_recovery_target").as_deref().and_then(parse_server_bool);
         if let Some(pause) = pause.filter(|_| parameters::get(settings, "recovery_target_action").is_none()) {
             let action = if pause { "pause" } else { "promote" };
             settings.insert("recovery_target_action".to_owned(), action.to_owned());
@@ -163,7 +164,7 @@ fn rename_pause(settings: &mut Parameters, version: PgVersion) {
 /// Whether recovery with these settings promotes the server when the target is reached.
 #[must_use]
 pub fn promotes_at_target(section: &Parameters) -> bool {
-    let pause = parameters::get(section, "pause_at_recovery_target").and_then(parse_bool);
+    let pause = parameters::get(section, "pause_at_recovery_target").and_then(parse_server_bool);
     let default = if pause == Some(false) { "promote" } else { "pause" };
     parameters::get(section, "recovery_target_action").unwrap_or(default) == "promote"
 }

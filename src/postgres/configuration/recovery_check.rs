@@ -15,7 +15,7 @@ use crate::postgres::connection::pgpass;
 use crate::postgres::files::mtime;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
-use crate::types::quantity::{parse_bool, parse_int};
+use crate::types::quantity::{parse_int, parse_server_bool};
 use crate::types::{Mono, PgVersion};
 use indexmap::IndexMap;
 use std::cell::RefCell;
@@ -240,7 +240,7 @@ fn same(name: &str, actual: &Actual, wanted: &Recovery, receiver: Option<&WalRec
         "restore_command" if actual.restart => {
             restore_gate::unwrap(&actual.value) == restore_gate::unwrap(value.unwrap_or_default())
         }
-        "standby_mode" => parse_bool(&actual.value) == Some(wanted.standby),
+        "standby_mode" => parse_server_bool(&actual.value) == Some(wanted.standby),
         "primary_conninfo" => {
             let given = if actual.value.is_empty() {
                 Conninfo::new()

@@ -32,7 +32,7 @@ fn target(lines: &[(String, String)]) -> Option<String> {
 
 fn is_standby_mode(lines: &[(String, String)]) -> bool {
     let setting = lines.iter().rfind(|(name, _)| name.eq_ignore_ascii_case("standby_mode"));
-    setting.and_then(|(_, value)| crate::types::quantity::parse_bool(value)) == Some(true)
+    setting.and_then(|(_, value)| crate::types::quantity::parse_server_bool(value)) == Some(true)
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 //! a running server, so the parameters are raised until the next restart.
 
 use super::parameters::{self, Parameters};
-use crate::types::PgVersion;
+use crate::types::{Lsn, PgVersion};
 use std::path::Path;
 use tracing::warn;
 
 /// The offset of the database's OID in a slot's state file, in all versions. The slot's persistency follows.
 const DATABASE_AT: usize = 80;
+const RESTART_LSN_AT: usize = 96;
 /// The offset of the file's version, which follows the checksum and is the first byte that it covers.
 const VERSION_AT: usize = 8;
 /// The file's version in PostgreSQL 17 to 19.
@@ -19,6 +20,11 @@ const ZERO: &[u8] = &[0; 4];
 pub(crate) fn is_lasting_logical(state: &[u8]) -> bool {
     let fields = state.get(DATABASE_AT..DATABASE_AT + 8).map(|fields| fields.split_at(4));
     fields.is_some_and(|(database, persistency)| database != ZERO && persistency == ZERO)
+}
+
+/// `restart_lsn` in a state file.
+pub(crate) fn restart_lsn(state: &[u8]) -> Option<Lsn> {
+    Some(Lsn(u64::from_ne_bytes(*state.get(RESTART_LSN_AT..)?.first_chunk()?)))
 }
 
 /// Clears `synced` in a state file. A promoted standby keeps that flag, and a standby cannot advance a slot that has it.

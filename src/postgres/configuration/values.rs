@@ -1,12 +1,12 @@
 //! Compares and formats parameter values, between the base units of `pg_settings` and the units that users write.
 
-use crate::types::quantity::{BaseUnit, Unit, parse_bool, parse_int, parse_real};
+use crate::types::quantity::{BaseUnit, Unit, parse_int, parse_real, parse_server_bool};
 
 /// Whether `setting` (from pg_settings, in base units) and `wanted` (as configured) are equal for this `vartype`.
 #[must_use]
 pub fn same_value(vartype: &str, unit: Option<&str>, setting: &str, wanted: &str) -> bool {
     match vartype {
-        "bool" => parse_bool(setting).is_some_and(|b| Some(b) == parse_bool(wanted)),
+        "bool" => parse_server_bool(setting).is_some_and(|b| Some(b) == parse_server_bool(wanted)),
         "integer" => parse_int(setting, None).is_some_and(|n| Some(n) == parse_int(wanted, unit)),
         "real" => parse_real(setting, None).is_some_and(|n| Some(n) == parse_real(wanted, unit)),
         "enum" => setting.to_lowercase() == wanted.to_lowercase(),

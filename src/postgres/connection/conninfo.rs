@@ -143,9 +143,14 @@ pub fn format(conn: &Conninfo, version: PgVersion) -> String {
     pairs.collect::<Vec<_>>().join(" ")
 }
 
-/// Appended for pg_basebackup and pg_rewind, so that they fail 90 s after the source host is lost. The Linux default is
-/// two hours.
-pub const KEEPALIVES: &str = "keepalives_idle=30 keepalives_interval=10 keepalives_count=6";
+/// Appended for pg_basebackup and pg_rewind, so that they fail `ttl` after the source host is lost; the Linux default is
+/// two hours. They wait for at least 90 s, because an interruption costs the whole copy.
+#[must_use]
+pub fn keepalives(settings: &Settings) -> String {
+    // Linux accepts at most 32,767 s for each.
+    let total = settings.global.ttl.as_secs().clamp(90, 90_000);
+    format!("keepalives_idle={} keepalives_interval={} keepalives_count=6", total / 3, total.div_ceil(9))
+}
 
 /// Escapes quotes, backslashes and spaces with a backslash, and adds quotes if that is not enough.
 #[must_use]
@@ -190,7 +195,12 @@ pub fn primary_conninfo(settings: &Settings, upstream: Option<&Upstream>, versio
     let upstream = upstream.filter(|u| !(u.conn.is_empty() || u.is_member && u.name == settings.name))?;
     let mut conn = upstream.conn.clone();
     set_user(&mut conn, &settings.postgresql.replication);
-    conn.insert("application_name".to_owned(), settings.name.clone());
+    // Within the cluster, the name must identify the member.
+    let chosen = settings.global.standby_cluster.as_ref().and_then(|section| section.application_name.as_ref());
+    conn.insert(
+        "application_name".to_owned(),
+        chosen.filter(|_| !upstream.is_member).unwrap_or(&settings.name).clone(),
+    );
     for (keyword, value) in ASSUMED {
         conn.entry(keyword.to_owned()).or_insert_with(|| value.to_owned());
     }
@@ -215,6 +225,20 @@ mod tests {
 
     fn map(pairs: &[(&str, &str)]) -> Conninfo {
         pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
+    }
+
+    #[test]
+    fn only_the_remote_server_sees_the_name_of_a_standby_cluster() {
+        let section = crate::config::StandbyCluster { application_name: Some("dr".to_owned()), ..Default::default() };
+        let settings = crate::test_settings::settings(|it| it.global.standby_cluster = Some(section));
+        for (is_member, name) in [(false, "dr"), (true, settings.name.as_str())] {
+            let (conn, recovery) = (map(&[("host", "h")]), IndexMap::new());
+            let upstream = Upstream { name: "other".to_owned(), conn, slot: None, recovery, is_member };
+            assert_eq!(
+                primary_conninfo(&settings, Some(&upstream), PgVersion(150_000)).unwrap()["application_name"],
+                name
+            );
+        }
     }
 
     #[test]

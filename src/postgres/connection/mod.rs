@@ -5,6 +5,7 @@ pub mod conninfo;
 pub(super) mod driver_config;
 pub mod listening;
 pub mod local;
+pub mod member_session;
 pub mod options;
 pub mod passfile;
 pub mod pgpass;

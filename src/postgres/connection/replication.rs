@@ -2,6 +2,7 @@
 
 use super::conninfo::{Conninfo, set_user};
 use super::local;
+use super::member_session;
 use super::options::{CONNECT_TIMEOUT, SessionOptions};
 use super::passfile::{self, Purpose};
 use super::session::{IN_RECOVERY, Session, identifier};
@@ -44,13 +45,18 @@ impl ReplicationSession {
     /// Connects and logs in, trying each host with and without TLS according to `sslmode`. Each attempt times out after
     /// 3 s.
     pub async fn open(conn: &Conninfo) -> Result<Self, SqlError> {
+        Self::open_as(conn, "Patroni").await
+    }
+
+    /// Like [`Self::open`], with another `application_name`.
+    pub async fn open_as(conn: &Conninfo, name: &str) -> Result<Self, SqlError> {
         let places = endpoints(conn)?;
         let tls = Tls::of(conn, places.iter().all(|p| matches!(p, Endpoint::Socket(..))))?;
         let mut failures = Failures::default();
         for place in &places {
             let mut earlier = None;
             for attempt in tls.attempts() {
-                let error = match timeout(CONNECT_TIMEOUT, log_in(place, *attempt, &tls, conn)).await {
+                let error = match timeout(CONNECT_TIMEOUT, log_in(place, *attempt, &tls, conn, name)).await {
                     Ok(Ok(wire)) => return Ok(Self { wire }),
                     Ok(Err(error)) => error,
                     Err(_) => SqlError::unanswered("timeout expired"),
@@ -116,6 +122,56 @@ impl ReplicationSession {
         timeout(QUERY_TIMEOUT, first_data).await.map_err(late)?
     }
 
+    /// START_REPLICATION without a slot: this many bytes of WAL, which the server must have. It sends no status update,
+    /// so it confirms nothing. The caller limits the time.
+    pub async fn read_wal(mut self, timeline: Timeline, from: Lsn, length: u64) -> Result<Vec<u8>, SqlError> {
+        /// The type, two positions and a time.
+        const DATA_HEADER: usize = 25;
+        let (command, length) = (format!("START_REPLICATION {from} TIMELINE {timeline}"), length.try_into());
+        let (mut wal, length) = (Vec::new(), length.unwrap_or(usize::MAX));
+        self.wire.send(|out| frontend::query(&command, out)).await?;
+        while wal.len() < length {
+            match self.wire.receive().await? {
+                Message::CopyData(body) if body.data().first() == Some(&b'w') => {
+                    wal.extend_from_slice(body.data().get(DATA_HEADER..).unwrap_or_default());
+                }
+                Message::CopyData(_) => {}
+                Message::ErrorResponse(body) => return Err(server_error(Stage::Statement, &body)),
+                _ => return Err(SqlError::new(Stage::Statement, format!("{command} has ended early"))),
+            }
+        }
+        wal.truncate(length);
+        Ok(wal)
+    }
+
+    /// Replaces the `xmin` and `catalog_xmin` of an inactive physical slot (10 and later) with hot standby feedback that
+    /// has only the latter, as a transaction ID with its epoch or 0. It sends no status update, so it confirms no WAL.
+    pub async fn hold_only_catalog(mut self, slot: &str, catalog_xmin: u64) -> Result<(), SqlError> {
+        let from = self.identify_system().await?.lsn;
+        let command = format!("START_REPLICATION SLOT {} PHYSICAL {from}", identifier(slot));
+        // The time, then `xmin` and `catalog_xmin`, each followed by its epoch.
+        let feedback = [&b"h"[..], &[0; 16], &catalog_xmin.rotate_left(32).to_be_bytes()].concat();
+        let exchange = async {
+            self.wire.send(|out| frontend::query(&command, out)).await?;
+            // The server ignores these if it has refused the command.
+            let copy = |out: &mut _| {
+                frontend::CopyData::new(feedback.as_slice())?.write(out);
+                frontend::copy_done(out);
+                Ok(())
+            };
+            self.wire.send(copy).await?;
+            loop {
+                match self.wire.receive().await? {
+                    Message::ErrorResponse(body) => return Err(server_error(Stage::Statement, &body)),
+                    Message::ReadyForQuery(_) => return Ok(()),
+                    _ => {}
+                }
+            }
+        };
+        let late = |_| SqlError::new(Stage::TimedOut, format!("no response to {command} within 2 seconds"));
+        timeout(QUERY_TIMEOUT, exchange).await.map_err(late)?
+    }
+
     /// ALTER_REPLICATION_SLOT (17 and later). It waits while the slot is in use.
     pub async fn enable_failover(&mut self, slot: &str) -> Result<(), SqlError> {
         self.run(&format!("ALTER_REPLICATION_SLOT {} (FAILOVER true)", identifier(slot))).await.map(drop)
@@ -163,14 +219,14 @@ pub(crate) fn texts(body: &DataRowBody) -> Result<Vec<Option<String>>, SqlError>
     Ok(texts)
 }
 
-async fn log_in(place: &Endpoint, attempt: Attempt, tls: &Tls, conn: &Conninfo) -> Result<Wire, SqlError> {
+async fn log_in(place: &Endpoint, attempt: Attempt, tls: &Tls, conn: &Conninfo, name: &str) -> Result<Wire, SqlError> {
     let mut wire = Wire::open(place, attempt, tls).await?;
     let user = conn.get("user").filter(|u| !u.is_empty());
     let user = user.ok_or_else(|| SqlError::new(Stage::Options, "no user name for the replication connection"))?;
     let parameters = [
         ("user", user.as_str()),
         ("replication", "true"),
-        ("application_name", "Patroni"),
+        ("application_name", name),
         ("client_encoding", "UTF8"),
         ("options", "-c statement_timeout=2000"),
     ];
@@ -316,8 +372,7 @@ pub(super) fn leader_login(instance: &Instance) -> crate::config::settings::PgUs
 }
 
 /// Whether the server at the other end accepts writes (is not in recovery).
-pub async fn is_primary(conn: &Conninfo) -> Result<bool, SqlError> {
-    let session = Session::open(conn, &SessionOptions::short("")).await?;
+pub async fn is_primary(session: &Session) -> Result<bool, SqlError> {
     let rows = session.query(IN_RECOVERY).await?;
     let in_recovery = rows.first().is_some_and(|row| row.flag(0));
     if in_recovery {
@@ -338,7 +393,9 @@ pub fn aim_at_primary(conn: &mut Conninfo) {
 pub async fn leader_point(instance: &Instance, leader: &Upstream) -> Result<LeaderPoint, PgError> {
     let mut conn = member_connection(instance, leader, &leader_login(instance));
     aim_at_primary(&mut conn);
-    let read_write = is_primary(&conn).await.map_err(|error| {
+    let asked =
+        async { is_primary(&member_session::open(instance, &mut conn, &SessionOptions::short("")).await?).await };
+    let read_write = asked.await.map_err(|error| {
         error!("Exception when working with leader: {error}");
         PgError::from(error)
     })?;
@@ -349,30 +406,34 @@ pub async fn leader_point(instance: &Instance, leader: &Upstream) -> Result<Lead
     Ok(LeaderPoint { read_write, timeline, lsn, history })
 }
 
-/// Whether this member's server can be reached and is not in recovery.
-pub async fn accepts_writes(instance: &Instance, server: &Upstream) -> bool {
-    let conn = member_connection(instance, server, &leader_login(instance));
+/// Whether this member's server is not in recovery. `None`: it does not respond.
+pub async fn accepts_writes(instance: &Instance, server: &Upstream) -> Option<bool> {
+    let mut conn = member_connection(instance, server, &leader_login(instance));
     let port = conn.get("port").and_then(|port| port.parse().ok()).unwrap_or(5432_u16);
     // A failover waits for this result, so a lost host must not cost the full login timeout.
     if let Some(host) = conn.get("host").filter(|host| !host.starts_with('/')) {
         let timeout = crate::types::lease::scaled(Duration::from_millis(500), instance.settings().global.ttl);
         let connection = tokio::time::timeout(timeout, tokio::net::TcpStream::connect((host.as_str(), port))).await;
         if !matches!(connection, Ok(Ok(_))) {
-            return false;
+            return None;
         }
     }
-    is_primary(&conn).await.unwrap_or_else(|error| {
-        info!("PostgreSQL on {} does not respond: {error}", server.name);
-        false
-    })
+    let asked =
+        async { is_primary(&member_session::open(instance, &mut conn, &SessionOptions::short("")).await?).await };
+    asked.await.inspect_err(|error| info!("PostgreSQL on {} does not respond: {error}", server.name)).ok()
+}
+
+/// A replication connection to a member's server.
+pub async fn open_sender(instance: &Instance, sender: &Upstream) -> Result<ReplicationSession, SqlError> {
+    let mut conn = member_connection(instance, sender, &instance.replication_user());
+    conn.shift_remove("dbname");
+    conn.shift_remove("target_session_attrs");
+    ReplicationSession::open(&conn).await
 }
 
 /// The timeline, position and timeline history of a member's server.
 pub async fn sender_wal(instance: &Instance, sender: &Upstream) -> Result<SenderWal, PgError> {
-    let mut conn = member_connection(instance, sender, &instance.replication_user());
-    conn.shift_remove("dbname");
-    conn.shift_remove("target_session_attrs");
-    let mut session = ReplicationSession::open(&conn).await?;
+    let mut session = open_sender(instance, sender).await?;
     let identity = session.identify_system().await?;
     let history = if identity.timeline.0 > 1 {
         let text = session.timeline_history(identity.timeline).await?;

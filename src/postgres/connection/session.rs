@@ -12,10 +12,11 @@ use crate::types::PgVersion;
 use std::cell::Cell;
 use std::future::Future;
 use std::sync::{Arc, Weak};
+use std::task::{Poll, ready};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
-use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{AsyncMessage, SimpleQueryMessage, SimpleQueryRow};
 use tracing::debug;
 
 /// How long to wait beyond `statement_timeout` before dropping the connection.
@@ -51,7 +52,11 @@ pub struct Session {
     statement_timeout: Duration,
     /// Stops the driver: immediately if a message is sent, cleanly if it is dropped.
     closer: Cell<Option<oneshot::Sender<()>>>,
+    messages: Messages,
 }
+
+/// While a caller wants them: the prefix of the server's messages to keep, and those that have arrived.
+type Messages = watch::Sender<Option<(&'static str, Vec<String>)>>;
 
 impl Session {
     /// Connects, trying each host with and without TLS according to `sslmode`.
@@ -77,11 +82,12 @@ impl Session {
         if opened.is_err() {
             failures.add(SqlError::unanswered("timeout expired"));
         }
-        let Ok(Some((client, closer, version, end))) = opened else {
+        let Ok(Some((client, closer, version, end, messages))) = opened else {
             return Err(failures.or(SqlError::new(Stage::Connect, "no address to connect to")));
         };
         let closer = Cell::new(Some(closer));
-        let session = Self { client, tls, version, end, statement_timeout: options.statement_timeout, closer };
+        let session =
+            Self { client, tls, version, end, statement_timeout: options.statement_timeout, closer, messages };
         if !options.bare {
             let set = session.query_within(&session_defaults::statements(version), options.connect_timeout).await;
             set.map_err(|error| SqlError { stage: Stage::Connect, ..error })?;
@@ -141,6 +147,20 @@ impl Session {
         Ok(rows.collect())
     }
 
+    /// Like [`Self::query_within`]. Also returns the server's messages that begin with `prefix`, each with its detail,
+    /// even if the statement fails.
+    pub async fn query_with_messages(
+        &self,
+        sql: &str,
+        prefix: &'static str,
+        time_limit: Duration,
+    ) -> (Result<Vec<Row>, SqlError>, Vec<String>) {
+        self.messages.send_replace(Some((prefix, Vec::new())));
+        let rows = self.query_within(sql, time_limit).await;
+        let (_, messages) = self.messages.send_replace(None).unwrap_or_default();
+        (rows, messages)
+    }
+
     /// Sends a cancel request (without waiting for it) and drops the connection.
     fn give_up(&self) {
         let (tls, token) = (self.tls.clone(), self.client.cancel_token());
@@ -188,7 +208,7 @@ impl Row {
     }
 }
 
-type Opened = (tokio_postgres::Client, oneshot::Sender<()>, PgVersion, SessionEnd);
+type Opened = (tokio_postgres::Client, oneshot::Sender<()>, PgVersion, SessionEnd, Messages);
 
 /// Resolves an endpoint to one endpoint per address.
 async fn addresses(conn: &Conninfo, place: &Endpoint) -> Result<Vec<Endpoint>, SqlError> {
@@ -213,18 +233,33 @@ async fn open_at(conn: &Conninfo, place: Endpoint, options: &SessionOptions, tls
 }
 
 async fn open_once(config: &tokio_postgres::Config, tls: &Tls) -> Result<Opened, SqlError> {
-    let (client, connection) =
+    let (client, mut connection) =
         config.connect(tls.clone()).await.map_err(|e| SqlError::from_driver(Stage::Connect, &e))?;
     let version = connection.parameter("server_version").and_then(PgVersion::from_full);
     let version = version.ok_or_else(|| SqlError::new(Stage::Connect, "the server did not report its version"))?;
     let (closer, closed) = oneshot::channel();
     let token = Arc::new(());
     let end = SessionEnd::with(&token);
+    let messages = Messages::default();
+    let collected = messages.clone();
+    let connection = std::future::poll_fn(move |context| {
+        while let Some(message) = ready!(connection.poll_message(context)).transpose()? {
+            let AsyncMessage::Notice(notice) = message else { continue };
+            collected.send_modify(|collected| {
+                if let Some((prefix, texts)) = collected
+                    && notice.message().starts_with(*prefix)
+                {
+                    texts.push(format!("{}\n{}", notice.message(), notice.detail().unwrap_or_default()));
+                }
+            });
+        }
+        Poll::Ready(Ok(()))
+    });
     tokio::spawn(async move {
         drive(connection, closed).await;
         drop(token);
     });
-    Ok((client, closer, version, end))
+    Ok((client, closer, version, end, messages))
 }
 
 /// Drives a connection until it closes or its session is dropped.

@@ -17,11 +17,15 @@ pub(crate) struct StaleIndex {
     pub name: String,
     /// Relative to the data directory.
     pub file: PathBuf,
+    /// PostgreSQL cannot rebuild the index of an exclusion constraint concurrently.
+    #[serde(default)]
+    pub is_exclusion: bool,
 }
 
 impl std::fmt::Display for StaleIndex {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} in database {}", self.name, self.database)
+        let kind = if self.is_exclusion { " (exclusion constraint)" } else { "" };
+        write!(f, "{} in database {}{kind}", self.name, self.database)
     }
 }
 

@@ -14,6 +14,7 @@ use crate::postgres::debian;
 use crate::postgres::instance::Instance;
 use crate::postgres::provision::{interrupted, rewind_marker};
 use crate::postgres::slots::reconcile::Slots;
+use crate::postgres::slots::subscriptions;
 use crate::postgres::timelines::archiver;
 use crate::reports::{CertificateFile, Disk, ServerCheckup, SlotUse, VipCheckup};
 use crate::sys::vip;
@@ -126,6 +127,10 @@ pub async fn look(instance: &Instance, control: &ControlFile, slots: &Slots, mem
     let mut found =
         ServerCheckup { dropped_parameters, debian_warning, memory: crate::sys::memory(), ..ServerCheckup::default() };
     found.has_webhook = Some(instance.settings().webhook.url.is_some());
+    let origin = crate::config::backup::Origin::of(instance.settings().bootstrap.as_ref()).and_then(Result::ok);
+    let of_source =
+        origin.and_then(|it| it.secrets_file).filter(|it| instance.settings().backup.secrets_file.as_ref() != Some(it));
+    found.has_source_secrets = of_source.is_some_and(|file| file.metadata().is_ok_and(|it| it.len() > 0));
     let address = instance.settings().vip.address;
     found.vip =
         address.map(|address| VipCheckup { address, held: vip::is_local(address), managed: vip::is_claimed(address) });
@@ -224,6 +229,10 @@ async fn ask(instance: &Instance, logins: &Logins, found: &mut ServerCheckup) ->
     (found.archiver_fails_at, found.archive_backlog) = (look.archiver_fails_at, look.archive_backlog);
     found.archiver_stall_seconds = look.archiver_stall_seconds;
     found.service = service::look(&session, &instance.settings().postgresql).await?;
+    match subscriptions::list(&session).await {
+        Ok(subscriptions) => found.subscriptions = subscriptions,
+        Err(error) => found.missing.push(format!("subscriptions: {error}")),
+    }
     Ok(session)
 }
 

@@ -6,7 +6,7 @@ pub(super) mod host;
 mod last_record;
 mod logins;
 mod outage_probe;
-mod service;
+pub mod service;
 mod startup;
 pub mod status;
 pub(super) mod sync_wait_probe;

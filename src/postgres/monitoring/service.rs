@@ -34,9 +34,17 @@ const WAITING: &str = "SELECT pg_catalog.min(query_start)::text || \
         FROM pg_catalog.pg_stat_replication WHERE sync_state IN ('sync', 'quorum')) \
     FROM pg_catalog.pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < pg_catalog.now() - interval '10 s'";
 
+/// The other sessions, and how many there may be without the reserved ones. PostgreSQL 10 and later.
+///
+/// # Errors
+/// The query fails.
+pub async fn connections(session: &Session) -> Result<Option<(u32, u32)>, SqlError> {
+    Ok(session.query(CONNECTIONS).await?.first().and_then(|row| row.parse(0).zip(row.parse(1))))
+}
+
 /// PostgreSQL 10 and later.
 pub(super) async fn look(session: &Session, postgresql: &Postgresql) -> Result<ServiceCheckup, SqlError> {
-    let connections = session.query(CONNECTIONS).await?.first().and_then(|row| row.parse(0).zip(row.parse(1)));
+    let connections = connections(session).await?;
     let waiting =
         async || Ok::<_, SqlError>(session.query(WAITING).await?.first().and_then(|row| row.parse::<String>(0)));
     let mut commits_stall = false;

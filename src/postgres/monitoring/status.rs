@@ -4,13 +4,13 @@ use super::last_record;
 use super::outage_probe::OutageProbe;
 use super::sync_wait_probe::{self, InForce, Replay, SyncWaitProbe};
 use super::timeline_start::TimelineStartProbe;
+use crate::cluster::local_slots::step;
 use crate::cluster::{NodeStatus, ReplicationConnection, WalFlush, WalReceiver};
 use crate::postgres::PgError;
 use crate::postgres::connection::local::LocalConnection;
 use crate::postgres::connection::session::{Row, Session};
 use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::slots::list::{self, RecentSlots};
-use crate::postgres::slots::step;
 use crate::types::{Lsn, PgVersion, Timeline};
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -183,8 +183,12 @@ impl StatusQuery {
         let mut status = read(row, version)?;
         if version.at_least(SLOTS_SINCE) {
             let slots = list::read(row.from_end(0))?;
-            if !status.in_recovery && self.connection.instance().settings().global.keeps_logical_slots() {
+            let global = &self.connection.instance().settings().global;
+            if !status.in_recovery && global.keeps_logical_slots() {
                 status.logical_slots = step::lasting(&slots);
+            }
+            if !status.in_recovery {
+                status.table_sync_slots = step::of_table_syncs(&slots, global);
             }
             self.configuration_loaded.replace(row.from_end(1).map(str::to_owned));
             self.slots.remember(session, at, slots);
@@ -265,18 +269,24 @@ fn wal_flush(column: Option<&str>) -> WalFlush {
     }
 }
 
-/// Columns 12 to 16. The received timeline is meaningless until the sender has reported a position.
+/// Columns 12 to 16.
 fn receiver(row: &Row) -> Option<WalReceiver> {
     let latest_end_lsn: Option<Lsn> = row.parse(16);
-    let timeline = row.parse(13).filter(|_| latest_end_lsn.is_some()).map_or(Timeline(0), Timeline);
+    let status = row.text(12)?;
     let text = |column| row.text(column).filter(|t| !t.is_empty()).map(str::to_owned);
     Some(WalReceiver {
-        status: row.text(12)?.to_owned(),
-        timeline,
+        status: status.to_owned(),
+        timeline: streamed_timeline(status, row.parse(13), latest_end_lsn),
         slot_name: text(14),
         conninfo: text(15),
         latest_end_lsn,
     })
+}
+
+/// `received_tli` is meaningless until the sender has reported a position. It is outdated in a receiver that waits at
+/// the end of a timeline while replay goes on from the archive.
+fn streamed_timeline(status: &str, received: Option<u32>, latest_end_lsn: Option<Lsn>) -> Timeline {
+    received.filter(|_| status == "streaming" && latest_end_lsn.is_some()).map_or(Timeline(0), Timeline)
 }
 
 #[derive(serde::Deserialize)]
@@ -349,6 +359,15 @@ mod tests {
         let text = query_text(PgVersion(180_000));
         assert!(text.contains("written_lsn") && text.contains("restore_command"), "{text}");
         assert!(!text.contains('{'), "{text}");
+    }
+
+    #[test]
+    fn a_receiver_has_a_timeline_only_while_it_streams() {
+        for (status, end, timeline) in
+            [("streaming", Some(Lsn(1)), 3), ("streaming", None, 0), ("waiting", Some(Lsn(1)), 0)]
+        {
+            assert_eq!(streamed_timeline(status, Some(3), end), Timeline(timeline), "{status}");
+        }
     }
 
     #[test]

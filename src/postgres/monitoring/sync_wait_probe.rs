@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The first version that shows background processes in `pg_stat_activity`.
 const PROCESSES_SINCE: PgVersion = PgVersion(100_000);
+/// The first version that reports wait events even if `track_activities` is off.
+const UNTRACKED_WAITS_SINCE: u32 = 140_000;
 /// The first version with a wait event for the pauses in a checkpoint.
 const PAUSES_SINCE: u32 = 150_000;
 /// Allows for statistics on older versions, which are reported within half a second.
@@ -18,6 +20,10 @@ const COUNTED: Duration = Duration::from_secs(2);
 const SPREAD: Duration = Duration::from_millis(100);
 /// Longer than an attempt to fetch a segment from an archive should take.
 const STANDSTILL: Duration = Duration::from_secs(120);
+/// The same if the server shows no wait events, so that only the standstill marks the end of replay.
+const BLIND_STANDSTILL: Duration = Duration::from_secs(5);
+/// The checkpointer keeps a request for a checkpoint when the statement is cancelled.
+const REQUEST_TIMEOUT: &str = "BEGIN; SET LOCAL statement_timeout = 100";
 
 /// Remembers results, so that the server is queried only when in doubt.
 #[derive(Default)]
@@ -26,7 +32,7 @@ pub(crate) struct SyncWaitProbe {
     in_force: Cell<bool>,
     /// When the list was first seen non-empty.
     listed_since: Cell<Option<Mono>>,
-    /// The number of buffers written by checkpoints, sampled some time after `listed_since`.
+    /// The checkpointer's statistics, sampled some time after `listed_since`.
     written: Cell<Option<u64>>,
     /// The standby start that has replayed all of its local WAL.
     replayed: RefCell<Option<Replayed>>,
@@ -71,38 +77,66 @@ pub(crate) async fn list_in_force(
     let since = probe.listed_since.get().unwrap_or(now);
     probe.listed_since.set(Some(since));
     let listed_for = now.since(since);
-    if listed_for < SPREAD || !has_read_settings(session).await? && !has_paused(probe, session, listed_for).await? {
+    if listed_for < SPREAD {
+        return Ok(InForce::NotYet);
+    }
+    let shows_waits = shows_wait_events(session).await?;
+    let is_shown = shows_waits && has_read_settings(session).await?;
+    if !is_shown && !has_reported(probe, session, listed_for, shows_waits).await? {
         return Ok(InForce::NotYet);
     }
     probe.in_force.set(true);
     Ok(InForce::SinceNow)
 }
 
-/// Whether the checkpointer is in a wait that follows loading the settings, or a commit is waiting for standbys.
-/// Assumed to be true if the server does not show this.
-async fn has_read_settings(session: &Session) -> Result<bool, SqlError> {
-    const QUERY: &str = "SELECT pg_catalog.current_setting('track_activities') = 'off' \
-        OR NOT pg_catalog.bool_or(coalesce(backend_type = 'checkpointer', false)) \
-        OR pg_catalog.bool_or(coalesce(wait_event = 'SyncRep' OR backend_type = 'checkpointer' \
-            AND wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay'), false)) \
-        FROM pg_catalog.pg_stat_activity";
-    if session.version() < PROCESSES_SINCE {
-        return Ok(true);
+async fn shows_wait_events(session: &Session) -> Result<bool, SqlError> {
+    if session.version() < PROCESSES_SINCE || session.version().at_least(UNTRACKED_WAITS_SINCE) {
+        return Ok(session.version() >= PROCESSES_SINCE);
     }
-    Ok(session.query(QUERY).await?.first().is_none_or(|row| row.flag(0)))
+    let rows = session.query("SELECT pg_catalog.current_setting('track_activities') = 'on'").await?;
+    Ok(rows.first().is_some_and(|row| row.flag(0)))
 }
 
-/// The equivalent check for versions without a wait event for checkpoint pauses. In each pause the checkpointer loads
-/// the settings and then reports its statistics, so a higher count proves a pause.
-async fn has_paused(probe: &SyncWaitProbe, session: &Session, listed_for: Duration) -> Result<bool, SqlError> {
-    const QUERY: &str = "SELECT pg_catalog.pg_stat_get_bgwriter_buf_written_checkpoints()";
+/// Whether the checkpointer is in a wait that follows loading the settings, or a commit is waiting for standbys.
+async fn has_read_settings(session: &Session) -> Result<bool, SqlError> {
+    const QUERY: &str = "SELECT FROM pg_catalog.pg_stat_activity WHERE wait_event = 'SyncRep' \
+        OR backend_type = 'checkpointer' AND wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay') LIMIT 1";
+    Ok(!session.query(QUERY).await?.is_empty())
+}
+
+/// The equivalent check for versions without a wait event for checkpoint pauses. The checkpointer loads the settings in
+/// each pause and around each checkpoint, and reports its statistics then. So a higher count proves that it has them.
+async fn has_reported(
+    probe: &SyncWaitProbe,
+    session: &Session,
+    listed_for: Duration,
+    shows_waits: bool,
+) -> Result<bool, SqlError> {
+    const QUERY: &str = "SELECT pg_catalog.pg_stat_get_bgwriter_buf_written_checkpoints() \
+        + pg_catalog.pg_stat_get_bgwriter_requested_checkpoints()";
     if session.version().at_least(PAUSES_SINCE) || listed_for < COUNTED {
         return Ok(false);
     }
     let rows = session.query(QUERY).await?;
     let written = rows.first().and_then(|row| row.text(0)).and_then(|text| text.parse::<u64>().ok());
     let before = probe.written.replace(probe.written.get().or(written));
+    // Nothing else would show an idle checkpointer.
+    if before.is_none() && !shows_waits {
+        request_checkpoint(session).await?;
+    }
     Ok(before.zip(written).is_some_and(|(before, now)| now > before))
+}
+
+/// Does not wait for the checkpoint, which would delay the status.
+async fn request_checkpoint(session: &Session) -> Result<(), SqlError> {
+    const QUERY_CANCELED: &str = "57014";
+    session.query(REQUEST_TIMEOUT).await?;
+    let result = session.query("CHECKPOINT").await;
+    session.query("ROLLBACK").await?;
+    match result {
+        Err(error) if !error.is(QUERY_CANCELED) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Whether a standby still has local WAL to replay after a start.
@@ -144,7 +178,7 @@ async fn replays(
     status: &NodeStatus,
 ) -> Result<bool, SqlError> {
     const QUERY: &str = "SELECT coalesce(wait_event, '') FROM pg_catalog.pg_stat_activity \
-        WHERE backend_type = 'startup' AND pg_catalog.current_setting('track_activities') = 'on'";
+        WHERE backend_type = 'startup'";
     if session.version() < PROCESSES_SINCE {
         return Ok(false);
     }
@@ -159,5 +193,6 @@ async fn replays(
     let replay = UnchangedLsn::observe(probe.replaying.get(), at, now);
     probe.replaying.set(Some(replay));
     let held = status.replay_paused || place == "RecoveryApplyDelay";
-    Ok(held || replay.duration(now) < STANDSTILL)
+    let standstill = if shows_wait_events(session).await? { STANDSTILL } else { BLIND_STANDSTILL };
+    Ok(held || replay.duration(now) < standstill)
 }

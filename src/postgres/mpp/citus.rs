@@ -1,4 +1,4 @@
-//! Citus: creates the extension in a new cluster and maintains `pg_dist_node`.
+//! Citus: creates the extension and maintains `pg_dist_node`.
 
 use super::NodeTable;
 use crate::config::Citus;
@@ -29,6 +29,7 @@ const DISABLE_LOGGING: [&str; 3] =
 /// Citus never synchronizes a disabled node, and does not wait for it.
 const ROWS: &str = "SELECT nodeid, groupid, nodename, nodeport, noderole = 'primary',
     noderole <> 'primary' OR NOT isactive OR NOT hasmetadata OR metadatasynced FROM pg_catalog.pg_dist_node";
+const COORDINATOR_ROW: &str = "SELECT FROM pg_catalog.pg_dist_node WHERE groupid = 0 AND noderole = 'primary'";
 
 async fn open(instance: &Instance, database: &str) -> Result<Session, PgError> {
     let mut conn = local::conninfo(instance);
@@ -41,19 +42,19 @@ async fn open(instance: &Instance, database: &str) -> Result<Session, PgError> {
 }
 
 /// Creates the database and the extension, and configures the credentials between nodes and the coordinator's address.
-pub(super) async fn bootstrap(instance: &Instance, citus: &Citus) -> Result<(), PgError> {
+/// What already exists stays as it is.
+pub(super) async fn prepare(instance: &Instance, citus: &Citus, database: &str) -> Result<(), PgError> {
     let settings = instance.settings();
     let run = async |session: &Session, sql: &str| session.query_within(sql, BOOTSTRAP_TIMEOUT).await;
-    if citus.database != settings.postgresql.database {
+    if database != settings.postgresql.database {
         let session = local::open(instance, &SessionOptions::unlimited()).await?;
         run(&session, LOCAL_COMMIT).await?;
-        // `post_bootstrap` may have created it.
-        let find = format!("SELECT 1 FROM pg_catalog.pg_database WHERE datname = {}", literal(&citus.database));
+        let find = format!("SELECT 1 FROM pg_catalog.pg_database WHERE datname = {}", literal(database));
         if run(&session, &find).await?.is_empty() {
-            run(&session, &format!("CREATE DATABASE {}", identifier(&citus.database))).await?;
+            run(&session, &format!("CREATE DATABASE {}", identifier(database))).await?;
         }
     }
-    let session = open(instance, &citus.database).await?;
+    let session = open(instance, database).await?;
     for sql in DISABLE_LOGGING.into_iter().chain([LOCAL_COMMIT, "CREATE EXTENSION IF NOT EXISTS citus"]) {
         run(&session, sql).await?;
     }
@@ -63,14 +64,14 @@ pub(super) async fn bootstrap(instance: &Instance, citus: &Citus) -> Result<(), 
     let credentials = credentials.collect::<Vec<_>>().join(" ");
     if !credentials.is_empty() {
         let row = format!("(0, current_user, {})", literal(&credentials));
-        run(&session, &format!("INSERT INTO pg_catalog.pg_dist_authinfo VALUES {row}")).await?;
+        run(&session, &format!("INSERT INTO pg_catalog.pg_dist_authinfo VALUES {row} ON CONFLICT DO NOTHING")).await?;
     }
     if citus.is_coordinator()
         && let Some((host, port)) = split_host_port(&settings.postgresql.connect_address, settings.postgresql.port)
     {
         let host = literal(&host.to_lowercase());
-        run(&session, &format!("SELECT pg_catalog.citus_set_coordinator_host({host}, {port}, 'primary', 'default')"))
-            .await?;
+        let register = format!("SELECT pg_catalog.citus_set_coordinator_host({host}, {port}, 'primary', 'default')");
+        run(&session, &format!("{register} WHERE NOT EXISTS ({COORDINATOR_ROW})")).await?;
     }
     Ok(())
 }

@@ -28,24 +28,32 @@ pub trait NodeTable {
     async fn rollback(&self) -> Result<(), PgError>;
 }
 
-/// The node table of the local server.
+/// The node table in a database of the local server.
 ///
 /// # Errors
-/// No such extension is configured, or the server does not respond.
-pub async fn node_table(instance: &Instance) -> Result<Box<dyn NodeTable>, PgError> {
+/// The server does not respond, or lacks the database.
+pub async fn node_table(instance: &Instance, database: &str) -> Result<Box<dyn NodeTable>, PgError> {
+    Ok(Box::new(citus::Nodes::open(instance, database).await?))
+}
+
+/// Creates this database and its extension, as far as they are missing.
+///
+/// # Errors
+/// The extension is not installed, or a statement fails.
+pub async fn prepare(instance: &Instance, database: &str) -> Result<(), PgError> {
     match &instance.settings().citus {
-        Some(citus) => Ok(Box::new(citus::Nodes::open(instance, &citus.database).await?)),
-        None => Err(PgError::Program("no extension with a node table is configured".to_owned())),
+        Some(settings) => citus::prepare(instance, settings, database).await,
+        None => Ok(()),
     }
 }
 
 /// Sets up a new cluster as a group of a distributed cluster, if that is configured.
 ///
 /// # Errors
-/// The extension is not installed, or a statement fails.
+/// As for [`prepare`].
 pub async fn bootstrap(instance: &Instance) -> Result<(), PgError> {
-    match &instance.settings().citus {
-        Some(settings) => citus::bootstrap(instance, settings).await,
-        None => Ok(()),
+    for database in instance.settings().citus.iter().flat_map(|citus| &citus.databases) {
+        prepare(instance, database).await?;
     }
+    Ok(())
 }

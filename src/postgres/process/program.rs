@@ -9,7 +9,7 @@ use crate::config::words;
 use crate::postgres::instance::Instance;
 use crate::postgres::{Cancel, PgError, files};
 use crate::reports::Work;
-use crate::sys::{ProcessStat, start_with_umask};
+use crate::sys::{ProcessStat, end_with_parent, start_with_umask};
 use rustix::process::Signal;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -51,6 +51,7 @@ pub struct Program {
     keep_output: bool,
     /// A non-zero exit code is a normal result, so the output is not repeated as an error.
     may_fail: bool,
+    ends_with_agent: bool,
     progress: Option<(ProgressBoard, Work)>,
     input: Option<Arc<File>>,
     lines: Option<LineReader>,
@@ -99,6 +100,7 @@ impl Program {
             working_directory: None,
             keep_output: false,
             may_fail: false,
+            ends_with_agent: false,
             progress: None,
             input: None,
             lines: None,
@@ -186,6 +188,12 @@ impl Program {
     #[must_use]
     pub fn idle_for_at_most(self, idle_timeout: Duration) -> Self {
         Self { idle_timeout, data_dir: None, ..self }
+    }
+
+    /// Kills the command if the agent is killed, for work that only the holder of the lock may do.
+    #[must_use]
+    pub fn ending_with_agent(self) -> Self {
+        Self { ends_with_agent: true, ..self }
     }
 
     /// Sets standard input. The default is /dev/null.
@@ -289,6 +297,9 @@ impl Program {
         self.hidden.iter().for_each(|name| _ = command.env_remove(name));
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         start_with_umask(command.as_std_mut(), self.umask);
+        if self.ends_with_agent {
+            end_with_parent(command.as_std_mut());
+        }
         command.spawn().map_err(|e| PgError::Program(format!("Failed to execute {}: {e}", self.shown())))
     }
 }

@@ -2,6 +2,7 @@
 //! directory was lost, they are not empty, and pg_basebackup refuses to use them.
 
 use crate::cluster::Upstream;
+use crate::postgres::connection::member_session;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::replication::member_connection;
 use crate::postgres::connection::session::{Session, literal};
@@ -43,8 +44,8 @@ pub(crate) async fn clear_targets(instance: &Instance, source: &Upstream) {
 }
 
 async fn look_and_clear(instance: &Instance, source: &Upstream) -> Result<(), SqlError> {
-    let conn = member_connection(instance, source, &instance.rewind_user());
-    let session = Session::open(&conn, &SessionOptions::short("")).await?;
+    let mut conn = member_connection(instance, source, &instance.rewind_user());
+    let session = member_session::open(instance, &mut conn, &SessionOptions::short("")).await?;
     let rows = session.query(TABLESPACES).await?;
     let locations: Vec<&str> = rows.iter().filter_map(|row| row.text(0)).collect();
     let options = instance.settings().postgresql.basebackup.clone();

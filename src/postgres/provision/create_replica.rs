@@ -194,7 +194,7 @@ pub(super) fn basebackup_program(
     let program = Program::of_server(instance, "pg_basebackup")
         .arg(format!("--pgdata={}", target.display()))
         .args(["-X", "stream"])
-        .arg(format!("--dbname={} {}", place.connstring, conninfo::KEEPALIVES))
+        .arg(format!("--dbname={} {}", place.connstring, conninfo::keepalives(&instance.settings())))
         .args(arguments)
         .envs(place.environment.clone());
     let unwanted = instance.settings().postgresql.basebackup.iter().any(|(name, _)| name == "no-estimate-size");

@@ -1,7 +1,7 @@
 //! pg_rewind: its preconditions, its invocation and its result.
 
 use super::archive::{archive_ready, missing_segment, restore_segment};
-use super::{checksums, interrupted, rewind_marker, single_user};
+use super::{checksums, hint_bits, interrupted, rewind_marker, single_user};
 use crate::cluster::{ControlState, Upstream};
 use crate::postgres::configuration::guc;
 use crate::postgres::configuration::places::postgresql_conf;
@@ -9,11 +9,11 @@ use crate::postgres::configuration::restore_gate;
 use crate::postgres::configuration::state::Configuration;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
-use crate::postgres::connection::replication::{aim_at_primary, is_primary, member_connection};
+use crate::postgres::connection::replication::{aim_at_primary, is_primary, leader_point, member_connection};
 use crate::postgres::connection::session::{IN_RECOVERY, Session, checkpoint_by};
 use crate::postgres::connection::session_defaults;
 use crate::postgres::connection::sql_error::SqlError;
-use crate::postgres::connection::{conninfo, pgpass};
+use crate::postgres::connection::{conninfo, member_session, pgpass};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::directory;
 use crate::postgres::instance::Instance;
@@ -73,7 +73,7 @@ pub async fn run(
     }
     let mut conn = member_connection(instance, leader, &instance.rewind_user());
     aim_at_primary(&mut conn);
-    if let Err(reason) = leader_is_fit(instance, leader, &conn).await {
+    if let Err(reason) = leader_is_fit(instance, leader, &mut conn).await {
         return RewindEnd::TryAgain(reason);
     }
     // pg_rewind copies the leader's control file, under which pages without a checksum cannot be read.
@@ -82,6 +82,14 @@ pub async fn run(
             format!("{} has data checksums, and this member has none. Run `patronictl reinit` for it", leader.name);
         error!("Not running pg_rewind: {reason}");
         return RewindEnd::Failed(reason);
+    }
+    match require_repairable(configuration, leader, cancel).await {
+        Ok(()) => {}
+        Err(PgError::Program(reason)) => {
+            error!("Not running pg_rewind: {reason}. Run `patronictl reinit` for this member");
+            return classify(control, leader, &conn, PgError::Program(reason)).await;
+        }
+        Err(error) => return RewindEnd::TryAgain(error.to_string()),
     }
     // pg_rewind replaces this list with that of the leader.
     let interrupted = interrupted::list(instance).await;
@@ -97,6 +105,27 @@ pub async fn run(
     }
 }
 
+/// Fails with [`PgError::Program`] if the rewound files could show a discarded transaction.
+async fn require_repairable(configuration: &Configuration, leader: &Upstream, cancel: &Cancel) -> Result<(), PgError> {
+    let instance = &*configuration.instance;
+    // No server has run on the files of an earlier rewind or copy, and the local WAL is no longer their own.
+    if rewind_marker::exists(instance) || instance.has_file("backup_label") {
+        return Ok(());
+    }
+    let control = configuration.control.read().await;
+    let control = control.ok_or_else(|| PgError::File("the control file cannot be read".to_owned()))?;
+    let point = leader_point(instance, leader).await.map_err(|error| PgError::NoConnection(error.to_string()))?;
+    let command = restore_command(instance).await.command;
+    match hint_bits::find_transaction(instance, &control, &point, command.as_deref(), cancel).await? {
+        None => Ok(()),
+        Some(xid) => Err(PgError::Program(format!(
+            "this standby has replayed the end of transaction {xid}, which {} lacks. It began before the last common \
+             checkpoint, so its rows could stay visible after a rewind",
+            leader.name
+        ))),
+    }
+}
+
 /// A failure is final, unless the leader became unavailable and the control file is still intact.
 async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, error: PgError) -> RewindEnd {
     let reason = error.to_string();
@@ -104,7 +133,8 @@ async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, err
     if matches!(error, PgError::Cancelled | PgError::TimedOut(_)) {
         return RewindEnd::TryAgain(reason);
     }
-    let healthy = match is_primary(conn).await {
+    let asked = async { is_primary(&Session::open(conn, &SessionOptions::short("")).await?).await };
+    let healthy = match asked.await {
         Ok(primary) => primary,
         Err(error) => {
             error!("Exception when working with leader: {error}");
@@ -125,12 +155,12 @@ async fn classify(control: &ControlFile, leader: &Upstream, conn: &Conninfo, err
 
 /// Whether the leader accepts writes and its control data has its current timeline. A member of this cluster runs its
 /// own checkpoint after promotion, so we wait for it. On any other server, we run it as the superuser.
-async fn leader_is_fit(instance: &Instance, leader: &Upstream, conn: &Conninfo) -> Result<(), String> {
+async fn leader_is_fit(instance: &Instance, leader: &Upstream, conn: &mut Conninfo) -> Result<(), String> {
     let refuse = |reason: &str| {
         warn!("Can not use {} for rewind: {reason}", leader.name);
         Err(reason.to_owned())
     };
-    match checkpoint_was_run(conn).await {
+    match checkpoint_was_run(instance, conn).await {
         Ok(Some(true)) => return Ok(()),
         Ok(Some(false)) if leader.is_member => {
             info!("Waiting for checkpoint on {} before rewind", leader.name);
@@ -156,8 +186,8 @@ async fn leader_is_fit(instance: &Instance, leader: &Upstream, conn: &Conninfo) 
 }
 
 /// `None` before 9.6, where this cannot be queried. `Some(false)` for a server in recovery.
-async fn checkpoint_was_run(conn: &Conninfo) -> Result<Option<bool>, SqlError> {
-    let session = Session::open(conn, &SessionOptions::short("")).await?;
+async fn checkpoint_was_run(instance: &Instance, conn: &mut Conninfo) -> Result<Option<bool>, SqlError> {
+    let session = member_session::open(instance, conn, &SessionOptions::short("")).await?;
     let sql = match session.version() {
         version if version.at_least(100_000) => CHECKPOINT_RUN_10,
         version if version.at_least(90_600) => CHECKPOINT_RUN_96,
@@ -204,7 +234,7 @@ async fn pg_rewind(
             .arg("-D")
             .arg(instance.data_dir())
             .arg("--source-server")
-            .arg(format!("{dsn} {}", conninfo::KEEPALIVES));
+            .arg(format!("{dsn} {}", conninfo::keepalives(&instance.settings())));
         let options = &instance.settings().postgresql.rewind_options;
         program = program.arg("--progress").tell_progress(progress, Work::Rewind);
         program = program.args(options.iter().map(|(name, value)| program::option(name, value.as_deref())));

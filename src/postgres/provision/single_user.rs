@@ -1,6 +1,7 @@
 //! Crash recovery in single-user mode, which shuts the server down cleanly without accepting any client.
 
 use super::archive::archive_ready;
+use super::own_wal;
 use crate::postgres::configuration::config_writer;
 use crate::postgres::configuration::state::Configuration;
 use crate::postgres::data_dir::names;
@@ -21,6 +22,9 @@ pub async fn crash_recovery(configuration: &Configuration, cancel: &Cancel) -> R
     let mut options = postmaster_options(&instance.data_dir());
     options.insert("archive_mode".to_owned(), "on".to_owned());
     options.insert("archive_command".to_owned(), "false".to_owned());
+    if let Some(control) = configuration.control.read().await {
+        own_wal::before_single_user(&instance.data_dir(), &control)?;
+    }
     config_writer::remove_recovery_files(configuration)?;
     let mut program = Program::of_server(instance, "postgres").arg("--single").arg("-D").arg(instance.data_dir());
     for (name, value) in options {

@@ -1,12 +1,12 @@
 //! Copies logical slots from the primary into the data directory of a stopped standby.
 
+use super::decoding_files::{self, Existing};
+use super::list::open_on_leader;
 use crate::cluster::{SlotCopy, SlotKind, Upstream, WantedSlot};
 use crate::postgres::PgError;
 use crate::postgres::configuration::stored_slots;
-use crate::postgres::connection::options::SessionOptions;
-use crate::postgres::connection::replication::{aim_at_primary, member_connection};
 use crate::postgres::connection::session::{Row, Session, literal};
-use crate::postgres::connection::sql_error::SqlError;
+use crate::postgres::connection::sql_error::{SqlError, Stage};
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
 use crate::sys::durable;
@@ -19,7 +19,9 @@ use tracing::{error, info, warn};
 const READ: &str = "SELECT slot_name, slot_type, datname, plugin, \
     pg_catalog.encode(pg_catalog.pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'hex') \
     FROM pg_catalog.pg_get_replication_slots() JOIN pg_catalog.pg_database ON datoid = oid \
-    WHERE{failover} NOT pg_catalog.pg_is_in_recovery() AND restart_lsn IS NOT NULL AND slot_name IN ({names})";
+    WHERE{failover} NOT pg_catalog.pg_is_in_recovery() AND restart_lsn IS NOT NULL AND slot_name = {name}";
+/// How often the reading starts over for a slot that moves.
+const ATTEMPTS: u32 = 10;
 
 /// Reads the wanted slots that have the same definition on the leader. Returns none if the leader cannot be queried.
 pub async fn read(instance: &Instance, leader: &Upstream, wanted: &[WantedSlot]) -> Vec<SlotCopy> {
@@ -33,23 +35,46 @@ pub async fn read(instance: &Instance, leader: &Upstream, wanted: &[WantedSlot])
 }
 
 async fn read_from(instance: &Instance, leader: &Upstream, wanted: &[WantedSlot]) -> Result<Vec<SlotCopy>, SqlError> {
-    let mut conn = member_connection(instance, leader, &instance.rewind_user());
-    aim_at_primary(&mut conn);
-    let session = Session::open(&conn, &SessionOptions::short("")).await?;
+    let session = open_on_leader(instance, leader).await?;
     let failover = if session.version().at_least(170_000) && !instance.settings().global.keeps_logical_slots() {
         " NOT failover AND"
     } else {
         ""
     };
-    let names: Vec<String> = wanted.iter().map(|slot| literal(&slot.name)).collect();
-    let sql = READ.replace("{failover}", failover).replace("{names}", &names.join(", "));
-    let rows = session.query(&sql).await?;
-    Ok(rows.iter().filter_map(|row| copy_of(row, wanted)).collect())
+    let mut copies = Vec::new();
+    for slot in wanted {
+        let sql = READ.replace("{failover}", failover).replace("{name}", &literal(&slot.name));
+        match read_slot(&session, &sql, slot).await {
+            Ok(copy) => copies.extend(copy),
+            Err(reason) if reason.stage == Stage::Statement => error!("Failed to copy slot {}: {reason}", slot.name),
+            Err(reason) => return Err(reason),
+        }
+    }
+    Ok(copies)
 }
 
-fn copy_of(row: &Row, wanted: &[WantedSlot]) -> Option<SlotCopy> {
+/// The primary removes the files before a slot's `restart_lsn`, so they are complete only if that has not moved.
+async fn read_slot(session: &Session, sql: &str, wanted: &WantedSlot) -> Result<Option<SlotCopy>, SqlError> {
+    let mut read = None;
+    for _ in 0..=ATTEMPTS {
+        let Some(state) = session.query(sql).await?.first().and_then(|row| state_of(row, wanted)) else {
+            return Ok(None);
+        };
+        let Some(restart) = stored_slots::restart_lsn(&state) else { return Ok(None) };
+        if let Some((_, files)) = read.take().filter(|(before, _)| *before == restart) {
+            return Ok(Some(SlotCopy { name: wanted.name.clone(), state, files }));
+        }
+        let mut files = Vec::new();
+        for (path, _) in decoding_files::needed(session, restart).await? {
+            files.extend(decoding_files::read(session, &path).await?.map(|content| (path, content)));
+        }
+        read = Some((restart, files));
+    }
+    Err(SqlError::new(Stage::Statement, "its restart_lsn moves faster than its files can be read"))
+}
+
+fn state_of(row: &Row, wanted: &WantedSlot) -> Option<Vec<u8>> {
     let text = |column| row.text(column).unwrap_or_default();
-    let wanted = wanted.iter().find(|slot| slot.name == text(0))?;
     let actual = SlotKind::Logical { database: text(2).to_owned(), plugin: text(3).to_owned() };
     if text(1) != "logical" || actual != wanted.kind {
         warn!(
@@ -61,7 +86,7 @@ fn copy_of(row: &Row, wanted: &[WantedSlot]) -> Option<SlotCopy> {
     }
     // PostgreSQL removes any other slot when it starts.
     let state = from_hex(text(4)).filter(|state| stored_slots::is_lasting_logical(state))?;
-    Some(SlotCopy { name: wanted.name.clone(), state: stored_slots::not_synced(state) })
+    Some(stored_slots::not_synced(state))
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {
@@ -71,14 +96,23 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     bytes.filter(|bytes| !bytes.is_empty())
 }
 
-/// Writes each slot atomically into the data directory. The server must be stopped.
+/// Writes each slot atomically into the data directory. The server must be stopped, because a restartpoint
+/// would delete files that no slot needs yet.
 ///
 /// # Errors
 /// [`PgError::File`] with the file name.
-pub fn write(instance: &Instance, copies: &[SlotCopy]) -> Result<(), PgError> {
+pub async fn write(instance: &Instance, copies: &[SlotCopy]) -> Result<(), PgError> {
     let data_dir = instance.data_dir();
     let slots = data_dir.join("pg_replslot");
     for copy in copies {
+        let (directory, files) = (data_dir.clone(), copy.files.clone());
+        let write_files = move || {
+            files
+                .iter()
+                .try_for_each(|(path, content)| decoding_files::write(&directory, path, content, Existing::Replace))
+        };
+        let written = tokio::task::spawn_blocking(write_files).await.map_err(std::io::Error::other).flatten();
+        written.map_err(failed("write to", &data_dir.join("pg_logical")))?;
         write_slot(&data_dir, &slots, copy)?;
         info!("copied the logical slot {} from the primary", copy.name);
     }
@@ -123,7 +157,7 @@ mod tests {
             fs::create_dir_all(slots.join(leftover)).unwrap();
             fs::write(slots.join(leftover).join("old"), "x").unwrap();
         }
-        let copy = SlotCopy { name: "a".to_owned(), state: from_hex("00ff10").unwrap() };
+        let copy = SlotCopy { name: "a".to_owned(), state: from_hex("00ff10").unwrap(), files: Vec::new() };
         write_slot(data_dir.path(), &slots, &copy).unwrap();
         assert_eq!(fs::read(slots.join("a/state")).unwrap(), [0, 255, 16]);
         assert!(!slots.join("a/old").exists() && !slots.join("a.tmp").exists());

@@ -3,8 +3,9 @@
 //! The agent does not create, copy or advance them. On a standby, it drops any other slot of the same name, which would
 //! block their synchronization. With `keep_logical_slots`, that applies only while `sync_replication_slots` is on.
 
-use super::step::{Slot, is_ignored};
 use crate::cluster::SlotPlan;
+use crate::cluster::local_slots::drops::is_outdated;
+use crate::cluster::local_slots::step::Slot;
 use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::SqlError;
 use std::borrow::Cow;
@@ -34,16 +35,15 @@ pub(super) async fn left_alone(
     Ok((local.filter(|slot| slot.synced && !plan.primary).map(|slot| slot.name.clone()).collect(), false))
 }
 
-/// The failover slots left over from when this standby was a primary. Nothing advances them, so they retain WAL here
-/// and hold back vacuum on the primary. `ignore_slots` protects such a slot only if it does not block synchronization.
+/// The failover slots that are left over from when this standby was a primary.
 pub(super) async fn outdated<'a>(
     session: &Session,
     plan: &SlotPlan,
     failover_slots: &'a [Slot],
 ) -> Result<Vec<&'a Slot>, SqlError> {
-    let mut outdated: Vec<&Slot> = failover_slots.iter().filter(|slot| plan.follows_primary && !slot.synced).collect();
-    if outdated.iter().any(|slot| is_ignored(slot, &plan.ignore)) && !synchronizes(session).await? {
-        outdated.retain(|slot| !is_ignored(slot, &plan.ignore));
+    let mut outdated: Vec<&Slot> = failover_slots.iter().filter(|slot| is_outdated(slot, plan, true)).collect();
+    if !outdated.is_empty() && !synchronizes(session).await? {
+        outdated.retain(|slot| is_outdated(slot, plan, false));
     }
     Ok(outdated)
 }

@@ -1,9 +1,13 @@
-//! Lists the replication slots of the local server.
+//! Lists the replication slots of the local server, and opens the sessions for working with slots.
 
-use super::step::Slot;
-use crate::cluster::WantedSlot;
+use crate::cluster::local_slots::step::Slot;
+use crate::cluster::{Upstream, WantedSlot};
+use crate::postgres::connection::local;
+use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::replication::{aim_at_primary, member_connection};
 use crate::postgres::connection::session::Session;
 use crate::postgres::connection::sql_error::{SqlError, Stage};
+use crate::postgres::instance::Instance;
 use crate::types::{Mono, PgVersion};
 use std::cell::Cell;
 use std::rc::{Rc, Weak};
@@ -46,6 +50,21 @@ impl RecentSlots {
     pub fn forget(&self) {
         self.0.set(None);
     }
+}
+
+/// A session of the superuser in a database of the local server.
+pub(super) async fn open(instance: &Instance, database: &str, options: &SessionOptions) -> Result<Session, SqlError> {
+    let mut conn = local::conninfo(instance);
+    conn.insert("dbname".to_owned(), database.to_owned());
+    let session = Session::open(&conn, &options.clone().untracked()).await?;
+    session.use_own_role().await.map(|_| session)
+}
+
+/// A session of the rewind user, who may read the leader's files.
+pub(super) async fn open_on_leader(instance: &Instance, leader: &Upstream) -> Result<Session, SqlError> {
+    let mut conn = member_connection(instance, leader, &instance.rewind_user());
+    aim_at_primary(&mut conn);
+    Session::open(&conn, &SessionOptions::short("")).await
 }
 
 /// Queries the slots.
@@ -110,6 +129,7 @@ pub(crate) fn read(json: Option<&str>) -> Result<Vec<Slot>, SqlError> {
         confirmed_flush: s.confirmed_flush.and_then(|lsn| lsn.parse().ok()),
         failover: s.failover,
         synced: s.synced,
+        is_from_primary: false,
     };
     Ok(slots.into_iter().map(slot).collect())
 }

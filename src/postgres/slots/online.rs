@@ -4,7 +4,7 @@
 //! it is a temporary slot with another name until the consumer has confirmed that position. Whatever ends the wait
 //! leaves nothing that a consumer could use.
 
-use super::logical::open;
+use super::list::open;
 use crate::cluster::{SlotDefinition, SlotPlan};
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::literal;

@@ -1,7 +1,7 @@
 //! The logical slots of a primary: creates the declared ones, and makes an inherited copy a failover slot again.
 
-use super::logical::open;
-use super::step::Slot;
+use super::list::open;
+use crate::cluster::local_slots::step::Slot;
 use crate::cluster::{SlotKind, SlotPlan};
 use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
@@ -32,9 +32,15 @@ pub(super) struct PrimarySlots {
     errors: RefCell<BTreeMap<String, String>>,
     /// The slots whose consumers were disconnected to enable `failover`. That is done only once.
     disconnected: RefCell<BTreeSet<String>>,
+    /// The copies that were dropped before the promotion. A new slot in their place would hide the loss.
+    given_up: RefCell<BTreeSet<String>>,
 }
 
 impl PrimarySlots {
+    pub fn give_up(&self, name: &str) {
+        self.given_up.borrow_mut().insert(name.to_owned());
+    }
+
     /// Returns whether a slot has changed.
     pub async fn maintain(
         &self,
@@ -47,8 +53,18 @@ impl PrimarySlots {
             Some(kept) => kept.create.clone(),
             None => plan.logical().map(|wanted| (wanted.name.clone(), (wanted.kind.clone(), None))).collect(),
         };
+        let is_missing = |name: &String| slots.iter().all(|slot| slot.name != *name);
+        self.given_up.borrow_mut().retain(|name| declared.contains_key(name) && is_missing(name));
         let mut outcomes = Vec::new();
-        for (name, (kind, created_in)) in declared.iter().filter(|it| slots.iter().all(|slot| slot.name != *it.0)) {
+        for (name, (kind, created_in)) in declared.iter().filter(|(name, _)| is_missing(name)) {
+            if self.given_up.borrow().contains(name) {
+                let text = format!(
+                    "Logical slot {name} is lost, and is not created again. Stop its consumer, remove the slot from \
+                     `slots`, and declare it again. The consumer must then take a new snapshot"
+                );
+                outcomes.push((name, Err(text)));
+                continue;
+            }
             outcomes.push((name, create(instance, session, name, kind, *created_in).await?));
         }
         let lack_failover = plan.kept.as_ref().map(|kept| kept.enable_failover.as_slice()).unwrap_or_default();

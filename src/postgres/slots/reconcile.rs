@@ -1,21 +1,26 @@
 //! One reconciliation pass over the local server's replication slots. A failed step is logged and the pass continues.
 
-use super::failover;
 use super::list::{ADVANCE, RecentSlots, load};
 use super::logical::{self, LogicalMemory};
 use super::online::OnlineCopies;
 use super::primary::PrimarySlots;
-use super::step::{self, Reason, Slot, Step};
-use super::unplanned::UnplannedSlots;
+use super::subscriptions::DurableSubscriptions;
+use super::{failover, promotion, table_sync};
+use crate::cluster::local_slots::drops::{self, DropReason};
+use crate::cluster::local_slots::step::{self, Reason, Slot, Step};
+use crate::cluster::local_slots::unplanned::UnplannedSlots;
 use crate::cluster::{CopyState, SlotKind, SlotPlan, SlotReport, WantedSlot};
 use crate::postgres::PgError;
-use crate::postgres::connection::local::LocalConnection;
+use crate::postgres::connection::local::{self, LocalConnection};
+use crate::postgres::connection::replication::ReplicationSession;
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::connection::sql_error::{SqlError, Stage};
+use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
 use crate::types::Lsn;
 use std::cell::RefCell;
 use std::rc::Rc;
+use tokio::sync::{Mutex, Notify};
 use tracing::{error, info, warn};
 
 /// 9.4 and later: drops the slot in one statement unless it is active. Returns whether it was active and whether it was
@@ -27,6 +32,10 @@ const DROP: &str = "WITH slots AS (SELECT slot_name, active FROM pg_catalog.pg_r
 /// 9.4 and later. `{reserve}` is `, true` since 9.6, which reserves WAL immediately instead of at the first connection.
 const CREATE: &str = "SELECT pg_catalog.pg_create_physical_replication_slot({name}{reserve}) WHERE NOT EXISTS \
     (SELECT 1 FROM pg_catalog.pg_replication_slots WHERE slot_type = 'physical' AND slot_name = {name})";
+/// All versions, also on a standby: the next transaction ID, with its epoch.
+const NEXT_XID: &str = "SELECT pg_catalog.txid_snapshot_xmax(pg_catalog.txid_current_snapshot())";
+/// A list of synchronous standbys must not take this session for a member.
+const FEEDBACK_NAME: &str = "Patroni slot feedback";
 
 /// The state of the local server's slots, kept between passes.
 pub struct Slots {
@@ -37,14 +46,19 @@ pub struct Slots {
     online: RefCell<OnlineCopies>,
     /// Slots that are not, or no longer, in the plan.
     unplanned: RefCell<UnplannedSlots>,
+    subscriptions: DurableSubscriptions,
+    /// Held while copies are advanced or tested, because a slot can have only one session.
+    turn: Mutex<()>,
+    /// Ends the advance.
+    promotion: Notify,
 }
 
 impl Slots {
     /// `recent` provides the slots read by the status query.
     #[must_use]
     pub fn new(connection: Rc<LocalConnection>, recent: Rc<RecentSlots>) -> Self {
-        let (logical, primary, online, unplanned) = Default::default();
-        Self { connection, recent, logical, primary, online, unplanned }
+        let (logical, primary, online, unplanned, subscriptions, turn, promotion) = Default::default();
+        Self { connection, recent, logical, primary, online, unplanned, subscriptions, turn, promotion }
     }
 
     /// Why a slot may be unsafe to use after a failover to this server. `None` if it is safe or not managed.
@@ -53,11 +67,34 @@ impl Slots {
         self.logical.borrow().doubt(name)
     }
 
-    /// The slow part of a pass: advances a standby's logical slots.
+    /// The slow part of a pass: advances a standby's logical slots, or alters a primary's subscriptions.
     pub async fn advance(&self, plan: &SlotPlan) {
-        logical::advance(&self.connection, &self.logical, plan).await;
+        if plan.durable_subscriptions {
+            return self.subscriptions.enforce(&self.connection).await;
+        }
+        tokio::select! {
+            biased;
+            () = self.promotion.notified() => return,
+            () = async {
+                let _turn = self.turn.lock().await;
+                logical::advance(&self.connection, &self.logical, plan).await;
+            } => {}
+        }
         if let Err(error) = self.drop_superseded_copies(plan).await {
             error!("Failed to check failover slots on the primary: {error}");
+        }
+    }
+
+    /// Runs before a promotion.
+    pub async fn drop_skipping_copies(&self) {
+        self.promotion.notify_waiters();
+        let _turn = self.turn.lock().await;
+        let give_up = |name: &str| {
+            self.primary.give_up(name);
+            self.recent.forget();
+        };
+        if let Err(error) = promotion::drop_skipping_copies(&self.connection, &self.logical, give_up).await {
+            error!("Failed to test the copies of logical slots before the promotion: {error}");
         }
     }
 
@@ -104,6 +141,7 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
     let (failover_slots, mut slots): (Vec<Slot>, Vec<Slot>) =
         slots.into_iter().partition(|slot| left_alone.contains(&slot.name));
     let (whole_plan, plan) = (plan, &*failover::leave_out(plan, &left_alone));
+    table_sync::note_origin(&instance.data_dir(), version, plan, &mut slots).await;
     let mut changed = drop_incorrect(known, session, plan, &mut slots).await?;
     for Slot { name, .. } in failover::outdated(session, plan, &failover_slots).await? {
         info!("Trying to drop logical replication slot '{name}' with failover=true and synced=false");
@@ -111,7 +149,7 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
     }
     for wanted in plan.slots.iter().filter(|wanted| !wanted.is_logical()) {
         let present = slots.iter().find(|slot| slot.name == wanted.name);
-        match step::physical(present, wanted, plan.drop_xmin, version) {
+        match step::physical(present, wanted, plan, version) {
             Step::Keep => {}
             Step::Create => changed |= create(session, &wanted.name).await?,
             Step::Replace(reason) => {
@@ -122,6 +160,7 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
                 }
             }
             Step::Advance(lsn) => changed |= advance(session, &wanted.name, lsn).await?,
+            Step::ReleaseXmin => release_xmin(instance, session, &wanted.name, present).await?,
         }
     }
     if plan.primary {
@@ -140,7 +179,7 @@ async fn sync_on(known: &Slots, session: &Rc<Session>, plan: &SlotPlan) -> Resul
     known.online.borrow_mut().follow(instance, plan, &missing);
     let state = |WantedSlot { name, .. }: &WantedSlot| {
         let is_synced = |slot: &Slot| slot.name == *name && slot.synced && !slot.lost && is_synchronized;
-        let is_ready = known.logical.borrow().is_complete(name) || failover_slots.iter().any(is_synced);
+        let is_ready = known.logical.borrow().is_ready(name) || failover_slots.iter().any(is_synced);
         let lacking = if copy.contains(name) { CopyState::Missing } else { CopyState::Pending };
         (name.clone(), if is_ready && !unfit.contains(name) { CopyState::Ready } else { lacking })
     };
@@ -172,35 +211,20 @@ async fn drop_incorrect(
 ) -> Result<bool, SqlError> {
     let postmaster = postmaster::find(known.connection.instance());
     let unplanned = known.unplanned.borrow_mut().disposable(postmaster, plan, slots);
+    for name in &unplanned.unmanaged {
+        warn!(
+            "Replication slot '{name}' is not managed by Patroni. It is kept while this server runs, and dropped after \
+             the next start if it is inactive then, unless 'slots' or 'ignore_slots' names it"
+        );
+    }
     let mut gone = Vec::new();
     let mut changed = false;
     for slot in slots.iter() {
-        let unknown = unplanned.get(&slot.name).filter(|_| plan.drop_unknown);
-        let disposable = || plan.drop_unknown && !step::is_ignored(slot, &plan.ignore);
-        let kept = plan.kept.as_ref().filter(|_| slot.logical.is_some());
-        match (plan.wanted(&slot.name), unknown) {
-            _ if kept.is_some_and(|kept| kept.drop.contains(&slot.name) && (plan.drop_unknown || !plan.primary)) => {
-                let reason =
-                    if plan.primary { "its declaration was removed or changed" } else { "the primary has none" };
-                info!("Trying to drop logical replication slot '{}': {reason}", slot.name);
-            }
-            // It may be the only one, even on a standby: a primary starts as a standby after a crash.
-            _ if kept.is_some_and(|kept| !kept.has_copies) => continue,
-            (None, Some(reason)) => info!("Trying to drop unknown replication slot '{}': {reason}", slot.name),
-            (Some(_), _) if slot.lost && disposable() => {
-                info!("Trying to drop replication slot '{}' with wal_status=lost", slot.name);
-            }
-            (Some(wanted), _) if wanted.kind != slot.kind() => info!(
-                "Trying to drop replication slot '{}' because value is changing from {} to {}",
-                slot.name,
-                describe(&slot.kind()),
-                describe(&wanted.kind)
-            ),
-            _ => continue,
-        }
+        let Some(reason) = drops::reason(slot, plan, unplanned.reasons.get(&slot.name).copied()) else { continue };
+        announce_drop(slot, &reason);
         changed = true;
         if slot.lost && slot.logical.is_some() && !plan.primary {
-            known.logical.borrow_mut().spend(slot);
+            known.logical.borrow_mut().spend(&slot.name);
         }
         if drop_slot(session, &slot.name).await? {
             gone.push(slot.name.clone());
@@ -208,6 +232,25 @@ async fn drop_incorrect(
     }
     slots.retain(|slot| !gone.contains(&slot.name));
     Ok(changed)
+}
+
+fn announce_drop(slot: &Slot, reason: &DropReason) {
+    let name = &slot.name;
+    let logical = |reason: &str| info!("Trying to drop logical replication slot '{name}': {reason}");
+    match reason {
+        DropReason::Undeclared => logical("its declaration was removed or changed"),
+        DropReason::NoOriginal => logical("the primary has none"),
+        DropReason::LeftByTableSync => {
+            logical("a subscriber was synchronizing a table when this server was the primary")
+        }
+        DropReason::Unplanned(reason) => info!("Trying to drop unknown replication slot '{name}': {reason}"),
+        DropReason::Invalidated => info!("Trying to drop replication slot '{name}' with wal_status=lost"),
+        DropReason::Changed(kind) => info!(
+            "Trying to drop replication slot '{name}' because value is changing from {} to {}",
+            describe(&slot.kind()),
+            describe(kind)
+        ),
+    }
 }
 
 fn describe(kind: &SlotKind) -> String {
@@ -222,7 +265,8 @@ fn describe(kind: &SlotKind) -> String {
 fn announce(reason: Reason, present: Option<&Slot>, name: &str) {
     match reason {
         Reason::Xmin => {
-            let xmin = present.and_then(|slot| slot.xmin.as_deref()).unwrap_or_default();
+            let xmin = present.and_then(|slot| slot.xmin.clone().or(slot.catalog_xmin.map(|xmin| xmin.to_string())));
+            let xmin = xmin.unwrap_or_default();
             warn!("Dropping physical replication slot {name} because of its xmin value {xmin}");
         }
         Reason::NoRestartLsn => warn!(
@@ -279,10 +323,37 @@ async fn advance(session: &Session, name: &str, lsn: Lsn) -> Result<bool, SqlErr
     Ok(tolerate(session.query(&sql).await, &failure)?.is_some())
 }
 
+/// SQL cannot clear only the `xmin` of a slot.
+async fn release_xmin(instance: &Instance, session: &Session, name: &str, slot: Option<&Slot>) -> Result<(), SqlError> {
+    let Some(next) = session.query(NEXT_XID).await?.first().and_then(|row| row.parse(0)) else { return Ok(()) };
+    let catalog_xmin = slot.and_then(|slot| slot.catalog_xmin).map_or(0, |xid| with_epoch(xid, next));
+    let release = async {
+        let sender = ReplicationSession::open_as(&local::replication_conninfo(instance), FEEDBACK_NAME).await?;
+        sender.hold_only_catalog(name, catalog_xmin).await
+    };
+    match release.await {
+        Ok(()) => info!("Replication slot {name} of an absent member now holds back vacuum only in the catalogs"),
+        Err(reason) => error!("Failed to release the xmin of replication slot {name}: {reason}"),
+    }
+    Ok(())
+}
+
+/// Extends a transaction ID of 32 bits that is near `next`, which has its epoch.
+fn with_epoch(xid: u64, next: u64) -> u64 {
+    next.wrapping_add_signed((xid as u32).wrapping_sub(next as u32).cast_signed().into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::{LogicalPlan, SlotDefinition};
+
+    #[test]
+    fn a_transaction_id_gets_its_own_epoch() {
+        let epoch = 1 << 32;
+        assert_eq!([with_epoch(7, 9), with_epoch(7, epoch + 9)], [7, epoch + 7]);
+        assert_eq!(with_epoch(epoch - 7, 2 * epoch + 9), 2 * epoch - 7);
+    }
 
     #[test]
     fn a_copy_is_replaced_if_nothing_advances_it_or_it_lacks_two_phase_decoding() {

@@ -1,9 +1,9 @@
 //! Fetches WAL that a standby's logical slot needs from before the standby was created. The leader retains it for its
 //! own slot. Without it, the slot's consumer cannot resume after a failover.
 
+use super::decoding_files::{CHUNK, READ};
+use super::list::open_on_leader;
 use crate::cluster::Upstream;
-use crate::postgres::connection::options::SessionOptions;
-use crate::postgres::connection::replication::{aim_at_primary, member_connection};
 use crate::postgres::connection::session::{Session, literal};
 use crate::postgres::files;
 use crate::postgres::instance::Instance;
@@ -21,11 +21,6 @@ use tracing::info;
 /// 11 and later, on the primary; the rewind user may call these functions.
 const LIST: &str = "SELECT name FROM pg_catalog.pg_ls_dir('pg_wal', true, false) AS name \
     WHERE NOT pg_catalog.pg_is_in_recovery()";
-/// The server inserts line breaks into base64.
-const READ: &str = "SELECT pg_catalog.translate(pg_catalog.encode(\
-    pg_catalog.pg_read_binary_file({file}, {offset}, {length}, true), 'base64'), E'\\n', '')";
-/// Bytes per read, small enough for the statement timeout.
-const CHUNK: usize = 1 << 19;
 /// Maximum number of segments per slot pass. The next pass continues.
 const MOST_SEGMENTS: usize = 64;
 /// PostgreSQL removes files with such names at startup.
@@ -53,9 +48,7 @@ pub(crate) async fn complete(instance: &Instance, leader: Option<&Upstream>, fro
     if (missing.len() as u64).saturating_mul(size) > free_space / 2 {
         return Err(waits(format!("its {} segments would take more than half of the free disk space", missing.len())));
     }
-    let mut conn = member_connection(instance, leader, &instance.rewind_user());
-    aim_at_primary(&mut conn);
-    let session = Session::open(&conn, &SessionOptions::short("")).await.map_err(|e| waits(e.to_string()))?;
+    let session = open_on_leader(instance, leader).await.map_err(|e| waits(e.to_string()))?;
     let rows = session.query(LIST).await.map_err(|e| waits(e.to_string()))?;
     let there = by_number(rows.iter().filter_map(|row| row.text(0)), size);
     if there.is_empty() {

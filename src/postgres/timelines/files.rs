@@ -2,13 +2,15 @@
 //! The work runs in order on another thread.
 
 use super::first_record::Layout;
+use super::head::{self, TimelineHead};
 use super::identity::{self, Stored};
 use super::{extent, placeholders};
-use crate::cluster::{ControlData, TimelineStart};
+use crate::cluster::{ControlData, Fork, TimelineStart, Upstream};
 use crate::postgres::data_dir::controldata::ControlFile;
 use crate::postgres::data_dir::history::HistoryFiles;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::postmaster;
+use crate::postgres::provision::own_wal;
 use crate::postgres::{PgError, files};
 use crate::types::{Lsn, Mono, Timeline};
 use std::cell::Cell;
@@ -103,7 +105,7 @@ impl TimelineFiles {
     }
 
     /// Before the server, single-user mode or pg_rewind is started: removes trailing placeholders and the record of a
-    /// promotion, and updates the identity file. Failures are logged.
+    /// promotion, and updates the identity file and `patroni.written`. Failures are logged.
     pub async fn before_start(&self) {
         if postmaster::find(&self.instance).is_some() {
             return;
@@ -112,7 +114,9 @@ impl TimelineFiles {
         let work = move |data_dir: &Path, wal_dir: &Path| {
             placeholders::remove_trailing(wal_dir)?;
             placeholders::remove_if_present(&data_dir.join(PROMOTION_FILE))?;
-            control.map_or(Ok(()), |control| update_identity(data_dir, wal_dir, &control))
+            let Some(control) = control else { return Ok(()) };
+            update_identity(data_dir, wal_dir, &control)?;
+            own_wal::before_start(data_dir, &control).map_err(io::Error::other)
         };
         if let Err(reason) = self.run(work).await {
             error!("Could not update the timeline files in {}: {reason}", self.instance.data_dir().display());
@@ -153,6 +157,24 @@ impl TimelineFiles {
             _ => Ok(()),
         };
         self.run(work).await.map_err(|reason| PgError::File(format!("could not update {}: {reason}", identity::FILE)))
+    }
+
+    /// Reads the beginning of the timeline after this fork from another server.
+    pub async fn fetch_head(&self, source: &Upstream, fork: Fork) -> Result<TimelineHead, PgError> {
+        head::fetch(&self.instance, &self.layout().await?, source, fork).await
+    }
+
+    /// The server must be stopped.
+    pub async fn install_head(&self, fork: Fork, head: TimelineHead) -> Result<(), PgError> {
+        postmaster::ensure_unused(&self.instance).await?;
+        let layout = self.layout().await?;
+        let work = move |data_dir: &Path, wal_dir: &Path| head.install(data_dir, wal_dir, &layout, fork);
+        self.run(work).await.map_err(|reason| PgError::File(reason.to_string()))
+    }
+
+    async fn layout(&self) -> Result<Layout, PgError> {
+        let layout = self.control.read().await.as_ref().and_then(layout_in);
+        layout.ok_or_else(|| PgError::File("the control file cannot be read".to_owned()))
     }
 
     /// Whether the stopped server has the WAL of this timeline up to `lsn`.

@@ -5,5 +5,6 @@ mod checksums;
 mod extent;
 pub mod files;
 pub mod first_record;
+pub mod head;
 pub mod identity;
 mod placeholders;

@@ -15,21 +15,16 @@ use std::path::{Component, Path, PathBuf};
 use tar::{Archive, Builder, EntryType, Header};
 
 /// A file that is hashed as it is written.
-pub(super) struct Hashed {
+pub(in crate::postgres) struct Hashed {
     file: BufWriter<File>,
     digest: Sha256,
     size: u64,
 }
 
 impl Hashed {
-    /// The catalog archive holds password hashes, so only the owner can read it.
-    pub fn create(layout: &Layout) -> io::Result<Self> {
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(layout.work().join(CATALOG_ARCHIVE))?;
+    /// A parcel holds password hashes, so only the owner can read it.
+    pub fn create(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
         Ok(Self { file: BufWriter::with_capacity(1 << 18, file), digest: Sha256::new(), size: 0 })
     }
 
@@ -96,7 +91,7 @@ pub(super) fn pack(layout: &Layout, segment: &str) -> io::Result<(u64, String)> 
         }
         Ok(())
     })?;
-    let mut archive = Builder::new(Hashed::create(layout)?);
+    let mut archive = Builder::new(Hashed::create(&layout.work().join(CATALOG_ARCHIVE))?);
     let mut add = |path: &Path, found: &fs::Metadata| {
         let mut header = Header::new_gnu();
         header.set_size(0);

@@ -72,7 +72,7 @@ pub(super) async fn run(work: &Work<'_>, is_leader: bool, prepares: bool) -> Res
     examine_server(work, &session, is_leader, &mut report).await?;
     if is_leader && work.task.from >= 17 {
         facts.libraries.extend(column(&session, PLUGINS).await?);
-        let tested = slots::test(work).await?;
+        let tested = slots::test(work, 1).await?;
         report.obstacles.extend(tested.obstacles);
         report.warnings.extend(tested.warnings);
     }

@@ -12,8 +12,9 @@ pub(super) mod saved;
 mod slots;
 mod sql;
 mod tools;
-mod transfer;
+pub(super) mod transfer;
 
+pub(super) use catalog_archive::Hashed;
 pub use transfer::read_catalog_archive;
 
 use super::data_dir::directory;
@@ -55,7 +56,7 @@ pub(super) async fn run(
     let done = |()| TaskReport::default();
     let result = match &task.work {
         UpgradeWork::Check { is_leader, prepares } => check::run(&work, *is_leader, *prepares).await,
-        UpgradeWork::TestSlots => slots::test(&work).await,
+        UpgradeWork::TestSlots => slots::test(&work, slots::FINAL_MARKERS).await,
         UpgradeWork::PgUpgrade => {
             pg_upgrade(&work).await.map(|new| TaskReport { new: Some(new), ..TaskReport::default() })
         }

@@ -81,7 +81,9 @@ pub(super) async fn run(work: &Work<'_>) -> Result<(), PgError> {
 }
 
 async fn rebuild_all(work: &Work<'_>, monitor: &Session) -> Result<(), PgError> {
-    let Some(StaleIndexes { indexes: stale, .. }) = StaleIndexes::left(work.instance).await else { return Ok(()) };
+    let Some(StaleIndexes { indexes: mut stale, .. }) = StaleIndexes::left(work.instance).await else { return Ok(()) };
+    // The check and `doctor` name these for the operator.
+    stale.retain(|index| !index.is_exclusion);
     column(monitor, END_EARLIER).await?;
     let mut first_failure = None;
     for (done, index) in stale.iter().enumerate() {

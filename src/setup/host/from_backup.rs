@@ -12,7 +12,7 @@ use crate::config::settings::PgUser;
 use crate::membership::{REPLICATION_USER, REWIND_USER, State};
 use crate::postgres::PgError;
 use crate::postgres::backup::copy::{Request, Roles, major_for};
-use crate::postgres::backup::{Installation, Repository, config_file, interruptible};
+use crate::postgres::backup::{Installation, Repository, config_file, interruptible, kept};
 use crate::postgres::process::task_activity::Activity;
 use crate::types::Timeline;
 use anyhow::{Error, Result, bail};
@@ -28,6 +28,8 @@ pub struct Source {
     target: Target,
     timeline: Option<Timeline>,
     kept: Option<String>,
+    /// The names of all kept backups of the stanza.
+    all_kept: Vec<String>,
     backup: Option<String>,
     overrides: ScratchParameters,
     pub major: u32,
@@ -56,6 +58,7 @@ impl Source {
             target,
             timeline: args.timeline.map(Timeline),
             kept: None,
+            all_kept: Vec::new(),
             backup: label.map(str::to_owned),
             overrides: ScratchParameters::of_arguments(&args.scratch_parameter).map_err(Error::msg)?,
             major: 0,
@@ -68,6 +71,8 @@ impl Source {
             (all, Some(name)) if all.contains(name) => name.clone(),
             (all, _) => bail!("{repo} has the stanzas {}; choose one with --stanza", all.join(", ")),
         };
+        // The storage keys may not allow this, and it is only for a hint.
+        source.all_kept = source.with_repository(machine, async |it| kept::names(it).await).unwrap_or_default();
         source.kept = kept.map(str::to_owned);
         source.major = source.with_repository(machine, async |repository| {
             let major = major_for(repository, &source.target, label).await?;
@@ -121,11 +126,19 @@ impl Source {
                 dir: path("data_dir"),
                 activity,
             };
-            request.new_cluster(installation, &roles, false).await
+            request.new_cluster(installation, &roles, false, std::future::ready(Ok(()))).await
         })?;
         say(format!("Restored to {}", restored.plan.description));
         restored.warnings.iter().for_each(|warning| say(format!("WARNING: {warning}")));
         say("The roles have their passwords from that time, and the configuration is that of the backup; review both.");
+        if !self.all_kept.is_empty() {
+            say(format!(
+                "These kept backups stay in the stanza {0}: {1}. With backups enabled in the same repository, restore one with:\n  \
+                 sudo patronictl restore --stanza {0} --backup NAME --copy DIRECTORY",
+                self.policy.stanza,
+                self.all_kept.join(", ")
+            ));
+        }
         Ok(Value::Object(adapt(restored.dynamic, defaults)))
     }
 }

@@ -112,6 +112,8 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     merge(&mut dynamic, &shared);
     if adopted.is_none() && source.is_none() {
         capacity.size(&mut dynamic);
+        // It slows a subscription down, so one that already runs could fall behind for good.
+        merge(&mut dynamic, &json!({"durable_subscriptions": true}));
     }
     let lifted_wal_limit = capacity.limit_wal(&mut dynamic);
     adopted.iter().for_each(|server| old_service::warn(server, service));

@@ -80,6 +80,12 @@ pub fn run(args: &JoinArguments) -> Result<Outcome> {
         block_on(wal_limit::restore(&args.host.config).map(Ok))?;
         pending::report(&machine, &cluster, &state);
     }
+    if role == "witness" && !cluster.needs_standby() {
+        say(
+            "A witness has no data. With two members and a witness, the primary commits alone while its standby is down, \
+             and the loss of its host loses those commits. A third member prevents that.",
+        );
+    }
     let voters = block_on(async { Ok(Observer::new(&args.host.config)?.voters().await) })?;
     cluster.enrolled().and_then(|membership| membership.witness_advice(voters)).into_iter().for_each(say);
     block_on(warn_of_host(args, &state, &cluster))?;

@@ -234,6 +234,35 @@ fn one_function_releases_the_leader_lock() {
     assert_eq!(Vec::from_iter(places), [&root.join("lead/release.rs")]);
 }
 
+#[test]
+fn one_function_starts_a_primary() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/ha/rules");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    files.retain(is_no_test);
+    // Patterns have `..` in place of the fields. An invariant checks a restart, whose role depends on the files.
+    let starts = |text: String| text.contains("Job::StartPrimary { timeout") || text.contains("Job::Bootstrap)");
+    files.retain(|file| starts(std::fs::read_to_string(file).unwrap()));
+    assert_eq!(files, [root.join("start/primary.rs")]);
+}
+
+#[test]
+fn one_module_deletes_moves_or_rewinds_data() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/ha/rules");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    files.retain(is_no_test);
+    let jobs = ["Rewind", "Redirect", "Reinitialize", "CopyBeside", "RemoveData", "MoveDataAside"]
+        .map(|job| format!("Job::{job}"));
+    let destroys = |line: &str| {
+        let is_pattern = line.contains("matches!(") || line.contains("let (Job::");
+        let starts_job = !is_pattern && jobs.iter().any(|job| line.contains(job));
+        starts_job || line.contains("call::run_task") || line.contains("call::run_restore_task")
+    };
+    files.retain(|file| std::fs::read_to_string(file).unwrap().lines().any(destroys));
+    assert_eq!(files, [root.join("repair/discard.rs")]);
+}
+
 /// The directories of `src/postgres`. Each may use those before it.
 const POSTGRES: [&str; 12] = [
     "process",

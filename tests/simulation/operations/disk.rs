@@ -279,8 +279,8 @@ impl OperationControl for ModelPostgres {
         self.server(|s| s.extras.restore.clone()).ok_or_else(|| PgError::File("no such file".to_owned()))
     }
 
-    async fn restore(&self, task: &RestoreTask, _: &Activity, cancel: Cancel) -> Result<RestoreReport, PgError> {
-        self.run_restore_task(task, cancel).await
+    async fn restore(&self, task: &RestoreTask, activity: &Activity, cancel: Cancel) -> Result<RestoreReport, PgError> {
+        self.run_restore_task(task, activity, cancel).await
     }
 
     /// Only a REST request runs it, and the model has no REST server.

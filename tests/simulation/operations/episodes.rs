@@ -21,7 +21,7 @@ const LEFT_BEHIND: Duration = Duration::from_mins(7);
 const LOOK: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Trouble {
+pub(super) enum Trouble {
     None,
     /// One to three of the usual faults.
     Faults,
@@ -206,7 +206,7 @@ impl Run {
         faults.iter().for_each(|fault| fault.end(self));
     }
 
-    async fn finish_episode(&self, trouble: Trouble, may_need_operator: bool) {
+    pub(super) async fn finish_episode(&self, trouble: Trouble, may_need_operator: bool) {
         let has_faults = may_need_operator || trouble == Trouble::Faults;
         let bound = if has_faults { WITHOUT_PRIMARY } else { PLANNED_DOWNTIME };
         let (mut since, mut had_primary, mut calm_looks) = (self.world.now(), self.world.now(), 0);

@@ -4,9 +4,11 @@ mod checker;
 pub mod disk;
 mod episodes;
 pub mod hosts;
+mod losses;
 mod operator;
 mod restores;
 mod runs;
+mod second;
 
 use super::model_config::{Preset, SyncSettings};
 use super::published::Published;
@@ -57,6 +59,9 @@ pub struct Model {
     pub hosts: BTreeMap<usize, State>,
     /// Every second run of `pg_upgrade` and the like fails.
     programs_fail: bool,
+    /// The replay of a restore fails on this node, or takes this much longer.
+    failing_node: Option<usize>,
+    slow_node: Option<(usize, Duration)>,
     /// The time for which the stop of a primary waits for its archiver.
     pub archive_backlog: Duration,
     /// The newest commit that a client was told to be safe, and the last primary.
@@ -120,6 +125,11 @@ fn keys(cluster: usize) -> Keys {
 
 /// Runs on its own paused clock, and blocks the thread.
 pub fn run(options: Options, layout: Layout) -> Outcome {
+    run_with(options, layout, async |run, end| run.run(end).await)
+}
+
+/// `course` begins when all members are in service, and gets the end of the run's length.
+fn run_with(options: Options, layout: Layout, course: impl AsyncFnOnce(&Run, Mono)) -> Outcome {
     on_paused_clock(async |clock| {
         let names =
             if matches!(layout, Layout::Four | Layout::Pair | Layout::Reporting) { &NAMES[..] } else { &NAMES[..3] };
@@ -140,7 +150,11 @@ pub fn run(options: Options, layout: Layout) -> Outcome {
         tokio::select! {
             biased;
             () = run.step_until_violation() => {}
-            () = run.run() => {}
+            () = async {
+                let end = run.world.now() + run.options.length;
+                run.start().await;
+                course(&run, end).await;
+            } => {}
         }
         run.outcome()
     })
@@ -161,8 +175,7 @@ impl Run {
         }
     }
 
-    async fn run(&self) {
-        let end = self.world.now() + self.options.length;
+    async fn start(&self) {
         let requested = SyncSettings::draw(&mut self.world.lock().rng);
         if self.options.preset == Preset::Init {
             self.sync.set(self.draw_sync());
@@ -172,6 +185,9 @@ impl Run {
         }
         self.world.log(format!("{:?} with {:?}", self.layout, self.sync.get()));
         self.set_up().await;
+    }
+
+    async fn run(&self, end: Mono) {
         match self.options.story {
             Some(Story::PreparedDataLost) => return self.lose_prepared_data().await,
             Some(_) => return self.restore_to_checks().await,

@@ -218,7 +218,7 @@ impl Run {
     pub(super) async fn await_some_step(&self) {
         let writes = || self.world.lock().operations.writes;
         let is_upgrade = self.load(0).await.operation.as_ref().is_some_and(|record| record.upgrade().is_some());
-        let others = if self.layout == Layout::Backups { 16 } else { 10 };
+        let others = if self.layout == Layout::Backups { 22 } else { 10 };
         let wanted = writes() + self.draw_below(if is_upgrade { 28 } else { others }) as u64;
         self.wait_for(Duration::from_secs(120), || (writes() >= wanted).then_some(())).await;
         sleep(Duration::from_millis([0, 50, 500, 2000][self.draw_below(4)])).await;

@@ -6,9 +6,10 @@ use crate::server::Data;
 use crate::wal::{BranchId, Position};
 use crate::world::Inner;
 use patroni::cluster::backup::{ArchiveMark, Plan, Point, Target, WalPoint};
-use patroni::cluster::operation::{RestoreReport, RestoreStep, RestoreTask, RestoreWork, Restored};
+use patroni::cluster::operation::{Parcel, RestoreReport, RestoreStep, RestoreTask, RestoreWork, Restored};
 use patroni::cluster::{ControlState, RestoreDirectory};
 use patroni::ha::operation::{Action, OperationRequest, RestoreRequest};
+use patroni::postgres::process::task_activity::Activity;
 use patroni::postgres::{Cancel, PgError};
 use patroni::types::{Lsn, Timeline};
 use std::time::Duration;
@@ -28,6 +29,8 @@ pub struct Directory {
     id: String,
     scratch: Option<Data>,
     is_prepared: bool,
+    /// The prepared data whose WAL the second member can fetch.
+    parcel: Option<Data>,
     is_exchanging: bool,
     pub replaced: Vec<Data>,
 }
@@ -94,25 +97,40 @@ impl Inner {
         let (system_id, history) = (data.system_id.to_string(), self.wal.history(data.end.branch));
         let restored = Restored { system_id, timeline: data.newest_timeline, checkpoint: data.checkpoint, history };
         let directory = self.directory(node, id)?;
-        (directory.scratch, directory.is_prepared) = (Some(data), true);
+        (directory.parcel, directory.scratch, directory.is_prepared) = (Some(data.clone()), Some(data), true);
         Ok(restored)
+    }
+
+    fn catch_up(&mut self, node: usize, id: &str, prepared: &Restored) -> Result<(), PgError> {
+        let parcel_of = |other: usize| {
+            let directory = self.nodes[other].server.extras.restore_directory.as_ref().filter(|it| it.id == id)?;
+            let is_reachable = self.nodes[other].agent && self.linked(node, other);
+            directory.parcel.clone().filter(|data| is_reachable && data.checkpoint == prepared.checkpoint)
+        };
+        let data = (0..self.nodes.len()).find_map(parcel_of).ok_or_else(|| failure("the parcel cannot be fetched"))?;
+        let own = self.directory(node, id)?.scratch.clone().ok_or_else(|| failure("the scratch directory is empty"))?;
+        assert!(self.wal.contains(data.end, own.end), "the second member has recovered other data than the first");
+        let directory = self.directory(node, id)?;
+        directory.scratch = Some(Data { control: ControlState::ShutDownInRecovery, ..data });
+        directory.is_prepared = true;
+        Ok(())
     }
 }
 
 impl ModelPostgres {
-    pub async fn run_restore_task(&self, task: &RestoreTask, cancel: Cancel) -> Result<RestoreReport, PgError> {
+    pub async fn run_restore_task(
+        &self,
+        task: &RestoreTask,
+        activity: &Activity,
+        cancel: Cancel,
+    ) -> Result<RestoreReport, PgError> {
         self.disk().await;
         self.take(5, 200).await;
         let (mut report, node) = (RestoreReport::default(), self.node);
         match &task.work {
             RestoreWork::Recover { target, current, .. } => {
                 let (Target::Lsn(lsn) | Target::SegmentsBefore(lsn)) = *target else { panic!("{target}") };
-                let scratch =
-                    self.world.lock().operations.repository.states.iter().rfind(|it| it.end.lsn == lsn).cloned();
-                self.server(|s| {
-                    let directory = s.extras.restore_directory.get_or_insert_default();
-                    (directory.id, directory.scratch, directory.is_prepared) = (task.id.clone(), scratch, false);
-                });
+                self.unpack(&task.id, Some(lsn));
                 self.run_program(cancel).await?;
                 let (backup, description) = Default::default();
                 report.plan = Some(Plan {
@@ -124,7 +142,21 @@ impl ModelPostgres {
                     description,
                 });
             }
-            RestoreWork::Prepare { timeline, is_rollback, .. } => {
+            RestoreWork::Unpack { .. } => {
+                self.unpack(&task.id, None);
+                self.run_program(cancel).await?;
+            }
+            RestoreWork::Replay { plan, .. } => {
+                self.unpack(&task.id, Some(plan.point.lsn()));
+                self.replay(activity, cancel).await?;
+                report.token_digest = Some(String::new());
+            }
+            RestoreWork::CatchUp { prepared, .. } => {
+                self.run_program(cancel).await?;
+                self.world.lock().catch_up(node, &task.id, prepared)?;
+            }
+            RestoreWork::Prepare { timeline, is_rollback, has_second, .. } => {
+                report.parcel = has_second.then(|| Parcel { size: 1, digest: String::new() });
                 report.prepared = Some(self.world.lock().promote_scratch(node, &task.id, *timeline, *is_rollback)?);
                 self.run_program(cancel).await?;
             }
@@ -144,6 +176,29 @@ impl ModelPostgres {
         let shown = format!("{:?}", task.work);
         self.log(format!("has done {}", shown.split(' ').next().unwrap()));
         Ok(report)
+    }
+
+    /// Without a position, the newest state.
+    fn unpack(&self, id: &str, end: Option<Lsn>) {
+        let is_wanted = |state: &&Data| end.is_none_or(|end| state.end.lsn == end);
+        let scratch = self.world.lock().operations.repository.states.iter().rfind(is_wanted).cloned();
+        self.server(|s| {
+            let directory = s.extras.restore_directory.get_or_insert_default();
+            (directory.id, directory.scratch) = (id.to_owned(), scratch);
+            (directory.is_prepared, directory.parcel) = (false, None);
+        });
+    }
+
+    async fn replay(&self, activity: &Activity, cancel: Cancel) -> Result<(), PgError> {
+        if self.world.lock().operations.failing_node == Some(self.node) {
+            return Err(failure("the disk is full"));
+        }
+        let slow = self.world.lock().operations.slow_node.filter(|(node, _)| *node == self.node);
+        for minute in 0..slow.map_or(0, |(_, delay)| delay.as_secs() / 60) {
+            activity.begin(&format!("replaying segment {minute}"));
+            self.cancellable(60_000, 60_001, cancel.clone()).await?;
+        }
+        self.run_program(cancel).await
     }
 
     fn prepared(&self, id: &str) -> Result<Data, PgError> {
@@ -174,10 +229,9 @@ impl Run {
         self.primary().and_then(|primary| self.world.lock().archive_state(primary));
     }
 
-    /// Begins a restore, and answers its questions. `None`: it was refused.
-    pub(super) async fn restore(&self) -> Option<()> {
-        let (primary, is_confirmed, is_on_primary) =
-            (self.primary()?, self.draw_below(2) == 0, self.draw_below(5) == 0);
+    /// `None`: it was refused.
+    pub(super) async fn begin_restore(&self, is_confirmed: bool, is_on_primary: bool) -> Option<()> {
+        let primary = self.primary()?;
         let requested = {
             let mut world = self.world.lock();
             let target = Target::Lsn(world.operations.repository.states.last()?.end.lsn);
@@ -193,10 +247,16 @@ impl Run {
                 member,
                 is_confirmed,
                 needs_way_back: true,
+                commit_alone: false,
                 mark,
             }
         };
-        self.begin(0, &OperationRequest::Restore(Box::new(requested))).await?;
+        self.begin(0, &OperationRequest::Restore(Box::new(requested))).await
+    }
+
+    /// Begins a restore, and answers its questions. `None`: it was refused.
+    pub(super) async fn restore(&self) -> Option<()> {
+        self.begin_restore(self.draw_below(2) == 0, self.draw_below(5) == 0).await?;
         for _ in 0..90 {
             tokio::time::sleep(Duration::from_secs(2)).await;
             match self.load(0).await.running_operation().and_then(|it| Some(it.restore()?.step)) {

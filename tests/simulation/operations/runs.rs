@@ -1,8 +1,10 @@
 //! The tests of operations, and rules with deliberate defects that they must detect.
 
-use super::Layout;
+use super::losses::Procedure;
+use super::second::SecondMember;
+use super::{Layout, Run, run_with};
 use crate::kinds::{operating, operating_after_init, reporting, restoring};
-use crate::run::Options;
+use crate::run::{Options, StoreSetup};
 use crate::stories::Story;
 use crate::{RUN_LENGTH, caught_from, simulate, survive};
 use patroni::cluster::operation::{MemberProgress, OperationKind, UpgradeStep};
@@ -33,6 +35,37 @@ fn story_a_restore_whose_prepared_data_is_removed_recovers_it_again() {
 #[test]
 fn clusters_survive_restores() {
     assert!(survive(0, 60, restoring).promotions > 0, "hardly anything happened");
+}
+
+fn after_init(layout: Layout, course: impl AsyncFnOnce(&Run)) {
+    let seed = crate::number("PATRONI_SIM_SEED").unwrap_or(1);
+    let options = operating_after_init(seed, std::time::Duration::ZERO);
+    let options = Options { operations: Some(layout), store: StoreSetup::OnMembers, ..options };
+    let outcome = run_with(options, layout, async |run, _| course(run).await);
+    assert!(outcome.violations.is_empty(), "{}", crate::report(seed, &outcome));
+}
+
+#[test]
+fn story_a_restore_brings_its_standby_along() {
+    for trouble in [SecondMember::Healthy, SecondMember::Slow, SecondMember::Late, SecondMember::Failing] {
+        after_init(Layout::Backups, async |run| run.restore_with(trouble).await);
+    }
+}
+
+#[test]
+fn story_a_host_is_destroyed_at_every_step_of_a_restore() {
+    after_init(Layout::Backups, async |run| run.destroy_hosts(Procedure::Restore).await);
+}
+
+#[test]
+fn story_a_host_is_destroyed_at_every_step_of_an_upgrade() {
+    after_init(Layout::Enrolled, async |run| run.destroy_hosts(Procedure::Upgrade).await);
+}
+
+#[test]
+fn story_a_host_is_destroyed_at_every_step_of_a_replacement() {
+    after_init(Layout::Four, async |run| run.destroy_hosts(Procedure::Removal).await);
+    after_init(Layout::Enrolled, async |run| run.destroy_hosts(Procedure::Join).await);
 }
 
 /// In this seed, a cycle of the source's standby leader spans a restore of its DCS.

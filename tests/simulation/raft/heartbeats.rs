@@ -1,7 +1,7 @@
 //! The heartbeat interval of the Raft leader, and how long it may be unreachable.
 
 use super::client::Client;
-use super::runs::run;
+use super::runs::{repetitions, run};
 use super::world::{World, address};
 use patroni::dcs::raft::protocol::{Action, NodeStatus, SessionLease};
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn a_commit_takes_the_place_of_a_heartbeat() {
 
 #[test]
 fn a_leader_outlasts_a_lost_heartbeat_and_is_replaced_in_time_when_it_stays_unreachable() {
-    for seed in 0..60 {
+    for seed in 0..repetitions(60) {
         run(seed, async |world| {
             let (leader, others) = quiet_store(&world, if seed % 3 == 0 { 19_000 } else { 30_000 }).await;
             let cut = || others.iter().for_each(|other| world.cut(&leader.address, other));
@@ -77,7 +77,7 @@ fn a_leader_outlasts_a_lost_heartbeat_and_is_replaced_in_time_when_it_stays_unre
 
 #[test]
 fn an_unreachable_leader_is_replaced_within_half_of_a_very_short_lease() {
-    for seed in 1..=20 {
+    for seed in 1..=repetitions(20) {
         run(seed, async |world| {
             let (leader, others) = quiet_store(&world, 4000).await;
             let (client, session) = (Client::new(&world, &others, 0), Some(SessionLease { id: 1, ttl_ms: 4000 }));

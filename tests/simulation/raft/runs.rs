@@ -16,6 +16,11 @@ const STORM: Duration = Duration::from_secs(180);
 /// After the last fault, the store must reopen failed files and elect a leader within this time.
 const RECOVERY: Duration = Duration::from_secs(25);
 
+/// The number of runs of a scenario that differ only in their seed. `make test` has a third of those of `make test-full`.
+pub fn repetitions(full: u64) -> u64 {
+    if std::env::var_os("PATRONI_TEST_FULL").is_some() { full } else { full.div_ceil(3) }
+}
+
 /// The seeds to run: only `PATRONI_RAFT_SEED`, or `PATRONI_RAFT_RUNS` seeds, or the default number.
 pub fn seeds(default: u64) -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
@@ -246,7 +251,7 @@ pub fn run_seed(seed: u64) -> Duration {
 #[test]
 fn stores_of_three_and_five_keep_their_guarantees() {
     let mut sum = Tally::default();
-    for seed in seeds(20) {
+    for seed in seeds(repetitions(20)) {
         let tally = tally_of(seed);
         eprintln!("seed {seed}: {tally:?}");
         sum.takeovers += tally.takeovers;

@@ -109,7 +109,7 @@ fn opened(disk: &Disk) -> Storage {
 
 #[tokio::test]
 async fn what_was_acknowledged_outlives_every_power_failure() {
-    for seed in super::runs::seeds(150) {
+    for seed in super::runs::seeds(super::runs::repetitions(150)) {
         eprintln!("seed {seed}");
         let mut chance = fastrand::Rng::with_seed(seed);
         let disk = Disk::default();

@@ -111,6 +111,10 @@ impl Gateway for Fake {
         self.with(|state| state.latest.clone())
     }
 
+    async fn refuses_logins(&self) -> bool {
+        false
+    }
+
     async fn loaded_rules(&self) -> Option<LoadedRules> {
         self.with(|s| !s.write_fails).then(LoadedRules::default)
     }
@@ -211,6 +215,7 @@ impl Gateway for Fake {
                 site: request.site.clone(),
                 scheduled_at: request.scheduled_at.as_ref().and_then(|t| t.parse().ok()),
                 scheduled_text: request.scheduled_at.clone(),
+                newer_commits: request.newer_commits,
             });
             if let (Some(name), Some(leader)) = (s.switches_to, &mut cluster.leader) {
                 leader.name = name.into();
@@ -223,6 +228,13 @@ impl Gateway for Fake {
     async fn write_failsafe(&self, members: indexmap::IndexMap<String, String>) -> Result<(), DcsError> {
         self.with(|s| {
             s.cluster.as_mut().map_err(|e| e.clone())?.failsafe = Some(members);
+            Ok(())
+        })
+    }
+
+    async fn write_timeline(&self, state: patroni::cluster::TimelineState) -> Result<(), DcsError> {
+        self.with(|s| {
+            s.cluster.as_mut().map_err(|e| e.clone())?.timeline_state = state;
             Ok(())
         })
     }
@@ -249,7 +261,7 @@ impl Gateway for Fake {
         self.with(|s| if s.write_fails { Err(DcsError::Conflict("changed".into())) } else { Ok(()) })
     }
 
-    async fn read_catalog_archive(&self, offset: u64) -> Result<Vec<u8>, String> {
+    async fn read_parcel(&self, _: patroni::api::ParcelKind, offset: u64) -> Result<Vec<u8>, String> {
         Ok(format!("from {offset}").into_bytes())
     }
 

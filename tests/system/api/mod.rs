@@ -247,6 +247,7 @@ fn bad_requests_are_refused() {
         ("BREW", "/config", None, 501),
         ("DELETE", "/config", None, 501),
         ("POST", "/sigterm", None, 202),
+        ("POST", "/wakeup", None, 200),
     ] {
         let reply = send(address, method, path, body, &[]);
         assert_eq!(reply.code, code, "{method} {path} {body:?}: {}", reply.body);
@@ -255,6 +256,12 @@ fn bad_requests_are_refused() {
     assert_eq!(huge.code, 413);
     let wide = send(address, "PUT", "/config", Some(&format!("{{\"a\": [{}1]}}", "1,".repeat(100_000))), &[]);
     assert_eq!(wide.code, 413);
+    let mut limited = snapshot();
+    Arc::make_mut(&mut limited.settings).restapi.max_request_body_size = 1024;
+    let limited = start(&Fake::new(limited));
+    for (length, code) in [(1024, 400), (1025, 413)] {
+        assert_eq!(send(limited.addresses()[0], "PUT", "/config", Some(&"x".repeat(length)), &[]).code, code);
+    }
     assert!(send(address, "POST", "/x", None, &[]).body.contains("Server does not support this operation"));
     let garbage = client::raw(address, "\u{1}\u{2} nonsense\r\n\r\n");
     assert!(garbage.is_empty() || garbage.starts_with("HTTP/1.1 400"), "{garbage}");
@@ -398,5 +405,5 @@ fn headers_are_added_and_the_server_names_itself() {
     let reply = ask(&server, "GET", "/patroni", None);
     assert_eq!(reply.header("x-one"), Some("1"));
     assert_eq!(reply.header("x-two"), None);
-    assert_eq!(reply.header("server"), Some("Patroni/4.1.6"));
+    assert_eq!(reply.header("server"), Some("Patroni/5.0.0"));
 }

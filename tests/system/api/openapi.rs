@@ -173,10 +173,9 @@ fn agents() -> Vec<Arc<Fake>> {
             s.cluster.as_mut().unwrap().failover = Some(patroni::cluster::Failover {
                 revision: patroni::cluster::Revision(9),
                 leader: Some("a".into()),
-                candidate: None,
-                site: None,
                 scheduled_at: "2099-01-01T00:00:00+00:00".parse().ok(),
                 scheduled_text: Some("2099-01-01T00:00:00+00:00".into()),
+                ..Default::default()
             });
             s.write_fails = changed;
         }));

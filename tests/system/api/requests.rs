@@ -221,7 +221,10 @@ fn a_switchover_without_a_result_is_given_up() {
     let server = start(&fake);
     let begin = Instant::now();
     let reply = ask(&server, "POST", "/switchover", Some(json!({"leader": "a"})));
-    assert_eq!((reply.code, reply.body.as_str()), (503, "Switchover status unknown"));
+    assert_eq!(
+        (reply.code, reply.body.as_str()),
+        (503, "Switchover status unknown after 20 seconds; operation may still be in progress")
+    );
     assert!(begin.elapsed() >= Duration::from_secs(20), "{:?}", begin.elapsed());
 }
 

@@ -220,6 +220,11 @@ fn a_renewed_certificate_is_shown_and_a_broken_one_changes_nothing() {
     let error = server.adopt(&settings).unwrap_err().to_string();
     assert!(error.contains("restapi.keyfile"), "{error}");
     assert_eq!(authority.serial(&server), Some(5));
+    let page = authority.ask(&server, ("GET", "/metrics"), None).unwrap().body;
+    let expiry =
+        patroni::net::tls::expiry(settings.restapi.certfile.as_ref().unwrap(), patroni::net::tls::Holds::Chain);
+    let series = page.lines().find(|line| line.starts_with("patroni_restapi_certificate_expiry{")).unwrap();
+    assert!(series.ends_with(&format!("}} {}", expiry.unwrap().as_second())), "{series}");
     authority.issue("server", 6, None);
     assert_eq!((server.adopt(&settings), authority.serial(&server)), (Ok(true), Some(6)));
 

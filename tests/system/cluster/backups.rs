@@ -3,7 +3,7 @@
 mod damage;
 mod origin;
 mod repositories;
-mod rewind;
+mod standbys;
 mod unusual;
 
 use super::harness::{Cluster, NodeOptions, as_postgres, shell};

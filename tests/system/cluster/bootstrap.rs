@@ -22,7 +22,7 @@ fn three_members_from_nothing() {
     cluster.wait("all member keys to say running", 15, || {
         cluster.nodes.iter().all(|n| {
             let member = cluster.key(&format!("members/{}", n.name)).unwrap_or_default();
-            member.contains(r#""state":"running""#) && member.contains(r#""version":"4.1.6""#)
+            member.contains(r#""state":"running""#) && member.contains(r#""version":"5.0.0""#)
         })
     });
     cluster.wait("the status key", 10, || cluster.key("status").unwrap_or_default().contains("optime"));

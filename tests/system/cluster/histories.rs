@@ -1,5 +1,6 @@
 //! Sequences of faults: no acknowledged commit is lost, there is one primary, and `pg_rewind` repairs the cluster.
 
+mod delayed;
 mod snapshots;
 
 use super::harness::{Cluster, Node, NodeOptions, kill, pg_bin, shell};

@@ -29,7 +29,7 @@ fn run(cluster: &Cluster, script: &str) -> String {
     text
 }
 
-/// A writer, a subscriber and pg_recvlogical, which know all members.
+/// Writers whose transactions overlap, a subscriber and pg_recvlogical. All of them know all members.
 struct Clients {
     port: u16,
 }
@@ -55,14 +55,21 @@ impl Clients {
                 -c \"CREATE SUBSCRIPTION sub CONNECTION '{source}' PUBLICATION p {option}\"
             touch runs acknowledged
             while [ -e runs ]; do
-                {bin}/pg_recvlogical -d '{source}' -S cdc --start -n -F 1 -s 1 -f - >>changes || sleep 0.5
+                [ ! -e away ] && {bin}/pg_recvlogical -d '{source}' -S cdc --start -n -F 1 -s 1 -f - >>changes || sleep 0.5
             done >reader.log 2>&1 &
-            n=0; while [ -e runs ]; do
-                n=$((n + 1)); sleep 0.1
-                if [ ! -e quiet ] && psql '{source}' -Xqc \"INSERT INTO t VALUES ($n)\" 2>error && [ ! -s error ]; then
-                    echo $n >>acknowledged
-                fi
-            done >writer.log 2>&1 &"
+            write() {{
+                exec >>writer.log 2>&1
+                n=$1; while [ -e runs ]; do
+                    n=$((n + 1)); sleep 0.1
+                    if [ ! -e quiet ] && psql '{source}' -Xqc \"INSERT INTO t VALUES ($n); SELECT pg_sleep($2)\" \
+                        >/dev/null 2>error$1 && [ ! -s error$1 ]; then
+                        echo $n >>acknowledged
+                    fi
+                done
+            }}
+            write 100000 0.3 &
+            write 200000 0.4 &
+            write 300000 3 &"
         );
         run(cluster, &script);
         Self { port }
@@ -128,26 +135,34 @@ fn consumers_get_every_row_through_switchovers_stops_and_a_lost_host() {
     cluster.nodes[2].stop();
     let leader = cluster.wait_other_leader(2, 60);
     clients.check(&cluster, "a service stop");
+
+    // pg_recvlogical is away during a migration, the next copies and the loss of the primary.
+    run(&cluster, "touch away");
+    let primary = &cluster.nodes[leader];
+    let disconnect = "SELECT count(pg_terminate_backend(active_pid)) FROM pg_replication_slots WHERE slot_name = 'cdc'";
+    cluster.wait("pg_recvlogical to leave", 30, || primary.sql(disconnect).is_ok_and(|count| count == "0"));
+    for sql in ["ALTER TABLE t SET (fillfactor = 90)", "ALTER TABLE t RESET (fillfactor)", "VACUUM FULL pg_class"] {
+        primary.sql(sql).unwrap();
+    }
     cluster.nodes[2].start();
     cluster.wait_streaming(2, 90);
     let (code, text) = cluster.ctl(&["reinit", "batman", &cluster.nodes[1 - leader].name, "--force", "--wait"]);
     assert_eq!(code, 0, "{text}");
     wait_for_copies(&cluster);
-    clients.check(&cluster, "a reinit");
 
     // Without a failover slot, a consumer can get ahead of both standbys. Here they get all WAL that was sent.
     cluster.nodes[leader].kill_agent();
     if !has_failover {
         run(&cluster, "touch quiet");
         cluster.wait("the standbys to have all WAL", 30, || {
-            let sql =
-                "SELECT count(*) FROM pg_stat_replication WHERE sync_priority > 0 AND flush_lsn = pg_current_wal_lsn()";
+            let sql = "SELECT count(*) FROM pg_stat_replication WHERE sync_priority > 0 \
+                AND flush_lsn = pg_current_wal_lsn() AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE backend_xid IS NOT NULL)";
             cluster.nodes[leader].sql(sql).map_or(true, |count| count == "2")
         });
     }
     cluster.nodes[leader].kill_postmaster();
     let last = cluster.wait_other_leader(leader, 90);
-    run(&cluster, "rm -f quiet");
+    run(&cluster, "rm -f quiet away");
     clients.check(&cluster, "the loss of the primary");
 
     run(&cluster, "rm runs");

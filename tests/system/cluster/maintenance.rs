@@ -2,6 +2,7 @@
 
 use super::adopt::foreign_data_dir;
 use super::harness::{Cluster, Node, pg_bin, shell, wait_for};
+use super::votes::quorum_cluster;
 use serde_json::json;
 
 pub fn pg_ctl(cluster: &Cluster, node: usize, action: &str) {
@@ -134,4 +135,29 @@ fn another_database_put_in_place_in_pause_is_refused_after_it() {
     assert_eq!(code, Some(1), "{}", cluster.logs());
     assert!(data.join("PG_VERSION").exists());
     assert_eq!(cluster.writable(), [leader]);
+}
+
+#[apply(system_test)]
+fn a_failover_in_a_pause_waits_for_the_operator_and_keeps_the_rows_of_the_other_standby() {
+    let mut cluster = quorum_cluster("strict-pause", 3);
+    assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"strict_failover": true})).code, 200);
+    cluster.pause();
+    pg_ctl(&cluster, 1, "-m fast stop");
+    cluster.nodes[0].sql("CREATE TABLE late AS SELECT generate_series(1, 100)").unwrap();
+    cluster.nodes[0].kill_agent();
+    pg_ctl(&cluster, 0, "-m immediate stop");
+    pg_ctl(&cluster, 1, "-l /dev/null start");
+    cluster.wait("the lock to expire", 60, || cluster.leader().is_none());
+    cluster.wait_cycles(1, 2);
+
+    let failover = ["failover", "batman", "--candidate", "postgres-1", "--force"];
+    let (_, text) = cluster.ctl(&failover);
+    assert!(text.contains("--primary-is-off") && cluster.writable().is_empty(), "{text}\n{}", cluster.logs());
+    let (code, text) = cluster.ctl(&[&failover[..], &["--primary-is-off"]].concat());
+    assert!(code == 0 && text.contains("Successfully"), "{text}\n{}", cluster.logs());
+    assert_eq!(cluster.wait_leader(30), 1);
+    // The commit needs the other standby.
+    cluster.wait_streaming(1, 60);
+    cluster.nodes[1].sql("INSERT INTO late VALUES (0)").unwrap();
+    assert_eq!(cluster.nodes[1].sql("SELECT count(*) FROM late"), Ok("101".to_owned()), "{}", cluster.logs());
 }

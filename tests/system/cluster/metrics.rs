@@ -237,7 +237,7 @@ fn shape(page: &str, name: &str) -> Vec<String> {
 fn the_first_part_of_the_page_is_pythons() {
     let bin = python_bin();
     let mut cluster = Cluster::with_members("metricspy", 1);
-    let mut options = NodeOptions::new(1).with(json!({"tags": {"failover_priority": 2}}));
+    let mut options = NodeOptions::new(1);
     options.program = Some(bin.join("patroni"));
     cluster.add(options);
     cluster.wait_streaming(1, 60);

@@ -60,6 +60,24 @@ fn a_member_that_cannot_be_rewound_is_copied_again() {
 }
 
 #[apply(system_test)]
+fn a_member_is_rewound_although_only_the_superuser_has_connections_left() {
+    let settings = json!({"use_pg_rewind": true});
+    let mut cluster = two("reserved", |_| json!({}), settings);
+    let old = cluster.leader().unwrap();
+    // PostgreSQL reports this limit like `max_connections`, and does not apply it to superusers either.
+    cluster.nodes[old].sql("ALTER DATABASE postgres CONNECTION LIMIT 0").unwrap();
+    cluster.nodes[old].sql("CREATE TABLE t AS SELECT 1 AS x").unwrap();
+    cluster.wait("the table", 20, || cluster.nodes[1 - old].sql("SELECT x FROM t").is_ok());
+    cluster.nodes[old].kill_agent();
+    cluster.wait_other_leader(old, 60);
+    cluster.nodes[old].sql("DELETE FROM t").unwrap();
+    cluster.nodes[old].start();
+    cluster.wait_streaming(1, 90);
+    assert_eq!(cluster.nodes[old].sql("SELECT x FROM t"), Ok("1".to_owned()), "{}", cluster.logs());
+    assert!(cluster.nodes[old].log().contains("Logging in as the superuser"), "{}", cluster.logs());
+}
+
+#[apply(system_test)]
 fn a_rewind_that_fails_is_followed_by_a_copy() {
     let settings = json!({"use_pg_rewind": true, "remove_data_directory_on_rewind_failure": true});
     let broken = |cluster: &Cluster| {

@@ -249,8 +249,8 @@ fn files_are_where_tools_expect_them() {
 fn versions_are_reported() {
     let cluster = Cluster::new("version");
     let ask = |arguments: &str| shell(&cluster.dir, &format!("{}/bin/{arguments}", cluster.dir.display()));
-    assert_eq!(ask("patroni --version"), (0, "patroni 4.1.6\n".to_owned()));
-    assert_eq!(ask("patronictl version 2>/dev/null"), (0, "patronictl version 4.1.6\n".to_owned()));
+    assert_eq!(ask("patroni --version"), (0, "patroni 5.0.0\n".to_owned()));
+    assert_eq!(ask("patronictl version 2>/dev/null"), (0, "patronictl version 5.0.0\n".to_owned()));
 }
 
 #[apply(system_test)]

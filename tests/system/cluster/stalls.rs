@@ -59,7 +59,7 @@ fn neither_a_logical_client_nor_a_long_query_holds_up_a_switchover() {
     let parameters = json!({
         "wal_level": "logical", "wal_sender_timeout": 0, "max_standby_streaming_delay": -1, "max_standby_archive_delay": -1,
     });
-    let dcs = json!({"ignore_slots": [{"name": "cdc"}], "postgresql": {"parameters": parameters}});
+    let dcs = json!({"ignore_slots": [{"name": "cdc"}], "primary_stop_client_timeout": 30, "postgresql": {"parameters": parameters}});
     for number in 0..2 {
         cluster.add(NodeOptions::new(number).with(json!({"bootstrap": {"dcs": dcs}})));
         cluster.wait_leader(60);

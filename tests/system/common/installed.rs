@@ -86,6 +86,11 @@ pub fn python() -> Option<PathBuf> {
     bin.join("patronictl").exists().then_some(bin)
 }
 
+/// The programs of Patroni 4.1, whose prompts and messages this implementation keeps, because scripts match them.
+pub fn python_4() -> Option<PathBuf> {
+    Some(std::env::temp_dir().join("patroni-python-4.1.6-venv/bin")).filter(|bin| bin.join("patronictl").exists())
+}
+
 /// The agent of Debian 12, Patroni 3.0.2, which `make test-full` installs.
 pub fn old_python_agent() -> Option<PathBuf> {
     Some(std::env::temp_dir().join("patroni-python-3.0.2-venv/bin/patroni")).filter(|agent| agent.exists())

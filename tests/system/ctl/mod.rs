@@ -1,6 +1,6 @@
 //! `patronictl` as a process on a real etcd, compared with Python's results in `tests/system/ctl/scenarios.json`.
 //!
-//! If Python Patroni is installed, every eighth scenario is also run with Python's patronictl, which takes a second
+//! If Python Patroni 4.1 is installed, every eighth scenario is also run with Python's patronictl, which takes a second
 //! each. `UPDATE_GOLDEN=1` runs all of them and rewrites the file.
 
 mod fixture;
@@ -30,7 +30,7 @@ fn golden() -> Map<String, Value> {
 
 /// Runs the scenarios with our patronictl, and with Python's if it is available.
 fn compare(fixture: &Fixture, area: &str, scenarios: &[Scenario]) {
-    let python_patroni = installed::python().map(|bin| bin.join("patronictl").display().to_string());
+    let python_patroni = installed::python_4().map(|bin| bin.join("patronictl").display().to_string());
     let files = || {
         let dir = fixture.dir.path();
         let write = |name: &str, text: &str| {
@@ -84,6 +84,10 @@ fn compare(fixture: &Fixture, area: &str, scenarios: &[Scenario]) {
         if scenario.arguments.contains("mote-cluster") {
             // Ours also asks the leader to check the remote servers.
             ours["requests"].as_array_mut().unwrap().retain(|r| !r.as_str().unwrap().contains(": POST /probe "));
+        }
+        if let Some(output) = ours["output"].as_str() {
+            let own = format!("patronictl version {}\n", patroni::PATRONI_VERSION);
+            ours["output"] = output.replace(&own, "patronictl version 4.1.6\n").into();
         }
         if let Some(difference) = difference(&wanted, &ours) {
             wrong.push(format!("{} < {:?}: {difference}", scenario.arguments, scenario.input));

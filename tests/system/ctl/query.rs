@@ -158,9 +158,13 @@ pub fn watching(fixture: &Fixture, program: &str) {
     let scenario = on_server("query batman -w 0.2 -c 'select 5 as five'");
     fixture.fill(&scenario);
     let mut child = fixture.command(program, &scenario).spawn().unwrap();
-    let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let lines: Vec<String> = lines.take(6).map(Result::unwrap).collect();
-    assert_eq!(lines, ["five", "5"].repeat(3));
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(Vec::from_iter(lines.by_ref().take(6)), ["five", "5"].repeat(3));
+    // Each repetition looks for the leader again.
+    assert!(
+        std::process::Command::new("sh").args(["-c", &fixture.rival("leader", "gone")]).status().unwrap().success()
+    );
+    assert!(lines.by_ref().take(600).any(|line| line.contains("No connection is available")));
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     let output = child.wait_with_output().unwrap();

@@ -54,7 +54,7 @@ pub trait Bench: Send + Sync {
 
 pub fn of_group(mut settings: Settings, group: u32, ttl: Duration) -> Settings {
     settings.global.ttl = ttl;
-    settings.citus = Some(Citus { group, database: "postgres".to_owned() });
+    settings.citus = Some(Citus { group, databases: vec!["postgres".to_owned()] });
     settings
 }
 

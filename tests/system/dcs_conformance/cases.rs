@@ -312,7 +312,7 @@ async fn failover_is_written_emptied_and_protected(case: &Case<'_>) {
     let a = case.member("a");
     let [leader, candidate, site, scheduled_at] =
         ["a", "b", "s", "2030-01-01T00:00:00+00:00"].map(|it| Some(it.into()));
-    let request = FailoverRequest { leader, candidate, site, scheduled_at };
+    let request = FailoverRequest { leader, candidate, site, scheduled_at, ..FailoverRequest::default() };
     a.write_failover(&request, None, TIME_LIMIT).await.unwrap();
     let text = r#"{"leader":"a","member":"b","site":"s","scheduled_at":"2030-01-01T00:00:00+00:00"}"#;
     assert_eq!(case.get("failover").await.as_deref(), Some(text));

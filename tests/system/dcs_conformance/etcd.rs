@@ -5,6 +5,7 @@ use crate::common::process::{Program, free_ports};
 use crate::test_settings;
 use patroni::config::{Settings, Store};
 use patroni::dcs::etcd3::EtcdSettings;
+use patroni::net::Verify;
 use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
@@ -113,6 +114,7 @@ pub fn store(hosts: &[String]) -> EtcdSettings {
         cacert: None,
         cert: None,
         key: None,
+        verify: Verify::Full,
         authentication: None,
     }
 }
@@ -135,6 +137,9 @@ pub fn section(name: &'static str, etcd: &EtcdSettings) -> Store {
         "cacert": etcd.cacert,
         "cert": etcd.cert,
         "key": etcd.key,
+        "verify": etcd.verify != Verify::None,
+        "verify_hostname": etcd.verify != Verify::Chain,
+        "hostname_checks_common_name": etcd.verify != Verify::AlternativeNames,
         "username": login.map(|login| &login.username),
         "password": login.map(|login| login.password.reveal()),
     });

@@ -8,6 +8,7 @@ use patroni::clock::Clock;
 use patroni::config::settings::{BasicAuth, Secret};
 use patroni::dcs::etcd3::EtcdSettings;
 use patroni::dcs::{ConnectError, Dcs, DcsError, connect};
+use patroni::net::Verify;
 use patroni::types::SystemId;
 use std::path::Path;
 use std::sync::Arc;
@@ -479,6 +480,20 @@ async fn tls_with_client_certificates_works_and_strangers_are_not_believed() {
     // There was no connection, so the write certainly did not happen.
     let unconnected = member("a", stranger).write_config(&serde_json::Map::new(), None, time_limit).await;
     assert!(matches!(unconnected, Err(DcsError::Unreachable(_))), "{unconnected:?}");
+    // The certificate names only 127.0.0.1.
+    let by_name = || EtcdSettings { hosts: vec![server.host().replace("127.0.0.1", "localhost")], ..tls.clone() };
+    let of_others = || EtcdSettings { cacert: Some(others.path().join("cert.pem")), ..tls.clone() };
+    for (etcd, verify, connects) in [
+        (by_name(), Verify::Full, false),
+        (by_name(), Verify::AlternativeNames, false),
+        (tls.clone(), Verify::AlternativeNames, true),
+        (by_name(), Verify::Chain, true),
+        (of_others(), Verify::Chain, false),
+        (of_others(), Verify::None, true),
+    ] {
+        let dcs = member("a", EtcdSettings { verify, use_proxies: true, ..etcd });
+        assert_eq!(dcs.load(if connects { TIME_LIMIT } else { time_limit }).await.is_ok(), connects, "{verify:?}");
+    }
     let anonymous = EtcdSettings { cert: None, key: None, ..tls.clone() };
     assert_no_response(member("a", anonymous).load(time_limit).await);
     let plain = EtcdSettings { https: false, ..tls };

@@ -26,7 +26,7 @@ print(json.dumps({
 dcs.touch_member({'conn_url': 'postgres://127.0.0.1:5433/postgres', 'api_url': 'http://127.0.0.1:8009/patroni',
                   'state': 'running', 'role': 'replica', 'version': '4.1.5', 'tags': {'clonefrom': True},
                   'xlog_location': 77, 'replication_state': 'streaming', 'timeline': 2})
-dcs.manual_failover('a', 'py', None, c.failover.version)
+dcs.manual_failover('a', 'py', version=c.failover.version, **({'site': None} if hasattr(c.failover, 'site') else {}))
 dcs.write_status({'optime': 88, 'slots': {'py': 80}, 'retain_slots': ['py']})
 dcs.set_config_value(json.dumps({'ttl': 31}), c.config.version)
 dcs.write_sync_state('a', {'py'}, 1, c.sync.version)
@@ -67,8 +67,8 @@ async fn python_members_and_we_understand_each_other() {
     let request = FailoverRequest {
         leader: Some("a".into()),
         candidate: Some("py".into()),
-        site: None,
         scheduled_at: Some("2030-01-01T00:00:00+02:00".into()),
+        ..FailoverRequest::default()
     };
     dcs.write_failover(&request, None, TIME_LIMIT).await.unwrap();
     let sync =

@@ -3,7 +3,7 @@
     ok CLIENT NUMBER SENT ACKNOWLEDGED HOST TIMELINE
     error CLIENT TIME MESSAGE
 
-Usage: application.py write PATH... | rejected | hoard
+Usage: application.py write PATH... | overlap | rejected | hoard
 """
 
 import itertools
@@ -60,6 +60,18 @@ def write(client: int, target: Callable[[], str], keeps_connection: bool) -> Non
             time.sleep(1)
 
 
+def overlap(client: int, seconds: float) -> None:
+    """Keeps a transaction open at almost all times, so that no copy of a logical slot begins between transactions."""
+    numbers = itertools.count()
+    while True:
+        try:
+            with closing(connect(uri('direct'))) as session, session.cursor() as cursor:
+                for number in numbers:
+                    cursor.execute(f'INSERT INTO batches VALUES ({client}, {number}); SELECT pg_sleep({seconds})')
+        except psycopg2.Error:
+            time.sleep(0.5)
+
+
 def probed(host: int) -> str:
     """A probe waits for no standby, because it tests only whether a server is writable."""
     timeouts = 'connect_timeout=2 tcp_user_timeout=3000 keepalives_idle=1 keepalives_interval=1'
@@ -93,6 +105,8 @@ def main(mode: str, *paths: str) -> None:
     work: list[Callable[[], None]] = [hoard]
     if mode == 'rejected':
         work = [partial(try_ports, host) for host in [*HOSTS, 100]]
+    elif mode == 'overlap':
+        work = [partial(overlap, client, seconds) for client, seconds in enumerate([0.2, 0.3, 5])]
     elif mode == 'write':
         clients = enumerate(itertools.product(paths, [True, False]))
         work = [partial(write, client, partial(uri, path), keeps) for client, (path, keeps) in clients]

@@ -1,6 +1,6 @@
 //! The checks of docs/internals/endurance.md, except that of the outage.
 
-use super::cluster::{APPLICATION, Cluster, REJECTED};
+use super::cluster::{APPLICATION, Cluster, REJECTED, STRANGER};
 use super::history::now;
 use regex_lite::Regex;
 use serde_json::Value;
@@ -81,6 +81,10 @@ impl Cluster {
         if self.setup.has("strict") && self.servers.len() == 2 {
             reports.retain(|it| !it.to_string().contains("no spare standby"));
         }
+        // A new authority would let `patroni connect` tell that host by its certificate, so it comes afterwards.
+        if !self.run(APPLICATION, "stray_host")?.trim().is_empty() {
+            reports.retain(|it| !it.to_string().contains("on the disk of a removed host"));
+        }
         if self.servers.iter().any(|host| self.run(host, "is_old_agent").is_ok()) {
             reports.retain(|it| it["check"] != "agent versions" && it["check"] != "agent builds");
         }
@@ -131,14 +135,43 @@ impl Cluster {
         }
     }
 
+    /// A clone or a removed member that keeps running gets neither rows nor readers.
+    pub fn check_stray(&self) -> Result<(), String> {
+        let host = self.run(APPLICATION, "stray_host")?;
+        if !host.trim().is_empty() {
+            self.run(host.trim(), "has_no_new_rows")?;
+            within(10, || self.run(APPLICATION, "has_no_readers"))?;
+        }
+        Ok(())
+    }
+
     /// Compares the acknowledged rows with those that a script prints on the primary.
     pub fn check_rows(&self, script: &str) -> Result<(), String> {
-        self.history.check_rows(&self.run(self.servers[0], script)?)
+        self.history.check_rows(&self.run(self.servers[0], script)?, Duration::MAX)
+    }
+
+    /// Restores each repository alone on a new host. It must have every row up to the time that `backup list` offers.
+    pub fn check_restores(&mut self) -> Result<(), String> {
+        let (primary, recent) = (self.servers[0], now() - Duration::from_secs(5));
+        self.run(primary, "switch_wal")?;
+        self.run(STRANGER, "install_release current")?;
+        for (name, pointer) in [("first", "/windows"), ("offsite", "/repositories/offsite/windows")] {
+            let offered = within(REPORTING, || {
+                let listed = self.json(primary, "ctl backup list -f json")?;
+                let end = listed.pointer(pointer).and_then(|it| it.as_array()?.last()?["to"].as_str()?.parse().ok());
+                let end = end.map(|time: jiff::Timestamp| time.as_duration().unsigned_abs());
+                end.filter(|end| *end >= recent).ok_or(format!("the repository {name} has no recent rows: {listed}"))
+            })?;
+            let rows = self.run(STRANGER, &format!("restored_rows {name}"))?;
+            self.history.read();
+            self.history.check_rows(&rows, offered).map_err(|reason| format!("in the repository {name}, {reason}"))?;
+        }
+        Ok(())
     }
 
     /// `may_be_ahead`: the primary has failed, and rows that the subscriber lacks are copied to it.
     pub fn check_subscriber(&self, may_be_ahead: bool) -> Result<(), String> {
-        self.run(self.servers[0], "rows >/mnt/published; mark_for_subscriber")?;
+        self.run(self.servers[0], "mark_for_subscriber")?;
         self.run(APPLICATION, &format!("compare_subscriber {may_be_ahead}")).map(drop)
     }
 

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Three of them are members at first.
 pub const HOSTS: [&str; 4] = ["db1", "db2", "db3", "db4"];
+/// It restores the backups at the end.
+pub const STRANGER: &str = "db5";
 pub const REPOSITORY: &str = "db7";
 /// `pg_hba` rejects this host.
 pub const REJECTED: &str = "db8";
@@ -74,7 +76,7 @@ pub struct Cluster {
 impl Cluster {
     pub fn boot(setup: Setup) -> Self {
         let mut testbed = Testbed::new();
-        for host in HOSTS.into_iter().chain([REPOSITORY, REJECTED, APPLICATION]) {
+        for host in HOSTS.into_iter().chain([STRANGER, REPOSITORY, REJECTED, APPLICATION]) {
             testbed.add_disk(host, "6g");
             testbed.power_on(host);
             assert!(testbed.run(host, "root", &format!("pg_dropcluster --stop {} main", testbed.major)).0);
@@ -122,12 +124,18 @@ impl Cluster {
         self.run("db1", with("strict", "ctl edit-config --force -s synchronous_mode_strict=true"))?;
         self.run("db1", "enable_backups; publish")?;
         if self.setup.has("subscriber") {
-            self.run(APPLICATION, "start_subscriber")?;
+            self.run(APPLICATION, "start_subscriber; application overlap")?;
             self.subscribe()?;
         }
         self.run(REJECTED, "application rejected")?;
         self.run(APPLICATION, &format!("start_prometheus; start_connect; application write {}", self.paths().join(" ")))
             .map(drop)
+    }
+
+    /// The subscriber stays away until its rows are compared.
+    pub fn migrate_without_subscriber(&self) -> Result<(), String> {
+        self.run(APPLICATION, "disable_subscription")?;
+        self.run(self.servers[0], "migrate").map(drop)
     }
 
     /// Creates the subscription, in place of an earlier one, and waits for the copies of its slot.

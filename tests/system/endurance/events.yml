@@ -11,10 +11,13 @@ commands:
   - {name: join, at: [spare], local: true, effect: members, run: join_again}
   - {name: remove, weight: 8, at: [primary, standby], when: has_four_hosts, effect: members, run: remove}
   - {name: retire, weight: 0, at: [db1, db2, db3], when: has_four_hosts, effect: members, run: remove}
+  - {name: clone, weight: 4, at: [standby], when: has_four_hosts, local: true, alone: true, effect: members, run: stray patroni recover --force, end: remove_stray}
+  - {name: abandon, weight: 4, at: [standby], when: has_four_hosts, local: true, alone: true, effect: members, run: stray, end: remove_stray}
   - {name: rotate-passwords, at: [primary], run: ctl rotate passwords --force}
   - {name: rotate-certificates, at: [primary], run: ctl rotate certificates --force}
   - {name: rotate-authority, at: [primary], alone: true, run: ctl rotate certificates --authority --force; new_token}
   - {name: backup, at: [primary], run: ctl backup now}
+  - {name: verify-offsite, at: [primary], run: ctl backup verify --name offsite}
   - {name: verify, at: [primary], run: ctl backup verify}
   - {name: maintenance, at: [primary], effect: pause, run: ctl pause, end: resume}
   - {name: restore, at: [primary], alone: true, effect: replacement, discards: later, run: restore --finish}
@@ -39,6 +42,7 @@ faults:
   - {name: repository-down, weight: 2, at: [repository], seconds: 20, reported: archiv, run: pkill -KILL -x minio, end: start_s3}
   - {name: repository-hangs, at: [repository], seconds: 20, reported: archiv, run: pkill -STOP -x minio, end: pkill -CONT -x minio}
   - {name: repository-full, at: [repository], seconds: 20, reported: archiv, run: fill_disk, end: free_disk}
+  - {name: offsite-down, weight: 2, at: [repository], seconds: 10, reported: offsite, run: chmod 0 /mnt/offsite, end: chmod 750 /mnt/offsite}
   - {name: connections-used-up, at: [application], alone: true, effect: refusal, seconds: 15, reported: logins, run: use_up_connections, end: free_connections}
   - {name: rewind-interrupted, weight: 0, at: [standby2], effect: loss, run: interrupt_rewind}
 

@@ -98,12 +98,13 @@ impl History {
         self.discarded.extend(gone.filter(|it| it.accepted.sent > began));
     }
 
-    /// `rows` is the output of `TABLE inserts`, from after the last [`Self::read`].
-    pub fn check_rows(&self, rows: &str) -> Result<(), String> {
+    /// `rows` is the output of `TABLE inserts`. It must have those that were read and acknowledged before `until`.
+    pub fn check_rows(&self, rows: &str, until: Moment) -> Result<(), String> {
         let row = |(client, number): (&str, &str)| (client.parse().unwrap(), number.parse().unwrap());
         let inserts = rows.lines().filter_map(|line| line.split_once('|')).map(row).collect();
         let found = Found { inserts, ..Found::default() };
-        let lost = checker::lost(&self.kept, &found);
+        let due: Vec<Done> = self.kept.iter().filter(|it| it.accepted.acknowledged < until).copied().collect();
+        let lost = checker::lost(&due, &found);
         if let Some(first) = lost.first() {
             return Err(format!("{} acknowledged rows are lost, the first is {first:?}", lost.len()));
         }

@@ -4,6 +4,7 @@
 
 STATE=/var/lib/postgresql/patroni
 DISK=/var/lib/postgresql
+S3=(s3://bucket/prod -o repo1-s3-endpoint=10.0.0.7:9000 -o repo1-s3-uri-style=path -o repo1-storage-ca-file=/mnt/s3.crt)
 cd / || exit
 
 ctl() { patronictl --strict "$@"; }
@@ -48,9 +49,11 @@ create_repository() {
 }
 
 enable_backups() {
-    ctl backup enable --repo s3://bucket/prod --secrets-file /mnt/keys -o repo1-s3-endpoint=10.0.0.7:9000 \
-        -o repo1-s3-uri-style=path -o repo1-storage-ca-file=/mnt/s3.crt >/tmp/enable
-    grep -oP 'repo1-cipher-pass=\K\S+' /tmp/enable >>/mnt/secrets
+    ctl backup enable --repo "${S3[@]}" --secrets-file /mnt/keys >/tmp/enable
+    { cat /mnt/keys && grep -oP 'repo1-cipher-pass=\S+' /tmp/enable; } >/mnt/keys-first
+    install -d -o postgres /mnt/offsite
+    ctl backup enable --name offsite --repo /mnt/offsite | grep -oP 'repo1-cipher-pass=\S+' >/mnt/keys-offsite
+    sed -n 's/^repo1-cipher-pass=//p' /mnt/keys-* >>/mnt/secrets
 }
 
 create_database() {
@@ -85,7 +88,10 @@ EOF
 
 # It is given one member, and is never touched again.
 start_connect() {
-    daemon connect runuser -u nobody -- /mnt/current/patroni connect 10.0.0.1 --ca-file /mnt/ca.crt --state-dir /tmp/connect
+    # The mark lets `stray` tell its connections from the other clients'.
+    nft 'table ip mark_connect { chain out { type filter hook output priority 0; meta skuid nobody ip dscp set cs1; }; }'
+    daemon connect runuser -u nobody -- /mnt/current/patroni connect 10.0.0.1 --ca-file /mnt/ca.crt --state-dir /tmp/connect \
+        --http 5002
     within 30 grep -q 'for the primary: ' /var/log/connect.log
     sed -n 's/^Connection string for the primary: //p' /var/log/connect.log | replace /mnt/uri-connect
 }
@@ -110,7 +116,8 @@ publish() {
 
 create_publication() {
     sql 'ALTER ROLE app REPLICATION; CREATE TABLE marks (number int); GRANT SELECT ON marks TO app;
-        CREATE PUBLICATION everything FOR TABLE inserts, marks'
+        CREATE TABLE batches (client int, number bigint); GRANT ALL ON batches TO app;
+        CREATE PUBLICATION everything FOR TABLE inserts, batches, marks'
     ctl edit-config --force -p wal_level=logical
     ctl restart prod --rolling --force
 }
@@ -124,13 +131,14 @@ start_subscriber() {
     runuser -u postgres -- "$bin/initdb" --no-sync -D $DISK/subscriber
     runuser -u postgres -- setsid "$bin/pg_ctl" -D $DISK/subscriber -l $DISK/subscriber.log -o "-k $DISK/subscriber -h ''" start
     # A row that the cluster has lost can be written again.
-    subscriber_sql 'CREATE TABLE inserts (client int, number bigint); CREATE TABLE marks (number int)'
+    subscriber_sql 'CREATE TABLE inserts (client int, number bigint); CREATE TABLE batches (LIKE inserts);
+        CREATE TABLE marks (number int)'
 }
 
 unsubscribe() {
     [ -n "$(subscriber_sql 'SELECT subname FROM pg_subscription')" ] || return 0
     subscriber_sql 'ALTER SUBSCRIPTION sub DISABLE' -c 'ALTER SUBSCRIPTION sub SET (slot_name = NONE)' \
-        -c 'DROP SUBSCRIPTION sub' -c 'TRUNCATE inserts'
+        -c 'DROP SUBSCRIPTION sub' -c 'TRUNCATE inserts, batches'
 }
 
 drop_slot() {
@@ -147,16 +155,32 @@ subscribe() {
 declare_slot() { ctl edit-config --force -s slots.sub.database=postgres -s slots.sub.plugin=pgoutput; }
 has_copies() { [[ $(patronictl doctor) != *'would not survive'* ]]; }
 await_copies() { sleep 5 && within 240 has_copies; }
-mark_for_subscriber() { sql "INSERT INTO marks VALUES ($NUMBER)"; }
+disable_subscription() { subscriber_sql 'ALTER SUBSCRIPTION sub DISABLE'; }
+
+# Decoding then needs the files that describe the rewritten catalog.
+migrate() {
+    sql 'ALTER TABLE batches SET (fillfactor = 90)' -c 'INSERT INTO batches VALUES (-1, txid_current())' \
+        -c 'ALTER TABLE batches RESET (fillfactor)' -c 'VACUUM FULL pg_class' -c CHECKPOINT
+}
+
+mark_for_subscriber() {
+    rows >/mnt/published-inserts
+    sql 'TABLE batches' >/mnt/published-batches
+    sql "INSERT INTO marks VALUES ($NUMBER)"
+}
+
 has_mark() { [ -n "$(subscriber_sql "SELECT 1 FROM marks WHERE number = $NUMBER")" ]; }
-lacked_rows() { subscriber_sql 'TABLE inserts' | sort | comm -13 - <(sort /mnt/published); }
+lacked_in() { subscriber_sql "TABLE $1" | sort | comm -13 - <(sort "/mnt/published-$1"); }
+lacked_rows() { lacked_in inserts && lacked_in batches; }
 has_all_rows() { [ -z "$(lacked_rows)" ]; }
 
 # Only a failover slot keeps the subscriber from getting ahead of the standbys, and from skipping rows after a failover.
 compare_subscriber() {
-    subscriber_sql "ALTER SUBSCRIPTION sub CONNECTION '$(source_uri)'"
+    subscriber_sql "ALTER SUBSCRIPTION sub CONNECTION '$(source_uri)'" -c 'ALTER SUBSCRIPTION sub ENABLE'
     within 150 has_mark || { tail -n 5 $DISK/subscriber.log && false; }
-    if $1 && ! has_failover_slots; then lacked_rows | subscriber_sql "COPY inserts FROM STDIN (DELIMITER '|')"; fi
+    if $1 && ! has_failover_slots; then
+        for table in inserts batches; do lacked_in $table | subscriber_sql "COPY $table FROM STDIN (DELIMITER '|')"; done
+    fi
     within 20 has_all_rows || { echo "the subscriber lacks $(lacked_rows | wc -l) rows" && false; }
 }
 
@@ -189,12 +213,47 @@ rolling_restart() {
 has_four_hosts() { [ "$(ctl member -f tsv | grep -c ^db)" = 4 ]; }
 remove() { if has_four_hosts; then ctl member remove "$HOST" --force; fi && touch "/mnt/removed-$HOST"; }
 
+# The host loses the cluster and its repository, runs the given command, and keeps running. Of the application's clients,
+# only `patroni connect` can still reach its server: a fixed list of hosts cannot tell a clone from the primary.
+stray() {
+    cut_off 10.0.0.1-10.0.0.7
+    # A restore_command that waits for the repository would keep the server from starting.
+    mount --bind /bin/false "$(command -v pgbackrest)"
+    nft 'table ip stray { chain in { type filter hook input priority 0;
+        ip saddr 10.0.0.9 ip dscp != cs1 tcp dport != 8008 reject with tcp reset; }; }'
+    "$@"
+    sleep 3
+    row_count | replace "/mnt/stray-$HOSTNAME"
+}
+
+row_count() { sql 'SELECT count(*) FROM inserts'; }
+stray_host() { find /mnt -maxdepth 1 -name 'stray-*' | cut -d- -f2; }
+remove_stray() { HOST=$(stray_host) && remove; }
+has_no_new_rows() { [ "$(row_count)" = "$(cat "/mnt/stray-$HOSTNAME")" ] || { echo "$HOSTNAME has got rows" && false; }; }
+
+has_no_readers() {
+    local standbys
+    standbys=$(curl -s 127.0.0.1:5002/health)
+    [[ $standbys = *standbys* && $standbys != *"$(stray_host)"* ]] || { echo "patroni connect uses $standbys" && false; }
+}
+
 join_again() {
+    local has_strayed=false
+    if [ -e "/mnt/stray-$HOST" ]; then
+        has_strayed=true
+        shut_down
+        umount "$(command -v pgbackrest)"
+        nft delete table ip stray && reconnect && rm "/mnt/stray-$HOST"
+    fi
     if [ -e "/mnt/removed-$HOST" ]; then
         patroni leave --force
         rm -rf "/mnt/removed-$HOST" $DISK/*.left-* $DISK/prod/*.left-*
     fi
     join_cluster "10.0.0.${PRIMARY#db}"
+    if $has_strayed; then
+        ctl rotate passwords --force && ctl rotate certificates --authority --force && new_token
+        ctl backup enable --keep-secrets && ctl backup enable --keep-secrets --name offsite
+    fi
 }
 
 join_cluster() {
@@ -312,14 +371,18 @@ promote_unnoticed() {
 
 switch_wal() { sql 'SELECT pg_walfile_name(pg_switch_wal())'; }
 alerts() { curl -sSf http://127.0.0.1:9090/api/v1/alerts; }
-rows() { sql 'TABLE inserts' "$@"; }
+rows() { sql 'TABLE inserts'; }
 
+# On a host outside the cluster, with only this repository.
 restored_rows() {
-    local segment
-    segment=$(switch_wal)
-    within 120 test ! -e "$DISK/prod/data/pg_wal/archive_status/$segment.ready"
-    ctl restore --to latest --copy $DISK/copy >/tmp/copy 2>&1 || { cat /tmp/copy && false; }
-    rows -h $DISK/copy -p "$(sed -n 4p $DISK/copy/postmaster.pid)"
+    local source=(/mnt/offsite)
+    [ "$1" = offsite ] || source=("${S3[@]}")
+    if is_old_major; then source+=(--bin-dir "$(cat /mnt/old-major)"); fi
+    patroni init --name restored --from-backup "${source[@]}" --secrets-file "/mnt/keys-$1" >/tmp/init 2>&1 ||
+        { cat /tmp/init && false; }
+    rows
+    patroni leave --force >/dev/null
+    rm -rf $DISK/*.left-* $DISK/restored /etc/patroni/*.left-*
 }
 
 # The memory in kB and the file descriptors of the agent's processes, and the size in kB and the number of its files.

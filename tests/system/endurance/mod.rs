@@ -64,8 +64,8 @@ impl Run {
             *count += 1;
             total.iter_mut().zip(seen).for_each(|(total, seen)| total.add(seen));
         }
-        progress("a restore from the repository");
-        Check::Remains.of(cluster.check_rows("restored_rows"))
+        progress("a restore from each repository");
+        Check::Remains.of(cluster.check_restores())
     }
 
     /// After a failure, the rest of the list runs on a new cluster.
@@ -130,7 +130,7 @@ fn random_events() {
 #[needs(Hosts, S3)]
 #[real_time]
 fn a_week_of_operation() {
-    let steps = "agent-killed:primary switchover power-loss:standby+pg_hba repository-down+restart:primary \
+    let steps = "agent-killed:primary offsite-down+switchover power-loss:standby+pg_hba repository-down+restart:primary \
         partition-with-clients:primary";
     Run::list("sessions", steps).finish();
 }
@@ -140,6 +140,13 @@ fn a_week_of_operation() {
 #[real_time]
 fn all_hosts_are_replaced() {
     Run::list("", "join retire:db1 join retire:db2 join retire:db3 power-loss:primary").finish();
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts, S3)]
+#[real_time]
+fn a_clone_and_a_removed_member_get_no_clients() {
+    Run::list("", "join clone switchover power-loss:primary join abandon switchover").finish();
 }
 
 #[apply(system_test)]

@@ -53,6 +53,10 @@ impl Cluster {
         let allowances: Vec<_> = self.clients().into_iter().map(allow).collect();
         let operator = self.operator(step);
         let former_primary = self.servers[0];
+        let is_subscriber_away = self.setup.has("subscriber") && self.number % 2 == 1;
+        if is_subscriber_away {
+            Check::Healing.of(self.migrate_without_subscriber())?;
+        }
         self.history.forget_recent();
         (self.number, self.began) = (self.number + 1, now());
 
@@ -70,6 +74,7 @@ impl Cluster {
             Check::Healing.of(within(HEALING, || self.read_roles(operator)))?;
             Check::Safety.of(self.check_rows("rows"))?;
         }
+        Check::Safety.of(self.check_stray())?;
         healed?;
         Check::Remains.of(self.check_logs().and_then(|()| within(10, || self.check_usage())))?;
 
@@ -79,7 +84,7 @@ impl Cluster {
             }
             let has_failed_over =
                 step.fault.is_some_and(|it| it.role == "primary") && self.servers[0] != former_primary;
-            Check::Safety.of(self.check_subscriber(has_failed_over))?;
+            Check::Safety.of(self.check_subscriber(has_failed_over && !is_subscriber_away))?;
         }
 
         let mut seen = [Seen::default(); 2];

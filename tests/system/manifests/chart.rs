@@ -55,6 +55,7 @@ fn every_variant_fits_the_api_and_the_agent() {
         ["--set", "members=3"],
         ["--set", EVERYTHING],
         ["--set", "endpointSlice=false,rollout=kubernetes"],
+        ["--set", "tls.generate=true,application.database=shop"],
         ["--set", "store=endpoints,endpointSlice=false,networkPolicy.enabled=false"],
         ["--values", "deploy/helm/examples/pgbackrest.yaml"],
     ] {
@@ -91,9 +92,44 @@ fn the_defaults_are_secure() {
         "ports": [{"port": 5432}, {"port": 8008}],
     });
     let clients = json!({"from": [{"podSelector": {}}], "ports": [{"port": 5432}]});
-    assert_eq!(of_kind(&all, "NetworkPolicy")["spec"]["ingress"], json!([members, clients]));
+    let proxies =
+        json!({"from": [{"podSelector": {"matchLabels": {"demo-connect": "true"}}}], "ports": [{"port": 8008}]});
+    assert_eq!(of_kind(&all, "NetworkPolicy")["spec"]["ingress"], json!([members, clients, proxies]));
     let closed = render(&["--set-json", "networkPolicy.clients=[]"]);
     assert_eq!(of_kind(&closed, "NetworkPolicy")["spec"]["ingress"], json!([members]));
+}
+
+/// A render cannot see whether the cluster exists. `make test-kubernetes` has the default of a new release.
+#[apply(system_test)]
+#[needs(Helm)]
+fn a_render_generates_a_certificate_only_on_request() {
+    for (values, scheme, has_job) in [
+        ("members=3", "http:", false),
+        ("tls.generate=false", "http:", false),
+        ("tls.generate=true", "https:", true),
+        ("tls.generate=true,tls.existingSecret=own", "https:", false),
+    ] {
+        let all = render(&["--set", values]);
+        let settings = agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
+        assert!(settings.restapi.api_url().starts_with(scheme), "{values}");
+        assert_eq!(all.iter().any(|it| it["metadata"]["name"] == "demo-certificate"), has_job, "{values}");
+        assert!(all.iter().all(|it| it["kind"] != "Secret" && !it["spec"].to_string().contains("ca.key")), "{values}");
+    }
+}
+
+#[apply(system_test)]
+#[needs(Helm)]
+fn the_checks_of_the_repository_can_be_overruled() {
+    let bootstrap = |values: &str| {
+        let all = render(&["--values", "deploy/helm/examples/pgbackrest.yaml", "--set", values]);
+        agent_settings(of_kind(&all, "ConfigMap"), of_kind(&all, "StatefulSet"));
+        comparable(of_kind(&all, "ConfigMap").clone())["data"]["patroni.yml"]["bootstrap"].clone()
+    };
+    assert_eq!(bootstrap("members=3")["check_repository"], Value::Null);
+    assert_eq!(bootstrap("backup.checkRepository=null")["check_repository"], Value::Null);
+    assert_eq!(bootstrap("backup.checkRepository=false")["check_repository"], false);
+    let forced = bootstrap("fromBackup.continue=true,fromBackup.force=true");
+    assert_eq!(forced["from_backup"], json!({"continue": true, "force": true}));
 }
 
 #[apply(system_test)]
@@ -102,7 +138,7 @@ fn strict_mode_is_the_default_from_three_members_on() {
     for (values, expected) in [
         ("members=3", (true, true)),
         ("members=2", (false, false)),
-        ("members=2,synchronous.strict=true", (true, false)),
+        ("members=2,synchronous.strict=true", (true, true)),
         ("synchronous.strict=false", (false, false)),
         ("synchronous.mode=off", (false, false)),
         ("dynamicConfiguration.synchronous_mode_strict_placeholder=false", (true, false)),
@@ -181,6 +217,7 @@ fn mistakes_are_refused_by_key() {
         ("synchronous.strict=true,members=1", "set members to 2 or more"),
         ("dynamicConfiguration.ttl=10", "short_leases"),
         ("monitoring.podMonitor=true", "networkPolicy.restApi"),
+        ("tls.generate=true,dynamicConfiguration.standby_cluster.host=db", "cannot verify its source"),
         ("backup.repo=s3://key:secret@bucket", "repo"),
         ("backup.retention=14", "retention"),
         ("fromBackup.continue=true", "needs backup.repo"),
@@ -228,9 +265,11 @@ fn only_a_new_cluster_gets_a_short_lease_and_a_limit_for_slots() {
         let dcs = &file["data"]["patroni.yml"]["bootstrap"]["dcs"];
         assert_eq!(dcs["ttl"], ttl, "{values}");
         assert_eq!(dcs["postgresql"]["parameters"]["max_slot_wal_keep_size"], limit);
+        assert_eq!(dcs["durable_subscriptions"], true);
     }
     let job = of_kind(&render(&[]), "Job").to_string();
     assert!(!job.contains("short_leases") && !job.contains("max_slot_wal_keep_size"), "{job}");
+    assert!(!job.contains("durable_subscriptions") && !job.contains("strict_failover"), "{job}");
 }
 
 #[apply(system_test)]
@@ -251,8 +290,8 @@ fn services_keep_the_state_or_need_no_special_rights() {
 #[apply(system_test)]
 #[needs(Helm)]
 fn no_role_can_read_change_or_delete_an_object_of_another_name() {
-    for store in ["store=configmaps", "store=endpoints"] {
-        let all = objects(&helm_without_secret(&["template", "demo", "--set", store, "--set", EVERYTHING]).unwrap());
+    for values in ["store=configmaps", "store=endpoints", "tls.existingSecret=,tls.generate=true"] {
+        let all = objects(&helm_without_secret(&["template", "demo", "--set", EVERYTHING, "--set", values]).unwrap());
         for rule in all.iter().filter(|it| it["kind"] == "Role").flat_map(|role| role["rules"].as_array().unwrap()) {
             let is_open = |verb: &Value| ["list", "watch", "create"].contains(&verb.as_str().unwrap());
             let needs_names =
@@ -306,6 +345,12 @@ fn the_plain_manifests_match_the_chart() {
         "/template/metadata/annotations/checksum",
         "/dcs/set_by_helm/",
         "/annotations/helm.sh/resource-policy",
+        // The plain manifests have no hooks or annotations that keep services, so their rollout pod creates them.
+        r#"chart /"Service" "demo-config"/"#,
+        r#"chart /"Service" "demo-sync"/"#,
+        r#"chart /"Service" "demo-failover"/"#,
+        r#"plain /"Role" "demo-rollout"/rules/"create" [""] ["services"]"#,
+        r#"/command/3: "--state-services""#,
         // Defaults that the chart spells out.
         "/httpGet/scheme: \"HTTP\"",
         "/dcs/synchronous_node_count: 1",

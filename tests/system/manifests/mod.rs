@@ -84,14 +84,19 @@ fn manifests_fit_the_types_of_the_api() {
     }
 }
 
-/// At each start the controller manager deletes Endpoints without a service. It overwrites those whose service has a selector.
+/// At each start the controller manager deletes Endpoints without a service. It overwrites those whose service has a
+/// selector. The services of the state must not be among the manifests, or `kubectl delete -k` would delete the state.
 #[apply(system_test)]
 fn all_endpoints_of_the_cluster_have_a_service() {
     let all = manifests();
-    for name in ["demo", "demo-config", "demo-sync", "demo-failover"] {
-        let service = all.iter().find(|(_, value)| value["kind"] == "Service" && value["metadata"]["name"] == name);
-        assert!(service.is_some_and(|(_, service)| service["spec"]["selector"].is_null()), "{name}");
+    let find = |kind: &str, name: &str| {
+        all.iter().map(|(_, value)| value).find(|value| value["kind"] == kind && value["metadata"]["name"] == name)
+    };
+    assert!(find("Service", "demo").unwrap()["spec"]["selector"].is_null());
+    for name in ["demo-config", "demo-sync", "demo-failover"] {
+        assert!(find("Service", name).is_none(), "{name}");
     }
+    assert!(find("Deployment", "demo-rollout").unwrap().to_string().contains("--state-services"));
 }
 
 /// The settings of a new cluster's member, from the file of the ConfigMap and the variables of the StatefulSet. They

@@ -80,7 +80,7 @@ fn slots_that_block_the_synchronization_of_failover_slots_are_dropped() {
         }
         let copies = ["former", "converted", "permanent"].map(|name| {
             let state = std::fs::read(primary.data().join("pg_replslot").join(name).join("state")).unwrap();
-            SlotCopy { name: name.to_owned(), state }
+            SlotCopy { name: name.to_owned(), state, files: Vec::new() }
         });
         standby.stop(postmaster, StopMode::Fast).await;
         standby.server.write_slots(&copies).await.unwrap();

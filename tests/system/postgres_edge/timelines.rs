@@ -198,6 +198,45 @@ fn a_standby_without_a_checkpoint_on_its_timeline_is_rewound() {
     });
 }
 
+#[apply(system_test)]
+fn a_standby_that_has_replayed_the_discarded_commit_of_an_older_transaction_is_not_rewound() {
+    as_postgres(async {
+        let configure = |settings: &mut Settings| {
+            keep_wal(settings);
+            set(settings, "max_prepared_transactions", "1");
+        };
+        let (old, old_postmaster) = primary(configure).await;
+        let (new, new_postmaster, _) = standby(&old, configure).await;
+        let (short, short_postmaster, _) = standby(&old, configure).await;
+        let (long, long_postmaster, _) = standby(&old, configure).await;
+        old.sql("BEGIN; CREATE TABLE public.long AS SELECT 1; PREPARE TRANSACTION 'long'").await;
+        old.sql("CHECKPOINT").await;
+        old.sql("SELECT pg_switch_wal()").await;
+        old.sql("CREATE TABLE public.common AS SELECT 1").await;
+        new.has_table("common").await;
+        new.stop(new_postmaster, StopMode::Fast).await;
+        old.sql("CREATE TABLE public.short AS SELECT 1").await;
+        short.has_table("short").await;
+        short.stop(short_postmaster, StopMode::Fast).await;
+        old.sql("COMMIT PREPARED 'long'").await;
+        long.has_table("long").await;
+        old.stop(old_postmaster, StopMode::Fast).await;
+        long.stop(long_postmaster, StopMode::Fast).await;
+        // The former primary now has the control file of a standby.
+        old.stop(old.start(&ALONE).await, StopMode::Fast).await;
+        new.start(&ALONE).await;
+        assert_eq!(new.promote(None).await, 2);
+
+        let (_owner, cancel) = watch::channel(false);
+        let rewind = async |member: &Member| member.server.rewind(&new.upstream(), cancel.clone()).await;
+        let is_refused = |end: RewindEnd| matches!(end, RewindEnd::Failed(reason) if reason.contains("stay visible"));
+        assert!(is_refused(rewind(&long).await));
+        long.server.crash_recovery(cancel.clone()).await.unwrap();
+        assert!(is_refused(rewind(&long).await), "it has the control file of a primary");
+        assert_eq!([rewind(&short).await, rewind(&old).await], [RewindEnd::Done, RewindEnd::Done]);
+    });
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum RealFile {
     ArrivesFirst,

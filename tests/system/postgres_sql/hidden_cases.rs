@@ -61,6 +61,10 @@ fn a_list_counts_when_commits_wait() {
         let seen = async || status_of(server).await;
         assert!(!seen().await.waits_for_nobody_yet);
         let checkpointer = busy_checkpointer(&node).await;
+        // Earlier versions would then hide the wait events that this test needs.
+        if server.instance.major_version().unwrap().at_least(140_000) {
+            sql(server, "ALTER SYSTEM SET track_activities = off").await;
+        }
         sql(server, "ALTER SYSTEM SET synchronous_standby_names = 'nobody'").await;
         sql(server, "SELECT pg_reload_conf()").await;
         eventually("the list", seen, |s| s.synchronous_standby_names == "nobody").await;

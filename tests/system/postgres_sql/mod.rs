@@ -1,6 +1,7 @@
 //! The agent's SQL against a real PostgreSQL server, and its behaviour when the server does not respond.
 
 mod checkup_cases;
+mod copy_cases;
 mod hidden_cases;
 mod libpq_cases;
 pub mod node;

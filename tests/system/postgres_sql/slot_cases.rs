@@ -18,7 +18,7 @@ fn physical(name: &str) -> WantedSlot {
     WantedSlot { expected_active: Some(false), ..WantedSlot::physical(name, None) }
 }
 
-fn logical(name: &str, plugin: &str, lsn: Option<Lsn>) -> WantedSlot {
+pub(super) fn logical(name: &str, plugin: &str, lsn: Option<Lsn>) -> WantedSlot {
     let kind = SlotKind::Logical { database: "postgres".to_owned(), plugin: plugin.to_owned() };
     WantedSlot { name: name.to_owned(), kind, lsn, expected_active: None }
 }
@@ -27,7 +27,7 @@ fn on_primary(slots: Vec<WantedSlot>) -> SlotPlan {
     SlotPlan { slots, drop_unknown: true, primary: true, ..SlotPlan::default() }
 }
 
-async fn primary(parameters: &str) -> Node {
+pub(super) async fn primary(parameters: &str) -> Node {
     let mut node = Node::primary("primary").await;
     users::create_others(&node.server.instance).await.unwrap();
     node.stop(Signal::INT);
@@ -222,10 +222,20 @@ fn logical_slots_are_copied_and_advanced_on_a_standby() {
         second.stop(Signal::INT);
         let active = "SELECT active FROM pg_replication_slots WHERE slot_name = 'standby'";
         eventually("the end of streaming", async || sql(&first.server, active).await, |a| a == "f").await;
-        for (drop_xmin, gone) in [(false, false), (true, true)] {
-            let wanted = vec![physical("standby"), logical("keep", "test_decoding", None)];
+        let pass = async |slot, drop_xmin| {
+            let wanted = vec![slot, logical("keep", "test_decoding", None)];
             sync_slots(&first.server, &SlotPlan { drop_xmin, ..on_primary(wanted) }).await;
-            assert_eq!(sql(&first.server, xmin).await == "none", gone);
-        }
+        };
+        pass(physical("standby"), false).await;
+        assert_ne!(sql(&first.server, xmin).await, "none");
+        // While its member is absent, the slot keeps its WAL and the catalog rows that the member's copy needs.
+        let rest =
+            "SELECT catalog_xmin::text || ' ' || restart_lsn FROM pg_replication_slots WHERE slot_name = 'standby'";
+        let before = sql(&first.server, rest).await;
+        assert_ne!(before, "");
+        pass(WantedSlot::physical("standby", None), true).await;
+        assert_eq!((sql(&first.server, xmin).await.as_str(), sql(&first.server, rest).await), ("none", before));
+        pass(physical("standby"), true).await;
+        assert_eq!(sql(&first.server, rest).await, "");
     });
 }

@@ -143,7 +143,7 @@ impl Need {
             Self::NewestPgBackRest => !is_full() || installed::newest_pgbackrest().is_some(),
             Self::Citus => crate::cluster::citus::is_available(&installed::default_postgres()),
             Self::Consul => succeeds(&["sh", "-c", "command -v consul"]),
-            Self::Python => installed::python().is_some(),
+            Self::Python => installed::python().and(installed::python_4()).is_some(),
             Self::OldPython => !is_full() || installed::old_python_agent().is_some(),
             Self::Root => rustix::process::geteuid().is_root(),
             Self::Containers => works_in_namespaces("true"),

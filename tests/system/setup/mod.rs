@@ -178,7 +178,7 @@ fn a_taken_port_is_an_error_unless_it_is_ignored() {
 #[apply(system_test)]
 fn usage_has_the_codes_of_python_patroni() {
     let ours = |arguments: &[&str]| run(Command::new(OURS).args(arguments));
-    assert_eq!(ours(&["--version"]).out, "patroni 4.1.6\n");
+    assert_eq!(ours(&["--version"]).out, "patroni 5.0.0\n");
     assert_eq!(ours(&["--vers"]).code, 0);
     assert_eq!(ours(&["--validate-config", "--generate-config"]).code, 2);
     assert_eq!(ours(&["--nonsense"]).code, 2);

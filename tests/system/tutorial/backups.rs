@@ -1,4 +1,4 @@
-//! The commands of docs/operating/backups.md on three hosts, with the distribution's pgBackRest.
+//! The commands of docs/operating/backups.md and restore.md on three hosts, with the distribution's pgBackRest.
 
 use super::page::token_in;
 use super::testbed::{TIMEOUT, Testbed};
@@ -86,6 +86,8 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
         let search = format!("grep -rlF {passphrase} --exclude-dir=pgbackrest /var/log /etc/patroni ~postgres/patroni");
         assert_eq!(testbed.run(host, "root", &search), (false, String::new()));
     }
+    assert!(run(&testbed, "db1", "patronictl member remove db3 --force").contains("It has erased"));
+    wait(&testbed, "db3", &format!("grep -rlF {passphrase} ~postgres/patroni | wc -l"), "0");
     testbed.power_off("db1");
     testbed.power_off("db3");
     testbed.replace("db2");
@@ -96,12 +98,27 @@ fn a_table_and_the_cluster_are_restored_and_survive_all_hosts() {
     run(&testbed, "db2", "cd /mnt/backups/archive/prod/*/ && cp -p 00000002.history 00000020.history");
     assert!(run(&testbed, "db2", &format!("! {init} --secrets-file /root/secrets")).contains(" or --timeline 32 "));
     run(&testbed, "db2", "rm /mnt/backups/archive/prod/*/00000020.history");
-    assert!(!run(&testbed, "db2", &format!("{init} --secrets-file /root/secrets")).contains("could not be checked"));
+    // WAL of a later timeline whose history file is lost.
+    let segment = "0000002000000000/000000200000000000000040-0a.zst";
+    run(&testbed, "db2", &format!("cd /mnt/backups/archive/prod/*/ && install -D /dev/null {segment}"));
+    assert!(run(&testbed, "db2", &format!("! {init} --secrets-file /root/secrets")).contains("lacks its history file"));
+    run(&testbed, "db2", "rm -r /mnt/backups/archive/prod/*/0000002000000000");
+    let output = run(&testbed, "db2", &format!("{init} --secrets-file /root/secrets"));
+    assert!(!output.contains("could not be checked") && output.contains("stay in the stanza prod: year-end"));
     write(&testbed, "INSERT INTO orders VALUES (8)");
     expect_rows(&testbed, &["db2"], "1 2 3 4 5 7 8");
 
+    run(&testbed, "db2", line_after(&output, "This cluster has no backups of its own"));
+    assert!(run(&testbed, "db2", "patronictl backup list").contains("restore --stanza prod"));
+    let copy = run(&testbed, "db2", "patronictl restore --stanza prod --backup year-end --copy /tmp/audit");
+    assert_eq!(
+        run(&testbed, "db2", &format!("{} -Atc 'SELECT max(id) FROM orders'", line_after(&copy, "Connect to it"))),
+        "5"
+    );
+    run(&testbed, "db2", line_after(&copy, "Remove it"));
+
     // The procedure for a staging copy.
-    let refresh = format!("{init} --secrets-file /root/secrets --backup year-end");
+    let refresh = format!("{init} --secrets-file /root/secrets --stanza prod --backup year-end");
     assert!(run(&testbed, "db2", &refresh).contains("Nothing is restored"));
     run(&testbed, "db2", &format!("patroni leave --force && {refresh}"));
     expect_rows(&testbed, &["db2"], "1 2 3 4 5");

@@ -58,7 +58,7 @@ fn connect_follows_the_cluster_to_other_hosts() {
     assert_eq!(reaches(testbed, &primary), "10.0.0.1");
     testbed.ok("db1", "systemctl start patroni");
     testbed.until("db5", "curl -s 127.0.0.1:5002/metrics | grep -x 'patroni_proxy_responding_members 3'");
-    testbed.until("db1", "patronictl resume");
+    testbed.until("db1", "patronictl resume --wait");
     testbed.ok("db5", "! grep ENDED old.log");
 
     // A lost host sends nothing, so only the replaced process can end its session. A new connection waits.
@@ -69,9 +69,44 @@ fn connect_follows_the_cluster_to_other_hosts() {
 
     // The only host of the command line is gone for good.
     testbed.until("db2", "patronictl member remove db1 --force");
-    testbed.until("db5", "! grep db1 /var/lib/patroni-connect/*.json");
+    testbed.until("db5", "! grep 10.0.0.1:8008 /var/lib/patroni-connect/*.json");
     testbed.ok("db5", "systemctl restart patroni-connect");
+    let targets = testbed.until("db5", "curl -sf 127.0.0.1:5002/targets");
+    assert_eq!(["1", "2", "3"].map(|host| targets.contains(&format!("10.0.0.{host}:8008"))), [false, true, true]);
     testbed.until("db5", &format!("psql '{primary}' -Xc \"INSERT INTO t VALUES ('')\""));
+}
+
+#[apply(system_test)]
+#[needs(Hosts)]
+fn install_leaves_the_service_of_another_cluster_alone() {
+    let testbed = &mut Testbed::new();
+    let (_, [primary, _]) = install(testbed, "--ttl 20");
+    testbed.ok("db2", "patroni init --name prod --ttl 20");
+    testbed.copy("db2", "/var/lib/postgresql/patroni/ca.crt", "db5", "/root/staging.crt");
+    let command = |host| format!("cat ~/staging.crt | patroni connect {host} --ca-file /dev/stdin --install");
+    for (host, reason) in [("10.0.0.2", "lead to another one"), ("10.0.0.1", "cannot be reached")] {
+        let (has_succeeded, output) = testbed.run("db5", "root", &command(host));
+        assert!(!has_succeeded && output.contains(reason) && output.contains("--replace"), "{output}");
+        assert_eq!(reaches(testbed, &primary), "10.0.0.1");
+    }
+    testbed.sql("db2", "CREATE ROLE app LOGIN PASSWORD 'secret'");
+    testbed.ok("db5", &format!("{} --replace", command("10.0.0.2")));
+    assert_eq!(testbed.until("db5", &format!("psql '{primary}' {ADDRESS}")).trim(), "10.0.0.2");
+}
+
+#[apply(system_test)]
+#[needs(Full, Hosts)]
+#[real_time]
+fn a_query_ends_when_its_server_acknowledges_nothing() {
+    let testbed = &mut Testbed::new();
+    let (_, [primary, _]) = install(testbed, "");
+    let wait = r"\! echo STARTED; until [ -e cut ]; do sleep 0.1; done";
+    let session = format!("psql '{primary}' -Xc '{wait}' -c 'SELECT 1'; echo ENDED");
+    testbed.ok("db5", &format!("setsid bash -c \"{session}\" >query.log 2>&1 &"));
+    testbed.until("db5", "grep STARTED query.log");
+    testbed.ok("db1", "ip route add blackhole 10.0.0.5");
+    testbed.ok("db5", "touch cut; sleep 45; ! grep ENDED query.log");
+    testbed.until("db5", "grep ENDED query.log");
 }
 
 #[apply(system_test)]

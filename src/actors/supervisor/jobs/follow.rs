@@ -15,13 +15,22 @@ pub(super) async fn run(
     role: Role,
     timeout: Option<Duration>,
 ) -> Result<JobResult, PgError> {
-    let plan = Launch {
+    let plan = plan(context, upstream, role, timeout);
+    context.server.look().await;
+    if context.server.postmaster().is_some() { restart_with(context, plan).await } else { launch(context, plan).await }
+}
+
+pub(super) fn plan(
+    context: &JobContext,
+    upstream: Option<Box<Upstream>>,
+    role: Role,
+    timeout: Option<Duration>,
+) -> Launch {
+    Launch {
         start: StartAs::Standby { upstream },
         write_recovery: true,
         role: Some(role),
         state: PgState::Starting,
         time_limit: context.start_timeout(timeout),
-    };
-    context.server.look().await;
-    if context.server.postmaster().is_some() { restart_with(context, plan).await } else { launch(context, plan).await }
+    }
 }

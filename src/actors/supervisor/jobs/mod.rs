@@ -11,6 +11,7 @@ mod follow;
 mod launch;
 mod post_bootstrap;
 mod promote;
+mod redirect;
 mod reinitialize;
 mod restart;
 mod rewind;
@@ -88,6 +89,7 @@ async fn run(context: &JobContext, job: Job) -> Result<JobResult, PgError> {
         Job::PreparePromotion { timeline, timeout } => promote::prepare(context, timeline.zip(timeout)).await,
         Job::Promote { wait, timeline } => promote::run(context, wait, timeline).await,
         Job::Rewind { upstream } => rewind::run(context, &upstream).await,
+        Job::Redirect { source, fork, upstream } => redirect::run(context, &source, fork, upstream).await,
         Job::CrashRecovery => crash_recovery::run(context).await,
         Job::Bootstrap => bootstrap::run(context).await,
         Job::PostBootstrap => post_bootstrap::run(context).await,

@@ -13,6 +13,8 @@ use tracing::{info, warn};
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long the search for timelines in the archive may delay a promotion.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the test of the copies of logical slots may delay it.
+const COPIES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `pre_promote`, and searches the archive from a timeline upwards, with a timeout for each lookup.
 pub(super) async fn prepare(context: &JobContext, search: Option<(Timeline, Duration)>) -> Result<JobResult, PgError> {
@@ -68,6 +70,9 @@ pub(super) async fn run(
     let Some(postmaster) = server.postmaster() else {
         return Err(PgError::Program("postmaster is not running".to_owned()));
     };
+    if tokio::time::timeout(COPIES_TIMEOUT, context.control().drop_skipping_copies()).await.is_err() {
+        warn!("The promotion goes ahead although not all copies of logical slots have been tested");
+    }
     check_cancelled(context)?;
     server.announce(WorkerChange::BeforePromote).await;
     server.check_lease()?;

@@ -35,8 +35,18 @@ pub(super) async fn present(context: &JobContext, timeout: Option<Duration>) -> 
 
 /// Does a fast stop and starts with `plan`. A primary runs a CHECKPOINT first, to shorten the downtime.
 pub(super) async fn restart_with(context: &JobContext, plan: Launch) -> Result<JobResult, PgError> {
+    restart_around(context, plan, async {}).await
+}
+
+/// Like [`restart_with`], and does this work while the server is stopped.
+pub(super) async fn restart_around(
+    context: &JobContext,
+    plan: Launch,
+    work: impl Future<Output = ()>,
+) -> Result<JobResult, PgError> {
     let server = &context.server;
     let checkpoint = plan.start == StartAs::Primary;
+    let had_lease = checkpoint && server.has_lease();
     let was_running = server.state() == PgState::Running;
     server.set_state(PgState::Restarting);
     let is_planned = checkpoint && was_running;
@@ -59,6 +69,16 @@ pub(super) async fn restart_with(context: &JobContext, plan: Launch) -> Result<J
         }
         return Err(error);
     }
+    // The operator may have stopped this server in order to promote another one. Without a pause, `launch` checks this.
+    let settings = server.settings();
+    if had_lease && !server.has_lease() && settings.global.pause && settings.global.has_strict_failover() {
+        let text = "the leader lock has expired during the restart, so PostgreSQL stays stopped. If no other member \
+                    leads, repeat `patronictl restart`";
+        warn!("{text}");
+        server.set_state(PgState::Stopped);
+        return Err(PgError::TimedOut(text.to_owned()));
+    }
+    work.await;
     let end = launch(context, plan).await;
     if let Err(error) = &end
         && *error != PgError::Cancelled

@@ -314,12 +314,16 @@ impl Server {
     /// and another member may be the primary by now. The rules start no such job before the first lease, except in a
     /// bootstrap or in maintenance mode.
     pub fn check_lease(&self) -> Result<(), PgError> {
-        let global = &self.settings().global;
-        let has_ended = |until: Mono| lease::is_ending(global.ttl, until.since(self.clock.mono()));
-        match self.lease_until.get().is_some_and(has_ended) && !global.pause && !self.inner().bootstrapping {
+        let has_ended = self.lease_until.get().is_some() && !self.has_lease();
+        match has_ended && !self.settings().global.pause && !self.inner().bootstrapping {
             true => Err(PgError::TimedOut("the leader lease has ended meanwhile".to_owned())),
             false => Ok(()),
         }
+    }
+
+    pub fn has_lease(&self) -> bool {
+        let ttl = self.settings().global.ttl;
+        self.lease_until.get().is_some_and(|until| !lease::is_ending(ttl, until.since(self.clock.mono())))
     }
 
     /// Callbacks are suppressed during a bootstrap.

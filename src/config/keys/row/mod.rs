@@ -77,7 +77,7 @@ pub enum Layer {
     Dynamic,
 }
 
-/// How Patroni's `--validate-config` treats a key. Adjacent `AnyOf` or `AtMostOne` rows form a group.
+/// How Patroni's `--validate-config` treats a key. Adjacent rows with one of the last three form a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// Not validated.
@@ -89,6 +89,8 @@ pub enum Presence {
     AnyOf,
     /// At most one key of the group is allowed.
     AtMostOne,
+    /// Exactly one key of the group is required.
+    ExactlyOne,
 }
 
 /// Whether a key has an effect.
@@ -186,6 +188,10 @@ impl Key {
 
     pub(super) const fn at_most_one(self) -> Self {
         Self { presence: Presence::AtMostOne, ..self }
+    }
+
+    pub(super) const fn exactly_one(self) -> Self {
+        Self { presence: Presence::ExactlyOne, ..self }
     }
 
     pub(super) const fn no_effect(self) -> Self {

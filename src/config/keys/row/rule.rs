@@ -31,6 +31,8 @@ pub enum Check {
     StoreList,
     /// A comma-separated string of DCS addresses.
     StoreWords,
+    /// A port, or a comma-separated string of ports.
+    Ports,
     Ipv4,
     Ipv6,
     /// PostgreSQL's data directory.
@@ -166,9 +168,13 @@ impl Check {
             | Self::DataDir
             | Self::Program => Some(Kind::Text),
             Self::StoreList => Some(Kind::List),
-            Self::LogFormat | Self::Store | Self::Ipv4 | Self::Ipv6 | Self::WatchdogMode | Self::SynchronousMode => {
-                None
-            }
+            Self::LogFormat
+            | Self::Store
+            | Self::Ports
+            | Self::Ipv4
+            | Self::Ipv6
+            | Self::WatchdogMode
+            | Self::SynchronousMode => None,
         }
     }
 }
@@ -199,6 +205,7 @@ impl Rule {
                 Some(format!("{range}{}{multiple}", unit.unwrap_or_default()))
             }
             Self::OneOf { words, .. } => Some(format!("one of {}", words.join(", "))),
+            Self::Check(Check::Ports) => Some("from 1 to 65535".to_owned()),
             Self::Check(Check::WatchdogMode) => Some("one of off, automatic, required".to_owned()),
             Self::Check(Check::SynchronousMode) => Some("one of on, off, quorum".to_owned()),
             _ => None,

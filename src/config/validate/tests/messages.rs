@@ -3,7 +3,7 @@
 use super::messages;
 use serde_json::json;
 
-/// Each row is a change and the messages that Patroni 4.1.5 prints for it.
+/// Each row is a change and the messages that Patroni prints for it.
 #[test]
 fn each_rule_has_its_message() {
     for (change, wanted) in [
@@ -98,7 +98,7 @@ fn each_rule_has_its_message() {
         ),
         (
             json!({"bootstrap": {"dcs": {"standby_cluster": {"port": 65_536}}}}),
-            vec!["bootstrap.dcs.standby_cluster.port 65536 didn't pass validation: Wrong value"],
+            vec!["bootstrap.dcs.standby_cluster.port 65536 didn't pass validation: contains a wrong value"],
         ),
         (
             json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"max_connections": 262_144}}}}}),
@@ -172,8 +172,16 @@ fn each_rule_has_its_message() {
             ],
         ),
         (
+            json!({"citus": {"group": 0, "database": "a", "databases": ["b"]}}),
+            vec!["citus  Multiple of ('database', 'databases') provided"],
+        ),
+        (
             json!({"citus": {"group": -1}}),
-            vec!["citus.database  is not defined.", "citus.group -1 didn't pass validation: Wrong value"],
+            vec![
+                "citus.database  is not defined.",
+                "citus.databases  is not defined.",
+                "citus.group -1 didn't pass validation: Wrong value",
+            ],
         ),
         (
             json!({"postgresql": {"listen": "*,here:5"}}),

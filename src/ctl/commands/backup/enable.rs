@@ -1,7 +1,7 @@
 //! `patronictl backup enable`: all members check the repository, and only then the configuration changes.
 
 use super::{
-    POLL, Place, new_id, primary, refuse_during_restore, require_agents, update, watch_backup, with_section,
+    POLL, Place, list, new_id, primary, refuse_during_restore, require_agents, update, watch_backup, with_section,
     write_section,
 };
 use crate::cluster::Cluster;
@@ -12,10 +12,11 @@ use crate::ctl::backup_args::Enable;
 use crate::ctl::context::Context;
 use crate::diagnosis::backups::addressed;
 use crate::diagnosis::units::span;
+use crate::ha::backup::is_expiry_suspended;
 use crate::membership::sealed::Message;
 use crate::types::digest::random_hex;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_mins(3);
@@ -38,21 +39,37 @@ pub(super) async fn run(
     if !is_same_place {
         refuse_during_restore(cluster)?;
     }
-    let (message, generated) = secrets(&policy, earlier.filter(|earlier| earlier.repo == policy.repo), args)?;
-    // Configuration management repeats the command. That must not cause a backup each time.
-    let is_repeated = current.is_some_and(|current| has_same_settings(current, &next)) && is_working(cluster, &state);
+    let was_used = state.used().is_some_and(|it| Policy::parse(it, place.cluster).is_same_place(&policy));
+    let inherits = !was_used || earlier.as_ref().is_some_and(|earlier| is_expiry_suspended(&state, earlier));
+    let same_repo = earlier.filter(|earlier| earlier.repo == policy.repo);
+    let (is_new_repo, is_first_ever) = (same_repo.is_none(), before.is_none() && place.repository.is_none());
+    let (message, generated) = secrets(&policy, same_repo, args)?;
+    if let Some(warning) =
+        Secrets::comment_warning(message.secrets.0.iter().map(|(name, it)| (name.as_str(), it.as_str())))
+    {
+        context.console.line(&format!("WARNING: {warning}."));
+    }
     let (first, reuses_stanza) = (primary(cluster)?, is_same_place || args.reuse);
-    let skips_check = current.is_some() && sets_only_retention(args) || is_repeated && message.secrets.0.is_empty();
+    let field = if place.repository.is_some() { "repositories" } else { "enabled" };
+    require_agents(context, cluster, if inherits && args.reuse { "expiry_suspended" } else { field }).await?;
+    // Configuration management repeats the command. That must not cause a backup each time.
+    let is_repeated = current.is_some_and(|current| has_same_settings(current, &next))
+        && is_working(cluster, &state)
+        && list::read(context, place, cluster).await.is_ok_and(|catalog| catalog.open_window().is_some());
+    let is_retention_change = current.is_some() && sets_only_retention(args);
+    let skips_check = !inherits && (is_retention_change || is_repeated && message.secrets.0.is_empty());
     let mut needs_restart = false;
-    require_agents(context, cluster, if place.repository.is_some() { "repositories" } else { "enabled" }).await?;
     if skips_check {
         // The check writes to the repository, which may be full.
         next.shift_remove("secrets_id");
         next.extend(message.base.map(|id| ("secrets_id".to_owned(), id.into())));
     } else {
         context.console.line(&format!("Checking {} from all members", policy.place()));
-        let (section, is_read_only) = (next.clone(), sets_only_retention(args));
-        let check = Check { id, section, first, reuses_stanza, is_read_only, results: BTreeMap::new() };
+        let (section, is_read_only, expects_stanza) =
+            (next.clone(), sets_only_retention(args), was_used && !args.start_anew);
+        let (results, expiring) = Default::default();
+        let check =
+            Check { id, section, first, reuses_stanza, is_read_only, expects_stanza, inherits, results, expiring };
         needs_restart = run_check(context, place, cluster, &check, &message).await?;
     }
     if !is_repeated {
@@ -62,12 +79,25 @@ pub(super) async fn run(
     if current != Some(&next) {
         write_section(context, place, Some(&next)).await?;
     }
+    if is_new_repo || args.keep_secrets {
+        // A passphrase from a file can be the one that a removed host has.
+        let is_safe = args.keep_secrets || generated.is_some() || is_first_ever;
+        let removed = cluster.enrolled().into_iter().filter(|_| is_safe).flat_map(|it| it.exposed_backups.values());
+        let removed: BTreeSet<String> = removed.cloned().collect();
+        update(context, place, |state| state.safe_from.clone_from(&removed)).await?;
+    }
     if !is_repeated {
-        if skips_check {
+        if is_retention_change {
             context.console.line("The retention is changed. Older backups expire with the next backup.");
         }
-        begin(context, place, (is_same_place && current.is_some(), skips_check), needs_restart).await?;
+        begin(context, place, (is_same_place && current.is_some() && !args.start_anew, skips_check), needs_restart)
+            .await?;
     }
+    summarize(context, place, &policy, &retention, is_repeated);
+    Ok(())
+}
+
+fn summarize(context: &mut Context<'_>, place: Place<'_>, policy: &Policy, retention: &str, is_repeated: bool) {
     let name = place.cluster;
     if policy.verify_every.is_none() && !is_repeated {
         let advice = format!(
@@ -82,7 +112,6 @@ pub(super) async fn run(
     context
         .console
         .line(&format!("{start} are enabled{already}: every {every}, a full one every {full}, {retention}."));
-    Ok(())
 }
 
 /// The policy that the members will read from this section.
@@ -156,14 +185,14 @@ async fn begin(
     (continues, keeps_catalog): (bool, bool),
     needs_restart: bool,
 ) -> Result<(), CtlError> {
-    let request = (!needs_restart).then(|| Request { id: new_id(), job: Job::Diff, keep: None });
+    let request = (!needs_restart).then(|| Request::new(new_id(), Job::Diff));
     let reset = |state: &mut BackupState| {
-        let old = std::mem::take(state);
+        let old = std::mem::replace(state, state.lasting());
         // Without a catalog the leader creates a missing stanza, even on the empty mount point of the repository.
-        (state.disabled, state.catalog) = (old.disabled, old.catalog.filter(|_| keeps_catalog));
+        state.catalog = old.catalog.filter(|_| keeps_catalog);
         state.request.clone_from(&request);
         if continues {
-            (state.run, state.last_verification, state.copied) = (old.run, old.last_verification, old.copied);
+            (state.run, state.last_verification) = (old.run, old.last_verification);
         }
     };
     update(context, place, reset).await?;
@@ -241,15 +270,15 @@ async fn run_check(
 ) -> Result<bool, CtlError> {
     update(context, place, |state| state.check = Some(check.clone())).await?;
     let began = context.clock.mono();
-    let results = loop {
+    let (results, expiring) = loop {
         tokio::time::sleep(POLL).await;
         let current = update(context, place, |state| message.respond(state, &check.id)).await?.check;
         let replaced = || CtlError::message("another patronictl backup enable has begun; nothing was changed");
-        let results = current.filter(|it| it.id == check.id).ok_or_else(replaced)?.results;
+        let Check { results, expiring, .. } = current.filter(|it| it.id == check.id).ok_or_else(replaced)?;
         let is_complete = cluster.members.iter().all(|member| results.contains_key(member.name.as_str()));
         let is_hopeless = matches!(results.get(&check.first), Some(CheckResult::Obstacle(_)));
         if is_complete || is_hopeless || context.clock.mono().since(began) >= CHECK_TIMEOUT {
-            break results;
+            break (results, expiring);
         }
     };
     update(context, place, |state| drop(state.check.take_if(|it| it.id == check.id))).await?;
@@ -259,10 +288,17 @@ async fn run_check(
         None if !is_hopeless => Some(format!("\n  {}: no result; see the log of its agent", member.name)),
         _ => None,
     };
-    match cluster.members.iter().filter_map(obstacle).collect::<String>() {
-        list if list.is_empty() => Ok(results.values().any(|result| *result == CheckResult::NeedsRestart)),
-        list => Err(CtlError::message(format!("nothing was changed, because the check has failed:{list}"))),
+    let list: String = cluster.members.iter().filter_map(obstacle).collect();
+    if !list.is_empty() {
+        return Err(CtlError::message(format!("nothing was changed, because the check has failed:{list}")));
     }
+    if !expiring.is_empty() {
+        let labels = expiring.join("\n  ");
+        context
+            .console
+            .line(&format!("WARNING: with this retention, these existing backups expire and are deleted:\n  {labels}"));
+    }
+    Ok(results.values().any(|result| *result == CheckResult::NeedsRestart))
 }
 
 fn advice(policy: &Policy, generated: Option<&str>) -> String {

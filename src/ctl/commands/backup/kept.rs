@@ -1,8 +1,8 @@
 //! `patronictl backup now --keep` and `patronictl backup release`.
 
-use super::{Place, list, report, require_agents, submit, watch};
+use super::{Place, list, new_id, report, require_agents, submit, watch};
 use crate::cluster::Cluster;
-use crate::cluster::backup::{Job, KeptBackup, utc};
+use crate::cluster::backup::{Job, KeptBackup, Request, utc};
 use crate::ctl::commands::operation::confirm;
 use crate::ctl::context::{Context, LONG};
 use crate::ctl::{CtlError, select};
@@ -37,7 +37,8 @@ pub(super) async fn take(
              release it and take it again."
         ));
     }
-    let request = submit(context, place, cluster, Job::Kept, Some(name)).await?;
+    let request = Request { keep: Some(name.to_owned()), ..Request::new(new_id(), Job::Kept) };
+    let request = submit(context, place, cluster, request).await?;
     let (end, _) = watch(context, place, &request).await?;
     let cluster = context.load(place.cluster).await?;
     let backup = find(context, place, &cluster, name).await.ok().flatten().and_then(|kept| kept.backup);

@@ -2,12 +2,12 @@
 
 use super::Place;
 use crate::cluster::Cluster;
-use crate::cluster::backup::{Backup, Catalog, KeptBackup, Run, utc};
+use crate::cluster::backup::{Backup, Catalog, KeptBackup, Run, RunEnd, utc};
 use crate::ctl::context::{Context, LONG};
 use crate::ctl::output::ReportFormat;
 use crate::ctl::table::{self, Align};
 use crate::ctl::{CtlError, select};
-use crate::diagnosis::backups::{BackupStatus, addressed};
+use crate::diagnosis::backups::{BackupStatus, SUSPENDED, SUSPENDED_ADVICE, addressed, foreign_timeline};
 use crate::diagnosis::units::bytes;
 use hyper::Method;
 use serde_json::{Map, Value, json};
@@ -18,6 +18,7 @@ pub(super) async fn run(
     place: Place<'_>,
     cluster: &Cluster,
     format: ReportFormat,
+    verifications: bool,
 ) -> Result<(), CtlError> {
     let (status, mut result, mut listing) = (BackupStatus::of(cluster, context.clock.wall()), Ok(()), Map::new());
     let mut others = Map::new();
@@ -25,10 +26,16 @@ pub(super) async fn run(
         status.all().filter(|(name, it)| it.enabled && place.repository.is_none_or(|own| Some(own) == *name))
     {
         let (own, is_top) = (Place { repository, ..place }, repository == place.repository);
-        let catalog = read(context, own, cluster).await;
+        let catalog = read(context, own, cluster).await.and_then(|catalog| match &catalog.verifications {
+            Some(Err(error)) if verifications => Err(format!("the list of verifications cannot be read: {error}")),
+            None if verifications => Err("the leader's agent is too old to list verifications".to_owned()),
+            _ => Ok(catalog),
+        });
+        let described = if verifications { described_verifications } else { described };
         match (&catalog, repository) {
             (Err(error), _) if is_top => result = Err(CtlError::message(error)),
             _ if format != ReportFormat::Pretty => {}
+            (Ok(catalog), _) if verifications => context.console.line(&verification_table(own, catalog)),
             (Ok(catalog), _) => context.console.line(&addressed(&report(own, catalog, status), repository)),
             (Err(error), name) => context.console.line(&format!("WARNING {}: {error}", name.unwrap_or_default())),
         }
@@ -55,8 +62,53 @@ fn described(catalog: &Catalog, status: &BackupStatus) -> Map<String, Value> {
     let fields = json!({"repo": status.repo, "backups": catalog.backups, "windows": catalog.windows, "running": status.running,
         "last_verification": status.last_verification, "backup_error": status.backup_error, "problems": status.problems,
         "earlier_backups": catalog.earlier, "archive_lag_seconds": status.archive_lag_seconds,
-        "archive_failing": status.archive_failing, "kept_backups": catalog.kept});
+        "archive_failing": status.archive_failing, "kept_backups": catalog.kept,
+        "kept_backups_of_other_stanzas": catalog.kept_elsewhere, "foreign_timeline": catalog.foreign_timeline,
+        "expiry_suspended": status.expiry_suspended});
     fields.as_object().cloned().unwrap_or_default()
+}
+
+fn verifications_in(catalog: &Catalog) -> impl Iterator<Item = &RunEnd> {
+    catalog.verifications.iter().flatten().flatten()
+}
+
+fn described_verifications(catalog: &Catalog, status: &BackupStatus) -> Map<String, Value> {
+    let entry = |end: &RunEnd| {
+        json!({"at": end.at, "member": end.member, "backup": end.tested.backup, "kept": end.tested.kept,
+            "seconds": end.error.is_none().then_some(end.seconds), "last_commit": end.tested.last_commit,
+            "passed": end.error.is_none(), "error": end.error})
+    };
+    let fields =
+        json!({"repo": status.repo, "verifications": verifications_in(catalog).map(entry).collect::<Vec<_>>()});
+    fields.as_object().cloned().unwrap_or_default()
+}
+
+fn title(what: &str, place: Place<'_>) -> String {
+    format!(" {what} of {}{} ", place.cluster, place.repository.map(|it| format!(" in {it}")).unwrap_or_default())
+}
+
+fn verification_table(place: Place<'_>, catalog: &Catalog) -> String {
+    use Align::{Left, Right};
+    let columns = [
+        ("Finished", Left),
+        ("Member", Left),
+        ("Backup", Left),
+        ("Restore", Right),
+        ("Last commit", Left),
+        ("Result", Left),
+    ];
+    let row = |end: &RunEnd| {
+        let backup: Vec<&str> = end.tested.kept.iter().chain(&end.tested.backup).map(String::as_str).collect();
+        let (took, result) =
+            if end.error.is_none() { (format!("{:.1} s", end.seconds), "passed") } else { (String::new(), "FAILED") };
+        let commit = end.tested.last_commit.map(utc).unwrap_or_default();
+        vec![utc(end.at), end.member.clone(), backup.join(", "), took, commit, result.to_owned()]
+    };
+    let drawn =
+        table::draw(&title("Verifications", place), &columns, &verifications_in(catalog).map(row).collect::<Vec<_>>());
+    let failures =
+        verifications_in(catalog).filter_map(|end| Some(format!("\n{}: {}", utc(end.at), end.error.as_ref()?)));
+    drawn.trim_end().to_owned() + &failures.collect::<String>()
 }
 
 /// Any member can read a repository, also while no server runs.
@@ -120,19 +172,18 @@ fn report(place: Place<'_>, catalog: &Catalog, status: &BackupStatus) -> String 
         );
         vec![it.label.clone(), kind, utc(it.ended_at), it.timeline.to_string(), bytes(it.size), bytes(it.stored)]
     };
-    let title =
-        format!(" Backups of {}{} ", place.cluster, place.repository.map(|it| format!(" in {it}")).unwrap_or_default());
-    let drawn = table::draw(&title, &columns, &catalog.backups.iter().map(row).collect::<Vec<_>>());
+    let drawn = table::draw(&title("Backups", place), &columns, &catalog.backups.iter().map(row).collect::<Vec<_>>());
     let mut lines = vec![drawn.trim_end().to_owned(), format!("Repository: {}", catalog.place)];
     for window in &catalog.windows {
         lines.push(format!("A restore is possible from {} to {}.", utc(window.from), utc(window.to)));
-        lines.extend(
-            window.missing.iter().map(|it| format!("WARNING: the next segment, {it}, is missing in the archive.")),
-        );
+        let what = if window.lacks_history() { "history file of the next timeline" } else { "next segment" };
+        lines.extend(window.missing.iter().map(|it| format!("WARNING: the {what}, {it}, is missing in the archive.")));
     }
     if catalog.open_window().is_none() {
         lines.push("WARNING: the present state cannot be restored; run patronictl backup now.".to_owned());
     }
+    lines.extend(catalog.foreign_timeline.map(|timeline| format!("WARNING: {}", foreign_timeline(timeline))));
+    lines.extend(status.expiry_suspended.then(|| format!("WARNING: {SUSPENDED}. {SUSPENDED_ADVICE}")));
     lines.push(archive_line(status));
     if !catalog.earlier.is_empty() {
         lines.push("From before a major upgrade or its rollback, for --copy and --from-backup:".to_owned());
@@ -141,6 +192,12 @@ fn report(place: Place<'_>, catalog: &Catalog, status: &BackupStatus) -> String 
     if !catalog.kept.is_empty() {
         lines.push("Kept backups, for restore --backup NAME:".to_owned());
         lines.extend(catalog.kept.iter().map(kept_line));
+    }
+    for (stanza, names) in &catalog.kept_elsewhere {
+        lines.push(format!(
+            "Kept backups of another stanza, for restore --stanza {stanza} --backup NAME --copy DIRECTORY:"
+        ));
+        lines.push(format!("  {}", names.join(", ")));
     }
     lines.push(match status.last_verification.as_ref().map(|end| (end, &end.error)) {
         None => "Never verified; run patronictl backup verify.".to_owned(),

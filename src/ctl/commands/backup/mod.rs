@@ -14,7 +14,7 @@ use crate::ctl::backup_args::{Backup, BackupAction, Enable};
 use crate::ctl::context::{Context, QUICK, store_error};
 use crate::ctl::{CtlError, ask};
 use crate::dcs::DcsError;
-use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE, addressed};
+use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE, addressed, foreign_timeline};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -54,6 +54,12 @@ pub async fn run(context: &mut Context<'_>, args: &Backup) -> Result<(), CtlErro
     if args.action != BackupAction::Now && (args.full || args.keep.is_some()) {
         return usage("--full and --keep belong to patronictl backup now");
     }
+    if args.action != BackupAction::Verify && args.backup.is_some() {
+        return usage("--backup belongs to patronictl backup verify");
+    }
+    if args.action != BackupAction::List && args.verifications {
+        return usage("--verifications belongs to patronictl backup list");
+    }
     let (name, released) = match (args.action, args.words.as_slice()) {
         (BackupAction::Release, []) => return usage("Give the name of the kept backup"),
         (BackupAction::Release, [cluster @ .., kept]) => (cluster.first(), kept.as_str()),
@@ -77,12 +83,12 @@ pub async fn run(context: &mut Context<'_>, args: &Backup) -> Result<(), CtlErro
         (_, Some(other)) if place.section(&cluster).is_none() => {
             Err(CtlError::message(format!("{name} has no repository {other}; see patronictl backup list")))
         }
-        (BackupAction::List, _) => list::run(context, place, &cluster, args.format).await,
+        (BackupAction::List, _) => list::run(context, place, &cluster, args.format, args.verifications).await,
         (BackupAction::Now, _) => match &args.keep {
             Some(name) => kept::take(context, place, &cluster, name).await,
             None => take(context, place, &cluster, if args.full { Job::Full } else { Job::Diff }).await,
         },
-        (BackupAction::Verify, _) => verify(context, place, &cluster).await,
+        (BackupAction::Verify, _) => verify(context, place, &cluster, args.backup.as_deref()).await,
         (BackupAction::Release, _) => kept::release(context, place, &cluster, released, args.force).await,
         (BackupAction::Disable, _) => disable(context, place, &cluster, args.force).await,
     }
@@ -232,14 +238,20 @@ async fn disable(context: &mut Context<'_>, place: Place<'_>, cluster: &Cluster,
     if place.repository.is_none() {
         archive_last_wal(context, cluster).await;
     }
-    update(context, place, |state| state.disabled = place.section(cluster).cloned()).await?;
+    let section = place.section(cluster);
+    let policy = |section: &Map<String, Value>| Policy::parse(section, place.cluster);
+    let save = |state: &mut BackupState| {
+        state.is_untried =
+            !state.used().zip(section).is_some_and(|(used, own)| policy(used).is_same_place(&policy(own)));
+        state.disabled = section.cloned();
+    };
+    update(context, place, save).await?;
     write_section(context, place, None).await?;
     forget(context, place).await
 }
 
 async fn forget(context: &mut Context<'_>, place: Place<'_>) -> Result<(), CtlError> {
-    let clear =
-        |state: &mut BackupState| *state = BackupState { disabled: state.disabled.take(), ..BackupState::default() };
+    let clear = |state: &mut BackupState| *state = state.lasting();
     let cleared = |all: &BackupState| {
         let mut next = all.changed(place.repository, clear);
         next.repositories.values_mut().filter(|_| place.repository.is_none()).for_each(clear);
@@ -253,7 +265,7 @@ async fn forget(context: &mut Context<'_>, place: Place<'_>) -> Result<(), CtlEr
 }
 
 async fn take(context: &mut Context<'_>, place: Place<'_>, cluster: &Cluster, job: Job) -> Result<(), CtlError> {
-    let request = submit(context, place, cluster, job, None).await?;
+    let request = submit(context, place, cluster, Request::new(new_id(), job)).await?;
     watch_backup(context, place, &request).await
 }
 
@@ -268,13 +280,31 @@ fn report(context: &mut Context<'_>, end: &RunEnd, backup: Option<&backup::Backu
     context.console.result(&json!({"member": end.member, "seconds": end.seconds, "backup": backup}));
 }
 
-async fn verify(context: &mut Context<'_>, place: Place<'_>, cluster: &Cluster) -> Result<(), CtlError> {
-    let request = submit(context, place, cluster, Job::Verify, None).await?;
+async fn verify(
+    context: &mut Context<'_>,
+    place: Place<'_>,
+    cluster: &Cluster,
+    backup: Option<&str>,
+) -> Result<(), CtlError> {
+    if let Some(backup) = backup {
+        require_agents(context, cluster, "expiry_suspended").await?;
+        // A typing error must not enter the list as a failed verification.
+        let catalog = list::read(context, place, cluster).await.map_err(CtlError::Message)?;
+        let labels = catalog.backups.iter().chain(&catalog.earlier).map(|it| &it.label);
+        if labels.chain(catalog.kept.iter().map(|kept| &kept.name)).all(|known| known != backup) {
+            return Err(CtlError::message(format!("there is no backup {backup}; see patronictl backup list")));
+        }
+    }
+    let request = Request { backup: backup.map(str::to_owned), ..Request::new(new_id(), Job::Verify) };
+    let request = submit(context, place, cluster, request).await?;
     let (end, _) = watch(context, place, &request).await?;
-    context
-        .console
-        .line(&format!("The test restore on {} took {:.1} s and passed all checks.", end.member, end.seconds));
-    report(context, &end, None);
+    let (member, seconds, tested) = (&end.member, end.seconds, &end.tested);
+    context.console.line(&format!("The test restore on {member} took {seconds:.1} s and passed all checks."));
+    let commit = tested.last_commit.map(|at| format!(", up to the commit at {}", backup::utc(at))).unwrap_or_default();
+    tested.backup.iter().for_each(|label| context.console.line(&format!("It has restored {label}{commit}.")));
+    let foreign = tested.foreign_timeline.map(|timeline| format!("WARNING: {}", foreign_timeline(timeline)));
+    foreign.iter().for_each(|warning| context.console.line(warning));
+    context.console.result(&json!({"member": member, "seconds": seconds, "backup": null, "verification": end}));
     Ok(())
 }
 
@@ -282,10 +312,9 @@ async fn submit(
     context: &mut Context<'_>,
     place: Place<'_>,
     cluster: &Cluster,
-    job: Job,
-    keep: Option<&str>,
+    request: Request,
 ) -> Result<Request, CtlError> {
-    let (leader, request) = (primary(cluster)?, Request { id: new_id(), job, keep: keep.map(str::to_owned) });
+    let leader = primary(cluster)?;
     let add = |state: &mut BackupState| {
         state.request.get_or_insert_with(|| request.clone());
         // The operator may just have repaired it, so the leader looks again.
@@ -311,7 +340,8 @@ async fn watch(
         tokio::time::sleep(POLL).await;
         let Ok(cluster) = context.store(place.cluster)?.load_now(context.time_limit()).await else { continue };
         let state = place.state(&cluster);
-        if let Some(end) = state.last(request.job).filter(|end| end.id == request.id).cloned() {
+        if let Some(end) = state.last(request.job, request.backup.is_some()).filter(|end| end.id == request.id).cloned()
+        {
             return match &end.error {
                 Some(error) => Err(CtlError::message(format!("{}: {error}", end.member))),
                 None => Ok((end, state)),

@@ -42,6 +42,12 @@ pub(super) async fn run(
     let dir = &dir.components().collect::<std::path::PathBuf>();
     let owner = owner(&settings)?;
     let (kept, backup) = names::kept_or_label(args.backup.as_deref());
+    let is_valid = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    if args.stanza.as_ref().is_some_and(|stanza| kept.is_none() || !is_valid(stanza)) {
+        return Err(CtlError::Usage(
+            "--stanza needs the names of a stanza and of a kept backup, as backup list shows them".to_owned(),
+        ));
+    }
     let marker = if kept.is_none() { archive_last_wal(context, &cluster).await } else { None };
     let (system_id, current) = (cluster.initialize.clone().unwrap_or_default(), cluster.timeline().max(Timeline(1)));
     let work = || {
@@ -51,9 +57,10 @@ pub(super) async fn run(
             let (timeline, mut failures) = (args.timeline.map(Timeline), Failures::default());
             let mut copy = 'found: {
                 for repository in &sources::candidates(&settings, args.name.as_deref(), kept, &cancel)? {
+                    let repository = &repository.of_stanza(args.stanza.as_ref().unwrap_or(&repository.stanza));
                     let request = Request { repository, target, timeline, backup, dir, activity };
                     let attempt = async {
-                        sources::await_marker(repository, (target, marker), activity).await?;
+                        sources::await_copy(&settings, repository, (target, current, marker), activity).await?;
                         request.side_copy(&instance, &system_id, current).await
                     };
                     match attempt.await {

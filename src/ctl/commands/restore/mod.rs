@@ -57,10 +57,10 @@ pub async fn run(context: &mut Context<'_>, args: &backup_args::Restore) -> Resu
                 .iter()
                 .flat_map(|it| &it.warnings)
                 .for_each(|it| context.console.line(&format!("WARNING: {it}")));
-            complete(context, &name, current, args.force).await
+            complete(context, &name, current, args).await
         }
         ([], false, true, false) if !has_options => finish(context, &name, args.force).await,
-        ([], false, false, true) if !has_options => rollback(context, &name, args.force).await,
+        ([], false, false, true) if !has_options => rollback(context, &name, args).await,
         _ => Err(CtlError::Usage(USAGE.to_owned())),
     }
 }
@@ -85,8 +85,15 @@ async fn current(context: &mut Context<'_>, name: &str) -> Result<Operation, Ctl
 }
 
 /// The ID makes sure that an answer to a prompt does not apply to a later operation.
-async fn act(context: &mut Context<'_>, name: &str, about: &Operation, action: &str) -> Result<Operation, CtlError> {
-    operation::send(context, name, Method::PATCH, Some(&json!({"action": action, "id": about.id}))).await
+async fn act(
+    context: &mut Context<'_>,
+    name: &str,
+    about: &Operation,
+    action: &str,
+    commit_alone: bool,
+) -> Result<Operation, CtlError> {
+    let request = json!({"action": action, "id": about.id, "commit_alone": commit_alone});
+    operation::send(context, name, Method::PATCH, Some(&request)).await
 }
 
 async fn begin(
@@ -107,13 +114,21 @@ async fn begin(
     if let Some(repository) = &args.name {
         body["repository"] = json!(repository);
     }
+    if args.commit_alone {
+        body["commit_alone"] = json!(true);
+    }
     let begun = operation::begin(context, name, body).await?;
     begun.restore().iter().flat_map(|it| &it.warnings).for_each(|it| context.console.line(&format!("WARNING: {it}")));
-    complete(context, name, begun, args.force).await
+    complete(context, name, begun, args).await
 }
 
 /// Follows the restore, and asks when the data is recovered.
-async fn complete(context: &mut Context<'_>, name: &str, mut record: Operation, force: bool) -> Result<(), CtlError> {
+async fn complete(
+    context: &mut Context<'_>,
+    name: &str,
+    mut record: Operation,
+    args: &backup_args::Restore,
+) -> Result<(), CtlError> {
     loop {
         record = operation::watch(context, name, record).await?;
         operation::verdict(&record)?;
@@ -126,11 +141,15 @@ async fn complete(context: &mut Context<'_>, name: &str, mut record: Operation, 
             return Ok(());
         }
         context.console.line(&consequences(restore, point));
-        if let Err(declined) = confirm(context, force, &format!("Restore {name} now?")) {
-            act(context, name, &record, "decline").await?;
+        if let Err(declined) = confirm(context, args.force, &format!("Restore {name} now?")) {
+            act(context, name, &record, "decline", false).await?;
             return Err(declined);
         }
-        record = act(context, name, &record, "confirm").await?;
+        let mut commit_alone = args.commit_alone || record.commit_alone;
+        if !commit_alone && restore.recovered_standby().is_none() && context.load(name).await?.needs_standby() {
+            commit_alone = operation::offer_commit_alone(context, args.force)?;
+        }
+        record = act(context, name, &record, "confirm", commit_alone).await?;
     }
 }
 
@@ -144,24 +163,30 @@ fn consequences(restore: &Restore, point: &str) -> String {
         }
         None => "This cannot be undone.",
     };
+    let standbys = match restore.recovered_standby() {
+        Some(second) => {
+            format!("{second} has recovered the same data, and is its standby at once. Other members are copied again.")
+        }
+        None => {
+            "The other members are copied again, which can take hours. Until then no failover is possible.".to_owned()
+        }
+    };
     format!(
         "{member} has recovered a copy to {point}{branch}.\n\
          The restore DISCARDS ALL LATER COMMITS IN ALL DATABASES, also those made from now on.\n\
-         All sessions are closed, {member} becomes the primary, and the other members are rewound or copied again.\n\
-         A copy can take hours for a large database. Until then no failover is possible, and \
-         commits wait if synchronous_mode_strict is set.\n{rollback}"
+         All sessions are closed, and {member} becomes the primary.\n{standbys}\n{rollback}"
     )
 }
 
 async fn finish(context: &mut Context<'_>, name: &str, force: bool) -> Result<(), CtlError> {
     let current = current(context, name).await?;
     confirm(context, force, &format!("Finish the {}? No rollback is possible afterwards.", current.title()))?;
-    act(context, name, &current, "finish").await?;
+    act(context, name, &current, "finish", false).await?;
     context.console.line("The restore is finished.");
     Ok(())
 }
 
-async fn rollback(context: &mut Context<'_>, name: &str, force: bool) -> Result<(), CtlError> {
+async fn rollback(context: &mut Context<'_>, name: &str, args: &backup_args::Restore) -> Result<(), CtlError> {
     let current = current(context, name).await?;
     if current.restore().is_some_and(Restore::can_be_undone) {
         return Err(CtlError::message(format!("{}. To stop it, run patronictl operation --abort", current.summary())));
@@ -169,10 +194,10 @@ async fn rollback(context: &mut Context<'_>, name: &str, force: bool) -> Result<
     let began = utc(current.started_at);
     confirm(
         context,
-        force,
+        args.force,
         &format!("Discard all commits since the restore of {began}, and return to the state before it?"),
     )?;
-    let begun = act(context, name, &current, "rollback").await?;
+    let begun = act(context, name, &current, "rollback", args.commit_alone).await?;
     let ended = operation::watch(context, name, begun).await?;
     operation::verdict(&ended)?;
     if ended.is_running() {

@@ -184,6 +184,7 @@ fn the_loss_is_unknown_after_a_failover_to_a_twin_timeline() {
             votes: vec![],
             source: None,
             must_catch_up: false,
+            replaces_python: false,
             has_all_commits: false,
             has_shutdown_checkpoint: false,
             ahead: vec![],

@@ -35,6 +35,9 @@ pub fn race(cycle: &mut Cycle<'_>, election: &Election<'_>, result: &ElectionRes
             cycle.warn(format!("Primary ({name}) is still alive"))
         }
         (Choice::Wait { member, reason: WaitReason::Unfenced }, _) => unfenced(cycle, member),
+        (Choice::Wait { member, reason: WaitReason::LeftInPause }, _) => {
+            cycle.warn(format!("No member may take over: {}", crate::ha::failsafe::unfenced_primary_advice(member)));
+        }
         (Choice::Wait { member, reason: WaitReason::Starting { left } }, _) => {
             let left = left.as_secs();
             cycle.info(format!(

@@ -131,7 +131,9 @@ fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> R
     let has_final_position = key.leader.is_some() && !cycle.facts.is_primary && !cycle.in_standby_cluster();
     let reached =
         if has_final_position { cycle.view.status.as_ref().map(|status| status.wal_end().received) } else { None };
-    if let Some(leader) = key.leader.as_deref().filter(|leader| *leader != me) {
+    if candidate == Some(me) && key.leader.is_some() && cycle.facts.paused {
+        // The request has been kept for this member's promotion.
+    } else if let Some(leader) = key.leader.as_deref().filter(|leader| *leader != me) {
         cycle.warn(format!("{action}: leader name does not match: {leader} != {me}"));
     } else if candidate == Some(me) {
         cycle.warn(format!("{action}: I am already the leader, no need to {bare}"));

@@ -6,4 +6,5 @@ pub(super) mod failover;
 pub(super) mod former_primary;
 pub(super) mod link_check;
 pub(super) mod poll;
+pub(super) mod probe;
 pub(super) mod race;

@@ -52,8 +52,10 @@ pub fn members_with_earlier(cycle: &Cycle<'_>) -> Vec<Member> {
 /// A later entry replaces an earlier one of the same name.
 fn to_ask(cycle: &Cycle<'_>, all: impl Iterator<Item = Member>) -> Vec<Member> {
     let known: IndexMap<String, Member> = all.map(|member| (member.name.as_str().to_owned(), member)).collect();
-    // A `nofailover` member matters only as a voter, as a source of WAL, or as a primary in failsafe mode.
-    let needs_all = sync::is_active(cycle) || cycle.view.global.failsafe_mode;
+    // A `nofailover` member matters only as a voter, as a source of WAL, or as a primary in failsafe or maintenance mode.
+    let is_manual = cycle.facts.paused || cycle.cluster.failover.as_ref().is_some_and(|key| !key.is_empty());
+    let global = &cycle.view.global;
+    let needs_all = sync::is_active(cycle) || global.failsafe_mode || global.has_strict_failover() && is_manual;
     let is_asked = |member: &Member| {
         let has_api = member.data.api_url.as_deref().is_some_and(|url| !url.is_empty());
         let is_needed = needs_all || !member.data.tags.nofailover();

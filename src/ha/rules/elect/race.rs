@@ -1,19 +1,18 @@
 //! The leader race: this member runs the election and acts on its result. docs/internals/rules.md gives the reasons.
 
-use super::{candidates, election_log, poll};
-use crate::cluster::membership::Membership;
-use crate::cluster::{Branch, NodeStatus, PeerStatus, Upstream};
+use super::{candidates, election_log, poll, probe};
+use crate::cluster::{Branch, NodeStatus, PeerStatus};
 use crate::config::settings::SynchronousMode;
-use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, Lease, StageResult, Step};
 use crate::ha::election::{Election, ElectionResult, Obstacle, Occasion, Request, Verdict, elect};
+use crate::ha::rules::every_cycle::unfenced;
 use crate::ha::rules::fail::failsafe;
 use crate::ha::rules::follow::{attachment, replica};
 use crate::ha::rules::lead::leader;
 use crate::ha::rules::promote::takeover;
 use crate::ha::rules::step_down::demote::{self, Resigned};
 use crate::ha::takeover::Origin;
-use crate::ha::{Cause, Command, Decision, Event, Victory, upstream};
+use crate::ha::{Cause, Command, Decision, Event, Victory, call, upstream};
 use crate::types::lease::scaled;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +42,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         cycle.wake_within(left);
         return Ok(Some(Decision::RaceBackoff(left.as_secs_f64().round() as u64)));
     }
+    unfenced::probe(cycle)?;
     let mut action = take_part(cycle)?;
     if action == Action::StandBack {
         return stand_back(cycle).map(Some);
@@ -101,7 +101,7 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
         cycle.info("backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily");
         return Ok(true);
     }
-    let awaits_operator = facts.paused && !is_chosen;
+    let awaits_operator = facts.paused && !is_chosen && !may_take_lock_back(cycle);
     let may_not_lead = facts.nofailover || awaits_operator;
     let stays_standby = !facts.is_primary && may_not_lead;
     if facts.starting || stays_standby {
@@ -130,8 +130,42 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     }
 }
 
+/// Whether this member has stepped down in a switchover. The election shows whether the candidate has failed, except for
+/// a Python member that has had the lock: it leaves no trace before its promotion.
+fn may_take_lock_back(cycle: &Cycle<'_>) -> bool {
+    let has_stepped_down = candidates::request(cycle).is_some_and(|request| request.leader == Some(cycle.me()));
+    let last = poll::former_leader(cycle).filter(|last| last.name != cycle.me());
+    has_stepped_down && last.is_none_or(|last| last.data.reserves_timelines == Some(true))
+}
+
+/// Whether this server still follows the remote server of a paused standby cluster whose lock has expired. The lock then
+/// only records that: no member is promoted or changes its upstream.
+fn is_paused_standby_leader(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
+    let (facts, cluster) = (&cycle.facts, &cycle.cluster);
+    let is_standby = cycle.view.status.as_ref().is_some_and(|status| status.in_recovery) && !facts.starting;
+    let has_other_plan = candidates::request(cycle).is_some() || cluster.running_operation().is_some();
+    let initialize = cluster.initialize.as_deref().filter(|text| !text.is_empty());
+    let belongs = initialize.is_none() || initialize == facts.system_id.map(|id| id.to_string()).as_deref();
+    let may_lead = facts.paused && is_standby && belongs && !facts.nofailover && !cycle.view.me.tags.nostream();
+    let Some(remote) = upstream::to_remote(cycle.view).filter(|_| may_lead && !has_other_plan) else {
+        return Ok(false);
+    };
+    // The settings of an adopted server always count as changed, so its WAL receiver is asked first.
+    let receiver = cycle.view.status.as_ref().and_then(|status| status.receiver.as_ref()?.conninfo.as_deref());
+    let has =
+        |key: &str, value: &str| receiver.is_some_and(|it| it.split(' ').any(|word| word == format!("{key}={value}")));
+    let port = remote.conn.get("port").map_or("5432", String::as_str);
+    if remote.conn.get("host").is_some_and(|host| has("host", host)) && has("port", port) {
+        return Ok(true);
+    }
+    Ok(cycle.ask(call::check_recovery(Some(Box::new(remote))))?.is_ok_and(|check| !check.change))
+}
+
 fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     cycle.memory.takeover = None;
+    if is_paused_standby_leader(cycle)? {
+        return Ok(Action::TakeLock(None));
+    }
     if abstains(cycle)? {
         return Ok(Action::StandBack);
     }
@@ -163,7 +197,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     if cycle.facts.is_primary {
         return Ok(if has_won { Action::TakeLock(None) } else { Action::StandBack });
     }
-    if !has_won || !failsafe::may_race(cycle, &responses) || finds_unfenced_primary(cycle, &responses)? {
+    if !has_won || !failsafe::may_race(cycle, &responses) || probe::finds_unfenced_primary(cycle, &responses)? {
         // A vacancy that lasts is checked at the normal interval.
         if elapsed < view.global.regular_ttl() {
             cycle.wake_within(scaled(RETRY, view.global.ttl));
@@ -171,9 +205,14 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
         return Ok(Action::StandBack);
     }
     let origin = if own.must_catch_up { Origin::ElectedToCatchUp } else { Origin::Elected };
+    let replaces_python = own.replaces_python;
     cycle.memory.sync.ahead = result.ahead_of(cycle.me());
     let victory = Box::new(victory(&election, result, cycle.me()));
     takeover::begin(cycle, origin, members, responses);
+    if replaces_python {
+        cycle.warn("The preferred member runs Python Patroni, which ranks by other rules, and has not taken the lock");
+        cycle.memory.takeover.iter_mut().for_each(|takeover| takeover.replaces_python = true);
+    }
     Ok(Action::TakeLock(Some(victory)))
 }
 
@@ -192,44 +231,6 @@ fn victory(election: &Election<'_>, result: ElectionResult, me: &str) -> Victory
         furthest: election.responses.iter().filter(|peer| locate(peer).is_some()).map(|peer| peer.position).max(),
         result,
     }
-}
-
-/// A leader that announced a guard is stopped when its lease expires, unless the guard was killed too or the cluster was
-/// paused. So its server is probed.
-fn finds_unfenced_primary(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -> Result<bool, EarlyExit> {
-    let servers = servers_without_agent(cycle, responses);
-    if servers.is_empty() || cycle.has_probe_timed_out {
-        return Ok(false);
-    }
-    let outcomes = match cycle.early_probe.take() {
-        Some(outcome) => vec![outcome],
-        None => cycle.ask(Vec::from_iter(servers.iter().cloned().map(call::is_writable)))?,
-    };
-    cycle.has_probe_timed_out = outcomes.iter().any(|outcome| matches!(outcome, Err(Failure::Unknown(_))));
-    let Some((primary, _)) = servers.into_iter().zip(outcomes).find(|(_, outcome)| *outcome == Ok(true)) else {
-        return Ok(false);
-    };
-    election_log::unfenced(cycle, &primary.name);
-    // Patroni leaves a primary whose agent has stopped in maintenance mode to the operator, and its users rely on that.
-    let was_paused = poll::former_leader(cycle).is_some_and(|former| former.data.pause == Some(true));
-    if was_paused && cycle.cluster.enrolled().is_none() {
-        return Ok(false);
-    }
-    cycle.memory.candidacy.unfenced_primary = Some(primary.name);
-    Ok(true)
-}
-
-/// The server of the former leader, if its agent does not respond. An agent that has started since does not know that
-/// leader, but a cluster from `patroni init` lists its servers.
-fn servers_without_agent(cycle: &Cycle<'_>, responses: &[PeerStatus]) -> Vec<Upstream> {
-    if let Some(former) = poll::former_leader(cycle) {
-        let is_unreachable = responses.iter().any(|peer| former.name == peer.name.as_str() && !peer.reachable);
-        let is_suspect = former.data.guard.is_some() && is_unreachable;
-        return if is_suspect { Vec::from_iter(upstream::to_member(former, cycle.view)) } else { Vec::new() };
-    }
-    let servers = cycle.cluster.enrolled().into_iter().flat_map(Membership::regular_servers);
-    let is_silent = |name: &str| !responses.iter().any(|peer| peer.name == name && peer.answered);
-    servers.filter(|(name, _)| is_silent(name)).filter_map(|(name, host)| upstream::to_enrolled(name, host)).collect()
 }
 
 /// How much longer a standby delays the leader race, because only the primary's agent may be hung. It waits while WAL
@@ -275,7 +276,8 @@ fn won(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
     leader::enforce(cycle, lease, Decision::AcquiredLock)
 }
 
-/// Clears the `failover` key, unless a primary has taken its lock back and still has to hand over.
+/// Clears the `failover` key, unless a primary has taken its lock back and still has to hand over. In maintenance mode the
+/// candidate of a switchover keeps it until its promotion, so that the former leader can take over if it fails.
 fn settle_request(cycle: &mut Cycle<'_>) {
     let Some(key) = cycle.cluster.failover.clone().filter(|key| !key.is_empty()) else { return };
     let me = cycle.me();
@@ -283,7 +285,7 @@ fn settle_request(cycle: &mut Cycle<'_>) {
     let is_primary = cycle.facts.is_primary;
     let is_running = key.candidate.as_deref().is_some_and(|name| cycle.cluster.member(name).is_some());
     let is_open = match key.leader.as_deref() {
-        Some(leader) => leader == me && !cycle.facts.paused,
+        Some(leader) => leader == me,
         None => is_running && key.candidate.as_deref() != Some(me),
     };
     if is_primary && is_open {
@@ -295,11 +297,13 @@ fn settle_request(cycle: &mut Cycle<'_>) {
         && cycle.facts.paused
     {
         cycle.warn(format!("{action}: removing failover key because failover candidate is not running"));
-    } else if cycle.facts.paused && !cycle.in_standby_cluster() && key.leader.is_some() && key.candidate.is_some() {
-        cycle.info("Updating failover key after acquiring leader lock...");
-        // Without its time a scheduled request would be due at once.
-        let crate::cluster::Failover { candidate, scheduled_text: scheduled_at, .. } = key;
-        return cycle.defer(Command::WriteFailover { leader: None, candidate, site: None, scheduled_at, expect });
+    } else if cycle.facts.paused
+        && !cycle.in_standby_cluster()
+        && key.leader.is_some()
+        && !is_primary
+        && key.candidate.as_deref() == Some(me)
+    {
+        return;
     }
     cycle.info("Cleaning up failover key after acquiring leader lock...");
     cycle.defer(Command::WriteFailover { leader: None, candidate: None, site: None, scheduled_at: None, expect });

@@ -3,7 +3,7 @@
 //! Only the rules run callbacks; the PostgreSQL supervisor does not. The one exception is `on_reload` after a change of
 //! the local or dynamic configuration, which happens outside the cycle.
 
-use super::requests;
+use super::{requests, unfenced};
 use crate::cluster::{CallbackEvent, PgState, Readiness, Role, Upstream};
 use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::StartEvent;
@@ -25,7 +25,7 @@ pub fn settle(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.facts.running && !cycle.facts.starting && cycle.view.server.job.is_none() {
         cycle.memory.start.crash_recovery = None;
         // The server is running, so the data directory is usable.
-        (cycle.memory.repair.remove_data, cycle.memory.repair.has_run) = (false, true);
+        cycle.memory.repair.remove_data = false;
     }
     announce(cycle);
     cycle.memory.position = cycle.facts.position.or(cycle.memory.position);
@@ -39,6 +39,7 @@ pub fn settle(cycle: &mut Cycle<'_>) -> StageResult {
     crate::ha::rules::promote::takeover::bookkeeping(cycle);
     crate::ha::rules::follow::attachment::bookkeeping(cycle);
     crate::ha::rules::start::restored::bookkeeping(cycle);
+    unfenced::bookkeeping(cycle)?;
     crate::ha::rules::promote::by_hand::bookkeeping(cycle)?;
     requests::settle(cycle);
     Ok(None)
@@ -166,6 +167,10 @@ fn stopped(cycle: &mut Cycle<'_>, end: &JobEnd) {
 }
 
 fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
+    if matches!(end.job, Job::Redirect { .. }) && matches!(end.result, JobResult::TryAgain(_) | JobResult::Cancelled) {
+        cycle.memory.repair.redirected = None;
+        cycle.memory.callbacks.start_event.take_if(|event| *event == StartEvent::Restart);
+    }
     if let Some(StartEvent::RoleChange(role)) = cycle.memory.callbacks.start_event
         && end.result != JobResult::Cancelled
     {
@@ -173,7 +178,7 @@ fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
         cycle.callback(CallbackEvent::OnRoleChange, role);
     }
     match end.result {
-        JobResult::Failed(_) => postpone_start(cycle),
+        JobResult::Failed(_) | JobResult::TryAgain(_) => postpone_start(cycle),
         JobResult::Done | JobResult::StillStarting => went_well(cycle),
         _ => {}
     }
@@ -181,9 +186,14 @@ fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
 
 fn cloned(cycle: &mut Cycle<'_>, end: &JobEnd) {
     let name = cycle.memory.jobs.action.as_ref().map_or(String::new(), |(_, name)| name.clone());
-    let from = match &end.job {
-        Job::Clone { source, .. } if cycle.memory.bootstrap.is_running => {
+    let replaced_from = end.job.source_of_new_copy().filter(|source| source.is_member);
+    let from = match (&end.job, replaced_from) {
+        (Job::Clone { source, .. }, _) if cycle.memory.bootstrap.is_running => {
             format!("clone from remote member {}", source.as_deref().map_or("None".to_owned(), remote_url))
+        }
+        (_, Some(source)) => {
+            let is_leader = cycle.facts.leader.as_deref() == Some(source.name.as_str());
+            format!("from {} '{}' to reinitialize", if is_leader { "leader" } else { "replica" }, source.name)
         }
         _ => name.strip_prefix("bootstrap ").unwrap_or(&name).to_owned(),
     };

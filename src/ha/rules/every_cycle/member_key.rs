@@ -5,6 +5,7 @@ use crate::cluster::{GuardState, MemberData, NodeStatus, PgState, Role};
 use crate::ha::cycle::Cycle;
 use crate::ha::memory::ServerClaim;
 use crate::ha::rewind::RewindState;
+use crate::ha::rules::repair::delayed;
 use crate::ha::{Command, Decision, short_leases};
 use crate::types::Timeline;
 
@@ -38,13 +39,16 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         guard: Some(view.watchdog.guard).filter(|guard| *guard != GuardState::Off),
         short_leases: (view.global.short_leases.is_some() && supports()).then_some(true),
         replication_fault: cycle.memory.repair.replication_fault,
+        copy_obstacle: cycle.memory.repair.copy_obstacle,
         site: view.me.site.clone(),
         raft_address: view.me.raft_address.clone(),
         reserves_timelines: view.me.reserves_timelines,
+        records_unfenced: view.me.records_unfenced,
         ballot: cycle.memory.takeover.as_ref().and_then(|takeover| takeover.ballot),
         logical_slots: cycle.memory.slots.logical.copies.clone(),
         delayed: (view.me.is_delayed && cycle.role == Role::Replica).then_some(true),
         awaits_delay: awaits_delay(cycle).then_some(true),
+        delay_ended: delayed::has_lost_delay(cycle).then_some(true),
         ..MemberData::default()
     };
     if cycle.memory.sync.leaving_until.is_some() {

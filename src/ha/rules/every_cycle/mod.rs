@@ -5,3 +5,4 @@ pub(super) mod long_action;
 pub(super) mod member_key;
 pub(super) mod pause;
 pub(super) mod requests;
+pub(super) mod unfenced;

@@ -7,9 +7,11 @@ use crate::ha::rules::lead::release;
 
 /// Handles entering and leaving maintenance mode. Never ends the cycle.
 pub fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
-    if cycle.facts.paused {
+    let has_leader = !cycle.facts.unlocked;
+    cycle.memory.race.has_seen_pause = cycle.facts.paused || cycle.memory.race.has_seen_pause && !has_leader;
+    if drops_fence(cycle) {
         cycle.disable_watchdog();
-    } else if cycle.memory.pause.was_paused {
+    } else if !cycle.facts.paused && cycle.memory.pause.was_paused {
         // The operator may have changed anything meanwhile, so divergence and the checkpoint are checked again.
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.pause.has_switched_over = false;
@@ -24,7 +26,12 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// Maintenance mode cannot suspend a promotion that has begun. It ends under the lock, or the server is stopped.
 pub fn leaves_server_alone(cycle: &Cycle<'_>) -> bool {
-    cycle.facts.paused && !cycle.is_promoting()
+    drops_fence(cycle) && !cycle.is_promoting()
+}
+
+/// With `strict_failover`, a primary depends on its lease until it is [recorded](super::unfenced).
+pub fn drops_fence(cycle: &Cycle<'_>) -> bool {
+    cycle.memory.pause.drops_fence(&cycle.view.global)
 }
 
 /// A stopped server in pause is left alone, unless it was stopped for a switchover and has to be rewound.

@@ -4,8 +4,9 @@ use crate::cluster::ScheduledRestartData;
 use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::memory::{ScheduledRestart, StartEvent};
 use crate::ha::rewind::RewindState;
+use crate::ha::rules::repair::discard::{self, NewCopy, Reason};
 use crate::ha::rules::step_down::restart;
-use crate::ha::{Command, Decision, Job, PendingRequest, Request, RequestId, ResponseKind, upstream};
+use crate::ha::{Command, Decision, PendingRequest, Request, RequestId, ResponseKind, upstream};
 
 /// Requests that need neither the cluster nor the server.
 pub fn settle(cycle: &mut Cycle<'_>) {
@@ -142,8 +143,8 @@ fn reinitialize(
         return Ok(None);
     };
     let whom = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
-    let job = Job::Reinitialize { source: Some(Box::new(source)), upstream: whom, basebackup_only: from_leader };
-    match cycle.start("reinitialize", job)? {
+    let copy = NewCopy { source: Some(Box::new(source)), upstream: whom, basebackup_only: from_leader };
+    match discard::start(cycle, "reinitialize", Reason::Requested(copy))? {
         Ok(_) => {
             cycle.info(format!("reinitializing {from}"));
             cycle.memory.rewind = RewindState::Initial;

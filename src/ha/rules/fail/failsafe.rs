@@ -1,13 +1,13 @@
 //! Failsafe mode: a primary that cannot reach the DCS keeps running while every member that could replace it consents.
 //! Members that have consented do not join the leader race.
 
-use crate::cluster::{PeerStatus, host_and_port};
+use crate::cluster::{PeerStatus, ReplicationConnection, host_and_port};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::failsafe::{may_be_primary, unaware_primary, unaware_primary_advice};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rules::lead::retention;
-use crate::ha::rules::replicate::slots;
+use crate::ha::rules::replicate::{slots, sync};
 use crate::ha::rules::step_down::demote;
 use crate::ha::sync::appearance::Changed;
 use crate::ha::{Cause, Command, Decision, JobKind, Level, Outcome};
@@ -47,6 +47,7 @@ pub fn publish(cycle: &mut Cycle<'_>) {
         map.insert(cycle.me().to_owned(), cycle.view.me.api_url.clone());
     }
     keep_streaming_members(cycle, &mut map);
+    keep_awaited_members(cycle, &mut map);
     // A reporting member never takes over, so its consent is not needed.
     map.retain(|name, _| name == cycle.me() || !cycle.cluster.is_reporting(name));
     let has_changed = cycle.cluster.failsafe.as_ref() != Some(&map);
@@ -102,6 +103,27 @@ fn keep_streaming_members(cycle: &mut Cycle<'_>, map: &mut IndexMap<String, Stri
         let is_absent = !map.contains_key(name) && streaming.contains(&name.as_str());
         if is_absent && cycle.view.now.since(*absent_since.entry(name.clone()).or_insert(cycle.view.now)) < timeout {
             map.insert(name.clone(), url.clone());
+        }
+    }
+}
+
+/// While strict mode waits for the standbys in the `sync` key, only they have all acknowledged commits. They stay in the
+/// map, or no standby could take over after they have returned. Failsafe mode is no loss to a primary whose commits wait.
+fn keep_awaited_members(cycle: &Cycle<'_>, map: &mut IndexMap<String, String>) {
+    let (view, cluster) = (cycle.view, &cycle.cluster);
+    let renamed = Changed::of(cluster, cycle.facts.version);
+    let confirms = |row: &ReplicationConnection| {
+        matches!(row.sync_state.as_str(), "sync" | "quorum")
+            && cluster.member(renamed.member(&row.application_name)).is_some()
+    };
+    let has_standby = view.status.iter().flat_map(|status| &status.replication).any(confirms);
+    if has_standby || !view.global.keeps_sync_names() || !sync::is_active(cycle) {
+        return;
+    }
+    for (name, url) in cluster.failsafe.iter().flatten() {
+        let is_removed = cluster.enrolled().is_some_and(|membership| !membership.members.contains_key(name));
+        if cluster.sync.matches(name, false) && !is_removed {
+            map.entry(name.clone()).or_insert_with(|| url.clone());
         }
     }
 }
@@ -184,7 +206,7 @@ fn after_renewal(cycle: &mut Cycle<'_>, renewal: Option<Result<Outcome, Failure>
 
 /// Logs the remedy if a manual failover to this member is refused because it is not in the map.
 pub fn advise_forced(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) {
-    if let Some(primary) = unaware_primary(&cycle.cluster, cycle.me(), responses) {
+    if let Some(primary) = unaware_primary(&cycle.cluster, &cycle.view.global, cycle.me(), responses) {
         cycle.warn(unaware_primary_advice(primary, cycle.me()));
     }
 }

@@ -30,7 +30,12 @@ enum Verdict {
 
 fn applies(cycle: &Cycle<'_>) -> bool {
     let is_needed = sync::mode(cycle) != SynchronousMode::Off || last_copy::unverified_timeline(cycle).is_some();
-    is_needed && !cycle.facts.paused && !cycle.facts.has_lock
+    is_needed && !is_suspended(cycle) && !cycle.facts.has_lock
+}
+
+/// Without `strict_failover`, a standby in maintenance mode follows any leader at once, as in Patroni.
+fn is_suspended(cycle: &Cycle<'_>) -> bool {
+    cycle.facts.paused && !cycle.view.global.has_strict_failover()
 }
 
 /// The holder of the lock streams only to catch up, from a source that its election has checked.
@@ -41,7 +46,7 @@ fn protection(cycle: &mut Cycle<'_>) -> Result<Protection, EarlyExit> {
 /// Whether the local timeline is a twin, or suspect. PostgreSQL would stream in any mode, overwrite its own WAL with the
 /// leader's, and confirm it.
 fn is_foreign(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
-    Ok(!cycle.facts.paused && !cycle.facts.has_lock && ancestry::origin(cycle)?.is_foreign())
+    Ok(!is_suspended(cycle) && !cycle.facts.has_lock && ancestry::origin(cycle)?.is_foreign())
 }
 
 /// A twin can have connected before the leader published its timeline. In maintenance mode a stream can be the
@@ -198,7 +203,7 @@ fn verdict(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<Verdict, EarlyExit>
     if !has_diverged && writes_to(&member, timeline) {
         return Ok(Verdict::Attach);
     }
-    if !cycle.facts.paused {
+    if !is_suspended(cycle) {
         detach(cycle)?;
     }
     if has_diverged { Ok(Verdict::Diverged) } else { ask_holder(cycle, whom) }

@@ -1,15 +1,17 @@
 //! A standby whose next WAL segment has been removed from its upstream server.
 
 use super::archive;
-use crate::cluster::{DataDir, Member, PgState, ReplicationFault, Role, Upstream};
+use crate::cluster::{Branch, CopyObstacle, DataDir, Member, PeerStatus, PgState, ReplicationFault, Role, Upstream};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{Stall, StartEvent};
 use crate::ha::rewind::RewindState;
+use crate::ha::rules::elect::poll;
 use crate::ha::rules::repair::ancestry::{self, LeaderWal};
+use crate::ha::rules::repair::discard::{self, NewCopy, Reason};
 use crate::ha::rules::repair::{diverged, last_copy};
-use crate::ha::{Decision, Job, Level, upstream};
-use crate::types::Lsn;
+use crate::ha::{Decision, Level, upstream};
+use crate::types::{Lsn, Mono};
 use std::time::Duration;
 
 /// The upstream server is asked after this many cycles without progress, and at this interval afterwards.
@@ -52,16 +54,30 @@ pub fn check(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     let Some(removed) = probe(cycle, &whom, position)? else { return Ok(None) };
-    if removed && cycle.memory.repair.replication_fault.is_none() {
-        let text = format!(
-            "The WAL at {position} that this standby needs has been removed from {}. Run patronictl reinit, \
-             provide a restore_command, or set postgresql.remove_data_directory_on_missing_wal",
-            whom.name
-        );
+    let is_new = cycle.memory.repair.replication_fault.is_none();
+    set_fault(cycle, removed);
+    if !removed {
+        return Ok(None);
+    }
+    let job = copy_job(cycle, &whom, position)?;
+    let obstacle = job.as_ref().err().copied();
+    if std::mem::replace(&mut cycle.memory.repair.copy_obstacle, obstacle) != obstacle || is_new {
+        let advice = obstacle.map_or("It is copied again.", CopyObstacle::advice);
+        let text =
+            format!("The WAL at {position} that this standby needs has been removed from {}. {advice}", whom.name);
         cycle.log(Level::Error, text);
     }
-    set_fault(cycle, removed);
-    if removed { copy_anew(cycle, &whom, position) } else { Ok(None) }
+    let Ok(job) = job else { return Ok(None) };
+    if diverged::too_early(cycle).is_some() {
+        return Ok(None);
+    }
+    let refused = discard::start(cycle, "reinitializing due to missing WAL", job)?.err();
+    if refused.is_none() {
+        cycle.memory.repair.copied_for_wal_at = Some(cycle.view.now);
+        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+    }
+    Ok(Some(refused.unwrap_or(Decision::ReinitializingMissingWal)))
 }
 
 /// The upstream member and the local position, if that member is running and ahead while this standby is not streaming.
@@ -107,78 +123,123 @@ fn probe(cycle: &mut Cycle<'_>, server: &Upstream, from: Lsn) -> Result<Option<b
 }
 
 fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {
+    if !removed {
+        cycle.memory.repair.copy_obstacle = None;
+    }
     if cycle.memory.repair.replication_fault != Some(ReplicationFault::Diverged) {
         cycle.memory.repair.replication_fault = removed.then_some(ReplicationFault::MissingWal);
     }
 }
 
-/// The data directory is discarded only if the leader has shown in this cycle that it has all of its contents.
-fn copy_anew(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> StageResult {
+/// The job that replaces the data directory, if the leader has shown in this cycle that it has all of its contents.
+fn copy_job(cycle: &mut Cycle<'_>, asked: &Upstream, position: Lsn) -> Result<Result<Reason, CopyObstacle>, EarlyExit> {
     let cluster = cycle.cluster.clone();
-    let allowed =
-        cycle.view.global.remove_data_directory_on_missing_wal && !cycle.facts.paused && !cycle.in_standby_cluster();
-    let too_early = cycle.memory.repair.copied_for_wal_at.is_some_and(|at| cycle.view.now.since(at) < COPY_INTERVAL);
-    // A member in the `sync` key may be the only one that can take over, so it waits until the leader has removed it. A
-    // strict mode that keeps its last standbys never does, and commits would wait for good.
-    let is_kept = cycle.view.global.keeps_sync_names() && !cluster.sync.leader_matches(cycle.me());
-    let awaits_release = cluster.sync.matches(cycle.me(), true) && !is_kept;
-    if !allowed || too_early || diverged::too_early(cycle).is_some() || awaits_release {
-        return Ok(None);
+    if let Some(obstacle) = obstacle_in_settings(cycle) {
+        return Ok(Err(obstacle));
     }
-    let Some((leader, to_leader)) = upstream::to_leader(cycle.view, &cluster) else { return Ok(None) };
-    let is_primary = (leader.data.role, leader.data.state) == (Some(Role::Primary), Some(PgState::Running));
-    let keeps_old_data = can_keep_old_data(cycle);
-    if !is_primary || !keeps_old_data && !may_delete_first(cycle) {
-        return Ok(None);
+    let leader = upstream::to_leader(cycle.view, &cluster)
+        .filter(|(leader, _)| leader.data.role == Some(Role::Primary) && leader.is_running());
+    let Some(((_, to_leader), (_, source))) = leader.zip(upstream::to_clone(cycle.view, &cluster, false)) else {
+        return Ok(Err(CopyObstacle::NoPrimary));
+    };
+    let must_delete_first = reason_to_delete_first(cycle);
+    if let Some(reason) = must_delete_first {
+        if !is_first_in_line(cycle) {
+            return Ok(Err(CopyObstacle::OtherGoesFirst));
+        }
+        if !has_other_copy(cycle, position)? {
+            return Ok(Err(reason));
+        }
     }
     if asked.name != to_leader.name && probe(cycle, &to_leader, position)?.is_none() {
-        return Ok(None);
+        return Ok(Err(CopyObstacle::Unverified));
     }
-    let Some(relation) = ancestry::compare(cycle, LeaderWal::Continues)? else { return Ok(None) };
-    if !last_copy::may_discard(cycle, &to_leader.name, relation, LeaderWal::Continues)? {
-        return Ok(None);
-    }
-    let Some((_, source)) = upstream::to_clone(cycle.view, &cluster, false) else { return Ok(None) };
-    let (source, upstream) = (Box::new(source), Some(Box::new(asked.clone())));
-    let job = match keeps_old_data {
-        true => Job::CopyBeside { source, upstream },
-        false => Job::Reinitialize { source: Some(source), upstream, basebackup_only: cluster.enrolled().is_some() },
+    let Some(relation) = ancestry::compare(cycle, LeaderWal::Continues)? else {
+        return Ok(Err(CopyObstacle::Unverified));
     };
-    let refused = cycle.start("reinitializing due to missing WAL", job)?.err();
-    if refused.is_none() {
-        cycle.memory.repair.copied_for_wal_at = Some(cycle.view.now);
-        cycle.memory.rewind = RewindState::Initial;
-        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+    let Some(accepted) = last_copy::may_discard(cycle, &to_leader.name, relation, LeaderWal::Continues)? else {
+        return Ok(Err(CopyObstacle::Unverified));
+    };
+    // The other standbys must see this one's fault before it deletes anything.
+    if must_delete_first.is_some() && !cluster.member(cycle.me()).is_some_and(lacks_wal) {
+        return Ok(Err(CopyObstacle::OtherGoesFirst));
     }
-    Ok(Some(refused.unwrap_or(Decision::ReinitializingMissingWal)))
+    let (source, upstream) = (Box::new(source), Some(Box::new(asked.clone())));
+    Ok(Ok(match must_delete_first {
+        None => Reason::MissingWalBeside(accepted, source, upstream),
+        Some(_) => Reason::MissingWal(
+            accepted,
+            NewCopy { source: Some(source), upstream, basebackup_only: cluster.enrolled().is_some() },
+        ),
+    }))
 }
 
-/// A script fills the data directory itself. It can also restore a backup that leads to the same missing WAL, so a
-/// cluster from `patroni init` uses pg_basebackup, which is always possible there.
-fn can_keep_old_data(cycle: &Cycle<'_>) -> bool {
-    let uses_basebackup = cycle.cluster.enrolled().is_some() || !cycle.view.me.has_replica_scripts;
-    let lacks_room = cycle.memory.repair.lacked_room_at.is_some_and(|at| cycle.view.now.since(at) < COPY_INTERVAL);
-    uses_basebackup && !lacks_room
+fn obstacle_in_settings(cycle: &Cycle<'_>) -> Option<CopyObstacle> {
+    let (global, sync) = (&cycle.view.global, &cycle.cluster.sync);
+    // A member in the `sync` key may be the only one that can take over, so it waits until the leader has removed it. A
+    // strict mode that keeps its last standbys never does, and commits would wait for good.
+    let is_kept = global.keeps_sync_names() && !sync.leader_matches(cycle.me());
+    let obstacles = [
+        (cycle.in_standby_cluster(), CopyObstacle::StandbyCluster),
+        (!global.remove_data_directory_on_missing_wal, CopyObstacle::SettingOff),
+        (cycle.facts.paused, CopyObstacle::Paused),
+        (is_recent(cycle, cycle.memory.repair.copied_for_wal_at), CopyObstacle::CopiedRecently),
+        (sync.matches(cycle.me(), true) && !is_kept, CopyObstacle::Synchronous),
+    ];
+    obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle))
+}
+
+fn is_recent(cycle: &Cycle<'_>, moment: Option<Mono>) -> bool {
+    moment.is_some_and(|at| cycle.view.now.since(at) < COPY_INTERVAL)
+}
+
+/// Only pg_basebackup can write beside the old data, because a script fills the data directory itself. A script can also
+/// restore a backup that leads to the same missing WAL, so a cluster from `patroni init` always uses pg_basebackup.
+fn reason_to_delete_first(cycle: &Cycle<'_>) -> Option<CopyObstacle> {
+    if cycle.view.me.lacks_basebackup && cycle.cluster.enrolled().is_none() {
+        return Some(CopyObstacle::NoBasebackup);
+    }
+    is_recent(cycle, cycle.memory.repair.lacked_room_at).then_some(CopyObstacle::NoRoom)
+}
+
+fn lacks_wal(member: &Member) -> bool {
+    member.data.replication_fault == Some(ReplicationFault::MissingWal)
+}
+
+fn other_standbys<'c>(cycle: &'c Cycle<'_>) -> impl Iterator<Item = &'c Member> {
+    cycle.cluster.members.iter().filter(|it| it.name != cycle.me() && Some(&it.name) != cycle.cluster.leader_name())
+}
+
+/// Standbys delete their data one at a time, the one with the least WAL first: only the furthest has all acknowledged
+/// commits. They compare what they have published in earlier cycles, so of two that decide at the same time, at least one
+/// sees the other.
+fn is_first_in_line(cycle: &Cycle<'_>) -> bool {
+    let own = (cycle.cluster.member(cycle.me()).and_then(|own| own.data.xlog_location), cycle.me());
+    let goes_first = |member: &Member| match member.data.state {
+        Some(PgState::CreatingReplica) => true,
+        Some(PgState::Running | PgState::Starting) => {
+            lacks_wal(member) && (member.data.xlog_location, member.name.as_str()) < own
+        }
+        _ => lacks_wal(member),
+    };
+    !other_standbys(cycle).any(goes_first)
 }
 
 /// Whether the database would survive the loss of the primary without this data directory.
-///
-/// Standbys take turns by name. Each has published its fault in an earlier cycle, so of two that decide at the same
-/// time, at least one sees the other.
-fn may_delete_first(cycle: &Cycle<'_>) -> bool {
-    let cluster = &cycle.cluster;
-    let lacks_wal = |member: &Member| member.data.replication_fault == Some(ReplicationFault::MissingWal);
-    let others =
-        || cluster.members.iter().filter(|it| it.name != cycle.me() && Some(&it.name) != cluster.leader_name());
+fn has_other_copy(cycle: &mut Cycle<'_>, position: Lsn) -> Result<bool, EarlyExit> {
     let streams = |member: &Member| {
         let is_streaming = member.data.replication_state.as_deref() == Some("streaming");
         member.is_running() && is_streaming && member.data.replication_fault.is_none()
     };
-    let goes_first = |member: &Member| match member.data.state {
-        Some(PgState::CreatingReplica) => true,
-        Some(PgState::Running | PgState::Starting) => lacks_wal(member) && member.name.as_str() < cycle.me(),
-        _ => lacks_wal(member),
+    if cycle.cluster.has_backup || cycle.view.me.replica_method_without_leader || other_standbys(cycle).any(streams) {
+        return Ok(true);
+    }
+    // A standby that lacks WAL too is a copy if it has all of this one's. Its key may be out of date, so it is asked.
+    let stalled = Vec::from_iter(other_standbys(cycle).filter(|it| it.is_running() && lacks_wal(it)).cloned());
+    let responses = poll::ask(cycle, &stalled)?;
+    let has_all_wal = |peer: &PeerStatus| {
+        let end = cycle.cluster.lineage().locate_member(peer);
+        peer.reachable && end.is_some_and(|end| end.branch == Branch::Published && end.lsn >= position)
     };
-    let has_other_copy = cluster.has_backup || cycle.view.me.replica_method_without_leader || others().any(streams);
-    has_other_copy && cluster.member(cycle.me()).is_some_and(lacks_wal) && !others().any(goes_first)
+    Ok(responses.iter().any(has_all_wal))
 }

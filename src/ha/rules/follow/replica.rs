@@ -8,7 +8,7 @@ use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rules::every_cycle::pause;
 use crate::ha::rules::fail::cut_off;
 use crate::ha::rules::promote::timelines;
-use crate::ha::rules::repair::{abandoned, diverged};
+use crate::ha::rules::repair::{abandoned, delayed, diverged};
 use crate::ha::rules::replicate::{slots, sync_blocked, sync_quorum};
 use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, Command, Decision, Job, upstream};
@@ -63,6 +63,9 @@ pub fn follow(cycle: &mut Cycle<'_>, demoted: Decision, followed: Decision) -> S
     {
         return Ok(rule);
     }
+    if redirect(cycle)? {
+        return Ok(followed);
+    }
     resume_replay(cycle);
     sync_quorum::set_list_of_standby(cycle);
     sync_blocked::end_recovery_conflicts(cycle)?;
@@ -107,6 +110,16 @@ pub fn stream_from(cycle: &mut Cycle<'_>, source: Upstream) -> Result<(), EarlyE
     Ok(())
 }
 
+/// Returns whether a delayed standby is restarted to take the cluster's timeline.
+fn redirect(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
+    if diverged::too_early(cycle).is_some() {
+        return Ok(false);
+    }
+    let Some(redirection) = delayed::redirection(cycle)? else { return Ok(false) };
+    let whom = attachment::upstream_at_start(cycle)?;
+    delayed::restart(cycle, redirection, whom).map(|()| true)
+}
+
 /// In maintenance mode a server is rewound only after a switchover during the same pause.
 fn may_repair(cycle: &Cycle<'_>) -> bool {
     !cycle.facts.paused || cycle.memory.pause.has_switched_over
@@ -119,10 +132,10 @@ fn heed_remote_promotion(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         return Ok(());
     }
     let Some(timeline) = cycle.facts.leader_timeline else { return Ok(()) };
+    // A promotion can skip numbers, whose history files are empty.
+    let has_later_file = cycle.view.server.facts.newest_timeline > Some(timeline);
     let next = Timeline(timeline.0.saturating_add(1));
-    if let Ok(history) = cycle.ask(call::read_history(next))?
-        && !history.lines.is_empty()
-    {
+    if has_later_file || cycle.ask(call::read_history(next))?.is_ok_and(|history| !history.lines.is_empty()) {
         cycle.memory.rewind.arm(cycle.facts.wants_repair);
     }
     Ok(())

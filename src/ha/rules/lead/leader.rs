@@ -6,10 +6,10 @@ use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
 use crate::ha::memory::DemoteMode;
 use crate::ha::rewind::RewindState;
 use crate::ha::rules::elect::{candidates, failover};
-use crate::ha::rules::every_cycle::pause;
+use crate::ha::rules::every_cycle::{pause, unfenced};
 use crate::ha::rules::fail::{failsafe, full_disk, unresponsive, wal_stall};
 use crate::ha::rules::follow::replica;
-use crate::ha::rules::promote::{history, promotion};
+use crate::ha::rules::promote::{history, promotion, takeover};
 use crate::ha::rules::replicate::sync_primary;
 use crate::ha::rules::step_down::demote::{self, Resigned};
 use crate::ha::{Cause, Command, Decision, Level, Why, Writes};
@@ -21,11 +21,9 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     cycle.info(format!("Lock owner: {0}; I am {0}", cycle.me()));
-    let chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
-    let chosen = chosen || cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some());
     let standby_cluster = cycle.in_standby_cluster();
     let waiting = pause::leaves_server_alone(cycle) && !cycle.facts.is_primary && !standby_cluster;
-    if waiting && !chosen {
+    if waiting && !is_chosen(cycle) {
         release::now(cycle, None)?;
         return Ok(Some(Decision::ReleasedNotPrimary));
     }
@@ -47,6 +45,15 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return lead_standby_cluster(cycle).map(Some);
     }
     enforce(cycle, lease, Decision::Leader).map(Some)
+}
+
+/// Whether the operator has asked for this member's promotion. A manual failover to another member ends that.
+fn is_chosen(cycle: &Cycle<'_>) -> bool {
+    match candidates::request(cycle) {
+        Some(request) if request.candidate == Some(cycle.me()) => true,
+        Some(request) if request.leader.is_none() => false,
+        _ => cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some()),
+    }
 }
 
 /// The holder of a standby cluster's lock follows the remote server.
@@ -96,17 +103,16 @@ pub fn upkeep(cycle: &mut Cycle<'_>) {
 
 /// Ensures that the lock holder is a primary and that its watchdog is active.
 pub fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -> Step {
-    if !cycle.facts.paused {
-        if cycle.memory.promotion.pre_promote_failed {
-            cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
-            cycle.memory.promotion.pre_promote_failed = false;
-            cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
-            demote::resign(cycle, None, Cause::LockLost)?;
-            return Ok(Decision::PromotionCancelled);
-        }
-        if !cycle.activate_watchdog()? {
-            return without_watchdog(cycle);
-        }
+    if cycle.memory.promotion.pre_promote_failed && (!cycle.facts.paused || takeover::can_be_taken_back(cycle)) {
+        cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
+        cycle.memory.promotion.pre_promote_failed = false;
+        cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
+        takeover::withdraw_candidacy(cycle);
+        demote::resign(cycle, None, Cause::LockLost)?;
+        return Ok(Decision::PromotionCancelled);
+    }
+    if !cycle.facts.paused && !cycle.activate_watchdog()? {
+        return without_watchdog(cycle);
     }
     if cycle.facts.is_primary {
         if let Some(rule) = unresponsive::hung_postmaster(cycle)? {
@@ -128,6 +134,7 @@ pub fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -> Step 
         cycle.memory.last_timeline = None;
         sync_primary::maintain(cycle)?;
         history::maintain(cycle, status)?;
+        unfenced::publish_servers(cycle);
         checkpoint(cycle);
         help_starting_members(cycle);
         return Ok(message);

@@ -35,7 +35,10 @@ enum Reason {
 }
 
 fn reason(cycle: &Cycle<'_>, rule: &Decision) -> Reason {
-    if is_at_work(cycle) || matches!(rule, Decision::Operation(_)) {
+    // The candidate of a manual failover catches up for as long as it makes progress.
+    let is_manual = cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.is_manual_failover());
+    let catches_up = is_manual && matches!(rule, Decision::CatchingUp(_));
+    if is_at_work(cycle) || catches_up || matches!(rule, Decision::Operation(_)) {
         return Reason::Work;
     }
     if is_left_to_operator(cycle) {

@@ -9,6 +9,7 @@ use crate::cluster::{DataDir, Operation, SavedUpgrade, StopMode};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::rules::lead::release;
+use crate::ha::rules::repair::discard::{self, Reason};
 use crate::ha::rules::repair::diverged;
 use crate::ha::{Cause, Decision, Job, JobKind};
 
@@ -169,7 +170,7 @@ fn set_aside(cycle: &mut Cycle<'_>) -> Step {
         cycle.disable_watchdog();
         release::now(cycle, None)?;
     } else if has_source && !has_tried && diverged::too_early(cycle).is_none() {
-        cycle.start(ACTION, Job::MoveDataAside)?.ok();
+        discard::start(cycle, ACTION, Reason::MissedOperation)?.ok();
     }
     Ok(Decision::JobInProgress(ACTION.to_owned()))
 }
@@ -184,7 +185,7 @@ fn finish_missed(cycle: &mut Cycle<'_>, operation: &Operation, missed: &EarlierU
     }
     let work = if is_parked { UpgradeWork::Unpark } else { UpgradeWork::CleanUp };
     let task = UpgradeTask { id: missed.id.clone(), from: missed.from, to: missed.to, work };
-    if let Ok(TaskState::Failed(error)) = cycle.ask(call::run_task(task))? {
+    if let Ok(TaskState::Failed(error)) = discard::run_upgrade_task(cycle, task)? {
         cycle.warn(format!("Could not finish an earlier upgrade: {error}"));
     }
     if is_parked { hold(cycle, "finishing an earlier upgrade").map(Some) } else { Ok(None) }

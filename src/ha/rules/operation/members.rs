@@ -4,7 +4,6 @@
 use super::{RETRY, hand_over, time_in, write};
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::TaskState;
-use crate::cluster::{DataDir, Role};
 use crate::ha::MAX_ROUNDS;
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit};
@@ -33,26 +32,18 @@ pub(in crate::ha::rules) fn advance(cycle: &mut Cycle<'_>) -> Result<(), EarlyEx
     let me = Me {
         host: host.clone(),
         leads: cycle.facts.has_lock && cycle.facts.is_leader,
-        may_confirm: view.me.may_confirm() && !is_emptied_by_hand(cycle),
-        has_present_data: has_present_data(cycle),
+        may_confirm: view.me.may_confirm(),
+        has_data: has_data(cycle),
         waited,
         now: view.wall,
     };
     membership::next_task(&cluster, &me).map_or(Ok(()), |task| perform(cycle, task))
 }
 
-/// As in a restore by hand, after which the standbys need a new copy. One empty member only has a new disk.
-fn is_emptied_by_hand(cycle: &Cycle<'_>) -> bool {
-    let server = &cycle.view.server;
-    let is_empty = cycle.facts.paused && server.job.is_none() && server.facts.data_dir == DataDir::Empty;
-    is_empty
-        && cycle.cluster.members.iter().any(|it| it.name != cycle.me() && it.data.role == Some(Role::Uninitialized))
-}
-
-fn has_present_data(cycle: &Cycle<'_>) -> bool {
+fn has_data(cycle: &Cycle<'_>) -> bool {
     let Some(status) = &cycle.view.status else { return false };
     let is_in_service = if status.in_recovery { status.is_streaming() } else { cycle.facts.has_lock };
-    is_in_service && cycle.facts.system_id == cycle.cluster.system_id() && !super::restore::precedes_restore(cycle)
+    is_in_service && cycle.facts.system_id == cycle.cluster.system_id()
 }
 
 fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), EarlyExit> {

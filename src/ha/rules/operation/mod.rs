@@ -37,6 +37,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     cycle.memory.operation.claim = None;
+    replacement::end_commits_alone(cycle)?;
     for reconcile in [generation::reconcile, switch::reconcile, restore::rule] {
         if let Some(rule) = reconcile(cycle)? {
             return Ok(Some(rule));

@@ -1,7 +1,8 @@
 //! What an upgrade and a restore share: both replace the cluster's data by data with other WAL.
 
-use super::{set_slot, write_config};
-use crate::cluster::{Confirmed, Status, Upstream};
+use super::{set_slot, write, write_config};
+use crate::cluster::{Confirmed, Operation, Status, Upstream};
+use crate::config::settings::SynchronousMode;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::permanent_slots;
@@ -70,4 +71,17 @@ pub(super) fn take_lock(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
         None
     };
     Ok(lease.is_some())
+}
+
+/// Strict mode applies again as soon as commits wait for a standby.
+pub(super) fn end_commits_alone(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
+    let (Some(operation), Some(status)) = (cycle.cluster.operation.clone(), &cycle.view.status) else { return Ok(()) };
+    if !operation.commits_alone() || !cycle.facts.has_lock || status.in_recovery {
+        return Ok(());
+    }
+    let has_standby = status.replication.iter().any(|row| row.state == "streaming" && row.sync_state != "async");
+    if has_standby || cycle.view.global.synchronous_mode == SynchronousMode::Off {
+        write(cycle, Operation { commit_alone: false, ..Operation::clone(&operation) })?;
+    }
+    Ok(())
 }

@@ -11,6 +11,7 @@ use crate::ha::rules::follow::archive;
 use crate::ha::rules::repair::diverged;
 use crate::ha::rules::replicate::sync_blocked::CONFLICT_TIMEOUT;
 use crate::ha::rules::replicate::{slots, sync_primary};
+use crate::ha::rules::start::primary;
 use crate::ha::rules::step_down::demote;
 use crate::ha::takeover::{Origin, Stage};
 use crate::ha::{Cause, Command, Decision, Job, Why, Writes};
@@ -32,6 +33,11 @@ pub fn next_step(cycle: &mut Cycle<'_>) -> Step {
         // A server that does not respond cannot be promoted.
         _ => return unresponsive::rule(cycle),
     };
+    if full_disk::supplies_python_members(cycle) {
+        cycle.warn("The disk is full: keeping the lock until the Python members have received my WAL");
+        cycle.wake_within(Duration::from_secs(1));
+        return Ok(Decision::JobInProgress("promote".to_owned()));
+    }
     if full_disk::gives_way(cycle)? {
         demote::resign(cycle, None, Cause::DiskFull)?;
         return Ok(Decision::NotPromotedDiskFull);
@@ -73,6 +79,9 @@ pub fn next_step(cycle: &mut Cycle<'_>) -> Step {
 
 /// `archived` is the newest timeline in the archive. `None`: the promotion has begun.
 fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> StageResult {
+    if !primary::may_add_primary(cycle)? {
+        return Ok(Some(Decision::JobInProgress("promote".to_owned())));
+    }
     // This comes last, because a number that is reserved and not used leaves a gap in the archive.
     let Some(timeline) = timelines::reserve(cycle, status, archived)? else {
         return Ok(Some(Decision::JobInProgress("promote".to_owned())));
@@ -91,6 +100,7 @@ fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> St
     if cycle.is_promoting() {
         cycle.warn("Repeating the promotion: PostgreSQL has not received the request, or has lost it in a crash");
     }
+    announce_to_python_members(cycle);
     slots::warn_of_unproven(cycle);
     timelines::warn_of_gap(cycle, status, timeline);
     let memory = &mut cycle.memory;
@@ -102,6 +112,18 @@ fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> St
     (memory.last_timeline, memory.rewind) = (None, RewindState::Initial);
     (memory.start.recovering, memory.promotion.was_down, memory.promotion.pre_promote_failed) = (false, false, false);
     Ok(None)
+}
+
+/// After an election, a standby with Python Patroni 5 sleeps for 2 s unless the winner wakes it.
+fn announce_to_python_members(cycle: &mut Cycle<'_>) {
+    let cluster = std::sync::Arc::clone(&cycle.cluster);
+    for member in cluster.members.iter().filter(|it| it.runs_python() && it.version() >= Some(vec![5])) {
+        let source = member.data.tags.replicatefrom().filter(|name| member.name != *name && *name != cycle.me());
+        let follows_me = !member.data.tags.nostream() && source.is_none_or(|name| cluster.member(name).is_none());
+        if let Some(url) = member.data.api_url.clone().filter(|_| follows_me && member.name != cycle.me()) {
+            cycle.defer(Command::AnnounceLeader(url));
+        }
+    }
 }
 
 /// Forgets the progress of a promotion that has ended.

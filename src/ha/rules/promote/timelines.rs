@@ -23,8 +23,14 @@ pub fn stored(cycle: &Cycle<'_>) -> TimelineState {
     let state = &cycle.cluster.timeline_state;
     match state.system_id == system_id {
         true => state.clone(),
-        false => TimelineState { revision: state.revision, system_id, ..TimelineState::default() },
+        false => TimelineState { system_id, ..without_timelines(state) },
     }
+}
+
+/// The parts of the key that describe servers, whatever their data is.
+fn without_timelines(state: &TimelineState) -> TimelineState {
+    let (unfenced, servers) = (state.unfenced.clone(), state.servers.clone());
+    TimelineState { revision: state.revision, unfenced, servers, ..TimelineState::default() }
 }
 
 /// The number for this member's promotion: above all that the DCS, the members and the archive have shown.
@@ -33,6 +39,8 @@ pub fn next_number(cycle: &Cycle<'_>, status: &NodeStatus, archived: Timeline) -
     let own = status.wal_end().timeline().max(cycle.view.server.facts.newest_timeline).unwrap_or(Timeline(1));
     let is_own_reservation = state.reserved_by.as_deref() == Some(cycle.me());
     let reserved = Timeline(state.reserved.0.saturating_sub(u32::from(is_own_reservation)));
+    // `restore_command` reads only the first backup repository.
+    let archived = archived.max(crate::ha::backup::highest_foreign_timeline(&cycle.cluster));
     let seen =
         [cycle.memory.race.newest_seen.unwrap_or_default(), cycle.cluster.lineage().highest(), reserved, archived];
     let used = seen.into_iter().filter(|timeline| is_plausible(*timeline, own)).fold(own, Timeline::max);
@@ -50,15 +58,18 @@ pub fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -
     let me = cycle.me();
     let number = next_number(cycle, status, archived);
     let is_reserved = state.reserved == number && state.reserved_by.as_deref() == Some(me);
-    if is_reserved && state.reserved_at <= status.replay_lsn {
+    let left_ahead = cycle.memory.takeover.as_ref().map(|takeover| takeover.left_ahead.to_vec()).unwrap_or_default();
+    let are_recorded = left_ahead.iter().all(|name| state.ahead_of_candidate.get(name) == Some(&number));
+    if is_reserved && are_recorded && state.reserved_at <= status.replay_lsn {
         return Ok(Some(number));
     }
+    state.ahead_of_candidate.extend(left_ahead.into_iter().map(|name| (name, number)));
     let skipped = Timeline(number.0.saturating_sub(1));
     if lineage.is_unreserved(skipped) && Some(skipped) != status.wal_end().timeline() {
         state.unreserved = Some(skipped);
     }
     (state.reserved, state.reserved_by, state.reserved_at) = (number, Some(me.to_owned()), status.replay_lsn);
-    if cycle.facts.paused || cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.is_manual_failover()) {
+    if cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.is_manual_failover()) {
         state.unverified_until = None;
     } else if cycle.cluster.is_without_past() {
         state.unverified_until = Some((number, Lsn(0)));
@@ -83,10 +94,11 @@ pub fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -
         Err(failure) => failure,
     };
     cycle.warn(format!("Could not reserve timeline {} in the DCS: {failure}", state.reserved));
-    // A DCS that renews the lock but keeps refusing this key must not leave the cluster without a primary.
+    // A DCS that renews the lock but keeps refusing this key must not leave the cluster without a primary, unless a
+    // standby would then lose its data.
     let since = *cycle.memory.promotion.reserving_since.get_or_insert(cycle.view.now);
     cycle.wake_within(RETRY);
-    Ok((cycle.view.now.since(since) >= cycle.view.global.regular_ttl()).then_some(state.reserved))
+    Ok((are_recorded && cycle.view.now.since(since) >= cycle.view.global.regular_ttl()).then_some(state.reserved))
 }
 
 /// `pg_receivewal` fetches only the history file of the current timeline, so nothing can close the gap in its archive.
@@ -148,15 +160,18 @@ pub fn publish(cycle: &mut Cycle<'_>, status: &NodeStatus, history: &History) {
     let mut promoted_by_hand = state.promoted_by_hand.clone();
     promoted_by_hand.remove(cycle.me());
     let abandoned = Some(highest).filter(|it| *it > timeline && cycle.cluster.lineage().is_unreserved(*it));
+    let mut ahead_of_candidate = state.ahead_of_candidate.clone();
+    let has_followed = |name: &str, first| cycle.cluster.member(name).is_some_and(|it| it.data.timeline >= Some(first));
+    ahead_of_candidate.retain(|name, first| name != cycle.me() && !has_followed(name, *first));
     let wanted = TimelineState {
-        revision: state.revision,
         system_id: state.system_id.clone(),
         reserved: highest,
         current: Some(current),
         unverified_until,
         unreserved: abandoned.or(state.unreserved),
         promoted_by_hand,
-        ..TimelineState::default()
+        ahead_of_candidate,
+        ..without_timelines(&state)
     };
     if wanted != state {
         cycle.defer(Command::WriteTimeline(Box::new(wanted)));
@@ -209,6 +224,25 @@ fn unverified_in_empty_dcs(cycle: &Cycle<'_>, status: &NodeStatus) -> Option<(Ti
         return before.last_led.as_ref()?.timeline_key()?.unverified_until;
     }
     Some((status.timeline, status.write_lsn))
+}
+
+/// A server that a bootstrap has restored from a backup knows as little of the last leader as one that was elected in an
+/// empty DCS. This precedes its lock, so that no member compares its history with it before.
+pub fn record_bootstrap(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
+    let running = cycle.view.status.as_ref().map(|status| (status.timeline, status.write_lsn));
+    let on_disk = cycle.view.server.facts.control.as_ref().map(|control| (control.timeline, control.checkpoint_lsn));
+    // initdb gives a new system identifier, and a recovery ends on a new timeline.
+    let unverified_until = running.max(on_disk).filter(|(timeline, _)| timeline.0 > 1);
+    let state = stored(cycle);
+    if unverified_until.is_none() || state.unverified_until.is_some() || !cycle.facts.unlocked {
+        return Ok(());
+    }
+    match cycle.ask(call::write_timeline(TimelineState { unverified_until, ..state }))? {
+        Err(failure) if failure.is_unconfirmed() => return Err(EarlyExit::DcsUnreachable),
+        Err(failure) => cycle.warn(format!("Could not record the restored timeline in the DCS: {failure}")),
+        Ok(_) => {}
+    }
+    Ok(())
 }
 
 /// A primary that cannot read its history file publishes at least its switch point. Otherwise the position in `status`

@@ -2,7 +2,8 @@
 //! `ancestry.rs` has compared the histories and `last_copy.rs` has allowed it.
 
 use super::ancestry::{self, Doubt, LeaderWal, Relation, is_off_lineage};
-use super::last_copy;
+use super::discard::{self, NewCopy, Reason};
+use super::{delayed, last_copy};
 use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
@@ -21,7 +22,7 @@ pub fn repair(cycle: &mut Cycle<'_>) -> StageResult {
         check(cycle, leader.as_ref(), &to_leader)?;
     }
     let twin = cycle.memory.rewind == RewindState::Twin;
-    if cycle.memory.rewind != RewindState::Need && !twin {
+    if cycle.memory.rewind != RewindState::Need && !twin || delayed::awaits_operator(cycle) {
         return Ok(None);
     }
     if cycle.facts.can_rewind && !twin {
@@ -142,7 +143,7 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
     let Some(relation) = ancestry::compare(cycle, leader_wal)? else { return Ok(()) };
     cycle.memory.rewind = match relation {
         Relation::Contained | Relation::Unknown(Doubt::SeemsContained) => RewindState::NotNeed,
-        _ if !last_copy::may_discard(cycle, &to_leader.name, relation, leader_wal)? => RewindState::Kept,
+        _ if last_copy::may_discard(cycle, &to_leader.name, relation, leader_wal)?.is_none() => RewindState::Kept,
         Relation::Twin { difference } => {
             let own = local.timeline;
             cycle.log(Level::Error, format!("Timeline {own} {difference} This member must be reinitialized"));
@@ -194,8 +195,8 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
         cycle.wake_at(moment);
         return Ok(Some(Decision::RewindPending(name)));
     }
-    let job = Job::Rewind { upstream: Box::new(to_leader) };
-    let refused = cycle.start(&format!("running pg_rewind from {name}"), job)?.err();
+    let reason = Reason::Rewind(Box::new(to_leader));
+    let refused = discard::start(cycle, &format!("running pg_rewind from {name}"), reason)?.err();
     Ok(Some(refused.unwrap_or(Decision::Rewinding(name))))
 }
 
@@ -229,9 +230,8 @@ fn copy_anew(cycle: &mut Cycle<'_>) -> StageResult {
     }
     let Some((_, source)) = upstream::to_clone(cycle.view, &cycle.cluster, false) else { return Ok(None) };
     let follow = upstream::to_follow(cycle.view, &cycle.cluster);
-    let job =
-        Job::Reinitialize { source: Some(Box::new(source)), upstream: follow.map(Box::new), basebackup_only: false };
-    let refused = cycle.start("reinitializing due to diverged timelines", job)?.err();
+    let copy = NewCopy { source: Some(Box::new(source)), upstream: follow.map(Box::new), basebackup_only: false };
+    let refused = discard::start(cycle, "reinitializing due to diverged timelines", Reason::Diverged(copy))?.err();
     if refused.is_none() {
         cycle.memory.rewind = RewindState::Initial;
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);

@@ -2,7 +2,8 @@
 //! nor replaced, and gets no WAL of the cluster, until the operator decides. Maintenance mode does not change that.
 //!
 //! A divergence is repaired automatically because an election has accepted the loss. That is not so if the election
-//! used a DCS that was empty or out of date, or if the member was promoted outside an election.
+//! used a DCS that was empty or out of date, if the member was promoted outside an election, or if the candidate of a
+//! manual failover could not catch up from it.
 
 use super::ancestry::{self, Doubt, LeaderWal, Relation};
 use crate::ha::Level;
@@ -19,6 +20,7 @@ enum Reason {
     LostKeys,
     PromotedByHand,
     UnknownOrigin,
+    AheadOfCandidate,
 }
 
 impl Reason {
@@ -27,26 +29,30 @@ impl Reason {
             Self::LostKeys => "The DCS was empty when that history was chosen, or out of date",
             Self::PromotedByHand => "It was promoted outside an election while the cluster may have had no primary",
             Self::UnknownOrigin => "It was a primary on a timeline that the DCS attributes to another member",
+            Self::AheadOfCandidate => "The candidate of a manual failover could not catch up from it",
         }
     }
 }
 
 type Check = Result<(), Reason>;
 
-/// Every automatic rewind or removal of a member's data passes here. The operator is notified if it must be kept.
+/// Proof that the data does not have the last copy of a commit.
+pub struct Accepted(());
+
+/// Decides each repair of a member that has diverged or lacks WAL. The operator is notified if its data must be kept.
 pub fn may_discard(
     cycle: &mut Cycle<'_>,
     leader: &str,
     relation: Relation,
     leader_wal: LeaderWal<'_>,
-) -> Result<bool, EarlyExit> {
+) -> Result<Option<Accepted>, EarlyExit> {
     let check = match (relation, leader_wal) {
         _ if cycle.in_standby_cluster() => Ok(()),
         (Relation::Contained, _) => Ok(()),
         (Relation::Unknown(Doubt::Suspect), _) | (_, LeaderWal::Continues) => Err(Reason::UnknownOrigin),
         (_, LeaderWal::Histories(local, history)) => is_loss_accepted(cycle, relation, local, history)?,
     };
-    let Err(reason) = check else { return Ok(true) };
+    let Err(reason) = check else { return Ok(Some(Accepted(()))) };
     let finding = match reason {
         Reason::UnknownOrigin => format!("This member may have WAL that {leader} lacks."),
         _ => format!("This member has WAL that {leader} lacks."),
@@ -59,7 +65,7 @@ pub fn may_discard(
          data, and `patronictl reinit` discards that"
     );
     cycle.log(Level::Error, text);
-    Ok(false)
+    Ok(None)
 }
 
 /// Whether an election or the operator has accepted the loss of the local WAL after the fork.
@@ -70,6 +76,7 @@ fn is_loss_accepted(
     leader: LeaderHistory<'_>,
 ) -> Result<Check, EarlyExit> {
     let check = |cycle: &Cycle<'_>, fork| {
+        keep(is_ahead_of_candidate(cycle, local.timeline), Reason::AheadOfCandidate)?;
         was_dcs_complete(cycle, local, fork)?;
         was_elected(cycle, relation, local, leader, fork)
     };
@@ -106,6 +113,12 @@ fn was_elected(
         _ => former_primary::was_on(cycle, local.timeline),
     };
     keep(is_by_hand && fork.timeline != local.timeline && fork.timeline != leader.timeline, Reason::PromotedByHand)
+}
+
+/// Whether a manual failover has left this member ahead, and it has not reached the new timeline since.
+fn is_ahead_of_candidate(cycle: &Cycle<'_>, own: Timeline) -> bool {
+    let first = cycle.cluster.timeline_key().and_then(|key| key.ahead_of_candidate.get(cycle.me()));
+    first.is_some_and(|first| own < *first)
 }
 
 fn keep(condition: bool, reason: Reason) -> Check {
@@ -156,6 +169,7 @@ pub fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
         .is_some_and(|(limit, _)| own <= limit || !ancestry::is_in_history(cycle, own))
         || forgotten_restore(cycle).is_some_and(|restored| own >= restored)
         || former_primary::by_hand(cycle) == Some(own)
+        || is_ahead_of_candidate(cycle, own)
         || cycle.memory.rewind == RewindState::Kept;
     is_unverified.then_some(own)
 }

@@ -2,5 +2,7 @@
 
 pub(super) mod abandoned;
 pub(super) mod ancestry;
+pub(super) mod delayed;
+pub(super) mod discard;
 pub(super) mod diverged;
 pub(super) mod last_copy;

@@ -3,6 +3,7 @@
 use super::logical::{self, copies};
 use crate::cluster::{CopyState, Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
 use crate::config::python::repr;
+use crate::config::settings::SynchronousMode;
 use crate::ha::call::{self, Call};
 use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::facts::Facts;
@@ -108,18 +109,20 @@ fn plan(cycle: &mut Cycle<'_>) -> SlotPlan {
         follows_primary: follows_primary(cycle),
         replay: if primary { None } else { view.status.as_ref().and_then(|s| s.replay_lsn) },
         ignore: slot_plan::ignored(view),
+        durable_subscriptions: primary
+            && cycle.facts.has_lock
+            && view.global.durable_subscriptions
+            && view.global.synchronous_mode != SynchronousMode::Off,
         proof: leader.map(|leader| SlotProof { leader, slot }),
     }
 }
 
-/// Until the successor is a primary and this server streams, a former primary may lead again and needs its failover
-/// slots.
+/// Until the successor is a primary and this server streams, a former primary may lead again and needs its slots.
 fn follows_primary(cycle: &Cycle<'_>) -> bool {
     let receiver = cycle.view.status.as_ref().and_then(|status| status.receiver.as_ref());
     let streams = receiver.is_some_and(|receiver| receiver.status == "streaming");
     let is_primary = cycle.cluster.leader_member().is_some_and(|leader| leader.data.role == Some(Role::Primary));
-    // Failover slots exist only from PostgreSQL 17 on.
-    streams && is_primary && !cycle.facts.has_lock && !cycle.facts.paused && cycle.facts.version_at_least(170_000)
+    streams && is_primary && !cycle.facts.has_lock && !cycle.facts.paused
 }
 
 /// Starts the copy of logical slots that are missing here, which restarts the server.

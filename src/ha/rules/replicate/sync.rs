@@ -9,7 +9,7 @@ use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::memory::ServerClaim;
 use crate::ha::sync::names::Filler;
 use crate::ha::sync::senders::Context;
-use crate::ha::sync::{NameSet, Observed, SitePolicy, SyncMemory, Tracker, Wanted};
+use crate::ha::sync::{NameSet, Observed, SitePolicy, SyncMemory, Tracker, Wanted, placeholder};
 use crate::ha::{Command, Level, MAX_ROUNDS, Request};
 use crate::types::Mono;
 use std::sync::Arc;
@@ -264,6 +264,21 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     let due = due || is_copier || cycle.memory.operation.claim == Some(ServerClaim::Restart);
     if cycle.memory.process_end.is_none() && !asked && !due && cycle.view.server.job.is_none() {
         cycle.memory.sync.leaving_until = None;
+    }
+    warn_of_placeholder(cycle);
+}
+
+/// A standby that is about to stop has the tag `nosync` for a moment, so the reason must last for two cycles.
+fn warn_of_placeholder(cycle: &mut Cycle<'_>) {
+    let view = cycle.view;
+    let rows = view.status.iter().filter(|status| !status.in_recovery).flat_map(|status| &status.replication);
+    let receivers = rows.map(|row| row.application_name.as_str());
+    let doubt = placeholder::doubt(&cycle.cluster, &view.global, cycle.facts.version, receivers);
+    let (since, is_logged) = cycle.memory.sync.placeholder_doubt.unwrap_or((view.now, false));
+    let is_due = view.now.since(since) > view.global.loop_wait * 2;
+    cycle.memory.sync.placeholder_doubt = (doubt.is_some() || is_logged).then_some((since, is_logged || is_due));
+    if let Some(doubt) = doubt.filter(|_| is_due && !is_logged) {
+        cycle.warn(format!("{doubt}. {}", placeholder::ADVICE));
     }
 }
 

@@ -95,9 +95,11 @@ fn take_steps(cycle: &mut Cycle<'_>, observed: &Observed, confirm_until: Mono) -
             return Ok(Taken::Some);
         }
         match step {
-            Transition::Quorum { quorum, voters, .. } if gives_up_failover(cycle, observed, *quorum, voters) => {
-                cycle.wake_within(sync::LOOK);
-                return Ok(Taken::Some);
+            Transition::Quorum { quorum, voters, .. } if needs_every_vote(*quorum, voters) => {
+                if !keep_voters(cycle, observed, voters)? {
+                    cycle.wake_within(sync::LOOK);
+                    return Ok(Taken::Some);
+                }
             }
             Transition::Quorum { leader, quorum, voters } => {
                 if !write(cycle, leader, *quorum, voters)? {
@@ -117,19 +119,35 @@ fn take_steps(cycle: &mut Cycle<'_>, observed: &Observed, confirm_until: Mono) -
     Ok(Taken::All)
 }
 
-/// Whether this step drops voters before the others have their commits, so that no standby could take over without the
-/// leader. The present key still proves who has all commits, and strict mode keeps it until the others have caught up.
-fn gives_up_failover(cycle: &Cycle<'_>, observed: &Observed, quorum: i64, voters: &NameSet) -> bool {
+/// Whether a key would require the votes of all standbys and of the leader. No standby could then take over without the
+/// leader. Python Patroni rejects such a key, and lets commits wait for no standby as long as it finds it.
+fn needs_every_vote(quorum: i64, voters: &NameSet) -> bool {
+    quorum > 0 && quorum >= count(voters)
+}
+
+fn count(names: &NameSet) -> i64 {
+    i64::try_from(names.len()).unwrap_or(i64::MAX)
+}
+
+/// Replaces a step that would need every vote, because none of its `voters` is known to have the commits of those that it
+/// drops. The present key still proves who has all commits, so the lost voters stay until another one has caught up.
+/// Returns whether the next steps may follow.
+fn keep_voters(cycle: &mut Cycle<'_>, observed: &Observed, voters: &NameSet) -> Result<bool, EarlyExit> {
     let now = state(cycle, observed);
-    let count = |names: &NameSet| i64::try_from(names.len()).unwrap_or(i64::MAX);
-    let is_within = |inner: &NameSet, outer: &NameSet| inner.difference(outer).is_empty();
     let dropped = now.voters.difference(voters);
-    let only_drops = !voters.is_empty() && !dropped.is_empty() && is_within(voters, &now.voters);
-    let is_proof = is_within(&now.sync, &now.voters) && now.quorum + now.numsync >= count(&now.voters);
+    let is_proof = now.quorum + now.numsync >= count(&now.voters.union(&now.sync)) && now.quorum < count(&now.voters);
     let are_fit = observed.untrusted.union(&sync::unfit(cycle)).intersection(&dropped).is_empty();
-    let needs_leader = quorum >= count(voters) && now.quorum < count(&now.voters);
-    let applies = cycle.view.global.keeps_sync_names() && cycle.cluster.sync.leader_matches(cycle.me());
-    applies && only_drops && is_proof && are_fit && needs_leader && is_within(&observed.active, voters)
+    if !is_proof || !are_fit || !cycle.cluster.sync.leader_matches(cycle.me()) {
+        write(cycle, cycle.me(), 0, &NameSet::default())?;
+        return Ok(false);
+    }
+    if observed.active.is_subset(&now.sync) {
+        return Ok(false);
+    }
+    // A new standby can be listed at once if the key requires the votes of all standbys.
+    let all = now.voters.union(voters).union(&observed.active);
+    let quorum = count(&all) - 1;
+    Ok((quorum, &all) == (now.quorum, &now.voters) || write(cycle, cycle.me(), quorum, &all)?)
 }
 
 fn state(cycle: &Cycle<'_>, observed: &Observed) -> QuorumState {
@@ -245,7 +263,8 @@ fn plan_promotion(cycle: &Cycle<'_>) -> (SyncState, String) {
     let num = usize::try_from(num.max(least)).unwrap_or(0);
     // A shorter list keeps that overlap. If too few names are left, no other member may take over.
     let listed = others.difference(&sync::unfit(cycle));
-    let (key, num, listed) = match listed == others || listed.len() >= num.max(1) {
+    let has_enough_names = listed == others || listed.len() >= num.max(1);
+    let (key, num, listed) = match has_enough_names && !needs_every_vote(i64::from(quorum), &others) {
         true => (SyncState { sync_standby: others.to_vec(), quorum, ..sync::alone(cycle) }, num, listed),
         false => (sync::alone(cycle), usize::from(strict), NameSet::default()),
     };

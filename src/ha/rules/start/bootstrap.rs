@@ -1,11 +1,14 @@
 //! Bootstraps a new cluster or a new member.
 
+use super::primary::{self, Start};
 use crate::cluster::{CallbackEvent, Role, Upstream};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::failsafe::caller;
 use crate::ha::memory::StartEvent;
 use crate::ha::rewind::RewindState;
+use crate::ha::rules::promote::timelines;
+use crate::ha::rules::repair::discard::{self, Reason};
 use crate::ha::rules::repair::diverged;
 use crate::ha::{Command, Decision, Exit, Job, JobKind, Level, upstream};
 use std::time::Duration;
@@ -78,13 +81,13 @@ fn initialize(cycle: &mut Cycle<'_>) -> Step {
         }
     }
     let (source, upstream) = remote(cycle);
-    let (action, job, rule) = if cycle.in_standby_cluster() {
+    let (started, rule) = if cycle.in_standby_cluster() {
         let job = Job::Clone { source, upstream, basebackup_only: false };
-        ("bootstrap_standby_leader", job, Decision::BootstrappingStandbyLeader)
+        (cycle.start("bootstrap_standby_leader", job)?, Decision::BootstrappingStandbyLeader)
     } else {
-        ("bootstrap", Job::Bootstrap, Decision::Bootstrapping)
+        (primary::start(cycle, "bootstrap", Start::Bootstrap)?, Decision::Bootstrapping)
     };
-    if let Err(refused) = cycle.start(action, job)? {
+    if let Err(refused) = started {
         cycle.defer(Command::CancelInitialize);
         return Ok(refused);
     }
@@ -153,7 +156,7 @@ fn fail(cycle: &mut Cycle<'_>) -> Step {
             cycle.log(Level::Error, format!("failed to remove the initialize key: {failure}"));
         }
     }
-    let refused = cycle.start("moving data directory aside", Job::MoveDataAside)?.err();
+    let refused = discard::start(cycle, "moving data directory aside", Reason::FailedBootstrap)?.err();
     Ok(refused.unwrap_or(Decision::BootstrapFailed))
 }
 
@@ -200,6 +203,9 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     let results = cycle.ask(vec![call::initialize(Some(system_id), create_only), config])?;
     if results.into_iter().filter_map(Result::err).any(|failure| failure.is_unconfirmed()) {
         return Err(EarlyExit::DcsUnreachable);
+    }
+    if !standby {
+        timelines::record_bootstrap(cycle)?;
     }
     if cycle.acquire()?.is_none() {
         cycle.log(Level::Error, "another member holds the leader key of the cluster that was just bootstrapped");

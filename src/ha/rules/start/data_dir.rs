@@ -6,6 +6,7 @@ use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::rules::every_cycle::requests;
 use crate::ha::rules::lead::release;
+use crate::ha::rules::repair::discard::{self, Reason};
 use crate::ha::rules::step_down::stop;
 use crate::ha::{Cause, Decision, Exit, Job, JobKind, Level};
 use crate::types::SystemId;
@@ -26,7 +27,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
             without_data(cycle, Some(error)).map(Some)
         }
         DataDir::Present(_) => match abandoned(cycle) {
-            Some(unfinished) => discard(cycle, unfinished).map(Some),
+            Some(unfinished) => discard_unfinished(cycle, unfinished).map(Some),
             None => may_join(cycle),
         },
     }
@@ -41,16 +42,16 @@ fn abandoned(cycle: &Cycle<'_>) -> Option<Unfinished> {
 }
 
 /// A directory that clients may have written to is moved aside instead of removed, as after a failed bootstrap.
-fn discard(cycle: &mut Cycle<'_>, unfinished: Unfinished) -> Step {
-    let (action, job) = match unfinished {
-        Unfinished::NeverStarted => ("removing data directory", Job::RemoveData),
-        Unfinished::Started => ("moving data directory aside", Job::MoveDataAside),
+fn discard_unfinished(cycle: &mut Cycle<'_>, unfinished: Unfinished) -> Step {
+    let (action, kind) = match unfinished {
+        Unfinished::NeverStarted => ("removing data directory", JobKind::RemoveData),
+        Unfinished::Started => ("moving data directory aside", JobKind::MoveDataAside),
     };
     // The end of a job triggers a cycle, so a failed attempt is retried only in the next regular one.
     let tried = |kind: JobKind| cycle.view.server.ended.iter().any(|end| end.job.kind() == kind);
-    if !tried(job.kind()) {
+    if !tried(kind) {
         cycle.warn("The creation of the data directory was interrupted: discarding it");
-        if let Err(refused) = cycle.start(action, job)? {
+        if let Err(refused) = discard::start(cycle, action, Reason::Unfinished(unfinished))? {
             return Ok(refused);
         }
     }

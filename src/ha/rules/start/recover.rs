@@ -1,5 +1,6 @@
 //! Starts a server that is down.
 
+use super::primary::{self, Start};
 use super::restored;
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
@@ -9,14 +10,15 @@ use crate::ha::rules::elect::candidates;
 use crate::ha::rules::fail::long_recovery;
 use crate::ha::rules::follow::attachment;
 use crate::ha::rules::lead::release;
-use crate::ha::rules::repair::diverged;
+use crate::ha::rules::repair::discard::{self, Reason};
+use crate::ha::rules::repair::{delayed, diverged};
 use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, Decision, Job};
 
 /// Checks the result of a start attempt, in the first cycle after it.
 pub fn look_back(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.memory.repair.remove_data && !cycle.facts.running && !cycle.facts.paused {
-        let refused = cycle.start("removing data directory", Job::RemoveData)?.err();
+        let refused = discard::start(cycle, "removing data directory", Reason::RewindFailed)?.err();
         return Ok(Some(refused.unwrap_or(Decision::RemovingData)));
     }
     if !cycle.memory.start.recovering {
@@ -57,8 +59,11 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     cycle.warn("Postgresql is not running.");
-    if continues_after_pause(cycle) && cycle.acquire()?.is_some() && cycle.activate_watchdog()? {
-        return start_primary(cycle).map(Some);
+    if continues_after_pause(cycle)
+        && let Some(lease) = cycle.acquire()?
+        && cycle.activate_watchdog()?
+    {
+        return start_primary(cycle, lease).map(Some);
     }
     let lease = if cycle.facts.has_lock { cycle.renew()? } else { None };
     let time_limit = cycle.view.global.primary_start_timeout;
@@ -79,8 +84,11 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         cycle.wake_at(moment);
         return Ok(Some(Decision::FailedStart));
     }
-    if lease.is_some() && !time_limit.is_zero() && was_primary(cycle) {
-        return start_primary(cycle).map(Some);
+    if let Some(lease) = lease
+        && !time_limit.is_zero()
+        && was_primary(cycle)
+    {
+        return start_primary(cycle, lease).map(Some);
     }
     cycle.disable_watchdog();
     if let Some(rule) = diverged::awaits_pg_rewind(cycle) {
@@ -131,18 +139,19 @@ fn continues_after_pause(cycle: &Cycle<'_>) -> bool {
     view.me.ends_container && cycle.memory.pause.is_left_stopped && is_alone && is_current && was_primary && may_lead
 }
 
-/// Whether the DCS shows a later timeline. The lock alone does not exclude that: a renewal that was delayed beyond the
-/// lease creates the leader key again.
+/// Whether the DCS shows a later timeline or another primary. The lock alone does not exclude that: a renewal that was
+/// delayed beyond the lease creates the leader key again.
 fn has_successor(cycle: &Cycle<'_>) -> bool {
     let (facts, lineage) = (&cycle.view.server.facts, cycle.cluster.lineage());
     // The control file shows a promotion only after the next checkpoint.
     let own = facts.control.as_ref().map(|control| control.timeline).max(facts.newest_timeline);
-    Some(lineage.timeline()).max(lineage.reservation().map(|(timeline, _)| timeline)) > own
+    let newest = Some(lineage.timeline()).max(lineage.reservation().map(|(timeline, _)| timeline));
+    newest > own || primary::unfenced_rival(cycle).is_some()
 }
 
-fn start_primary(cycle: &mut Cycle<'_>) -> Step {
+fn start_primary(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
     let timeout = cycle.view.global.primary_start_timeout;
-    let refused = cycle.start("starting primary after failure", Job::StartPrimary { timeout })?.err();
+    let refused = primary::start(cycle, "starting primary after failure", Start::Holder(lease, timeout))?.err();
     if refused.is_none() {
         cycle.memory.start.recovering = true;
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
@@ -209,8 +218,12 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     }
     let timeout = lease.map(|_| cycle.view.global.primary_start_timeout).filter(|timeout| !timeout.is_zero());
     let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
-    let job = Job::Follow { upstream: whom, role, timeout };
-    let refused = cycle.start(crate::ha::sentence::STANDBY_START, job)?.err();
+    let action = crate::ha::sentence::STANDBY_START;
+    let started = match delayed::redirection(cycle)? {
+        Some(redirection) => discard::start(cycle, action, redirection.reason(whom))?,
+        None => cycle.start(action, Job::Follow { upstream: whom, role, timeout })?,
+    };
+    let refused = started.err();
     if refused.is_none() {
         cycle.memory.start.recovering = true;
         cycle.memory.callbacks.start_event = Some(event);

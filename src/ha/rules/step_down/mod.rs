@@ -2,5 +2,6 @@
 
 pub(super) mod demote;
 pub(super) mod restart;
+mod restart_primary;
 pub(super) mod senders;
 pub(super) mod stop;

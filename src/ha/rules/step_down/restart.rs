@@ -1,10 +1,12 @@
 //! Immediate and scheduled restarts, and the time window of scheduled actions.
 
+use super::restart_primary;
 use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::memory::StartEvent;
 use crate::ha::request::RestartFilter;
 use crate::ha::rules::replicate::sync;
-use crate::ha::{Cause, Decision, Job, JobId};
+use crate::ha::rules::start::primary;
+use crate::ha::{Cause, Decision, Event, Job, JobId};
 use crate::types::{PgVersion, Wall};
 use std::time::Duration;
 
@@ -99,9 +101,13 @@ fn filter_of(rest: &serde_json::Map<String, serde_json::Value>) -> RestartFilter
     }
 }
 
-/// Whether a restart whose conditions hold must wait until this standby is no longer synchronous.
+/// Whether a restart whose conditions hold must wait until this standby is no longer synchronous, or for a new view of the
+/// lock.
 pub fn must_wait(cycle: &mut Cycle<'_>, filter: &RestartFilter) -> bool {
-    mismatch(cycle, filter).is_none() && cycle.job.is_none() && sync::must_wait_for_release(cycle)
+    if mismatch(cycle, filter).is_some() || cycle.job.is_some() {
+        return false;
+    }
+    restart_primary::awaits_release(cycle) || sync::must_wait_for_release(cycle)
 }
 
 /// Starts a restart if its conditions hold. Otherwise returns the reason.
@@ -110,14 +116,6 @@ pub fn start(
     filter: &RestartFilter,
     timeout: Option<Duration>,
 ) -> Result<Result<JobId, String>, EarlyExit> {
-    // In maintenance mode, nothing would demote the server afterwards.
-    let is_stopped_primary = !cycle.facts.running && !cycle.view.server.facts.recovery_files;
-    if cycle.facts.paused
-        && is_stopped_primary
-        && let Some(reason) = second_primary(cycle)
-    {
-        return Ok(Err(reason.to_owned()));
-    }
     if let Some(reason) = mismatch(cycle, filter) {
         cycle.info(format!("not proceeding with the restart: {reason}"));
         return Ok(Err("restart conditions are not satisfied".to_owned()));
@@ -127,8 +125,18 @@ pub fn start(
     }
     let timeout = timeout.unwrap_or(cycle.view.global.primary_start_timeout);
     // A timeout of 0 is meant for crashes. A requested restart then uses `pg_ctl_timeout`.
-    match cycle.stop_for(Cause::Restart, "restart", Job::Restart { timeout: Some(timeout).filter(|t| !t.is_zero()) })? {
+    let limit = Some(timeout).filter(|timeout| !timeout.is_zero());
+    let started = if cycle.view.server.facts.recovery_files {
+        cycle.start("restart", Job::Restart { timeout: limit })?
+    } else {
+        match restart_primary::right(cycle, limit)? {
+            Ok(right) => primary::start(cycle, "restart", right)?,
+            Err(reason) => return Ok(Err(reason)),
+        }
+    };
+    match started {
         Ok(id) => {
+            cycle.emit(Event::Stopping(Cause::Restart));
             // A failed restart is treated like a failed recovery: the lock is released.
             cycle.memory.start.recovering = true;
             cycle.memory.start.timeout = Some(timeout);
@@ -138,25 +146,6 @@ pub fn start(
         Err(Decision::JobRefused(_, other)) => Ok(Err(format!("{other} already in progress"))),
         Err(_) => Ok(Err("restart failed".to_owned())),
     }
-}
-
-/// Why this stopped primary must not start in maintenance mode, and what to do. A successor keeps running there when its
-/// agent stops and its lock expires. `resume` would then promote a standby beside it.
-fn second_primary(cycle: &Cycle<'_>) -> Option<&'static str> {
-    if !cycle.facts.unlocked {
-        return (!cycle.facts.has_lock).then_some(
-            "another member is the leader, and this server would start as a second primary. Run patronictl resume, \
-             and the agent starts it as a standby",
-        );
-    }
-    let lineage = cycle.cluster.lineage();
-    let control = cycle.view.server.facts.control.as_ref();
-    let is_on_earlier_timeline = control.is_some_and(|control| control.timeline < lineage.timeline());
-    (is_on_earlier_timeline && lineage.is_begun_by_other(lineage.timeline(), cycle.me())).then_some(
-        "another member was promoted after this one, so this server could start as a second primary. Start the agent \
-         and the server of that member, which patronictl history names. Do not resume before it is the leader again, \
-         unless its server is stopped",
-    )
 }
 
 fn mismatch(cycle: &Cycle<'_>, filter: &RestartFilter) -> Option<&'static str> {

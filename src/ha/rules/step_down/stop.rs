@@ -2,15 +2,17 @@
 
 use super::demote;
 use super::senders::{self, UnsentWal};
-use crate::cluster::{CallbackEvent, DataDir, Status, StopMode};
+use crate::cluster::{CallbackEvent, ControlState, DataDir, Status, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::memory::ProcessEnd;
 use crate::ha::rules::elect::candidates;
+use crate::ha::rules::every_cycle::pause;
 use crate::ha::rules::fail::postmaster;
 use crate::ha::rules::lead::{release, retention};
+use crate::ha::rules::repair::discard::{self, Reason};
 use crate::ha::rules::replicate::sync;
 use crate::ha::rules::start::bootstrap;
-use crate::ha::{Cause, Command, Decision, Event, Exit, Job, JobKind, JobPhase, JobResult, Level};
+use crate::ha::{Cause, Command, Decision, Event, Exit, Job, JobKind, JobPhase, JobResult, Level, backup};
 use std::time::Duration;
 
 /// How often to check for a candidate while the postmaster archives after its shutdown checkpoint.
@@ -19,6 +21,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How long a shutdown in maintenance mode waits for a server that is stopping for a restart. Without the agent it
 /// would stay down.
 const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Service managers commonly allow 30 s for the whole stop.
+const COPY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Applies after a termination signal or a fatal error.
 pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
@@ -36,7 +41,7 @@ pub fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), EarlyExit> {
     let leads = cycle.memory.lease_until.is_some();
     cycle.emit(if leads { Event::Demoting(Cause::Shutdown) } else { Event::Stopping(Cause::Shutdown) });
     // A server that cannot outlive the agent would be killed, and lose the contents of its unlogged tables.
-    let leave = cycle.facts.paused && cycle.view.stopping && !cycle.view.me.ends_container;
+    let leave = pause::drops_fence(cycle) && cycle.view.stopping && !cycle.view.me.ends_container;
     let exit = Exit { leave_postgres: leave || exit.leave_postgres, ..exit };
     cycle.memory.process_end = Some(ProcessEnd::new(exit, cycle.view.now));
     cycle.memory.demotion = None;
@@ -225,7 +230,7 @@ fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     // A partial copy is reported as an empty directory.
     let may_have_files = facts.data_dir != DataDir::Empty || facts.unfinished.is_some();
     if !moved && may_have_files {
-        return Ok(cycle.start("moving data directory aside", Job::MoveDataAside)?.is_ok());
+        return Ok(discard::start(cycle, "moving data directory aside", Reason::FailedBootstrap)?.is_ok());
     }
     if !bootstrap::is_taken(cycle) {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
@@ -235,12 +240,45 @@ fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     Ok(false)
 }
 
+/// Only the holder of the lock may copy WAL to a further backup repository. A leader without a successor therefore keeps
+/// the lock for a moment, until its backup manager has copied the last segments.
+fn awaits_copy_of_wal(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, EarlyExit> {
+    let (server, cluster) = (&cycle.view.server, std::sync::Arc::clone(&cycle.cluster));
+    let has_stopped = matches!(end.stopped, Some(JobResult::Stopped { .. })) && cycle.facts.has_lock && !end.released;
+    let control = server.facts.control.as_ref().filter(|it| has_stopped && it.state == ControlState::ShutDown);
+    let Some(checkpoint) = control.map(|control| control.checkpoint_lsn) else { return Ok(false) };
+    let (lacking, waited) = (backup::uncopied(&cluster, checkpoint), cycle.view.now.since(server.state_since));
+    if lacking.is_empty() || candidates::exists(cycle, Some(checkpoint))? {
+        return Ok(false);
+    }
+    let reachable = lacking.iter().find(|(_, state)| state.ready.contains(cycle.me()));
+    if let Some((name, _)) = reachable.filter(|_| waited < COPY_TIMEOUT)
+        && keep_lock(cycle, end)?
+    {
+        cycle.info(format!("Copying the last WAL to the backup repository {name}"));
+        cycle.wake_within(RETRY);
+        return Ok(true);
+    }
+    for (name, state) in lacking {
+        let first = state.archive.as_ref().and_then(|lag| lag.lacking.as_ref());
+        let what = first.map_or("the last segments".to_owned(), |(segment, _)| format!("the segments from {segment}"));
+        cycle.warn(format!(
+            "The backup repository {name} may lack {what} up to the shutdown at LSN {checkpoint}. Restore from the \
+             first repository, or start the cluster again, whose leader then copies them"
+        ));
+    }
+    Ok(false)
+}
+
 /// After the stop: release the lock, update the member key, and exit.
 fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     // A bootstrap that is complete but not yet published is continued by the next agent process.
     let is_complete = cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed;
     let unfinished = cycle.memory.bootstrap.is_running && !is_complete;
     if unfinished && give_up_bootstrap(cycle)? {
+        return Ok(Decision::Stopping);
+    }
+    if awaits_copy_of_wal(cycle, &end)? {
         return Ok(Decision::Stopping);
     }
     let leads_without_dcs = cycle.view.cluster.is_err() && cycle.facts.is_leader;

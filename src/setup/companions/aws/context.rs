@@ -41,8 +41,31 @@ struct Host;
 
 impl FileRead for Host {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
-        std::fs::read(path).map_err(|error| failed(format!("{path}: {error}")))
+        let text = std::fs::read_to_string(path).map_err(|error| failed(format!("{path}: {error}")))?;
+        Ok(plain_keys(&text).into_bytes())
     }
+}
+
+/// boto3 also accepts indented keys, and a colon after a key. reqsign does not, and reads the files itself. A file without
+/// sections, such as a token, stays as it is.
+fn plain_keys(text: &str) -> String {
+    let (mut is_in_section, mut key_indent) = (false, None);
+    let plain = |line: &str| {
+        let content = line.trim_start();
+        let indent = line.len() - content.len();
+        let continues_value = key_indent.is_some_and(|of_key| indent > of_key);
+        if content.is_empty() || content.starts_with(['#', ';']) || continues_value {
+            return line.to_owned();
+        }
+        if content.trim_start_matches('\u{feff}').starts_with('[') {
+            (is_in_section, key_indent) = (true, None);
+            return content.to_owned();
+        }
+        key_indent = is_in_section.then_some(indent);
+        let parts = content.split_once([':', '=']).filter(|_| is_in_section);
+        parts.map_or_else(|| line.to_owned(), |(key, value)| format!("{key}={value}"))
+    };
+    text.split_inclusive('\n').map(plain).collect()
 }
 
 impl CryptoProvider for Host {
@@ -68,4 +91,19 @@ fn hmac<const N: usize>(digest: MessageDigest, key: &[u8], input: &[u8]) -> std:
     let (key, mut result) = (PKey::hmac(key)?, [0; N]);
     Signer::new(digest, &key)?.sign_oneshot(&mut result, input)?;
     Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn keys_are_read_as_boto3_reads_them() {
+        for (text, plain) in [
+            ("[default]\n    region = a\n    output = b\r\n", "[default]\nregion = a\noutput = b\r\n"),
+            (" [a]\nregion: a\nrole_arn = arn:b\n# c: d", "[a]\nregion= a\nrole_arn = arn:b\n# c: d"),
+            ("[a]\n s3 =\n  size = 4\n b: c", "[a]\ns3 =\n  size = 4\nb= c"),
+            (" Basic a:b\n", " Basic a:b\n"),
+        ] {
+            assert_eq!(super::plain_keys(text), plain);
+        }
+    }
 }

@@ -209,7 +209,10 @@ impl Remains {
         }
         let mut set = |name: &str, value: String| all.insert(self.keys.key(name), value);
         set("membership", state.membership.to_json());
-        set("failover", Failover::to_json(None, Some(&state.name), None, None));
+        set("failover", Failover::to_json(None, Some(&state.name), None, None, crate::cluster::NewerCommits::Keep));
+        if let Some(timeline) = self.cluster.timeline_key_without_unfenced() {
+            set("timeline", timeline.to_json());
+        }
         set("status", Status { slots: self.cluster.status.slots.clone(), ..Status::default() }.to_json());
         if let Some(operation) = self.cluster.running_operation().filter(|it| can_be_dropped(it)) {
             set("operation", Operation { state: OperationState::Aborted, ..operation.clone() }.to_json());

@@ -39,12 +39,18 @@ fn a_lost_cluster_is_continued_or_copied_and_never_replaced_by_an_empty_one() {
     let stanza = |name: &str| json!({"repo": repo, "stanza": name, "encrypt": false});
     let lost = start("lost", &stanza("prod"), None);
     await_backup(&lost);
+    // No commit follows the end that is offered.
+    let end = lost.nodes[0].get("/backup").json()["windows"][0]["to"].clone();
+    let idle = start("idle", &stanza("idle"), Some(json!({"repo": repo, "stanza": "prod", "to": end})));
+    idle.wait_leader(90);
+    drop(idle);
     lost.nodes[0].sql("CREATE TABLE t AS SELECT 1 AS n").unwrap();
     // The times of backups are whole seconds, and the first must end before the target.
     lost.nodes[0].sql("SELECT pg_sleep(2)").unwrap();
     let time = lost.nodes[0].sql("SELECT now()").unwrap();
     lost.nodes[0].sql("INSERT INTO t VALUES (2)").unwrap();
     ctl(&lost, &["backup", "verify"], 0);
+    is_refused(&start("drill", &stanza("prod"), Some(json!({"continue": true}))), "of a running cluster still writes");
     drop(lost);
 
     is_refused(&start("empty", &stanza("prod"), None), "has the backups of another cluster");
@@ -60,11 +66,31 @@ fn a_lost_cluster_is_continued_or_copied_and_never_replaced_by_an_empty_one() {
     drop(staging);
     is_refused(&start("older", &stanza("staging"), Some(copy)), "newer than the source");
 
-    let again = start("continued", &stanza("prod"), Some(json!({"continue": true})));
+    let again = start("continued", &stanza("prod"), Some(json!({"continue": true, "timeline": 1})));
+    again.wait("the end of the signs of life", 180, || again.nodes[0].log().contains("Restored to"));
     await_backup(&again);
     assert_eq!(again.nodes[0].sql(state).unwrap(), "3|3|9MB");
     assert!(ctl(&again, &["show-config"], 0).contains("max_prepared_transactions: 3"));
     // That restores a backup of the lost cluster, and replays the WAL of both.
     ctl(&again, &["backup", "verify"], 0);
     assert_eq!(again.nodes[0].get("/backup").json()["last_backup"]["timeline"], 1);
+    // Members with later commits must not take this for an operator's choice.
+    assert!(again.key("history").unwrap().contains("bootstrap from a backup"));
+    assert!(again.key("timeline").unwrap().contains("unverified_until"));
+    drop(again);
+    let stale = json!({"continue": true, "timeline": 1});
+    is_refused(&start("stale", &stanza("prod"), Some(stale)), "timeline 1 is superseded");
+}
+
+#[apply(system_test)]
+#[needs(PackagedPostgres)]
+fn initdb_waits_for_a_repository_that_cannot_be_read() {
+    let storage = Cluster::new("unreadable-storage");
+    assert_eq!(shell(&storage.dir, "mkdir -m 0 repo").0, 0);
+    let cluster = start("waiting", &json!({"repo": storage.dir.join("repo")}), None);
+    cluster.wait("the warning", 60, || cluster.nodes[0].log().contains("set bootstrap.check_repository to false"));
+    assert!(cluster.writable().is_empty());
+    assert_eq!(shell(&storage.dir, "chmod 700 repo").0, 0);
+    // It has no passphrase yet.
+    cluster.wait_leader(90);
 }

@@ -3,6 +3,7 @@
 use super::{KEY_SECRET, REPO, ctl, run_s3, start_s3, write_secrets};
 use crate::cluster::harness::{Cluster, NodeOptions, shell};
 use serde_json::{Value, json};
+use std::io::Write;
 
 fn options() -> Value {
     json!({"bootstrap": {"dcs": {"postgresql": {"parameters": {"archive_mode": "on", "archive_command": "/bin/true"}}}}})
@@ -32,6 +33,13 @@ fn run(cluster: &Cluster, command: &str) -> String {
 fn list(cluster: &Cluster) -> Value {
     let text = ctl(cluster, &["backup", "list", "-f", "json"], 0);
     serde_json::from_str(text.lines().find(|line| line.starts_with('{')).unwrap()).unwrap()
+}
+
+fn verifications(cluster: &Cluster) -> Value {
+    let text = ctl(cluster, &["backup", "list", "--verifications", "-f", "json"], 0);
+    let listed: Value = serde_json::from_str(text.lines().find(|line| line.starts_with('{')).unwrap()).unwrap();
+    let of_second = listed["repositories"]["b"]["verifications"].as_array().into_iter().flatten();
+    listed["verifications"].as_array().unwrap().iter().chain(of_second).cloned().collect()
 }
 
 /// Commits a row in a segment of its own, and waits until the first repository has that.
@@ -130,6 +138,8 @@ fn a_kept_backup_outlives_the_retention_and_a_gap_gets_a_new_backup() {
     write(cluster, 0);
     let stale = ["restore", "--name=b", "--to=latest", "--copy=stale"];
     assert!(ctl(cluster, &stale, 1).contains("Wait until it has the newest WAL"));
+    let stale = ["restore", "--name=b", "--to=latest", "--no-rollback", "--force"];
+    assert!(ctl(cluster, &stale, 1).contains("Wait until it has the newest WAL"));
     ctl(cluster, &["backup", "enable", "-o", "repo1-retention-full=1"], 0);
     ctl(cluster, &["backup", "now", "--full"], 0);
     run(cluster, "chmod -R u+w second");
@@ -144,6 +154,12 @@ fn a_kept_backup_outlives_the_retention_and_a_gap_gets_a_new_backup() {
         json!(["year-end", null])
     );
     assert_eq!(copy(cluster, &["--backup=audit"]).0, "2");
+    run(cluster, "ls second/archive/*/*/patroni.leader");
+    assert!(ctl(cluster, &["backup", "verify", "--backup=year-edn"], 1).contains("no backup year-edn"));
+    ctl(cluster, &["backup", "verify", "--backup=year-end"], 0);
+    let proof = verifications(cluster);
+    assert_eq!(json!([proof[0]["kept"], proof[0]["passed"], proof[1]]), json!(["year-end", true, null]));
+    assert!(list(cluster)["last_verification"].is_null(), "it says nothing about the newest backup");
 
     ctl(cluster, &["restore", "--backup=year-end", "--force"], 0);
     assert_eq!(cluster.nodes[0].sql("SELECT sum(n) FROM t").unwrap(), "1");
@@ -158,4 +174,87 @@ fn a_kept_backup_outlives_the_retention_and_a_gap_gets_a_new_backup() {
     assert_eq!(list(cluster)["repositories"], json!({}));
     ctl(cluster, &["backup", "enable", "--name=b"], 0);
     assert_eq!(list(cluster)["repositories"]["b"]["kept_backups"][0]["name"], "audit");
+}
+
+#[apply(system_test)]
+#[needs(PackagedPostgres)]
+fn the_second_repository_has_what_a_new_host_needs_or_says_so() {
+    let mut cluster = start("alone", 2);
+    ctl(&cluster, &["backup", "enable", "--name=b", &format!("--repo={}/second", cluster.dir.display())], 0);
+
+    // A former leader that was frozen during its copy writes again after this one has finished the file.
+    run(&cluster, "chmod -R a-w second");
+    let segment = write(&cluster, 0);
+    let stored = run(&cluster, &format!("cd first && find . -name '{segment}-*.zst'"));
+    let left = cluster.dir.join(format!("second/{}.pgbackrest.tmp", stored.trim()));
+    // No attempt of this leader is under way for a while after one has failed.
+    cluster.wait("a failed copy", 60, || cluster.nodes[0].log().contains("Could not copy WAL"));
+    run(&cluster, "touch frozen");
+    let mut frozen = std::fs::File::options().write(true).open(cluster.dir.join("frozen")).unwrap();
+    run(&cluster, &format!("chmod -R u+w second && mv frozen {}", left.display()));
+    await_segment(&cluster, "second", &segment);
+    frozen.write_all(&[0; 4096]).unwrap();
+
+    // The first repository gets the history file after the new leader's first look.
+    run(&cluster, "chmod a-w first/archive/*/*-1");
+    ctl(&cluster, &["switchover", "--leader=postgres-0", "--candidate=postgres-1", "--force"], 0);
+    cluster.wait_streaming(1, 90);
+    cluster.wait_cycles(1, 2);
+    run(&cluster, "chmod u+w first/archive/*/*-1");
+    await_segment(&cluster, "second", &write(&cluster, 1));
+    assert_eq!(run(&cluster, "ls second/archive/*/*/*.history | wc -l").trim(), "1");
+    ctl(&cluster, &["backup", "verify", "--name=b"], 0);
+    assert_eq!(list(&cluster)["repositories"]["b"]["backups"].as_array().unwrap().len(), 1);
+
+    // The member's own file does not make up for a lost one. Every few minutes the leader copies the file again, and the
+    // attempt is then repeated.
+    let is_back = || shell(&cluster.dir, "ls second/archive/*/*/*.history").0 == 0;
+    let mut passed = vec![true];
+    while passed.last() == Some(&true) && passed.len() < 5 {
+        run(&cluster, "mkdir -p aside && mv second/archive/*/*/*.history aside");
+        assert!(list(&cluster)["repositories"]["b"]["windows"][0]["missing"] == "00000002.history" || is_back());
+        let (code, text) = cluster.ctl(&["backup", "verify", "--name=b"]);
+        assert!(if code == 0 { is_back() } else { text.contains("lacks its history file") }, "{text}");
+        passed.push(code == 0);
+    }
+    run(&cluster, "mv aside/* second/archive/*/*-1/");
+    cluster.wait("the list in the repository", 60, || !cluster.key("backup").unwrap().contains("unsaved"));
+    let proof = verifications(&cluster);
+    assert_eq!(Vec::from_iter(proof.as_array().unwrap().iter().map(|it| it["passed"] == true)), passed);
+    assert_eq!(passed.last(), Some(&false));
+    assert!(proof[0]["backup"].is_string() && proof[0]["last_commit"].is_string(), "{proof}");
+
+    cluster.nodes[0].stop();
+    cluster.nodes[1].sql("INSERT INTO t VALUES (1)").unwrap();
+    let last = cluster.nodes[1].sql("SELECT pg_walfile_name(pg_current_wal_insert_lsn())").unwrap();
+    cluster.nodes[1].stop();
+    let is_copied = run(&cluster, &format!("find second -name '{last}-*.zst'")).contains(&last);
+    assert!(is_copied && !cluster.nodes[1].log().contains("may lack"), "{}", cluster.logs());
+}
+
+#[apply(system_test)]
+#[needs(PackagedPostgres)]
+fn a_configuration_file_and_an_empty_mount_point_lose_no_backups() {
+    let cluster = &start("reapplied", 1);
+    let config = || cluster.nodes[0].get("/config").json();
+    let (stored, mut file) = (config(), config());
+    file["backup"].as_object_mut().unwrap().remove("secrets_id").unwrap();
+    std::fs::write(cluster.dir.join("file.yml"), file.to_string()).unwrap();
+    assert!(ctl(cluster, &["edit-config", "--replace=file.yml", "--force"], 0).contains("Not changed"));
+    assert_eq!(cluster.nodes[0].send("PUT", "/config", &file).code, 200);
+    assert_eq!(cluster.nodes[0].send("PATCH", "/config", &json!({"backup": {"secrets_id": "old"}})).code, 200);
+    assert_eq!(config(), stored);
+
+    std::fs::write(cluster.dir.join("keys"), "repo1-cipher-pass=guessed # from the vault\n").unwrap();
+    assert!(
+        ctl(cluster, &["backup", "enable", "--secrets-file=keys"], 1).contains("includes a # and the text after it")
+    );
+
+    run(cluster, "mv first lost && mkdir first");
+    assert!(ctl(cluster, &["backup", "enable"], 1).contains("--start-anew"));
+    assert_eq!(run(cluster, "ls first"), "");
+    ctl(cluster, &["backup", "enable", "--start-anew"], 0);
+    write(cluster, 0);
+    let (sum, output) = copy(cluster, &["--to=latest"]);
+    assert!(sum == "1" && output.contains("the end of the archive (last commit: "), "{sum}");
 }

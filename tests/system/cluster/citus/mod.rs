@@ -2,7 +2,7 @@
 
 mod installation;
 
-use super::harness::{Cluster, NodeOptions};
+use super::harness::{Cluster, NodeOptions, pg_bin};
 use crate::common::installed::python_bin;
 use installation::Installation;
 pub use installation::{is_available, uses_extension};
@@ -210,6 +210,40 @@ fn a_disabled_node_does_not_keep_a_worker_from_being_added() {
     groups.cluster.nodes[1].start();
     let count = || groups.cluster.nodes[0].sql("SELECT count(*) FROM pg_dist_node WHERE groupid = 1");
     groups.cluster.wait("the worker", 60, || count().as_deref() == Ok("1"));
+}
+
+#[apply(system_test)]
+#[needs(Citus, NotKubernetes)]
+fn a_database_that_is_added_to_the_list_is_created_and_follows_a_switchover() {
+    let mut groups = Groups::start("citus-list", &[0, 1, 1]);
+    groups.wait_table(40, &["0 primary 0", "1 primary 1", "1 secondary 2"]);
+    for node in groups.cluster.nodes.iter_mut().rev() {
+        let file = std::fs::read_to_string(&node.config_file).unwrap();
+        let mut config: serde_json::Value = serde_json::from_str(&file).unwrap();
+        config["citus"] = json!({"group": config["citus"]["group"], "databases": ["postgres", "Shop 2"]});
+        std::fs::write(&node.config_file, config.to_string()).unwrap();
+        node.stop();
+    }
+    groups.cluster.nodes.iter_mut().for_each(|node| node.start());
+    groups.cluster.wait("the leaders", 90, || groups.leader(0).and(groups.leader(1)).is_some());
+    let from = groups.leader(1).unwrap();
+    let in_new_database = |member: usize, sql: &str| {
+        let port = groups.cluster.nodes[member].pg_port;
+        let login = format!("host=127.0.0.1 port={port} user=postgres password=super dbname='Shop 2'");
+        let output = std::process::Command::new(pg_bin().join("psql")).args(["-XAtc", sql, &login]).output().unwrap();
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    let primary_port = || {
+        let sql = "SELECT nodeport FROM pg_dist_node WHERE groupid = 1 AND noderole = 'primary'";
+        in_new_database(0, sql)
+    };
+    let port = |member: usize| Some(groups.cluster.nodes[member].pg_port.to_string());
+    groups.cluster.wait("the worker in the new database", 60, || primary_port() == port(from));
+    groups.switch_over(1, 3 - from);
+    groups.cluster.wait("its successor", 60, || primary_port() == port(3 - from));
+    let logins = in_new_database(3 - from, "SELECT authinfo FROM pg_catalog.pg_dist_authinfo");
+    assert_eq!(logins.as_deref(), Some("password=super"));
+    groups.wait_table(30, &["0 primary 0", &format!("1 primary {}", 3 - from), &format!("1 secondary {from}")]);
 }
 
 #[apply(system_test)]

@@ -25,6 +25,14 @@ const SCHEMA: &str = "CREATE TABLE letters (day int, body text, words tsvector G
     CREATE TABLE notes AS SELECT 'a' AS body; CREATE INDEX \"Notes' index\" ON notes USING gin (fragile(body)); \
     UPDATE switch SET fails = true; \
     CREATE TABLE incoming (n int); CREATE PUBLICATION outgoing FOR TABLE acknowledged";
+/// From 18.2 on, the index folds the case of multibyte characters.
+const PLACES: &str = "CREATE EXTENSION ltree; \
+    CREATE TABLE places AS SELECT (c || '.n' || n)::ltree AS path \
+        FROM generate_series(1, 2000) n, unnest('{Europa.Österreich,Europa.Schweiz,Европа.Москва}'::text[]) c; \
+    CREATE INDEX ON places USING gist (path); \
+    CREATE TABLE owners (path ltree, EXCLUDE USING gist (path WITH =))";
+const PLACES_FOUND: &str =
+    "SET enable_seqscan = off; SELECT count(*) FROM places WHERE path ~ '*.Österreich.*' OR path ~ '*.Москва.*'";
 const SEARCH: &str = "SET enable_seqscan = off; \
     SELECT count(*) FROM letters WHERE to_tsvector('english', body) @@ plainto_tsquery('english', 'added evening')";
 
@@ -48,6 +56,10 @@ fn queries_and_subscriptions_give_the_same_results_after_an_upgrade() {
     let other = |sql: &str| run(&cluster, &format!("psql -h 127.0.0.1 -p {port} -U postgres -XAtqc \"{sql}\""));
     let wait_for = |sql: &str, wanted: &str| cluster.wait(sql, 60, || primary.sql(sql).as_deref() == Ok(wanted));
     primary.sql(SCHEMA).unwrap();
+    primary.sql("CREATE DATABASE shop TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C.UTF-8'").unwrap();
+    let psql = format!("PGCLIENTENCODING=UTF8 psql -h {} -p {} -U postgres", cluster.dir.display(), primary.pg_port);
+    let shop = |sql: &str| run(&cluster, &format!("{psql} shop -XAtqc \"{sql}\""));
+    shop(PLACES);
     other("CREATE TABLE incoming AS SELECT generate_series(1, 100) n; CREATE TABLE acknowledged (id int)");
     other("CREATE PUBLICATION p FOR TABLE incoming");
     let source = format!("host=127.0.0.1 port={} user=postgres password=super", primary.pg_port);
@@ -78,7 +90,10 @@ fn queries_and_subscriptions_give_the_same_results_after_an_upgrade() {
     ] {
         assert_eq!(primary.sql(sql).as_deref(), Ok(expected), "{sql}\n{output}");
     }
+    assert_eq!(shop(PLACES_FOUND), "4000", "{output}");
     if versions.to.as_str() >= "18" {
+        assert!(output.contains("owners_path_excl in database shop (exclusion constraint)"), "{output}");
+        shop("REINDEX INDEX owners_path_excl");
         let left = "public.\"Notes' index\" in database postgres";
         for text in ["public.odd_to_tsvector_idx", "public.letters.words", "REINDEX has failed", left] {
             assert!(output.contains(text), "{text}: {output}");

@@ -116,7 +116,8 @@ actions:
 
 # The keys are regular expressions for the names of rows.
 trades:
-  (switchover|stop|switchover-stop|restart-stop|stop-all)-subscriber-stalls: {name: stalled subscriber, accepts: [lost_rows]}
-  (stop|switchover-stop)-subscriber-slow: {name: slow client in a service stop, accepts: [lost_rows]}
+  (stop|switchover-stop|restart-stop|stop-all)-subscriber-stalls: {name: slow subscriber}
+  (stop|switchover-stop)-subscriber-slow: {name: slow subscriber}
+  stop-subscriber-dead: {name: slow subscriber}
   stop-receivewal-stalls: {name: slow client in a service stop, accepts: [missing_files]}
   stop-checkpointer-dead: {name: long shutdown checkpoint, accepts: [no_primary]}

@@ -337,7 +337,7 @@ rows:
       postgresql: {parameters: {wal_level: logical, wal_sender_timeout: 0}}
     trade: {name: stalled subscriber}
     steps:
-      - run: subscribe; suspend_client; publish 500; switchover; await_shutdown 0; expect_primary 75; kill -KILL $(<client)
+      - run: subscribe; suspend_client; publish 500; switchover; await_shutdown 0; expect_primary 105; kill -KILL $(<client)
   - name: stop-in-restart-subscriber-slow
     action: service stop during a restart
     condition: a logical client is 80 s behind
@@ -345,7 +345,7 @@ rows:
     settings:
       ignore_slots: [{name: client}]
       postgresql: {parameters: {wal_level: logical}}
-    trade: {name: slow client in a service stop, accepts: [lost_rows]}
+    trade: {name: slow subscriber}
     steps:
       - run: subscribe; publish 8000; is_backlog_unsent; restart 0; await_shutdown 0
       - stop: 0

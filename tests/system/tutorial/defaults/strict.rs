@@ -36,16 +36,15 @@ fn with_three_members_no_server_acknowledges_a_commit_alone() {
     testbed.ok("db3", &format!("sed -i '/^tags:/d' /etc/patroni/patroni.yml; {reload}"));
     await_list(testbed, "db2", PLACEHOLDER);
 
-    // Nor do standbys whose data is taken away in maintenance mode, as in a restore by hand.
+    // Standbys whose data is taken away still count.
     testbed.ok("db1", "patronictl pause --wait");
     for host in ["db2", "db3"] {
         testbed.ok(host, "kill -INT $(head -1 /var/lib/postgresql/prod/data/postmaster.pid)");
         testbed.until(host, "cd /var/lib/postgresql/prod; test ! -e data/postmaster.pid && mv data data.old");
     }
-    testbed.until("db1", "test $(grep -c 'Strict synchronous mode is off' /var/log/patroni.log) = 2");
-    testbed.sql("db1", "INSERT INTO t VALUES (0)");
     testbed.ok("db3", "patronictl resume --wait");
     testbed.until("db3", "curl -kfs https://db3:8008/quorum");
+    testbed.ok("db1", "test $(grep -c 'Strict synchronous mode is off' /var/log/patroni.log) = 1");
     await_list(testbed, "db2", PLACEHOLDER);
 
     ["db3", "db2"].into_iter().for_each(|host| drop(testbed.ok(host, "systemctl stop patroni")));

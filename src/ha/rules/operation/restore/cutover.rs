@@ -1,7 +1,7 @@
 //! The steps of a restore without a primary.
 
-use super::{Record, generation, held, highest_timeline, stop_server};
-use crate::cluster::operation::{Restore, RestoreStep, RestoreWork};
+use super::{Record, forget_failures, generation, held, highest_timeline, second, stop_server};
+use crate::cluster::operation::{Restore, RestoreStep, RestoreWork, WAITS_FOR_COPY};
 use crate::cluster::{Operation, StopMode};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::rules::operation::{keep_lock, replacement, shutdown_checkpoint, write};
@@ -102,7 +102,11 @@ pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResul
         } else if is_overtaken(cycle, record) {
             recover_again(cycle, record, OVERTAKEN)?;
         } else if is_intact {
+            let has_standby = record.restore.recovered_standby().is_some_and(|it| cycle.cluster.member(it).is_some());
+            let will_wait = cycle.cluster.needs_standby() && !has_standby && !record.operation.commit_alone;
             let next = record.changed(|next| {
+                next.warnings.retain(|text| text != WAITS_FOR_COPY);
+                next.warnings.extend(will_wait.then(|| WAITS_FOR_COPY.to_owned()));
                 next.prepared = None;
                 next.go_to(RestoreStep::Install);
             });
@@ -113,7 +117,7 @@ pub(super) fn hand_over(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResul
 }
 
 pub(super) fn install(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
-    if generation::has_restored_data(cycle) {
+    if generation::has_restored_data(cycle) && !second::leaves_step_to_first(cycle, record.restore) {
         return record.write(cycle, |next| next.go_to(RestoreStep::Follow)).map(|()| None);
     }
     if !record.is_member(cycle) {
@@ -126,9 +130,7 @@ pub(super) fn install(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult 
         let timeout = Some(cycle.view.global.retry_timeout);
         stop_server(cycle, Job::Stop { mode: StopMode::Immediate, checkpoint: false, timeout, role: None })?;
     } else if !replacement::remove_logical_slots(cycle, "restore")? {
-        // Failures of the replaced server must not delay the start.
-        (cycle.memory.start.not_before, cycle.memory.start.failures, cycle.memory.repair.remove_data) =
-            (None, 0, false);
+        forget_failures(cycle);
         match record.run(cycle, RestoreWork::Install)? {
             Some(Err(error)) => record.complain(cycle, &error)?,
             _ => record.await_primary(cycle)?,

@@ -2,10 +2,9 @@
 //! promoted, however long the member was away.
 
 use super::{held, stop_server};
-use crate::cluster::backup::Target;
-use crate::cluster::operation::{Restore, Restored};
+use crate::cluster::operation::Restored;
 use crate::cluster::{
-    ControlData, ControlState, DataDir, History, PgState, PublishedTimeline, RestoreDirectory, StopMode, TimelineState,
+    ControlState, DataDir, History, PgState, PublishedTimeline, RestoreDirectory, StopMode, TimelineState,
 };
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
@@ -13,6 +12,7 @@ use crate::ha::memory::{DemoteMode, StartEvent};
 use crate::ha::rewind::RewindState;
 use crate::ha::rules::lead::release;
 use crate::ha::rules::operation::{hold, replacement};
+use crate::ha::rules::repair::discard::{self, NewCopy, Reason};
 use crate::ha::rules::repair::diverged;
 use crate::ha::rules::start::recover;
 use crate::ha::rules::step_down::demote;
@@ -156,92 +156,24 @@ fn replace(cycle: &mut Cycle<'_>, restored: &Restored) -> StageResult {
 /// A copy can remove the data that this member recovers, and is not needed if that is installed.
 fn recovers(cycle: &Cycle<'_>) -> bool {
     let restore = cycle.cluster.running_operation().and_then(|it| it.restore());
-    restore.is_some_and(|it| it.member == cycle.me() && it.can_be_undone())
+    restore.is_some_and(|it| (it.member == cycle.me() && it.can_be_undone()) || it.has_work_for_second(cycle.me()))
 }
 
+/// pg_rewind cannot replace this. It copies only the blocks that the discarded WAL names, so it would keep damaged pages,
+/// and the hint bits that a standby has set for discarded commits.
 fn copy(cycle: &mut Cycle<'_>, restored: &Restored) -> Result<(), EarlyExit> {
     let leader = cycle.cluster.leader_member().filter(|leader| leader.is_primary() && leader.is_running());
     let source = leader.and_then(|leader| upstream::to_member(leader, cycle.view)).map(Box::new);
     if replacement::ask_source(cycle, source.as_deref())? < Some(restored.timeline) {
         return Ok(());
     }
-    if let Some(upstream) = source.clone().filter(|_| may_rewind(cycle, restored)) {
-        // Until the leader's first checkpoint, pg_rewind would find nothing to do.
-        let is_ready = cycle.cluster.leader_member().is_some_and(|it| it.data.checkpoint_after_promote != Some(false));
-        if is_ready && cycle.start("running pg_rewind after a restore", Job::Rewind { upstream })?.is_ok() {
-            let memory = &mut cycle.memory;
-            (memory.repair.has_run, memory.operation.claim) = (false, None);
-        }
-        return Ok(());
-    }
     let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
     // Another method can have restored a backup of the discarded history.
     let basebackup_only = cycle.memory.repair.copied_for == Some(restored.timeline);
-    if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only })?.is_ok() {
+    if discard::start(cycle, "reinitialize", Reason::Replaced(NewCopy { source, upstream, basebackup_only }))?.is_ok() {
         let memory = &mut cycle.memory;
         (memory.repair.copied_for, memory.callbacks.start_event) = (Some(restored.timeline), Some(StartEvent::Start));
         (memory.operation.claim, memory.rewind, memory.repair.remove_data) = (None, RewindState::Initial, false);
     }
     Ok(())
-}
-
-/// pg_rewind reads only the discarded WAL, where a copy reads the whole database. It is tried once. If the data still
-/// has discarded WAL afterwards, it is copied.
-fn may_rewind(cycle: &Cycle<'_>, restored: &Restored) -> bool {
-    let restore = cycle.cluster.operation.as_ref().and_then(|operation| operation.restore());
-    let catalog = cycle.cluster.backup.as_ref().and_then(|state| state.catalog.as_ref());
-    let size = catalog.and_then(|catalog| catalog.backups.last()).map(|backup| backup.size);
-    let (Some(restore), Some(control), Some(size)) = (restore, cycle.view.server.facts.control.as_ref(), size) else {
-        return false;
-    };
-    let is_untouched = cycle.memory.repair.has_run && cycle.memory.repair.copied_for != Some(restored.timeline);
-    cycle.facts.can_rewind && is_untouched && is_worth_rewinding(restore, restored, control, size)
-}
-
-fn is_worth_rewinding(restore: &Restore, restored: &Restored, control: &ControlData, size: u64) -> bool {
-    let Some((_, fork)) = restored.history.last() else { return false };
-    // An operator restores to the latest state because the files are damaged.
-    let goes_back = !restore.can_be_undone() && !restore.is_rollback && restore.target != Target::Latest;
-    // After a change to another branch, the histories can have parted long before `fork`.
-    let history = restore.plan.as_ref().map(|plan| plan.timeline);
-    let keeps_history = restore.marker.is_some_and(|marker| history == Some(marker.timeline));
-    let is_clean = matches!(control.state, ControlState::ShutDown | ControlState::ShutDownInRecovery);
-    let discarded = control.checkpoint_lsn.max(control.min_recovery_lsn).0.saturating_sub(fork.0);
-    // `wal_log_hints` may have been off for a part of the discarded WAL.
-    goes_back && keeps_history && is_clean && control.checksums && discarded < size / 4
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ha::testing::*;
-    use crate::types::{Lsn, Timeline};
-    use serde_json::json;
-
-    #[test]
-    fn only_sound_files_with_little_discarded_wal_are_rewound() {
-        let plan = json!({"backup": "b", "timeline": 1, "point": {"before": Lsn(1000)}, "description": ""});
-        let restore = json!({"target": {"name": "good"}, "member": "b", "step": "follow", "serial": 1, "attempt": 0,
-            "is_confirmed": true, "is_rollback": false, "needs_way_back": true, "activity": "", "warnings": [],
-            "marker": {"timeline": 1, "lsn": Lsn(1050)}, "plan": plan});
-        let restore: Restore = serde_json::from_value(restore).unwrap();
-        let history = vec![(Timeline(1), Lsn(1000))];
-        let restored = Restored { system_id: String::new(), timeline: Timeline(2), checkpoint: Lsn(1010), history };
-        let stopped = view().down(ControlState::ShutDown).server.facts.control.unwrap();
-        let with = |change: fn(&mut Restore, &mut ControlData)| {
-            let mut restore = restore.clone();
-            let mut control =
-                ControlData { checksums: true, checkpoint_lsn: Lsn(1099), min_recovery_lsn: Lsn(0), ..stopped.clone() };
-            change(&mut restore, &mut control);
-            is_worth_rewinding(&restore, &restored, &control, 400)
-        };
-        assert!(with(|_, _| ()));
-        assert!(!with(|_, control| control.min_recovery_lsn = Lsn(1100)));
-        assert!(!with(|_, control| control.state = ControlState::InProduction));
-        assert!(!with(|_, control| control.checksums = false));
-        assert!(!with(|restore, _| restore.target = Target::Latest));
-        assert!(!with(|restore, _| restore.is_rollback = true));
-        assert!(!with(|restore, _| restore.marker = None));
-        assert!(!with(|restore, _| restore.plan.as_mut().unwrap().timeline = Timeline(7)));
-    }
 }

@@ -6,19 +6,21 @@
 mod cutover;
 mod generation;
 mod saved;
+mod second;
 
 pub(in crate::ha::rules) use generation::precedes_restore;
 
 use super::{POLL, RETRY, hold, replacement, time_in, write};
 use crate::cluster::backup::Target;
 use crate::cluster::operation::{
-    OperationKind, OperationState, Restore, RestoreReport, RestoreStep, RestoreTask, RestoreWork, TaskState, abridged,
+    OperationKind, OperationState, Restore, RestoreReport, RestoreStep, RestoreTask, RestoreWork, SecondProgress,
+    TaskState, abridged,
 };
 use crate::cluster::{Member, Operation, PgState, RestoreDirectory};
-use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::ServerClaim;
 use crate::ha::operation::is_in_service;
+use crate::ha::rules::repair::discard;
 use crate::ha::{Cause, Decision, Job, upstream};
 use crate::types::Timeline;
 use std::time::Duration;
@@ -46,6 +48,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if let Some(rule) = saved::reconcile(cycle)? {
         return Ok(Some(rule));
     }
+    second::recover(cycle)?;
     let cluster = std::sync::Arc::clone(&cycle.cluster);
     let running = cluster.running_operation().and_then(|operation| Some((operation, operation.restore()?)));
     clean_up(cycle, running.map(|(_, restore)| restore))?;
@@ -68,6 +71,9 @@ fn advance(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     if let Some(error) = failure(cycle, record) {
         record.cancel(cycle, error)?;
         return record.hold(cycle);
+    }
+    if let Some(rule) = second::install(cycle, record)? {
+        return Ok(Some(rule));
     }
     match step {
         RestoreStep::Recover if record.is_member(cycle) => recover(cycle, record)?,
@@ -144,17 +150,24 @@ impl Record<'_> {
         hold(cycle, &self.operation.summary()).map(Some)
     }
 
+    /// The state of local work, which this starts if necessary, and what it is doing.
+    fn request(
+        &self,
+        cycle: &mut Cycle<'_>,
+        work: RestoreWork,
+    ) -> Result<Option<(TaskState<RestoreReport>, String)>, EarlyExit> {
+        let task = RestoreTask { id: format!("{}-{}", self.operation.id, self.restore.attempt), work };
+        cycle.wake_within(RETRY);
+        Ok(discard::run_restore_task(cycle, task)?.ok())
+    }
+
     /// Runs local work, and publishes its progress. `None` until it has ended.
     fn run(
         &self,
         cycle: &mut Cycle<'_>,
         work: RestoreWork,
     ) -> Result<Option<Result<RestoreReport, String>>, EarlyExit> {
-        let task = RestoreTask { id: format!("{}-{}", self.operation.id, self.restore.attempt), work };
-        cycle.wake_within(RETRY);
-        let Ok((state, activity)) = cycle.ask(call::run_restore_task(task))? else {
-            return Ok(None);
-        };
+        let Some((state, activity)) = self.request(cycle, work)? else { return Ok(None) };
         match state {
             TaskState::Done(report) => return Ok(Some(Ok(*report))),
             TaskState::Failed(error) => return Ok(Some(Err(error))),
@@ -186,6 +199,12 @@ fn stop_server(cycle: &mut Cycle<'_>, job: Job) -> Result<(), EarlyExit> {
     Ok(())
 }
 
+/// Failures of the replaced server must not delay the start.
+fn forget_failures(cycle: &mut Cycle<'_>) {
+    let memory = &mut cycle.memory;
+    (memory.start.not_before, memory.start.failures, memory.repair.remove_data) = (None, 0, false);
+}
+
 fn add_warnings(restore: &mut Restore, warnings: &[String]) {
     for warning in warnings.iter().map(|text| abridged(text)) {
         if !restore.warnings.contains(&warning) && restore.warnings.len() < MAX_WARNINGS {
@@ -195,6 +214,22 @@ fn add_warnings(restore: &mut Restore, warnings: &[String]) {
 }
 
 fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
+    let restore = record.restore;
+    let Some(plan) = restore.plan.clone().filter(|_| restore.is_resolved) else { return resolve(cycle, record) };
+    match record.run(cycle, RestoreWork::Replay { plan, is_second: false })? {
+        None => Ok(()),
+        Some(Err(error)) => record.cancel(cycle, error),
+        Some(Ok(_)) if !second::is_awaited(cycle, record, SecondProgress::Recovered) => {
+            let may_go_on = restore.is_rollback || restore.is_confirmed;
+            record.write(cycle, |next| next.go_to(if may_go_on { RestoreStep::Prepare } else { RestoreStep::Confirm }))
+        }
+        Some(Ok(_)) if restore.activity.is_empty() => Ok(()),
+        Some(Ok(_)) => record.write(cycle, |next| next.activity.clear()),
+    }
+}
+
+/// Publishes the plan before the replay, so that both members replay at the same time.
+fn resolve(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let restore = record.restore;
     let (target, timeline) = match restore.way_back {
         Some(end) if restore.is_rollback => (Target::SegmentsBefore(end.lsn), Some(end.timeline)),
@@ -219,10 +254,9 @@ fn recover(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
             // The operator has confirmed one point, and a repeated search can find another.
             let has_moved =
                 next.plan.as_ref().is_some_and(|it| Some(it.point) != report.plan.as_ref().map(|it| it.point));
-            let confirmation_holds = next.is_confirmed && !has_moved;
-            let may_go_on = next.is_rollback || confirmation_holds;
+            next.is_confirmed &= next.is_rollback || !has_moved;
             (next.plan, next.way_back) = (report.plan, report.way_back.or(next.way_back));
-            next.go_to(if may_go_on { RestoreStep::Prepare } else { RestoreStep::Confirm });
+            next.is_resolved = true;
         }),
     }
 }
@@ -238,18 +272,30 @@ fn highest_timeline(cycle: &Cycle<'_>) -> Timeline {
 
 fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     let Some(plan) = record.restore.plan.clone() else { return record.write(cycle, Restore::recover_again) };
+    // The passwords and the proof for a rollback get older after the promotion, so the long wait comes before it.
+    if record.restore.prepared.is_some() {
+        let is_close = record.restore.recovered_standby().is_some();
+        let waits = is_close && second::is_awaited(cycle, record, SecondProgress::Ready);
+        return if waits { Ok(()) } else { record.write(cycle, |next| next.go_to(RestoreStep::Stop)) };
+    }
+    if second::is_awaited(cycle, record, SecondProgress::Recovered) {
+        return Ok(());
+    }
+    let has_second = record.restore.second.is_some();
     let primary = primary(cycle).and_then(|member| upstream::to_member(member, cycle.view)).map(Box::new);
     let timeline = Timeline(highest_timeline(cycle).0.saturating_add(1));
     let is_rollback = record.restore.is_rollback;
     let proven = if is_rollback { None } else { record.restore.way_back };
     let current = Some(cycle.cluster.timeline()).filter(|current| proven.is_some_and(|it| it.timeline < *current));
-    match record.run(cycle, RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current })? {
+    match record
+        .run(cycle, RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current, has_second })?
+    {
         None => Ok(()),
         Some(Err(error)) => record.cancel(cycle, error),
         Some(Ok(report)) => record.write(cycle, |next| {
             add_warnings(next, &report.warnings);
             (next.prepared, next.way_back) = (report.prepared, report.way_back.or(next.way_back));
-            next.go_to(RestoreStep::Stop);
+            next.parcel = report.parcel;
         }),
     }
 }
@@ -268,7 +314,7 @@ fn follow(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
         let has_time = record.elapsed < FOLLOW_TIMEOUT || member.data.state == Some(PgState::CreatingReplica);
         !is_ready && has_time && !member.is_delayed() && !cycle.cluster.is_reporting(member.name.as_str())
     };
-    if cycle.cluster.members.iter().any(is_awaited) {
+    if cycle.cluster.members.iter().any(is_awaited) || second::is_awaited(cycle, record, SecondProgress::Installed) {
         cycle.wake_within(if record.elapsed < FOLLOW_TIMEOUT { POLL } else { RETRY });
         return if record.operation.error.is_some() { record.write(cycle, |_| ()) } else { Ok(()) };
     }
@@ -283,9 +329,12 @@ fn clean_up(cycle: &mut Cycle<'_>, running: Option<&Restore>) -> Result<(), Earl
     let work = match running {
         _ if generation::is_half_exchanged(cycle) => return Ok(()),
         None => RestoreWork::CleanUp,
-        Some(it) if it.step >= RestoreStep::Follow && directory == RestoreDirectory::Scratch => RestoreWork::Discard,
+        // A rollback needs that space.
+        Some(it) if second::is_streaming(cycle, it) => RestoreWork::CleanUp,
+        Some(it) if it.has_work_for_second(cycle.me()) || directory != RestoreDirectory::Scratch => return Ok(()),
+        Some(it) if it.step >= RestoreStep::Follow || second::has_failed(cycle, it) => RestoreWork::Discard,
         Some(_) => return Ok(()),
     };
     let task = RestoreTask { id: String::new(), work };
-    cycle.ask(call::run_restore_task(task)).map(drop)
+    discard::run_restore_task(cycle, task).map(drop)
 }

@@ -19,6 +19,7 @@ pub(in crate::ha::rules::operation) fn reconcile(cycle: &mut Cycle<'_>) -> Stage
     };
     let stored = cycle.cluster.operation.as_deref();
     let record = Operation {
+        commit_alone: false,
         restores: cycle.cluster.operation.as_ref().map_or(0, |stored| stored.restores),
         restored: cycle.cluster.restored().cloned(),
         revision: stored.and_then(|stored| stored.revision),

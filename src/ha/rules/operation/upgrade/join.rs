@@ -9,6 +9,7 @@ use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::StartEvent;
 use crate::ha::rules::lead::release;
 use crate::ha::rules::operation::{POLL, RETRY, replacement};
+use crate::ha::rules::repair::discard::{self, NewCopy, Reason};
 use crate::ha::rules::repair::diverged;
 use crate::ha::rules::replicate::slots;
 use crate::ha::{Job, upstream};
@@ -192,7 +193,9 @@ pub(super) fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     {
         let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
         // A backup that another method would restore is of the other version.
-        if cycle.start("reinitialize", Job::Reinitialize { source, upstream, basebackup_only: true })?.is_ok() {
+        if discard::start(cycle, "reinitialize", Reason::Replaced(NewCopy { source, upstream, basebackup_only: true }))?
+            .is_ok()
+        {
             cycle.memory.callbacks.start_event = Some(StartEvent::Start);
         }
         let rule = held(cycle, record);

@@ -16,11 +16,12 @@ use crate::cluster::operation::{
     UpgradeWork, abridged,
 };
 use crate::config::settings::SynchronousMode;
-use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{ServerClaim, StartEvent};
 use crate::ha::rewind::RewindState;
+use crate::ha::rules::repair::discard;
 use crate::ha::rules::replicate::sync;
+use crate::ha::rules::start::primary::{self, Start};
 use crate::ha::{Cause, Decision, Job};
 use std::time::Duration;
 
@@ -128,7 +129,7 @@ impl Record<'_> {
     /// Runs local work. `None` until it has ended.
     fn run(&self, cycle: &mut Cycle<'_>, work: UpgradeWork) -> Result<Option<Result<TaskReport, String>>, EarlyExit> {
         let task = UpgradeTask { id: self.operation.id.clone(), from: self.upgrade.from, to: self.upgrade.to, work };
-        Ok(match cycle.ask(call::run_task(task))? {
+        Ok(match discard::run_upgrade_task(cycle, task)? {
             Ok(TaskState::Done(report)) => Some(Ok(*report)),
             Ok(TaskState::Failed(error)) => Some(Err(error)),
             Ok(TaskState::Running) => None,
@@ -215,10 +216,13 @@ fn stop_server(cycle: &mut Cycle<'_>, record: Record<'_>, job: Job) -> StageResu
     Ok(Some(held(cycle, record)))
 }
 
-/// Starts the stopped primary. The caller has renewed the lock in this cycle.
+/// Starts the stopped primary, if the lock was renewed in this cycle.
 fn start_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let timeout = cycle.view.global.primary_start_timeout.max(FOLLOW_TIMEOUT);
-    if cycle.activate_watchdog()? && cycle.start("starting primary", Job::StartPrimary { timeout })?.is_ok() {
+    if let Some(lease) = cycle.lease()
+        && cycle.activate_watchdog()?
+        && primary::start(cycle, "starting primary", Start::Holder(lease, timeout))?.is_ok()
+    {
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     } else {
         cycle.wake_within(RETRY);

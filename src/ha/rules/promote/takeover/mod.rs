@@ -6,17 +6,20 @@
 
 mod catch_up;
 mod found_lock;
+mod manual;
 mod own_wal;
 
 use super::timelines;
 use crate::cluster::{Failover, Member, NodeStatus, PeerStatus, Role, Upstream};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::election::{Candidate, Election, ElectionResult, Occasion, Request, elect};
+use crate::ha::failsafe::unfenced_primary_advice;
 use crate::ha::rules::elect::{election_log, poll};
 use crate::ha::rules::follow::{archive, replica};
+use crate::ha::rules::start::primary;
 use crate::ha::rules::step_down::demote::{Resigned, resign};
 use crate::ha::takeover::{Origin, Stage, Takeover};
-use crate::ha::{Cause, Decision};
+use crate::ha::{Cause, Command, Decision};
 use catch_up::Progress;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,17 +90,23 @@ fn found(cycle: &mut Cycle<'_>) -> Takeover {
 pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
     let mut takeover = cycle.memory.takeover.take().unwrap_or_else(|| Box::new(found(cycle)));
     let is_decided = match takeover.stage {
-        // The operator has chosen this member.
-        Stage::Checking => cycle.facts.paused || takeover.is_manual_failover(),
+        Stage::Checking if takeover.is_manual_failover() => manual::discards_newer_commits(cycle, &takeover),
+        // A promotion that an earlier agent has begun.
+        Stage::Checking => cycle.facts.paused && takeover.request.is_none() && !cycle.view.global.has_strict_failover(),
         // A former leader that has changed the key may have stopped waiting for this member.
         Stage::Passed(revision) => revision == cycle.cluster.sync.revision,
         Stage::Final => true,
     };
-    let decision = if is_decided { NextStep::Promote } else { hold_election(cycle, &mut takeover, status)? };
+    let decision = match primary::unfenced_rival(cycle) {
+        Some(other) => NextStep::Release(unfenced_primary_advice(other)),
+        None if is_decided => NextStep::Promote,
+        None => hold_election(cycle, &mut takeover, status)?,
+    };
     let decision = match decision {
-        NextStep::Promote if !cycle.facts.paused => own_wal::prove(cycle, &mut takeover, status)?,
+        NextStep::Promote => own_wal::prove(cycle, &mut takeover, status)?,
         other => other,
     };
+    cycle.memory.sync.ahead = cycle.memory.sync.ahead.union(&takeover.left_ahead);
     let origin = takeover.origin;
     let waited = cycle.view.now.since(takeover.since);
     cycle.memory.takeover = Some(takeover);
@@ -138,24 +147,30 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
     let own =
         result.candidate(cycle.me()).ok_or_else(|| EarlyExit::Bug("the election omits this member".to_owned()))?;
     let count = Count { election, result: &result, own, status };
-    let decision = decide(cycle, takeover, &count, ballot);
+    let decision = match takeover.is_manual_failover() {
+        true => manual::decide(cycle, takeover, &count),
+        false => decide(cycle, takeover, &count, ballot),
+    };
     if matches!(decision, NextStep::Promote) {
         if takeover.ballot.is_some() && ballot.is_none() {
             cycle.warn("A voter has not detached from the former primary within ttl. Its present position counts");
         }
-        (takeover.stage, takeover.has_all_commits) = (Stage::Passed(cluster.sync.revision), own.has_all_commits);
+        takeover.stage = Stage::Passed(cluster.sync.revision);
+        takeover.has_all_commits = own.has_all_commits && !takeover.is_manual_failover();
         takeover.has_shutdown_checkpoint = own.has_shutdown_checkpoint;
-        takeover.required_wal = own_wal::required(cycle, &count);
+        takeover.required_wal = own_wal::required(cycle, takeover, &count);
         cycle.memory.sync.ahead = result.ahead_of(cycle.me());
     }
     Ok(decision)
 }
 
 /// The number with which voters must respond. `None`: their present positions count. After one `ttl` the lease of the
-/// former primary has long expired, so its fence or guard has stopped it.
+/// former primary has long expired, so its fence or guard has stopped it. Without `strict_failover`, no standby detaches in
+/// maintenance mode.
 fn ballot(cycle: &Cycle<'_>, takeover: &Takeover) -> Option<u64> {
     let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
-    has_time.then(|| takeover.ballot.unwrap_or(cycle.view.wall.as_millisecond().unsigned_abs().max(1)))
+    let can_detach = !cycle.facts.paused || cycle.view.global.has_strict_failover();
+    (has_time && can_detach).then(|| takeover.ballot.unwrap_or(cycle.view.wall.as_millisecond().unsigned_abs().max(1)))
 }
 
 fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, ballot: Option<u64>) -> NextStep {
@@ -212,8 +227,29 @@ fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
         cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
         timelines::cancel_reservation(cycle)?;
     }
+    withdraw_candidacy(cycle);
     Ok(match resign(cycle, None, Cause::LockLost)? {
         Resigned::Now => Decision::NotHealthiestFollowing,
         Resigned::AfterStop => Decision::NotHealthiestDemoted,
     })
+}
+
+/// In maintenance mode a switchover stays in the DCS until the promotion, so that the former leader can take over.
+pub fn can_be_taken_back(cycle: &Cycle<'_>) -> bool {
+    let is_candidate = |key: &Failover| key.leader.is_some() && key.candidate.as_deref() == Some(cycle.me());
+    cycle.facts.paused && cycle.cluster.failover.as_ref().is_some_and(is_candidate)
+}
+
+/// Without its candidate, such a switchover lets the former leader win.
+pub fn withdraw_candidacy(cycle: &mut Cycle<'_>) {
+    if let Some(key) = cycle.cluster.failover.clone().filter(|_| can_be_taken_back(cycle)) {
+        let expect = Some(key.revision);
+        cycle.defer(Command::WriteFailover {
+            leader: key.leader,
+            candidate: None,
+            site: None,
+            scheduled_at: None,
+            expect,
+        });
+    }
 }

@@ -1,9 +1,9 @@
 //! A promotion forks where replay ends, and a received position only counts bytes: the archive can have overwritten
 //! them, and a standby sends a damaged segment like any other. So the holder needs proof of the WAL between its replay
-//! position and the confirmed position. Replay gives it, and so does reading `pg_wal`, which is faster and also works
-//! while replay is paused, delayed or blocked by a query.
+//! position and the last commit that it must keep. Replay gives it, and so does reading `pg_wal`, which is faster and
+//! also works while replay is paused, delayed or blocked by a query.
 
-use super::{Count, NextStep, archive, refuse};
+use super::{Count, NextStep, archive, manual, refuse};
 use crate::cluster::{ControlData, NodeStatus};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
@@ -16,8 +16,16 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_SEGMENT: u64 = 16 << 20;
 
 /// What the holder must prove. A member on a later timeline has replayed all WAL before its fork.
-pub(super) fn required(cycle: &Cycle<'_>, count: &Count<'_>) -> Option<RequiredWal> {
-    let until = count.election.confirmed().filter(|_| count.own.shared.is_some())?;
+pub(super) fn required(cycle: &Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> Option<RequiredWal> {
+    let shared = count.own.shared?;
+    let until = match &takeover.request {
+        None => count.election.confirmed()?,
+        // The leader has published the end of its WAL.
+        Some(request) if request.leader.is_some() => {
+            count.election.confirmed().unwrap_or_default().max(cycle.cluster.last_lsn().min(shared))
+        }
+        Some(_) => shared.min(*takeover.standby_wal.values().max()?),
+    };
     let own = count.election.responses.iter().find(|peer| peer.name == cycle.me())?;
     let timeline = own.wal_end().timeline().unwrap_or(count.election.cluster.lineage().timeline());
     Some(RequiredWal { timeline, until, read_until: Lsn(0), replay: None })
@@ -57,6 +65,12 @@ pub(super) fn prove(
         return Ok(NextStep::Wait);
     }
     let reason = format!("this member has not replayed the confirmed position {}, and {problem}", wal.until);
+    if takeover.is_manual_failover() {
+        cycle.warn(format!("The failover can lose commits: {reason}"));
+        takeover.required_wal = None;
+        manual::leave_ahead(cycle, takeover, proven);
+        return Ok(NextStep::Promote);
+    }
     Ok(match refuse(cycle, status, reason) {
         NextStep::Release(reason) => NextStep::RestartAsStandby(reason),
         other => other,

@@ -1,4 +1,5 @@
-//! A switchover waits until its candidate has copies of the logical slots. The primary serves clients meanwhile.
+//! A switchover waits until its candidate has copies of the logical slots, and until no subscriber synchronizes a table
+//! for the first time. The primary serves clients meanwhile.
 
 use super::{copies, originals, record, usable};
 use crate::cluster::{Failover, Member, PeerStatus, SwitchoverState};
@@ -12,6 +13,9 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// An older agent, and a member that does not stream, never reports any copies.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+/// A subscriber begins its next table within `wal_retrieve_retry_interval`, which is 5 s by default.
+const TABLE_SYNC_GAP: Duration = Duration::from_secs(6);
+const TABLE_SYNC_POLL: Duration = Duration::from_millis(200);
 /// How long commits may wait for a candidate that restarts, before another standby becomes the synchronous one.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -31,6 +35,22 @@ fn lacked_by(cycle: &Cycle<'_>, member: &Member) -> Vec<String> {
     lacked.filter(|name| slots.iter().any(|slot| slot.name == **name)).cloned().collect()
 }
 
+/// These slots get no copies, and a table whose slot is lost after its rows were copied never gets another change.
+fn table_syncs(cycle: &Cycle<'_>) -> String {
+    let current = current_table_syncs(cycle);
+    // A subscriber with many tables has no such slot between two of them.
+    let quiet = TABLE_SYNC_GAP.max(cycle.view.global.loop_wait * 2);
+    match &cycle.memory.slots.logical.table_syncs {
+        Some((last, since)) if current.is_empty() && cycle.view.now.since(*since) < quiet => last.clone(),
+        _ => current,
+    }
+}
+
+fn current_table_syncs(cycle: &Cycle<'_>) -> String {
+    let status = cycle.view.status.as_ref().filter(|_| cycle.view.global.use_slots);
+    status.map(|status| status.table_sync_slots.join(", ")).unwrap_or_default()
+}
+
 /// For a switchover that could begin now with one of the `eligible` members.
 pub(in crate::ha::rules) fn begin(cycle: &mut Cycle<'_>, key: &Failover, eligible: &[&PeerStatus]) -> Copies {
     if key.leader.is_none() || cycle.memory.slots.logical.handover.is_some() {
@@ -39,16 +59,22 @@ pub(in crate::ha::rules) fn begin(cycle: &mut Cycle<'_>, key: &Failover, eligibl
     let is_ready =
         |peer: &PeerStatus| cycle.cluster.member(&peer.name).is_none_or(|it| lacked_by(cycle, it).is_empty());
     let mut successors = eligible.iter().filter(|peer| key.candidate.as_ref().is_none_or(|name| *name == peer.name));
+    let table_syncs = table_syncs(cycle);
+    let are_ready = table_syncs.is_empty() && successors.all(|peer| is_ready(peer));
     let Some(candidate) = key.candidate.clone() else {
         let rank =
             |it: &&&PeerStatus| (it.site == cycle.view.me.site, it.tags.failover_priority(), is_ready(it), it.replayed);
-        let best = eligible.iter().max_by_key(rank).filter(|_| !successors.all(|peer| is_ready(peer)));
+        let best = eligible.iter().max_by_key(rank).filter(|_| !are_ready);
         return best.map_or(Copies::Ready, |best| Copies::Name(best.name.clone()));
     };
-    if successors.all(|peer| is_ready(peer)) && copier(cycle).is_none() {
+    if are_ready && copier(cycle).is_none() {
         return Copies::Ready;
     }
-    cycle.info(format!("The switchover waits until {candidate} has copies of the logical slots"));
+    if table_syncs.is_empty() {
+        cycle.info(format!("The switchover waits until {candidate} has copies of the logical slots"));
+    } else {
+        cycle.info(format!("The switchover waits until subscribers have synchronized their tables: {table_syncs}"));
+    }
     let was_synchronous = cycle.cluster.sync.matches(&candidate, false);
     cycle.memory.slots.logical.handover = Some(Handover { candidate, since: cycle.view.now, was_synchronous });
     cycle.memory.switchover = Some(SwitchoverState::CopyingSlots);
@@ -65,6 +91,22 @@ pub(in crate::ha::rules) fn proceed(cycle: &mut Cycle<'_>) -> Copies {
     let Some(handover) = cycle.memory.slots.logical.handover.clone() else { return Copies::Ready };
     let Some(member) = cluster.member(&handover.candidate) else { return Copies::Ready };
     let (name, waited) = (&handover.candidate, cycle.view.now.since(handover.since));
+    let table_syncs = table_syncs(cycle);
+    if !table_syncs.is_empty() && waited < TIMEOUT {
+        cycle.wake_within(TABLE_SYNC_POLL);
+        cycle.memory.switchover = Some(SwitchoverState::CopyingSlots);
+        return Copies::Wait;
+    }
+    if !table_syncs.is_empty() {
+        cycle.warn(format!(
+            "Cancelling the switchover: after {} s, subscribers still synchronize tables with these slots: \
+             {table_syncs}. Try again when they have finished. If a slot's subscription no longer exists, drop the \
+             slot with pg_drop_replication_slot()",
+            TIMEOUT.as_secs()
+        ));
+        cycle.memory.switchover = Some(SwitchoverState::LacksSlots);
+        return Copies::TimedOut;
+    }
     let lacked = lacked_by(cycle, member).join(", ");
     let is_silent = member.data.logical_slots.is_empty() && copier(cycle) != Some(name);
     if is_silent && !lacked.is_empty() && waited >= REPORT_TIMEOUT.max(cycle.view.global.loop_wait * 3) {
@@ -101,6 +143,11 @@ pub(in crate::ha::rules) fn holds_sync_list(cycle: &Cycle<'_>) -> bool {
 
 /// Ends the wait if its request or the lock is gone.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
+    let (current, last) = (current_table_syncs(cycle), &mut cycle.memory.slots.logical.table_syncs);
+    // A table that keeps failing has the same slot each time, and must not prevent every switchover.
+    if !current.is_empty() && last.as_ref().is_none_or(|(names, _)| *names != current) {
+        *last = Some((current, cycle.view.now));
+    }
     if cycle.view.cluster.is_err() && cycle.facts.is_leader {
         return;
     }

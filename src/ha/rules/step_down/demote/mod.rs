@@ -54,6 +54,7 @@ pub fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Result<()
         released: false,
         wait_until: None,
         received: None,
+        candidate_seen_at: None,
     };
     cycle.memory.demotion = Some(demotion);
     switchover::begin(cycle);
@@ -121,7 +122,9 @@ pub fn proceed(cycle: &mut Cycle<'_>) -> Step {
     } else if stop_runs {
         at_safe_point(cycle);
         release_early(cycle)?;
-        end_stalled_senders(cycle)?;
+        if !switchover::misses_candidate(cycle)? {
+            end_stalled_senders(cycle)?;
+        }
         return Ok(during_stop(cycle));
     }
     if demotion.stop.is_some() && demotion.stopped.is_some() && cycle.facts.running && cycle.job.is_none() {
@@ -241,7 +244,7 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let survey = candidates::survey(cycle, Some(checkpoint))?;
     if survey.successors.is_empty() {
         cycle.wake_within(RETRY);
-        return switchover::replace_lost_candidate(cycle, &survey.responses, checkpoint);
+        return switchover::replace_lost_candidate(cycle, &survey.responses, Some(checkpoint));
     }
     cycle.set_role(Role::Demoted);
     cycle.memory.switchover = None;

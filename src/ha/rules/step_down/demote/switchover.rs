@@ -1,12 +1,13 @@
 //! A switchover releases the lock only if a successor has all WAL. Otherwise it is cancelled.
 
-use super::{RETRY, announce_stop, follow};
+use super::{RETRY, announce_stop, follow, shut_down_point};
 use crate::cluster::{PeerStatus, SwitchoverState};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::election::Occasion;
 use crate::ha::memory::{DemoteMode, Demotion};
 use crate::ha::rules::elect::{candidates, poll};
 use crate::ha::rules::follow::archive;
+use crate::ha::shutdown::SPARE_TIMEOUT;
 use crate::ha::{Command, Decision};
 use crate::types::{Lsn, UnchangedLsn};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use std::time::Duration;
 /// After the stop, the last WAL can still arrive through another standby or the archive. This is longer than the default
 /// `wal_retrieve_retry_interval`.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(6);
-/// A stop that takes longer is not only waiting for a stalled WAL sender.
+/// A candidate that has not responded for this long, or for half of a shorter `ttl`, is lost. That leaves the other half
+/// for the handover, so that the outage is no longer than after the loss of the leader.
 const LOST_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// At the start of a demotion.
@@ -44,27 +46,55 @@ fn interrupt(cycle: &mut Cycle<'_>) {
     cycle.memory.switchover = Some(SwitchoverState::Interrupted);
 }
 
-/// A server that still archives cannot lead again, so a member that has the shutdown checkpoint replaces a lost
-/// candidate. The request must name it, or the candidate could return and win without that WAL.
+/// Before the shutdown checkpoint, which the full socket of a lost candidate prevents: whether the candidate does not
+/// respond. No WAL sender can be ended for it then.
+pub(super) fn misses_candidate(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
+    let server = &cycle.view.server;
+    let is_slow = server.last_stop.is_some_and(|(_, at)| cycle.view.now.since(at) >= SPARE_TIMEOUT);
+    let is_named = candidates::request(cycle).is_some_and(|request| request.candidate.is_some());
+    let is_before_checkpoint = server.is_stopping() && server.no_clients && shut_down_point(cycle).is_none();
+    if !is_pending(cycle) || !is_named || !is_slow || !is_before_checkpoint || cycle.facts.paused {
+        return Ok(false);
+    }
+    let mut members = poll::members(cycle);
+    members.retain(|it| candidates::request(cycle).is_some_and(|request| request.candidate == Some(it.name.as_str())));
+    let responses = poll::ask(cycle, &members)?;
+    replace_lost_candidate(cycle, &responses, None)?;
+    cycle.wake_within(RETRY * 2);
+    Ok(!responses.iter().any(|peer| peer.reachable))
+}
+
+/// A server that still stops cannot lead again, so another member replaces a lost candidate. The request must name it, or
+/// the candidate could return and win without the last WAL. `checkpoint` is the shutdown checkpoint, once it is written.
 pub(super) fn replace_lost_candidate(
     cycle: &mut Cycle<'_>,
     asked: &[PeerStatus],
-    checkpoint: Lsn,
+    checkpoint: Option<Lsn>,
 ) -> Result<(), EarlyExit> {
+    let view = cycle.view;
     let Some(key) = cycle.cluster.failover.clone().filter(|key| key.candidate.is_some()) else { return Ok(()) };
-    let is_late = cycle.view.server.last_stop.is_some_and(|(_, at)| cycle.view.now.since(at) >= LOST_CANDIDATE_TIMEOUT);
-    if !is_pending(cycle) || !is_late || cycle.facts.paused || asked.iter().any(|peer| peer.reachable) {
+    let (Some(demotion), Some((_, signalled_at))) = (cycle.memory.demotion.as_mut(), view.server.last_stop) else {
+        return Ok(());
+    };
+    if asked.iter().any(|peer| peer.reachable || peer.is_busy) {
+        demotion.candidate_seen_at = Some(view.now);
+    }
+    let silence = view.now.since(demotion.candidate_seen_at.map_or(signalled_at, |at| at.max(signalled_at)));
+    if !is_pending(cycle) || cycle.facts.paused || silence < LOST_CANDIDATE_TIMEOUT.min(view.global.ttl / 2) {
         return Ok(());
     }
     let mut others = poll::members(cycle);
     others.retain(|member| key.candidate.as_deref() != Some(member.name.as_str()));
     let responses = poll::ask(cycle, &others)?;
     let can_take_over =
-        |peer: &&PeerStatus| candidates::may_be_named(cycle, &key, peer, Occasion::handover(Some(checkpoint)));
-    let Some(best) = responses.iter().filter(can_take_over).max_by_key(|peer| peer.tags.failover_priority()) else {
+        |peer: &&PeerStatus| candidates::may_be_named(cycle, &key, peer, Occasion::handover(checkpoint));
+    let rank = |peer: &&PeerStatus| (checkpoint.unwrap_or(peer.position), peer.tags.failover_priority());
+    let Some(best) = responses.iter().filter(can_take_over).max_by_key(rank) else {
         return Ok(());
     };
-    cycle.warn(format!("The candidate does not respond: switching over to {}, which has all WAL", best.name));
+    cycle.warn(format!("The candidate does not respond: switching over to {} instead", best.name));
+    cycle.memory.demotion.iter_mut().for_each(|demotion| demotion.candidate_seen_at = Some(view.now));
+    cycle.wake_within(Duration::ZERO);
     let candidate = Some(best.name.clone());
     let expect = Some(key.revision);
     cycle.defer(Command::WriteFailover { leader: key.leader, candidate, site: None, scheduled_at: None, expect });

@@ -1,28 +1,31 @@
 //! At first `a` leads, and `b` and `c` are its standbys.
 
 use super::*;
+use crate::clients::connect::identity::Answer;
 use crate::cluster::operation::RemoteServer;
+use std::sync::LazyLock;
 
-struct Case {
-    knowledge: Knowledge,
-    now: Mono,
+pub struct Case {
+    pub knowledge: Knowledge,
+    pub now: Mono,
     max_lag: Option<u64>,
     is_in_use: bool,
 }
 
-fn listed(names: &str) -> Vec<Listed> {
+pub fn listed(names: &str) -> Vec<Listed> {
     let member = |name: &str| Listed {
         name: name.to_owned(),
         api_url: format!("https://{name}:8008"),
         host: name.to_owned(),
         port: 5432,
         is_absent: false,
+        is_reporting: false,
     };
     names.split(' ').map(member).collect()
 }
 
 /// The bulletin of a member that has read that `leader` holds the lock.
-fn bulletin(name: &str, leader: Option<&str>) -> Bulletin {
+pub fn bulletin(name: &str, leader: Option<&str>) -> Bulletin {
     let leads = leader == Some(name);
     Bulletin {
         scope: "s".to_owned(),
@@ -33,6 +36,7 @@ fn bulletin(name: &str, leader: Option<&str>) -> Bulletin {
         is_running: true,
         serves_reads: !leads,
         lag: Some(0),
+        ttl_ms: Some(5000),
         is_locked: Some(leader.is_some()),
         leader: leader.map(str::to_owned),
         members: listed("a b c"),
@@ -43,7 +47,7 @@ fn bulletin(name: &str, leader: Option<&str>) -> Bulletin {
 }
 
 impl Case {
-    fn remembering(leader: Option<&str>) -> Self {
+    pub fn remembering(leader: Option<&str>) -> Self {
         let memory = Memory {
             scope: Some("s".to_owned()),
             members: listed("a b c"),
@@ -53,62 +57,86 @@ impl Case {
         Self { knowledge: Knowledge::new(memory), now: Mono::default(), max_lag: None, is_in_use: false }
     }
 
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut case = Self::remembering(None);
         assert_eq!(case.all("a b c", Some("a")).primary(), "a");
         case
     }
 
-    fn hear(&mut self, name: &str, bulletin: Bulletin) -> &mut Self {
+    pub fn hear(&mut self, name: &str, bulletin: Bulletin) -> &mut Self {
         let until = self.now + Duration::from_millis(bulletin.valid_ms);
-        if self.knowledge.hear(name, Heard { bulletin, followers: Vec::new(), until }).is_err() {
-            self.knowledge.miss(name, self.now);
-        }
+        self.knowledge.hear(name, Heard { bulletin, polled: None, until }, self.now);
         self.routes();
         self
     }
 
-    fn say(&mut self, name: &str, leader: Option<&str>, change: impl FnOnce(&mut Bulletin)) -> &mut Self {
+    pub fn say(&mut self, name: &str, leader: Option<&str>, change: impl FnOnce(&mut Bulletin)) -> &mut Self {
         let mut bulletin = bulletin(name, leader);
         change(&mut bulletin);
         self.hear(name, bulletin)
     }
 
-    fn all(&mut self, names: &str, leader: Option<&str>) -> &mut Self {
+    pub fn all(&mut self, names: &str, leader: Option<&str>) -> &mut Self {
         names.split(' ').fold(self, |case, name| case.say(name, leader, |_| ()))
     }
 
-    fn miss(&mut self, names: &str) -> &mut Self {
-        names.split(' ').for_each(|name| self.knowledge.miss(name, self.now));
+    /// The attempts count as later than the responses of this moment.
+    pub fn miss(&mut self, names: &str) -> &mut Self {
+        names.split(' ').for_each(|name| self.knowledge.miss(name, Some(self.now + Duration::from_secs(1)), self.now));
         self
     }
 
-    fn after(&mut self, seconds: u64) -> &mut Self {
+    pub fn after(&mut self, seconds: u64) -> &mut Self {
         self.now = self.now + Duration::from_secs(seconds);
         self.routes();
         self
     }
 
-    fn routes(&mut self) -> Routes {
-        let settings = crate::test_settings::settings(|settings| settings.proxy.max_lag = self.max_lag);
-        let settings = ClientSettings::of(&settings, Default::default(), &Default::default());
+    pub fn routes(&mut self) -> Routes {
+        static SETTINGS: LazyLock<ClientSettings> = LazyLock::new(|| {
+            ClientSettings::of(&crate::test_settings::settings(|_| ()), Default::default(), &Default::default())
+        });
+        let mut settings = SETTINGS.clone();
+        settings.proxy.max_lag = self.max_lag;
         self.knowledge.advance(Arc::new(settings), |_| self.is_in_use, self.now)
     }
 
     /// In brackets: it keeps its sessions and gets no new ones.
-    fn primary(&mut self) -> String {
+    pub fn primary(&mut self) -> String {
         let routes = self.routes();
         let name = routes.leader_name().unwrap_or_default();
         if routes.ready { name.to_owned() } else { format!("({name})") }
     }
 
-    fn readers(&mut self) -> String {
+    pub fn readers(&mut self) -> String {
         self.routes().replicas.into_iter().map(|server| server.name).collect::<Vec<_>>().join(" ")
     }
 
-    fn asks(&mut self) -> bool {
+    pub fn asks(&mut self) -> bool {
         self.routes();
         self.knowledge.question().is_some()
+    }
+
+    /// A referee responds to the open question.
+    pub fn answer(&mut self, leader: &str, members: &str) -> &mut Self {
+        self.routes();
+        let question = self.knowledge.question().unwrap();
+        self.knowledge.accept(&question, Answer { leader: Some(leader.to_owned()), members: listed(members) });
+        self
+    }
+
+    /// The response of Python Patroni, where the leader has these standbys.
+    pub fn poll(&mut self, name: &str, leads: bool, followers: &[&str]) -> &mut Self {
+        let bulletin = Bulletin {
+            members: Vec::new(),
+            leader: None,
+            lists_all: false,
+            ..bulletin(name, Some(if leads { name } else { "" }))
+        };
+        let polled = Polled { followers: followers.iter().map(ToString::to_string).collect(), dcs_last_seen: None };
+        self.knowledge.hear(name, Heard { bulletin, polled: Some(polled), until: self.now + SUSPECT_AFTER }, self.now);
+        self.routes();
+        self
     }
 
     fn suspects(&mut self) -> Vec<String> {
@@ -152,8 +180,7 @@ fn of_several_claims_the_present_one_stays_until_the_dcs_is_read() {
     let mut case = Case::new();
     assert_eq!(case.all("b", Some("b")).primary(), "a");
     assert!(case.asks());
-    case.knowledge.accept(Answer { leader: Some("b".to_owned()), members: Vec::new() });
-    assert_eq!(case.primary(), "b");
+    assert_eq!(case.answer("b", "a b c").primary(), "b");
 
     let mut case = Case::new();
     assert_eq!(case.miss("a").all("b", Some("b")).primary(), "a", "a delayed claim while the leader's agent restarts");
@@ -164,10 +191,9 @@ fn of_several_claims_the_present_one_stays_until_the_dcs_is_read() {
 #[test]
 fn a_leader_whose_agent_cannot_be_reached_is_found_through_the_others() {
     let mut case = Case::new();
-    assert_eq!(case.miss("b").all("a c", Some("b")).primary(), "(a)");
+    assert_eq!(case.miss("b").all("a c", Some("b")).primary(), "()");
     assert!(case.asks());
-    case.knowledge.accept(Answer { leader: Some("b".to_owned()), members: Vec::new() });
-    assert_eq!(case.primary(), "b");
+    assert_eq!(case.answer("b", "a b c").primary(), "b");
     assert!(!case.asks());
 }
 
@@ -190,14 +216,43 @@ fn a_new_proxy_finds_the_primary_whose_agent_is_stopped_in_maintenance_mode() {
 }
 
 #[test]
-fn only_scope_group_and_name_identify_a_member() {
-    let changes: [fn(&mut Bulletin); 3] = [|it| it.scope.push('2'), |it| it.name.push('2'), |it| it.group = Some(2)];
-    for change in changes {
+fn a_standby_that_gets_no_wal_loses_its_readers() {
+    let mut case = Case::new();
+    let mut is_stale = |seconds, is_unfed, position| {
+        case.after(seconds).say("a", Some("a"), |it| it.position = Some(Lsn(50)));
+        case.say("c", Some("a"), |it| (it.is_unfed, it.position) = (is_unfed, Some(Lsn(position))));
+        assert_eq!(case.readers().contains('c'), case.routes().stale.is_empty());
+        case.routes().stale == ["c"]
+    };
+    assert!(!is_stale(0, true, 40) && !is_stale(4, true, 40) && is_stale(1, true, 40));
+    assert!(!is_stale(1, true, 41) && !is_stale(4, false, 41) && !is_stale(4, false, 41));
+    assert!(!is_stale(4, true, 50) && !is_stale(4, true, 50) && !is_stale(4, true, 50), "it has all WAL");
+}
+
+#[test]
+fn without_the_dcs_readers_stay_only_with_a_majority_that_includes_the_last_leader() {
+    for (responding, readers) in [("a b c", "a b c"), ("a b", "a b"), ("b c", ""), ("a", "")] {
         let mut case = Case::new();
-        case.knowledge.memory.group = Some(1);
-        assert_eq!(case.all("a c", None).say("b", Some("b"), change).primary(), "(a)");
+        case.after(20);
+        for name in responding.split(' ') {
+            case.say(name, None, |it| it.is_locked = None);
+        }
+        assert_eq!(case.readers(), readers);
+        assert_eq!(case.routes().stale.join(" "), if readers.is_empty() { responding } else { "" });
     }
-    assert_eq!(Case::new().say("a", Some("a"), |it| it.system_id = Some("2".to_owned())).primary(), "a");
+}
+
+#[test]
+fn in_failsafe_mode_the_leader_vouches_for_a_standby_without_being_heard() {
+    let mut case = Case::new();
+    case.after(20).say("b", None, |it| (it.is_locked, it.is_in_failsafe) = (None, true));
+    assert_eq!(case.readers(), "b");
+}
+
+#[test]
+fn a_standby_that_refuses_logins_keeps_its_sessions() {
+    let routes = Case::new().say("b", Some("a"), |it| it.refuses_logins = true).routes();
+    assert_eq!((routes.refusing, routes.replicas.len(), routes.stale.len()), (vec!["b".to_owned()], 2, 0));
 }
 
 #[test]
@@ -224,7 +279,7 @@ fn a_standby_is_gone_only_if_its_server_is_too() {
 fn every_host_can_be_replaced() {
     let mut case = Case { is_in_use: true, ..Case::new() };
     let names = |case: &mut Case| case.routes().members.into_iter().map(|it| it.name).collect::<Vec<_>>().join(" ");
-    case.say("a", Some("a"), |it| it.members = listed("a b c d"));
+    case.say("a", Some("a"), |it| it.members = listed("a b c d")).all("d", Some("a"));
     case.miss("a b c").say("d", Some("d"), |it| it.members = listed("d e"));
     assert_eq!((case.primary(), names(&mut case)), ("d".to_owned(), "a b c d e".to_owned()));
     case.is_in_use = false;
@@ -256,12 +311,7 @@ fn clients_follow_the_primary_to_another_cluster_and_back() {
 #[test]
 fn a_polled_leader_is_asked_for_the_members_once_for_each_new_standby() {
     let mut case = Case::new();
-    let mut question = |followers: &[&str]| {
-        let bulletin = Bulletin { members: Vec::new(), leader: None, ..bulletin("a", Some("a")) };
-        let followers = followers.iter().map(ToString::to_string).collect();
-        case.knowledge.hear("a", Heard { bulletin, followers, until: case.now + SUSPECT_AFTER }).unwrap();
-        case.knowledge.question()
-    };
+    let mut question = |followers: &[&str]| case.poll("a", true, followers).knowledge.question();
     let usual = question(&["b", "c"]);
     assert_eq!(question(&["c"]), usual);
     assert_ne!(question(&["b", "d"]), usual);

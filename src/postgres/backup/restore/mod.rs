@@ -1,5 +1,7 @@
 //! A member's local work in a restore of the cluster. The rules decide when each task runs.
 
+mod replay;
+
 use super::archive::Archive;
 use super::pgbackrest::Repository;
 use super::reader::Reader;
@@ -9,8 +11,8 @@ use super::sources::{self, Failures};
 use super::survey::{Contents, Survey};
 use super::target::{self, Resolved, local_history};
 use super::work_directory::WorkDirectory;
-use super::{failure, on_disk, roles, scratch_settings};
-use crate::cluster::backup::{Plan, Target, WalPoint, utc};
+use super::{commit_time, failure, on_disk, parcel, roles, scratch_settings};
+use crate::cluster::backup::{Plan, Target, WalPoint};
 use crate::cluster::operation::{RestoreReport, RestoreTask, RestoreWork, Restored};
 use crate::cluster::{ControlState, Upstream};
 use crate::config::backup::names;
@@ -79,8 +81,15 @@ pub(in crate::postgres) async fn run(
             let sources = sources::candidates(&instance.settings(), repository.as_deref(), kept, cancel)?;
             work.recover(&wanted, &sources, *reaches).await
         }
-        RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current } => {
-            work.prepare(plan, *timeline, *is_rollback, primary.as_deref(), *proven, *current).await
+        RestoreWork::Unpack { backup, repository, timeline } => {
+            work.unpack(backup.as_deref(), repository.as_deref(), *timeline).await.map(done)
+        }
+        RestoreWork::Replay { plan, is_second } => work.replay(plan, *is_second).await,
+        RestoreWork::CatchUp { plan, prepared, api_url, parcel } => {
+            work.catch_up(plan, prepared, api_url, parcel).await.map(done)
+        }
+        RestoreWork::Prepare { plan, timeline, is_rollback, primary, proven, current, has_second } => {
+            work.prepare((plan, *timeline), *is_rollback, primary.as_deref(), (*proven, *current), *has_second).await
         }
         RestoreWork::CheckArchive { proven } => work.check_archive(control, *proven).await,
         RestoreWork::CheckPrepared => work.check_prepared().await.map(done),
@@ -164,7 +173,7 @@ impl Work<'_> {
         Ok(Recovery::new(repository, installation, survey, (dir, Placement::Beside), live, activity))
     }
 
-    /// Recovers from the first of `sources` that reaches the target. A rollback always relies on the first repository,
+    /// Resolves the target in the first of `sources` that reaches it. A rollback always relies on the first repository,
     /// because only that one gets the last WAL of the primary that is stopped.
     async fn recover(
         &self,
@@ -172,13 +181,8 @@ impl Work<'_> {
         sources: &[Repository],
         reaches: Option<Lsn>,
     ) -> Result<RestoreReport, PgError> {
-        let begin = |directory: &WorkDirectory, id: &str| {
-            if !directory.has_mark("begun", id) {
-                directory.discard()?;
-            }
-            directory.mark("recovered", "").and_then(|()| directory.mark("begun", id))
-        };
-        self.on_disk("make the scratch directory", begin).await?;
+        self.begin().await?;
+        self.mark_unpacked(None).await?;
         let first = Repository::of(&self.instance.settings(), self.cancel)?;
         let (mut report, mut failures) = (RestoreReport::default(), Failures::default());
         for source in sources {
@@ -196,12 +200,18 @@ impl Work<'_> {
             let marker = reaches.filter(|lsn| *lsn > Lsn(0)).map(|lsn| WalPoint { timeline: wanted.current, lsn });
             let unpacked = unpacked.filter(|_| !source.is_relayed() && wanted.label.is_none());
             let attempt = async {
-                sources::await_marker(source, (wanted.target, marker), self.activity).await?;
-                self.replay(&contents, wanted, unpacked).await
+                sources::await_copy(
+                    &self.instance.settings(),
+                    source,
+                    (wanted.target, wanted.current, marker),
+                    self.activity,
+                )
+                .await?;
+                self.resolve(&contents, wanted, unpacked).await
             };
             match Box::pin(attempt).await {
                 Ok(resolved) => {
-                    self.on_disk("mark the recovery as done", |directory, id| directory.mark("recovered", id)).await?;
+                    self.mark_unpacked(Some((&resolved.plan.backup, resolved.plan.timeline))).await?;
                     report.warnings.extend(failures.warnings().into_iter().chain(resolved.warnings));
                     return Ok(RestoreReport { plan: Some(resolved.plan), ..report });
                 }
@@ -223,17 +233,17 @@ impl Work<'_> {
         let mut recovery = self.recovery(first, self.survey(&contents, wanted.current).await?).await?;
         report.way_back = Some(prove_way_back(&mut recovery, lsn).await?);
         if let Some(window) = recovery.survey.catalog.open_window().filter(|_| lsn == Lsn(0)) {
+            let end = commit_time::describe_end(recovery.reader(), window.from_lsn..window.to_lsn).await?;
             report.warnings.push(format!(
-                "no primary is running, so a rollback returns only to the WAL that was archived until {}. Later \
+                "no primary is running, so a rollback returns only to the end of the archive ({end}). Later \
                  commits are lost, unless you copy the last primary's data directory first. Without a running server, \
-                 roles get their passwords from the time of the target",
-                utc(window.to)
+                 roles get their passwords from the time of the target"
             ));
         }
         Ok(recovery)
     }
 
-    async fn replay<'r>(
+    async fn resolve<'r>(
         &'r self,
         contents: &Contents<'r>,
         wanted: &Wanted<'_>,
@@ -247,19 +257,16 @@ impl Work<'_> {
                 self.recovery(contents.repository, survey).await?
             }
         };
-        let resolved = target::resolve(&mut recovery, contents, wanted.target, wanted.timeline.or(of_kept)).await?;
-        let server = recovery.replay(resolved.plan.point, Ending::Shutdown).await.map_err(sources::conclusive)?;
-        recovery.stop(server).await.map(|()| resolved).map_err(sources::conclusive)
+        target::resolve(&mut recovery, contents, wanted.target, wanted.timeline.or(of_kept)).await
     }
 
     async fn prepare(
         &self,
-        plan: &Plan,
-        timeline: Timeline,
+        (plan, timeline): (&Plan, Timeline),
         is_rollback: bool,
         primary: Option<&Upstream>,
-        proven: Option<WalPoint>,
-        current: Option<Timeline>,
+        (proven, current): (Option<WalPoint>, Option<Timeline>),
+        has_second: bool,
     ) -> Result<RestoreReport, PgError> {
         self.require("recovered")?;
         let settings = self.instance.settings();
@@ -307,7 +314,13 @@ impl Work<'_> {
             checkpoint: control.checkpoint_lsn,
             history: last.copied().collect(),
         };
-        Ok(RestoreReport { prepared: Some(prepared), warnings, way_back, plan: None })
+        let (directory, packed, size) =
+            (self.directory.clone(), prepared.clone(), recovery.survey.archive.segment_size);
+        let pack = move || has_second.then(|| parcel::pack(&directory, &packed, size)).transpose();
+        // A failure concerns only the second member.
+        let parcel = on_disk("write the WAL for the second member", pack).await;
+        let parcel = parcel.inspect_err(|error| tracing::error!("{error}")).unwrap_or_default();
+        Ok(RestoreReport { prepared: Some(prepared), warnings, way_back, parcel, ..RestoreReport::default() })
     }
 
     /// Reads the WAL that was archived after `proven`, so that it does not add to the downtime. The primary keeps

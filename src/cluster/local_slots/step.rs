@@ -1,6 +1,7 @@
 //! Decides what to do with one replication slot, without a connection.
 
-use crate::cluster::{LogicalSlot, SlotDefinition, SlotKind, WantedSlot};
+use crate::cluster::{LogicalSlot, SlotDefinition, SlotKind, SlotPlan, WantedSlot, is_table_sync_slot};
+use crate::config::DynamicConfig;
 use crate::types::{Lsn, PgVersion};
 use serde_json::Value;
 
@@ -9,7 +10,7 @@ const CONFLICT_DETECTION: &str = "pg_conflict_detection";
 
 /// A slot as the server reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Slot {
+pub struct Slot {
     pub name: String,
     /// The database and plugin of a logical slot.
     pub logical: Option<(String, String)>,
@@ -25,9 +26,12 @@ pub(crate) struct Slot {
     pub failover: bool,
     /// It was created by that synchronization.
     pub synced: bool,
+    /// For the slot of a first table synchronization: this server had it as a primary.
+    pub is_from_primary: bool,
 }
 
 impl Slot {
+    #[must_use]
     pub fn kind(&self) -> SlotKind {
         match &self.logical {
             None => SlotKind::Physical,
@@ -36,18 +40,21 @@ impl Slot {
     }
 
     /// The position that is published.
+    #[must_use]
     pub fn position(&self) -> Option<Lsn> {
         if self.logical.is_some() { self.confirmed_flush } else { self.restart_lsn }
     }
 
     /// Whether PostgreSQL or Citus has created it for a task of its own, and drops it afterwards.
+    #[must_use]
     pub fn is_internal(&self) -> bool {
-        self.name == CONFLICT_DETECTION || is_of_table_synchronization(&self.name) || moves_shards(self)
+        self.name == CONFLICT_DETECTION || is_table_sync_slot(&self.name) || moves_shards(self)
     }
 }
 
 /// The logical slots that `keep_logical_slots` applies to. A slot that is still being created has no position.
-pub(crate) fn lasting(slots: &[Slot]) -> Vec<LogicalSlot> {
+#[must_use]
+pub fn lasting(slots: &[Slot]) -> Vec<LogicalSlot> {
     let logical = |slot: &Slot| {
         let ((database, plugin), confirmed) = slot.logical.clone().zip(slot.confirmed_flush)?;
         let Slot { database_oid, failover, two_phase, active: is_active, lost: is_invalidated, .. } = *slot;
@@ -57,14 +64,17 @@ pub(crate) fn lasting(slots: &[Slot]) -> Vec<LogicalSlot> {
     slots.iter().filter(|slot| !slot.is_internal()).filter_map(logical).collect()
 }
 
-/// PostgreSQL's slots for a subscriber's initial table copy: `pg_<subscription>_sync_<table>_<system>` (14 and later).
-/// They are inactive during the copy, and the subscriber drops them.
-fn is_of_table_synchronization(name: &str) -> bool {
-    let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    match name.split('_').collect::<Vec<_>>().as_slice() {
-        ["pg", subscription, "sync", table, system] => [subscription, table, system].into_iter().all(|n| number(n)),
-        _ => false,
+/// The slots of first table synchronizations that their subscribers can still use. There are none to wait for if no
+/// subscription's own slot would survive a switchover.
+#[must_use]
+pub fn of_table_syncs(slots: &[Slot], global: &DynamicConfig) -> Vec<String> {
+    let survives = |slot: &Slot| slot.logical.is_some() && (slot.failover || global.slots.contains_key(&slot.name));
+    if !global.keeps_logical_slots() && !slots.iter().any(survives) {
+        return Vec::new();
     }
+    let ignore = &global.ignore_slots;
+    let is_usable = |slot: &&Slot| is_table_sync_slot(&slot.name) && !slot.lost && !is_ignored(slot, ignore);
+    slots.iter().filter(is_usable).map(|slot| slot.name.clone()).collect()
 }
 
 /// The slots that Citus uses to move and split shards: `citus_shard_<move|split>_slot_<numbers>`. Citus drops them.
@@ -81,42 +91,55 @@ fn moves_shards(slot: &Slot) -> bool {
 
 /// The action for a wanted physical slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     Keep,
     Create,
     /// Drop and recreate the slot.
     Replace(Reason),
     Advance(Lsn),
+    /// Let the slot hold back vacuum only in the catalogs.
+    ReleaseXmin,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub enum Reason {
     Xmin,
     NoRestartLsn,
 }
 
-pub(crate) fn is_ignored(slot: &Slot, ignore: &[Value]) -> bool {
+#[must_use]
+pub fn is_ignored(slot: &Slot, ignore: &[Value]) -> bool {
     slot.kind().is_ignored(&slot.name, ignore)
 }
 
 /// A logical slot of the same name is kept: it could not be dropped.
-pub(crate) fn physical(present: Option<&Slot>, wanted: &WantedSlot, drop_xmin: bool, version: PgVersion) -> Step {
+#[must_use]
+pub fn physical(present: Option<&Slot>, wanted: &WantedSlot, plan: &SlotPlan, version: PgVersion) -> Step {
     let Some(slot) = present else { return Step::Create };
     if slot.active || slot.logical.is_some() || !version.at_least(110_000) {
         return Step::Keep;
     }
-    match (&slot.xmin, slot.restart_lsn) {
-        // The slot is not expected to be used here, so its xmin would never advance and would hold back vacuum.
-        (Some(_), _) if drop_xmin && wanted.expected_active == Some(false) => Step::Replace(Reason::Xmin),
-        (Some(_), _) => Step::Keep,
-        _ if wanted.expected_active == Some(true) => Step::Keep,
-        (None, None) => Step::Replace(Reason::NoRestartLsn),
-        (None, Some(from)) => wanted.lsn.filter(|target| *target > from).map_or(Step::Keep, Step::Advance),
+    let holds_back_vacuum = slot.xmin.is_some() || slot.catalog_xmin.is_some();
+    // The slot is not expected to be used here, so its xmin would never advance.
+    if holds_back_vacuum && plan.drop_xmin && wanted.expected_active == Some(false) {
+        return Step::Replace(Reason::Xmin);
+    }
+    // The agent turns the feedback on for the copies of logical slots. Those of an absent member need only catalog rows.
+    if slot.xmin.is_some() && wanted.expected_active.is_none() && plan.logical().next().is_some() {
+        return Step::ReleaseXmin;
+    }
+    if holds_back_vacuum || wanted.expected_active == Some(true) {
+        return Step::Keep;
+    }
+    match slot.restart_lsn {
+        None => Step::Replace(Reason::NoRestartLsn),
+        Some(from) => wanted.lsn.filter(|target| *target > from).map_or(Step::Keep, Step::Advance),
     }
 }
 
 /// The position to advance a standby's logical slot to. It never exceeds the replay position.
-pub(crate) fn logical_target(slot: &Slot, wanted: &WantedSlot, replay: Option<Lsn>) -> Option<Lsn> {
+#[must_use]
+pub fn logical_target(slot: &Slot, wanted: &WantedSlot, replay: Option<Lsn>) -> Option<Lsn> {
     let target = wanted.lsn?.min(replay?);
     slot.confirmed_flush.filter(|from| *from < target).map(|_| target)
 }
@@ -142,6 +165,7 @@ mod tests {
     fn a_wanted_slot_is_created_advanced_or_replaced() {
         let xmin = |s: &mut Slot| s.xmin = Some("7".to_owned());
         let no_lsn = |s: &mut Slot| s.restart_lsn = None;
+        let led = SlotPlan { drop_xmin: true, ..SlotPlan::default() };
         let (idle, used) = (Some(false), Some(true));
         for (present, lsn, expected_active, version, expected) in [
             (None, None, used, V15, Step::Create),
@@ -154,6 +178,7 @@ mod tests {
             (Some(slot(|s| s.active = true)), Some(200), idle, V15, Step::Keep),
             (Some(slot(xmin)), Some(200), idle, V15, Step::Replace(Reason::Xmin)),
             (Some(slot(xmin)), None, idle, V15, Step::Replace(Reason::Xmin)),
+            (Some(slot(|s| s.catalog_xmin = Some(7))), None, idle, V15, Step::Replace(Reason::Xmin)),
             (Some(slot(xmin)), Some(200), used, V15, Step::Keep),
             // The slot of an absent member, which may return to this node.
             (Some(slot(xmin)), None, None, V15, Step::Keep),
@@ -163,11 +188,37 @@ mod tests {
             (Some(slot(|s| s.logical = logical())), Some(200), idle, V15, Step::Keep),
         ] {
             let wanted = WantedSlot { expected_active, ..WantedSlot::physical("a", lsn.map(Lsn)) };
-            assert_eq!(physical(present.as_ref(), &wanted, true, version), expected, "{present:?} {wanted:?}");
+            assert_eq!(physical(present.as_ref(), &wanted, &led, version), expected, "{present:?} {wanted:?}");
             // Without a leader, a slot with an xmin is kept.
-            let unled = physical(present.as_ref(), &wanted, false, version);
+            let unled = physical(present.as_ref(), &wanted, &SlotPlan::default(), version);
             let kept = expected == Step::Replace(Reason::Xmin);
             assert_eq!(unled, if kept { Step::Keep } else { expected }, "{present:?} {wanted:?}");
+        }
+    }
+
+    #[test]
+    fn an_absent_member_holds_back_only_the_catalog_of_a_cluster_with_logical_slots() {
+        let copy = WantedSlot { kind: slot(|s| s.logical = logical()).kind(), ..WantedSlot::physical("l", None) };
+        let plan = SlotPlan { slots: vec![copy], drop_xmin: true, ..SlotPlan::default() };
+        for (xmin, expected_active, expected) in
+            [(Some("9"), None, Step::ReleaseXmin), (None, None, Step::Keep), (Some("9"), Some(true), Step::Keep)]
+        {
+            let present = slot(|s| (s.xmin, s.catalog_xmin) = (xmin.map(str::to_owned), Some(7)));
+            let wanted = WantedSlot { expected_active, ..WantedSlot::physical("a", None) };
+            assert_eq!(physical(Some(&present), &wanted, &plan, V15), expected);
+        }
+    }
+
+    #[test]
+    fn a_table_synchronization_counts_if_a_logical_slot_survives_a_switchover() {
+        let slots = ["sub", "pg_1_sync_2_3"].map(|name| slot(|s| (s.name, s.logical) = (name.to_owned(), logical())));
+        for (dynamic, expected) in [
+            (serde_json::json!({}), 0),
+            (serde_json::json!({"keep_logical_slots": true}), 1),
+            (serde_json::json!({"slots": {"sub": {"database": "d", "plugin": "p"}}}), 1),
+        ] {
+            let (global, _) = DynamicConfig::of_dynamic(dynamic.as_object().unwrap());
+            assert_eq!(of_table_syncs(&slots, &global).len(), expected, "{dynamic}");
         }
     }
 

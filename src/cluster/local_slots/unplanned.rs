@@ -6,11 +6,19 @@
 use super::step::{Slot, is_ignored};
 use crate::cluster::{Postmaster, SlotPlan};
 use std::collections::{BTreeMap, BTreeSet};
-use tracing::warn;
+
+/// The result of a pass.
+#[derive(Debug, Default)]
+pub struct Disposable {
+    /// The slots that may be dropped, with the reason.
+    pub reasons: BTreeMap<String, &'static str>,
+    /// The slots that are kept for now, each only in the first pass that finds it.
+    pub unmanaged: Vec<String>,
+}
 
 /// State kept between passes.
 #[derive(Debug, Default)]
-pub(crate) struct UnplannedSlots {
+pub struct UnplannedSlots {
     /// The slots have been checked at least once.
     looked: bool,
     /// The server that was last checked, if known.
@@ -24,13 +32,8 @@ pub(crate) struct UnplannedSlots {
 }
 
 impl UnplannedSlots {
-    /// Records the slots of a pass. Returns those that may be dropped, with the reason.
-    pub fn disposable(
-        &mut self,
-        server: Option<Postmaster>,
-        plan: &SlotPlan,
-        slots: &[Slot],
-    ) -> BTreeMap<String, &'static str> {
+    /// Records the slots of a pass.
+    pub fn disposable(&mut self, server: Option<Postmaster>, plan: &SlotPlan, slots: &[Slot]) -> Disposable {
         let there = |name: &String| slots.iter().any(|slot| slot.name == *name);
         for names in [&mut self.planned, &mut self.leftovers, &mut self.named] {
             names.retain(there);
@@ -40,7 +43,7 @@ impl UnplannedSlots {
         let another = self.server.zip(server).is_some_and(|(last, now)| last != now);
         let first_look = !std::mem::replace(&mut self.looked, true) || another;
         self.server = server.or(self.server);
-        let mut disposable = BTreeMap::new();
+        let mut disposable = Disposable::default();
         for slot in slots {
             let name = &slot.name;
             let wanted = plan.wanted(name).is_some();
@@ -54,14 +57,15 @@ impl UnplannedSlots {
                 continue;
             }
             if self.planned.contains(name) {
-                disposable.insert(name.clone(), "its member has left, or it was removed from the configuration");
+                disposable
+                    .reasons
+                    .insert(name.clone(), "its member has left, or it was removed from the configuration");
             } else if self.leftovers.contains(name) {
-                disposable.insert(name.clone(), "it has been inactive since the agent first checked the server");
+                disposable
+                    .reasons
+                    .insert(name.clone(), "it has been inactive since the agent first checked the server");
             } else if self.named.insert(name.clone()) {
-                warn!(
-                    "Replication slot '{name}' is not managed by Patroni. It is kept while this server runs, and \
-                     dropped after the next start if it is inactive then, unless 'slots' or 'ignore_slots' names it"
-                );
+                disposable.unmanaged.push(name.clone());
             }
         }
         disposable
@@ -96,7 +100,8 @@ mod tests {
     fn an_unmanaged_slot_is_dropped_only_after_a_start() {
         let mut memory = UnplannedSlots::default();
         let mut pass = |server, wanted: &[&str], there: &[&str]| -> String {
-            let names: Vec<String> = memory.disposable(server, &plan(wanted), &slots(there)).into_keys().collect();
+            let names: Vec<String> =
+                memory.disposable(server, &plan(wanted), &slots(there)).reasons.into_keys().collect();
             names.join(" ")
         };
         // Slots that are inactive at the first check stay disposable until they are used.
@@ -130,14 +135,17 @@ mod tests {
             let logical = Some(("postgres".to_owned(), plugin.to_owned()));
             let slots = [Slot { name: name.to_owned(), logical, ..Slot::default() }];
             let dropped = UnplannedSlots::default().disposable(SERVER, &plan(&[]), &slots);
-            assert_eq!(dropped.is_empty(), theirs, "{name} {plugin}");
+            assert_eq!(dropped.reasons.is_empty(), theirs, "{name} {plugin}");
         }
     }
 
     #[test]
-    fn slots_of_table_synchronization_are_never_dropped() {
+    fn slots_of_table_synchronization_are_not_unplanned() {
         assert!(
-            UnplannedSlots::default().disposable(SERVER, &plan(&[]), &slots(&["pg_conflict_detection"])).is_empty()
+            UnplannedSlots::default()
+                .disposable(SERVER, &plan(&[]), &slots(&["pg_conflict_detection"]))
+                .reasons
+                .is_empty()
         );
         for (name, theirs) in [
             ("pg_16394_sync_16385_7720344863714080685", true),
@@ -148,7 +156,7 @@ mod tests {
             ("mypg_1_sync_2_3", false),
         ] {
             let dropped = UnplannedSlots::default().disposable(SERVER, &plan(&[]), &slots(&[name]));
-            assert_eq!(dropped.is_empty(), theirs, "{name}");
+            assert_eq!(dropped.reasons.is_empty(), theirs, "{name}");
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::api::Snapshot;
 use crate::api::fixture::{self, NOW};
+use crate::clients::view::ClientSettings;
 use crate::cluster::{Cluster, ReplicationFault};
 use crate::config::Settings;
 use serde_json::json;
