@@ -27,7 +27,7 @@ pub(super) struct Connector {
     pub tls: Option<(Result<SslContext, String>, Verify)>,
 }
 
-impl tower_service::Service<Uri> for Connector {
+impl tower::Service<Uri> for Connector {
     type Response = Stream;
     type Error = HttpError;
     type Future = BoxFuture<'static, Result<Stream, HttpError>>;

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tower_service::Service;
+use tower::Service;
 
 /// How long a cached result is used without a new lookup.
 const FRESH: Duration = Duration::from_secs(600);
