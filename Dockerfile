@@ -14,10 +14,12 @@ RUN apt-get update \
 WORKDIR /src
 # The dependencies have their own layer, so they are not rebuilt when only the sources change.
 COPY Cargo.toml Cargo.lock ./
-RUN mkdir src && touch src/lib.rs && cargo build --release --lib
+COPY crates crates
+RUN mkdir src && touch src/lib.rs && for crate in crates/*; do touch "src/lib_${crate#*/}.rs"; done \
+    && cargo build --release --lib
 COPY deploy/systemd deploy/systemd
 COPY src src
-RUN touch src/lib.rs && cargo build --release --bins && mkdir -p /programs/usr/local/bin \
+RUN touch src/lib*.rs && cargo build --release --bins && mkdir -p /programs/usr/local/bin \
     && cd target/release && strip patroni patronictl patroni-guard patroni_raft_controller \
     && cp -L patroni patronictl patroni-guard patroni_raft_controller /programs/usr/local/bin/ \
     && cd /programs/usr/local/bin && for name in aws barman wale_restore; do ln -s patroni "patroni_$name"; done

@@ -10,7 +10,7 @@ help: ## Show this list
 demo: ## Start a three-node cluster and show it until Ctrl-C; DEMO="--mode sync" passes options
 	@scripts/install-deps build postgres
 	@echo "Building (the first time takes a few minutes)"
-	@$(CARGO) build --bins
+	@$(CARGO) build --bins --features testing
 	@exec "$${CARGO_TARGET_DIR:-target}/debug/patroni" demo $(DEMO)
 
 check: ## Check formatting and clippy, and run the unit tests; do this before each commit
@@ -65,7 +65,7 @@ docs: ## Build the manual in target/book
 
 build: ## Build debug binaries in target/debug
 	@scripts/install-deps build
-	$(CARGO) build --bins
+	$(CARGO) build --bins --features testing
 
 release: ## Build optimised binaries in target/release
 	@scripts/install-deps build

@@ -1,8 +1,11 @@
 //! Patroni in Rust: a high-availability agent for PostgreSQL.
 //!
-//! The crate is layered: a module may use only the layers below it, which `src/tests/floors/` checks. From the bottom up:
-//! [`types`], [`clock`], [`net`], [`sys`]; [`config`], [`logging`]; [`cluster`]; [`ha`]; [`dcs`], [`postgres`],
-//! [`fencing`]; [`membership`], [`diagnosis`]; [`api`]; [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
+//! The code is layered: a module may use only the layers below it. From the bottom up: [`types`], [`config`],
+//! [`cluster`]; [`clock`], [`net`], [`sys`], [`logging`], [`fencing`]; [`ha`]; [`dcs`], [`postgres`]; [`membership`],
+//! [`diagnosis`], [`api`], [`clients`]; [`actors`]; [`ctl`], [`setup`]; [`demo`].
+//!
+//! The layers below [`actors`] are crates of their own, whose roots are the files `src/lib_*.rs`. Each imports the
+//! modules below it, so a path such as `crate::config` is the same everywhere.
 
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::expect_used))]
 
@@ -10,27 +13,24 @@
 extern crate self as patroni; // tests share their fixtures with those in tests/
 
 pub mod actors;
-pub mod api;
-pub mod client_config;
-pub mod clients;
-pub mod clock;
-pub mod cluster;
-pub mod config;
 pub mod ctl;
-pub mod dcs;
 pub mod demo;
-pub mod diagnosis;
-pub mod fencing;
-pub mod ha;
-pub mod logging;
-pub mod membership;
-pub mod net;
-pub mod postgres;
-pub mod reports;
 pub mod setup;
-pub mod sys;
-pub mod types;
 
+pub use patroni_dcs::dcs;
+pub use patroni_ha::ha;
+pub use patroni_host::{clock, critical, fencing, logging, net, sys};
+pub use patroni_model::{OWN_VERSION, PATRONI_VERSION, client_config, cluster, config, reports, types};
+pub use patroni_postgres::postgres;
+pub use patroni_services::{api, clients, diagnosis, membership};
+
+#[cfg(test)]
+#[path = "../tests/system/api/fixture.rs"]
+#[expect(dead_code, reason = "the tests of the REST API use the rest")]
+mod api_fixture;
+#[cfg(test)]
+#[path = "tests/config/mod.rs"]
+mod config_tests;
 #[cfg(test)]
 #[path = "tests/floors/mod.rs"]
 mod floors;
@@ -41,11 +41,8 @@ mod markdown;
 #[path = "../tests/system/common/memory_dcs/mod.rs"]
 mod memory_dcs;
 #[cfg(test)]
+#[path = "net/testing/certificate.rs"]
+mod test_certificate;
+#[cfg(test)]
 #[path = "../tests/system/common/settings.rs"]
 mod test_settings;
-
-/// The Patroni version that this program is compatible with. Other members, tools and monitoring branch on it.
-pub const PATRONI_VERSION: &str = "5.0.0";
-
-/// The version of this implementation, shown next to [`PATRONI_VERSION`].
-pub const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -360,7 +360,7 @@ fn run_system(config: Config, configfile: Option<&Path>, log: &Logging) -> anyho
 /// The production implementations of the agent's components.
 fn blueprint(mut config: Config, configfile: Option<&Path>, log: &Logging) -> anyhow::Result<Blueprint> {
     let clock = Clock::system();
-    if let Err(error) = config.load_cache() {
+    if let Err(error) = patroni::postgres::data_dir::config_cache::restore(&mut config) {
         tracing::error!(target: "patroni.config", "Exception when loading file: {error}");
     }
     let settings = config.settings();

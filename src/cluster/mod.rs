@@ -13,7 +13,7 @@ mod dynamic;
 mod failover;
 mod guard;
 mod history;
-pub(crate) mod json;
+pub mod json;
 mod json_text;
 mod keys;
 mod lineage;

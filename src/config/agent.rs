@@ -1,7 +1,6 @@
 //! The agent's configuration: the local layers, the dynamic configuration and the resulting settings.
 
 use super::build;
-use super::cache;
 use super::environment::{self, Setting};
 use super::error::ConfigError;
 use super::fixed;
@@ -81,7 +80,7 @@ impl std::fmt::Debug for Config {
 impl Config {
     /// Reads the file or directory and applies the environment on top. If the path does not exist, reads
     /// `PATRONI_CONFIGURATION` or, if that is not set, the environment alone. The dynamic configuration starts empty:
-    /// see [`Config::load_cache`]. `stores` lists the available DCS back ends.
+    /// see `config_cache::restore`. `stores` lists the available DCS back ends.
     ///
     /// # Errors
     /// The configuration is missing, unreadable or invalid.
@@ -177,26 +176,6 @@ impl Config {
     /// The site does not change while the agent runs, and may not come from the layers.
     fn adopt(&mut self, settings: Settings) {
         self.settings = Arc::new(Settings { site: self.settings.site.clone(), ..settings });
-    }
-
-    /// Loads the dynamic configuration from the cache file in the data directory. Returns whether the file exists.
-    ///
-    /// # Errors
-    /// The file is unreadable or not a JSON object. Nothing changes.
-    pub fn load_cache(&mut self) -> Result<bool, ConfigError> {
-        match cache::load(&self.settings.postgresql.data_dir)? {
-            Some(dynamic) => self.set_dynamic(&dynamic).map(|_| true),
-            None => Ok(false),
-        }
-    }
-
-    /// Saves the dynamic configuration to the cache file, unless the data directory is missing or empty. Returns
-    /// whether it was written.
-    ///
-    /// # Errors
-    /// The file cannot be written. The old file is kept.
-    pub fn save_cache(&self) -> Result<bool, ConfigError> {
-        cache::save(&self.settings.postgresql.data_dir, &self.dynamic)
     }
 
     #[must_use]

@@ -267,7 +267,7 @@ fn database<'a>(name: &str, options: &'a Value) -> Result<&'a str, &'static str>
 
 #[cfg(test)]
 mod tests {
-    use crate::config::config_tests::{settings_with, with};
+    use crate::config::testing::{settings_with, with};
     use serde_json::json;
 
     #[test]

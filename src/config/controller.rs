@@ -52,7 +52,3 @@ impl ControllerConfig {
         Ok(Self { store, namespace, log, warnings })
     }
 }
-
-#[cfg(test)]
-#[path = "controller_tests.rs"]
-mod tests;

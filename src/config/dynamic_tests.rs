@@ -1,7 +1,7 @@
 //! Dynamic values: defaults, bounds, the timing rule and invalid input.
 
-use super::config_tests::{MINIMAL, SAMPLE, load, map};
 use super::settings::SynchronousMode;
+use super::testing::{MINIMAL, SAMPLE, load, map};
 use super::{DynamicConfig, StandbyCluster, parameters};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};

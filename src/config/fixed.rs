@@ -30,8 +30,8 @@ fn usable_stores() -> impl Iterator<Item = &'static Key> {
 }
 
 /// Whether this key (`section.key`) is fixed.
-#[cfg(test)]
-pub(super) fn is_fixed(path: &str) -> bool {
+#[must_use]
+pub fn is_fixed(path: &str) -> bool {
     let of_store = |(section, key)| usable_stores().any(|store| store.name == section && is_fixed_in(store, key));
     fixed().any(|fixed| fixed.join(".") == path) || path.split_once('.').is_some_and(of_store)
 }

@@ -1,7 +1,7 @@
 //! Every key of the local sections: its default, its formats and its field in the settings.
 
-use super::config_tests::{map, settings_with, with};
 use super::settings::*;
+use super::testing::{map, settings_with, with};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -257,7 +257,7 @@ fn sizes_of_thread_pools_have_no_effect() {
 
 #[test]
 fn a_citus_section_takes_effect_or_stops_the_agent() {
-    use super::config_tests::{settings_with, with};
+    use super::testing::{settings_with, with};
     let databases = |section: serde_json::Value| settings_with(json!({"citus": section})).citus.map(|it| it.databases);
     assert_eq!(databases(json!({"group": 0, "database": "a"})).unwrap(), ["a"]);
     assert_eq!(databases(json!({"group": "1", "databases": ["b", "a", "b"]})).unwrap(), ["b", "a"]);

@@ -8,7 +8,7 @@ pub(super) const TLS_FILES: [&[&str]; 3] =
     [&["certfile", "cert"], &["keyfile", "key"], &["cafile", "cacert", "ca_cert"]];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Unknown {
+pub struct Unknown {
     pub path: Vec<String>,
     /// The most similar known key.
     pub meant: Option<&'static str>,
@@ -41,7 +41,8 @@ pub(super) fn near_misses(local: &Map<String, Value>, dynamic: &Map<String, Valu
 }
 
 /// The unknown keys of the local configuration. Tags are included only if they resemble a known tag.
-pub(super) fn unknown(local: &Map<String, Value>) -> Vec<Unknown> {
+#[must_use]
+pub fn unknown(local: &Map<String, Value>) -> Vec<Unknown> {
     let mut found = Vec::new();
     let root: Vec<Key> = ROOT.iter().chain(dynamic::KEYS).copied().collect();
     check("", local, &root, &mut found);

@@ -4,7 +4,6 @@ mod agent;
 mod archiving;
 pub mod backup;
 mod build;
-pub mod cache;
 mod clients;
 mod controller;
 mod ctl;
@@ -12,16 +11,15 @@ mod decode;
 mod effective;
 pub mod environment;
 mod error;
-mod fixed;
+pub mod fixed;
 pub mod generate;
 mod global;
 pub mod hba;
 pub mod keys;
-mod known;
+pub mod known;
 mod layers;
 pub mod loose;
 pub mod masked;
-pub mod member_http;
 pub mod membership;
 mod options;
 pub mod parameters;
@@ -56,18 +54,10 @@ pub use standby_cluster::StandbyCluster;
 pub use store::{Store, StoreKind};
 
 #[cfg(test)]
-mod change_tests;
-#[cfg(test)]
-mod config_tests;
-#[cfg(test)]
-mod ctl_tests;
-#[cfg(test)]
 mod dynamic_tests;
 #[cfg(test)]
 mod environment_tests;
 #[cfg(test)]
 mod keys_tests;
 #[cfg(test)]
-mod manual_tests;
-#[cfg(test)]
-mod written_tests;
+mod testing;

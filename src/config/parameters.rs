@@ -166,7 +166,8 @@ pub fn is_controlled(name: &str) -> bool {
 
 /// The defaults of the controlled parameters for a generated `bootstrap.dcs`, with numbers as numbers. Omits the two
 /// WAL retention parameters, because each version has only one of them.
-pub(super) fn defaults() -> Map<String, Value> {
+#[must_use]
+pub fn defaults() -> Map<String, Value> {
     let stated = CONTROLLED.iter().filter(|parameter| !KEPT_WAL.contains(&parameter.name));
     stated
         .filter_map(|parameter| {

@@ -92,7 +92,7 @@ fn protects(section: &[String], key: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::config_tests::{load, settings_with, with};
+    use super::super::testing::{load, settings_with, with};
     use serde_json::{Value, json};
 
     fn refusal(changes: Value) -> Option<String> {
@@ -146,7 +146,7 @@ mod tests {
             let is_named = refusal.lines().any(|line| line.split([' ', ':']).any(|word| word == key));
             assert!(is_named && !refusal.contains("ignored"), "{shown}: {refusal}");
         }
-        let raft = super::super::config_tests::MINIMAL
+        let raft = super::super::testing::MINIMAL
             .replace("etcd3: {host: '127.0.0.1:2379'}", "raft: {self_addr: 'a:1', partner_addrs: ['b:1'], password: }");
         let refusal = load(&raft).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(refusal.contains("raft.password: must not be empty"), "{refusal}");

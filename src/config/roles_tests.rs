@@ -1,6 +1,6 @@
 use super::*;
 use crate::config::PgRole;
-use crate::config::config_tests::{map, with};
+use crate::config::testing::{map, with};
 use serde_json::{Value, json};
 use std::sync::Arc;
 

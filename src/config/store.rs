@@ -87,7 +87,3 @@ pub(super) fn take(root: &Section<'_>, kind: &StoreKind) -> Store {
     let (section, written) = section.maps();
     Store { name: kind.section, section, written }
 }
-
-#[cfg(test)]
-#[path = "store_tests.rs"]
-mod tests;

@@ -1,6 +1,6 @@
 use super::*;
 use crate::api::ServerHandle;
-use crate::api::fixture;
+use crate::api_fixture as fixture;
 use crate::clock::Clock;
 use crate::cluster::{Keys, PeerStatus, RawKey, Revision, groups_from_keys};
 use crate::config::settings::Ctl;

@@ -21,7 +21,7 @@ pub mod zookeeper;
 pub use groups::AllGroups;
 pub use split::{ServerCluster, ServerClusters};
 pub use wake::Change;
-pub(crate) use wake::should_wake;
+pub use wake::should_wake;
 
 use crate::clock::Clock;
 use crate::cluster::backup::BackupState;

@@ -322,7 +322,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// A lease that was granted without delay.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     #[must_use]
     pub fn leased(until: Mono) -> Self {
         Self::Leased { until, took: Duration::ZERO }

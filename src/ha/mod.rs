@@ -40,8 +40,8 @@ pub mod view;
 pub mod vip;
 mod writes;
 
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

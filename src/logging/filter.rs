@@ -115,9 +115,17 @@ const RENAMED: [(&str, &str); 28] = [
     ("patroni.actors.supervisor", "patroni.actors.postgres_supervisor"),
 ];
 
+const CRATES: [&str; 6] =
+    ["patroni_model", "patroni_host", "patroni_ha", "patroni_dcs", "patroni_postgres", "patroni_services"];
+
 /// Converts a tracing target to a dotted, Python-style logger name.
 pub(super) fn logger_name(target: &str) -> String {
-    let name = target.replace("::", ".");
+    // The crates of the workspace, such as `patroni_dcs`, share one tree of loggers.
+    let name = match target.split_once("::") {
+        Some((layer, module)) if CRATES.contains(&layer) => format!("patroni.{module}"),
+        _ => target.to_owned(),
+    };
+    let name = name.replace("::", ".");
     let renamed = RENAMED.iter().find(|(module, _)| is_within(&name, module));
     match renamed {
         Some((module, logger)) => format!("{logger}{}", name.get(module.len()..).unwrap_or_default()),
@@ -162,12 +170,14 @@ mod tests {
     #[test]
     fn loggers_keep_their_names_when_files_are_moved() {
         for (target, name) in [
-            ("patroni::postgres::provision::rewind", "patroni.postgres.rewind"),
-            ("patroni::postgres::slots::reconcile", "patroni.postgres.slots"),
-            ("patroni::postgres::data_dir::directory", "patroni.postgres.data_dir"),
+            ("patroni_postgres::postgres::provision::rewind", "patroni.postgres.rewind"),
+            ("patroni_postgres::postgres::slots::reconcile", "patroni.postgres.slots"),
+            ("patroni_postgres::postgres::data_dir::directory", "patroni.postgres.data_dir"),
             ("patroni::actors::supervisor::jobs::launch", "patroni.actors.jobs.launch"),
             ("patroni::actors::supervisor", "patroni.actors.postgres_supervisor"),
             ("patroni.ha", "patroni.ha"),
+            (module_path!(), "patroni.logging.filter.tests"),
+            ("patroni_raft_controller", "patroni_raft_controller"),
         ] {
             assert_eq!(logger_name(target), name);
         }

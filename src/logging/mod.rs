@@ -1,14 +1,14 @@
 //! Logging as configured by `log.*`: Python's formats, file rotation and a bounded queue.
 //!
 //! ```no_run
-//! # use patroni::{clock::Clock, logging};
+//! # use patroni_host::{clock::Clock, logging};
 //! # fn main() -> Result<(), logging::LogError> {
 //! let log = logging::init(Clock::system())?; // writes synchronously to standard error
 //! // read the configuration, then:
 //! // log.configure(&settings.log)?;
 //! log.start()?; // starts the writer thread
 //! tracing::info!("no action. I am (a), the leader with the lock");
-//! patroni::critical!("Can't start; there is already a node named '{}' running", "a");
+//! patroni_host::critical!("Can't start; there is already a node named '{}' running", "a");
 //! log.shutdown(std::time::Duration::from_secs(5))?;
 //! # Ok(())
 //! # }

@@ -69,7 +69,7 @@ pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
 }
 
 /// Formats an error with its causes.
-pub(crate) fn full_text(error: &dyn std::error::Error) -> String {
+pub fn full_text(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

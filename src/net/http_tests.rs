@@ -1,6 +1,6 @@
 use super::*;
-use crate::net::tls::tests::{TestCert, self_signed};
 use crate::net::{ClientCertificates, KeyPair, ServerTls, Verify};
+use crate::test_certificate::{TestCert, self_signed};
 use serde_json::json;
 use std::pin::Pin;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

@@ -4,13 +4,14 @@ mod connect;
 pub mod http;
 mod http_proxy;
 mod idle;
-pub(crate) mod names;
+pub mod member_http;
+pub mod names;
 pub mod pool;
 pub mod srv;
 pub mod tls;
 pub mod tls_client;
 
-pub(crate) use connect::full_text;
+pub use connect::full_text;
 pub use connect::{Attempted, Failures, Reach, connect};
 pub use http::{HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse};
 pub use http_proxy::HttpProxy;

@@ -20,10 +20,10 @@ const FRESH: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Resolves a host name.
-pub(crate) type Lookup =
+pub type Lookup =
     Arc<dyn Fn(String) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>> + Send + Sync>;
 
-pub(crate) fn system_lookup() -> Lookup {
+pub fn system_lookup() -> Lookup {
     Arc::new(|host| Box::pin(async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) }))
 }
 

@@ -80,14 +80,14 @@ fn in_order(mut records: Vec<SRV>, random: &mut fastrand::Rng) -> Vec<(String, u
     ordered
 }
 
-#[cfg(test)]
-#[path = "srv_tests.rs"]
-mod tests;
-
 /// A name server on a port of its own.
-#[cfg(test)]
+#[must_use]
 pub fn server_at(address: std::net::SocketAddr) -> NameServerConfig {
     let mut server = NameServerConfig::udp_and_tcp(address.ip());
     server.connections.iter_mut().for_each(|connection| connection.port = address.port());
     server
 }
+
+#[cfg(test)]
+#[path = "srv_tests.rs"]
+mod tests;

@@ -348,7 +348,7 @@ pub fn key_digest<T: HasPublic>(key: &PKeyRef<T>) -> Result<String, ErrorStack> 
     Ok(hex(&sha256(&key.public_key_to_der()?)))
 }
 
-pub(crate) fn ends_at(certificate: &X509Ref) -> Result<Option<crate::types::Wall>, ErrorStack> {
+pub fn ends_at(certificate: &X509Ref) -> Result<Option<crate::types::Wall>, ErrorStack> {
     let left = Asn1Time::from_unix(0)?.diff(certificate.not_after())?;
     let seconds = i64::from(left.days) * 86_400 + i64::from(left.secs);
     Ok(crate::types::Wall::from_second(seconds).ok())
@@ -369,4 +369,4 @@ fn content(what: &'static str, file: &Path, error: ErrorStack) -> TlsError {
 
 #[cfg(test)]
 #[path = "tls_tests.rs"]
-pub(crate) mod tests;
+mod tests;

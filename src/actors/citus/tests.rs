@@ -3,7 +3,7 @@
 use super::*;
 use crate::actors::peers::PeerResponse;
 use crate::actors::testing::scripted_nodes::ScriptedCitus;
-use crate::api::fixture;
+use crate::api_fixture as fixture;
 use crate::cluster::Keys;
 use crate::memory_dcs::MemoryStore;
 use crate::reports::NodeRow;

@@ -15,7 +15,7 @@ impl ConfigSource for Config {
     }
 
     fn save_cache(&mut self) -> Result<bool, String> {
-        Self::save_cache(self).map_err(|error| error.to_string())
+        crate::postgres::data_dir::config_cache::update(self).map_err(|error| error.to_string())
     }
 
     fn set_site(&mut self, site: String) {

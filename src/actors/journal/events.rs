@@ -102,7 +102,7 @@ pub fn sample(view: &View) -> Sample {
 mod tests {
     use super::*;
     use crate::actors::journal::replay::tests::record;
-    use crate::api::fixture;
+    use crate::api_fixture as fixture;
     use crate::ha::{LogLine, Outcome};
 
     fn decided(rule: Decision) -> Record {

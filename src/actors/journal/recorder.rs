@@ -145,7 +145,7 @@ mod tests {
     fn the_history_obeys_restapi_ui_and_needs_no_disk() {
         let directory = tempfile::tempdir().unwrap();
         for ui in [true, false] {
-            let mut snapshot = crate::api::fixture::snapshot();
+            let mut snapshot = crate::api_fixture::snapshot();
             Arc::make_mut(&mut snapshot.settings).restapi.ui = ui;
             let recorder =
                 Recorder::open(Some(&directory.path().join("missing")), watch::channel(Arc::new(snapshot)).1);

@@ -88,7 +88,7 @@ fn reason(event: &Event) -> Option<(&'static str, bool)> {
 mod tests {
     use super::*;
     use crate::actors::journal::replay::tests::record;
-    use crate::api::fixture;
+    use crate::api_fixture as fixture;
     use crate::cluster::{Operation, Revision};
     use crate::ha::{Decision, Outcome, StoreFailure, testing};
     use std::sync::Arc;

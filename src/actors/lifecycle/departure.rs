@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn the_wait_lasts_until_another_member_is_the_primary() {
-        let mut cluster = crate::api::fixture::cluster();
+        let mut cluster = crate::api_fixture::cluster();
         let mut third = Member { name: "c".into(), ..cluster.members[1].clone() };
         third.data.state = Some(PgState::Stopped);
         cluster.members.push(third);

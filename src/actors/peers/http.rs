@@ -4,7 +4,7 @@ use super::{PeerResponse, PeerTransport};
 use crate::clock::Clock;
 use crate::cluster::MemberId;
 use crate::config::Settings;
-pub use crate::config::member_http::options;
+pub use crate::net::member_http::options;
 use crate::net::{HttpClient, HttpRequest, Names};
 use async_trait::async_trait;
 use hyper::Method;
@@ -66,8 +66,8 @@ pub fn transport(settings: &Settings) -> Arc<dyn PeerTransport> {
 mod tests {
     use super::*;
     use crate::config::settings::{BasicAuth, Secret};
-    use crate::net::tls::tests::{TestCert, self_signed};
     use crate::net::{ClientCertificates, KeyPair, ServerTls};
+    use crate::test_certificate::{TestCert, self_signed};
     use crate::test_settings::settings;
     use openssl::ssl::Ssl;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -135,6 +135,3 @@ fn with_defaults(mut tree: Map<String, Value>) -> Map<String, Value> {
     }
     tree
 }
-
-#[cfg(test)]
-mod tests;

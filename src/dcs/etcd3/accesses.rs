@@ -116,7 +116,7 @@ mod tests {
     use crate::clock::Clock;
     use crate::dcs::etcd3::settings::EtcdSettings;
     use crate::net::Names;
-    use crate::net::tls::tests::self_signed;
+    use crate::test_certificate::self_signed;
     use std::process::Command;
 
     #[test]

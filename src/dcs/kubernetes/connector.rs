@@ -80,8 +80,8 @@ mod tests {
     use super::*;
     use crate::clock::Clock;
     use crate::net::pool::tcp_connector;
-    use crate::net::tls::tests::self_signed;
     use crate::net::tls::{ClientCertificates, KeyPair, ServerTls};
+    use crate::test_certificate::self_signed;
     use std::time::Duration;
 
     #[tokio::test]

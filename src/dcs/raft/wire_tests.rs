@@ -6,7 +6,7 @@ use super::{Listener, Security, Service, Transport, TransportError, Wire};
 use crate::clock::Clock;
 use crate::config::settings::Secret;
 use crate::dcs::raft::{RaftPace, RaftSettings};
-use crate::net::tls::tests::{TestCert, self_signed};
+use crate::test_certificate::{TestCert, self_signed};
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use std::sync::Arc;
@@ -317,7 +317,7 @@ async fn a_connection_is_not_used_after_one_of_its_keys_is_revoked() {
         assert!(tokio::join!(is_answered(&wire, &address), accept_as(7, &listener, &of_server)).0);
         // No other connection is possible.
         drop(listener);
-        let key = crate::membership::pki::digest_of(&std::fs::read_to_string(&revoked.cert).unwrap()).unwrap();
+        let key = key_digest(&revoked.cert);
         security.adopt(&RaftSettings { revoked_keys: vec![key], ..settings.clone() }).unwrap();
         assert_eq!(is_answered(&wire, &address).await, is_used);
     }
@@ -326,7 +326,7 @@ async fn a_connection_is_not_used_after_one_of_its_keys_is_revoked() {
 #[tokio::test]
 async fn only_a_revoked_key_from_a_replaced_authority_learns_of_its_removal() {
     let (new, old, unknown) = (self_signed(), self_signed(), self_signed());
-    let key = crate::membership::pki::digest_of(&std::fs::read_to_string(&old.cert).unwrap()).unwrap();
+    let key = key_digest(&old.cert);
     let (address, _, _door) = open(&RaftSettings { revoked_keys: vec![key], ..raft(None, Some((&new, &new))) }).await;
     for (own, is_removed) in [(&old, true), (&unknown, false)] {
         let security = security(&raft(None, Some((&new, own))));
@@ -340,7 +340,7 @@ async fn only_a_revoked_key_from_a_replaced_authority_learns_of_its_removal() {
 #[tokio::test]
 async fn a_removed_node_stays_out_of_the_store_after_a_restart_until_it_has_a_new_key() {
     let (new, old, dir) = (self_signed(), self_signed(), tempfile::tempdir().unwrap());
-    let key = crate::membership::pki::digest_of(&std::fs::read_to_string(&old.cert).unwrap()).unwrap();
+    let key = key_digest(&old.cert);
     let (survivor, _, _door) = open(&RaftSettings { revoked_keys: vec![key], ..raft(None, Some((&new, &new))) }).await;
     let own = |trusted, own| RaftSettings { data_dir: dir.path().to_owned(), ..raft(None, Some((trusted, own))) };
     // A node that it cannot verify proves nothing.
@@ -358,4 +358,9 @@ async fn a_removed_node_stays_out_of_the_store_after_a_restart_until_it_has_a_ne
         assert_eq!(ask(&wire(client), &address).await.is_ok(), works);
     }
     assert!(is_answered(&wire(&own(&new, &new)), &survivor).await);
+}
+
+fn key_digest(certificate: &std::path::Path) -> String {
+    let certificate = openssl::x509::X509::from_pem(&std::fs::read(certificate).unwrap()).unwrap();
+    crate::net::tls::key_digest(&certificate.public_key().unwrap()).unwrap()
 }

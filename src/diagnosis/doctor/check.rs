@@ -96,8 +96,8 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_check() {
-        let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/operating/monitoring.md")).unwrap();
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating/monitoring.md"))
+            .unwrap();
         let rows = page.lines().skip_while(|line| *line != "| topic | checks |").take_while(|line| !line.is_empty());
         let mut listed: Vec<&str> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
         let mut labels: Vec<&str> = Check::ALL.iter().map(|check| check.label()).collect();

@@ -131,52 +131,6 @@ pub struct Resumed {
     pub furthest: Option<Lsn>,
 }
 
-impl Cause {
-    /// Each with its name in JSON and in metrics, and what happened to the old leader.
-    pub const ALL: [(Self, &'static str, &'static str); 18] = [
-        (Self::Switchover, "switchover", "handed over in a switchover"),
-        (Self::ManualFailover, "manual_failover", "stepped down for a manual failover"),
-        (Self::Restart, "restart", "restarted PostgreSQL on request"),
-        (Self::Operation, "operation", "stopped PostgreSQL for an upgrade, a restore or a switch between clusters"),
-        (Self::Restore, "restore", "had its data replaced by a restore"),
-        (Self::Shutdown, "shutdown", "was shut down, or its PostgreSQL was stopped in maintenance mode"),
-        (Self::Demotion, "demotion", "was demoted, because the cluster became a standby cluster"),
-        (Self::Promotion, "promotion", "was promoted, because the cluster is no longer a standby cluster"),
-        (Self::Crash, "crash", "lost its PostgreSQL, which crashed or was stopped without the agent"),
-        (Self::Unresponsive, "unresponsive", "stopped PostgreSQL, which no longer responded"),
-        (Self::WalStall, "wal_stall", "stopped PostgreSQL, which could not flush its WAL"),
-        (Self::DiskFull, "disk_full", "stepped down, because its disk was full"),
-        (Self::Watchdog, "watchdog", "stepped down, because its required watchdog did not work"),
-        (Self::DcsUnreachable, "dcs_unreachable", "stepped down, because it could not reach the DCS"),
-        (Self::LockLost, "lock_lost", "stepped down, because it had lost the leader lock"),
-        (Self::LeaderLost, "leader_lost", "was lost without a report: its host, network or agent has probably failed"),
-        (Self::BackendCrash, "backend_crash", "ran crash recovery, because a PostgreSQL process had crashed"),
-        (
-            Self::CommitsBlocked,
-            "commits_blocked",
-            "could not complete commits, because no synchronous standby confirmed them",
-        ),
-    ];
-
-    fn words(self) -> (&'static str, &'static str) {
-        Self::ALL.iter().find(|(cause, ..)| *cause == self).map(|(_, name, text)| (*name, *text)).unwrap_or_default()
-    }
-
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        self.words().0
-    }
-
-    pub(super) fn sentence(self, leader: &str) -> String {
-        format!("{leader} {}.", self.words().1)
-    }
-
-    /// Whether commits can have stopped long before the server did.
-    pub(super) fn is_noticed_late(self) -> bool {
-        matches!(self, Self::Unresponsive | Self::WalStall | Self::DcsUnreachable | Self::LockLost)
-    }
-}
-
 /// The last note about a stop of this member, unless a leader has followed.
 pub(super) fn open_stop<'n>(member: &str, sorted: impl DoubleEndedIterator<Item = &'n Note>) -> Option<&'n Note> {
     let mut recent = sorted.rev().take_while(|note| !matches!(note.fact, Fact::Resumed(_)));

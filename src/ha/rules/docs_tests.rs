@@ -8,7 +8,7 @@ const BY_HAND: &str = "\n## The leader race\n";
 
 #[test]
 fn rules_page_shows_the_order_of_the_stages() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/rules.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/rules.md");
     let present = std::fs::read_to_string(path).unwrap();
     let (_, by_hand) = present.split_once(BY_HAND).expect("the heading that ends the generated part");
     let page = format!("{HEAD}{}{BY_HAND}{by_hand}", diagram());

@@ -13,65 +13,65 @@ use std::sync::Arc;
 
 /// The scripted outcomes.
 #[derive(Clone, Debug, Default)]
-pub(in crate::ha) struct World {
-    pub(in crate::ha) peers: Vec<PeerStatus>,
+pub struct World {
+    pub peers: Vec<PeerStatus>,
     /// The peers' status after the attempt to acquire the lock, if it differs.
-    pub(in crate::ha) peers_later: Option<Vec<PeerStatus>>,
-    pub(in crate::ha) renew: Option<Outcome>,
-    pub(in crate::ha) acquire: Option<Outcome>,
-    pub(in crate::ha) release: Option<Outcome>,
-    pub(in crate::ha) initialize: Option<Outcome>,
-    pub(in crate::ha) watchdog: Option<Outcome>,
-    pub(in crate::ha) job: Option<Outcome>,
-    pub(in crate::ha) recovery: Option<(bool, bool)>,
-    pub(in crate::ha) reload: Option<Arc<Cluster>>,
-    pub(in crate::ha) own_timeline: Option<u32>,
+    pub peers_later: Option<Vec<PeerStatus>>,
+    pub renew: Option<Outcome>,
+    pub acquire: Option<Outcome>,
+    pub release: Option<Outcome>,
+    pub initialize: Option<Outcome>,
+    pub watchdog: Option<Outcome>,
+    pub job: Option<Outcome>,
+    pub recovery: Option<(bool, bool)>,
+    pub reload: Option<Arc<Cluster>>,
+    pub own_timeline: Option<u32>,
     /// The status of the local server when it is read again. By default it is unchanged.
-    pub(in crate::ha) own_status: Option<NodeStatus>,
-    pub(in crate::ha) leader_point: Option<Outcome>,
+    pub own_status: Option<NodeStatus>,
+    pub leader_point: Option<Outcome>,
     /// The WAL of the lock holder's server. By default it is unreachable.
-    pub(in crate::ha) sender: Option<SenderWal>,
-    pub(in crate::ha) identity: Option<TimelineStart>,
-    pub(in crate::ha) detach: Option<Outcome>,
-    pub(in crate::ha) checkpoint_end: Option<u64>,
-    pub(in crate::ha) wal_end: Option<u64>,
-    pub(in crate::ha) history: Option<History>,
-    pub(in crate::ha) slots: Vec<(String, Option<Lsn>, bool)>,
-    pub(in crate::ha) write_sync: Option<Outcome>,
-    pub(in crate::ha) write_timeline: Option<Outcome>,
+    pub sender: Option<SenderWal>,
+    pub identity: Option<TimelineStart>,
+    pub detach: Option<Outcome>,
+    pub checkpoint_end: Option<u64>,
+    pub wal_end: Option<u64>,
+    pub history: Option<History>,
+    pub slots: Vec<(String, Option<Lsn>, bool)>,
+    pub write_sync: Option<Outcome>,
+    pub write_timeline: Option<Outcome>,
     /// The state of any task. By default it is running.
-    pub(in crate::ha) task: Option<operation::TaskState>,
+    pub task: Option<operation::TaskState>,
     /// The record of the other cluster in a switch. By default it is unreachable.
-    pub(in crate::ha) other_record: Option<Operation>,
-    pub(in crate::ha) write_operation: Option<Outcome>,
-    pub(in crate::ha) write_config: Option<Outcome>,
+    pub other_record: Option<Operation>,
+    pub write_operation: Option<Outcome>,
+    pub write_config: Option<Outcome>,
     /// The servers that are probed accept writes.
-    pub(in crate::ha) writable: bool,
+    pub writable: bool,
     /// They run as standbys. By default they do not respond.
-    pub(in crate::ha) in_recovery: bool,
-    pub(in crate::ha) probe_times_out: bool,
+    pub in_recovery: bool,
+    pub probe_times_out: bool,
     /// The members that do not accept a connection at once.
-    pub(in crate::ha) connections: std::collections::BTreeMap<&'static str, Outcome>,
-    pub(in crate::ha) set_names: Option<Outcome>,
+    pub connections: std::collections::BTreeMap<&'static str, Outcome>,
+    pub set_names: Option<Outcome>,
     /// The standbys after a change of the list (name, `sync_state`, position). `None`: unchanged.
-    pub(in crate::ha) standbys: Option<Vec<(String, String, u64)>>,
+    pub standbys: Option<Vec<(String, String, u64)>>,
     /// Members that accept a failsafe request, and their positions.
-    pub(in crate::ha) agree: Vec<(String, u64)>,
+    pub agree: Vec<(String, u64)>,
     /// Those that object. The others do not respond.
-    pub(in crate::ha) refuse: Vec<String>,
-    pub(in crate::ha) slots_to_copy: Vec<String>,
-    pub(in crate::ha) unproven_slots: Vec<String>,
-    pub(in crate::ha) archives: bool,
+    pub refuse: Vec<String>,
+    pub slots_to_copy: Vec<String>,
+    pub unproven_slots: Vec<String>,
+    pub archives: bool,
     /// The members that answer a probe for WAL, and whether they have removed it.
-    pub(in crate::ha) wal_removed: Vec<(&'static str, bool)>,
+    pub wal_removed: Vec<(&'static str, bool)>,
 }
 
-pub(in crate::ha) fn world() -> World {
+pub fn world() -> World {
     World::default()
 }
 
 /// A standby that streams from this member.
-pub(in crate::ha) fn standby(name: &str, sync_state: &str, lsn: u64) -> ReplicationConnection {
+pub fn standby(name: &str, sync_state: &str, lsn: u64) -> ReplicationConnection {
     ReplicationConnection {
         usename: None,
         application_name: name.to_owned(),
@@ -88,7 +88,7 @@ pub(in crate::ha) fn standby(name: &str, sync_state: &str, lsn: u64) -> Replicat
 }
 
 /// A standby whose REST API responds.
-pub(in crate::ha) fn peer(name: &str, lsn: u64) -> PeerStatus {
+pub fn peer(name: &str, lsn: u64) -> PeerStatus {
     PeerStatus {
         reachable: true,
         answered: true,
@@ -102,12 +102,12 @@ pub(in crate::ha) fn peer(name: &str, lsn: u64) -> PeerStatus {
 }
 
 impl World {
-    pub(in crate::ha) fn peer(mut self, peer: PeerStatus) -> Self {
+    pub fn peer(mut self, peer: PeerStatus) -> Self {
         self.peers.push(peer);
         self
     }
 
-    pub(in crate::ha) fn change(mut self, f: impl FnOnce(&mut World)) -> Self {
+    pub fn change(mut self, f: impl FnOnce(&mut World)) -> Self {
         f(&mut self);
         self
     }
@@ -230,20 +230,20 @@ impl World {
 
 /// The record of one cycle.
 #[derive(Debug)]
-pub(in crate::ha) struct Trace {
-    pub(in crate::ha) asked: Vec<Command>,
-    pub(in crate::ha) finish: CycleResult,
+pub struct Trace {
+    pub asked: Vec<Command>,
+    pub finish: CycleResult,
 }
 
 /// Runs a cycle to its end; every round must keep the invariants.
 #[track_caller]
-pub(in crate::ha) fn run(view: &View, world: &World) -> Trace {
+pub fn run(view: &View, world: &World) -> Trace {
     drive(view, |view, command| world.response(view, command))
 }
 
 /// Runs a cycle with arbitrary outcomes.
 #[track_caller]
-pub(in crate::ha) fn drive(view: &View, mut response: impl FnMut(&View, &Command) -> Outcome) -> Trace {
+pub fn drive(view: &View, mut response: impl FnMut(&View, &Command) -> Outcome) -> Trace {
     let mut view = view.clone();
     for _ in 0..MAX_ROUNDS {
         let round = decide(&view);
@@ -268,12 +268,12 @@ pub(in crate::ha) fn drive(view: &View, mut response: impl FnMut(&View, &Command
 }
 
 impl Trace {
-    pub(in crate::ha) fn sentence(&self) -> &str {
+    pub fn sentence(&self) -> &str {
         &self.finish.sentence
     }
 
     /// The jobs that were requested.
-    pub(in crate::ha) fn jobs(&self) -> Vec<&Job> {
+    pub fn jobs(&self) -> Vec<&Job> {
         let mut jobs = Vec::new();
         for command in &self.asked {
             if let Command::StartJob(job) = command {
@@ -283,22 +283,22 @@ impl Trace {
         jobs
     }
 
-    pub(in crate::ha) fn job(&self) -> Option<&Job> {
+    pub fn job(&self) -> Option<&Job> {
         self.jobs().first().copied()
     }
 
-    pub(in crate::ha) fn all(&self) -> impl Iterator<Item = &Command> {
+    pub fn all(&self) -> impl Iterator<Item = &Command> {
         self.asked.iter().chain(&self.finish.commands)
     }
 
-    pub(in crate::ha) fn release(&self) -> Option<Option<Lsn>> {
+    pub fn release(&self) -> Option<Option<Lsn>> {
         self.all().find_map(|c| match c {
             Command::ReleaseLeader { optime } => Some(*optime),
             _ => None,
         })
     }
 
-    pub(in crate::ha) fn callbacks(&self) -> Vec<(CallbackEvent, Role)> {
+    pub fn callbacks(&self) -> Vec<(CallbackEvent, Role)> {
         let callback = |c: &Command| match c {
             Command::Callback { event, role } => Some((*event, *role)),
             _ => None,
@@ -306,29 +306,29 @@ impl Trace {
         self.finish.commands.iter().filter_map(callback).collect()
     }
 
-    pub(in crate::ha) fn member_key(&self) -> Option<&MemberData> {
+    pub fn member_key(&self) -> Option<&MemberData> {
         match self.finish.commands.last() {
             Some(Command::TouchMember(data)) => Some(data),
             _ => None,
         }
     }
 
-    pub(in crate::ha) fn response(&self) -> Option<(ResponseKind, &str)> {
+    pub fn response(&self) -> Option<(ResponseKind, &str)> {
         self.finish.responses.first().map(|(_, Response { kind, text })| (*kind, text.as_str()))
     }
 
-    pub(in crate::ha) fn logged(&self, text: &str) -> bool {
+    pub fn logged(&self, text: &str) -> bool {
         self.finish.log.iter().any(|line| line.text.contains(text))
     }
 
-    pub(in crate::ha) fn slot_plan(&self) -> Option<&SlotPlan> {
+    pub fn slot_plan(&self) -> Option<&SlotPlan> {
         self.asked.iter().find_map(|c| match c {
             Command::SyncSlots(plan) => Some(plan),
             _ => None,
         })
     }
 
-    pub(in crate::ha) fn status(&self) -> Option<&Status> {
+    pub fn status(&self) -> Option<&Status> {
         self.finish.commands.iter().find_map(|c| match c {
             Command::WriteStatus(status) => Some(status),
             _ => None,
@@ -338,7 +338,7 @@ impl Trace {
 
 /// Asserts that the cycle logs this sentence and starts this job (`None`: no job).
 #[track_caller]
-pub(in crate::ha) fn does(view: View, world: World, sentence: &str, job: Option<JobKind>) -> Trace {
+pub fn does(view: View, world: World, sentence: &str, job: Option<JobKind>) -> Trace {
     let trace = run(&view, &world);
     let found = trace.job().map(Job::kind);
     assert_eq!((trace.sentence(), found), (sentence, job), "{:#?}", trace.finish.log);
@@ -347,6 +347,6 @@ pub(in crate::ha) fn does(view: View, world: World, sentence: &str, job: Option<
 
 /// Asserts that the cycle logs this sentence and starts no job.
 #[track_caller]
-pub(in crate::ha) fn logs(view: View, world: World, sentence: &str) -> Trace {
+pub fn logs(view: View, world: World, sentence: &str) -> Trace {
     does(view, world, sentence, None)
 }

@@ -1,9 +1,12 @@
 //! View builders for table tests. `driver` supplies the outcomes of commands.
 
-mod driver;
-pub(in crate::ha) mod nodes;
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "only tests use this")]
 
-pub(in crate::ha) use driver::*;
+mod driver;
+#[cfg(test)]
+pub mod nodes;
+
+pub use driver::*;
 
 use super::memory::{CallbackMemory, CandidacyMemory};
 use super::rewind::RewindState;
@@ -20,14 +23,14 @@ use indexmap::IndexMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(in crate::ha) const SYSTEM_ID: SystemId = SystemId(7_000_000_000_000_000_001);
+pub const SYSTEM_ID: SystemId = SystemId(7_000_000_000_000_000_001);
 
-pub(in crate::ha) fn secs(n: u64) -> Duration {
+pub fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
 /// A healthy standby `a` (timeline 1, position 1000) in a cluster without members. Tests modify it.
-pub(crate) fn view() -> View {
+pub fn view() -> View {
     let me = Me {
         name: "a".to_owned(),
         conn_url: "postgres://10.0.0.1:5432/postgres".to_owned(),
@@ -86,7 +89,7 @@ pub(crate) fn view() -> View {
 }
 
 /// The result of a cycle with this view.
-pub(crate) fn finish(view: &View) -> super::CycleResult {
+pub fn finish(view: &View) -> super::CycleResult {
     run(view, &world()).finish
 }
 
@@ -142,7 +145,7 @@ fn server() -> ServerReport {
 }
 
 /// A member as another agent publishes it.
-pub(in crate::ha) fn member(name: &str, lsn: u64) -> Member {
+pub fn member(name: &str, lsn: u64) -> Member {
     Member {
         name: name.into(),
         revision: Revision(1),
@@ -160,29 +163,29 @@ pub(in crate::ha) fn member(name: &str, lsn: u64) -> Member {
     }
 }
 
-pub(in crate::ha) fn tags(json: serde_json::Value) -> MemberTags {
+pub fn tags(json: serde_json::Value) -> MemberTags {
     MemberTags(json.as_object().cloned().unwrap())
 }
 
 /// Modifiers for test cases.
 impl View {
-    pub(in crate::ha) fn change(mut self, f: impl FnOnce(&mut View)) -> Self {
+    pub fn change(mut self, f: impl FnOnce(&mut View)) -> Self {
         f(&mut self);
         self
     }
 
-    pub(in crate::ha) fn cluster_with(mut self, f: impl FnOnce(&mut Cluster)) -> Self {
+    pub fn cluster_with(mut self, f: impl FnOnce(&mut Cluster)) -> Self {
         let mut cluster = self.cluster.as_ref().map(|c| (**c).clone()).unwrap_or_default();
         f(&mut cluster);
         self.cluster = Ok(Arc::new(cluster));
         self
     }
 
-    pub(in crate::ha) fn member(self, name: &str, lsn: u64) -> Self {
+    pub fn member(self, name: &str, lsn: u64) -> Self {
         self.member_with(name, |m| m.data.xlog_location = Some(Lsn(lsn)))
     }
 
-    pub(crate) fn member_with(self, name: &str, f: impl FnOnce(&mut Member)) -> Self {
+    pub fn member_with(self, name: &str, f: impl FnOnce(&mut Member)) -> Self {
         self.cluster_with(|c| {
             let mut new = member(name, 1000);
             if let Some(at) = c.members.iter().position(|m| m.name == name) {
@@ -195,7 +198,7 @@ impl View {
     }
 
     /// Makes this member the leader. Any member other than the local one is added as a primary.
-    pub(crate) fn leader(self, name: &str) -> Self {
+    pub fn leader(self, name: &str) -> Self {
         let me = self.me.name.clone();
         let view = self.member_with(name, |m| m.data.role = Some(Role::Primary));
         let view = view.cluster_with(|c| {
@@ -205,11 +208,11 @@ impl View {
     }
 
     /// The local lease lasts this many more seconds.
-    pub(in crate::ha) fn lease(self, seconds: u64) -> Self {
+    pub fn lease(self, seconds: u64) -> Self {
         self.change(|v| v.memory.lease_until = Some(v.now + secs(seconds)))
     }
 
-    pub(crate) fn primary(mut self) -> Self {
+    pub fn primary(mut self) -> Self {
         self.server.role = Role::Primary;
         self.server.facts.recovery_files = false;
         if let Some(control) = &mut self.server.facts.control {
@@ -226,7 +229,7 @@ impl View {
         self
     }
 
-    pub(in crate::ha) fn replica(mut self, lsn: u64) -> Self {
+    pub fn replica(mut self, lsn: u64) -> Self {
         self.server.role = Role::Replica;
         self.status = Some(NodeStatus {
             in_recovery: true,
@@ -244,14 +247,14 @@ impl View {
     }
 
     /// The standby has been told to end recovery.
-    pub(in crate::ha) fn signalled(mut self) -> Self {
+    pub fn signalled(mut self) -> Self {
         self.server.role = Role::Promoted;
         self.server.promote_signal = Some(PromoteSignal::Pending);
         self
     }
 
     /// No postmaster, and this state in the control file.
-    pub(in crate::ha) fn down(mut self, state: ControlState) -> Self {
+    pub fn down(mut self, state: ControlState) -> Self {
         self.server.facts.postmaster = None;
         self.server.state = PgState::Crashed;
         self.server.readiness = Readiness::NoResponse;
@@ -263,7 +266,7 @@ impl View {
     }
 
     /// The postmaster has been starting for this many seconds.
-    pub(in crate::ha) fn starting(mut self, since: u64) -> Self {
+    pub fn starting(mut self, since: u64) -> Self {
         self.server.state = PgState::Starting;
         self.server.state_since = self.now - secs(since);
         self.server.readiness = Readiness::Rejecting;
@@ -271,7 +274,7 @@ impl View {
         self
     }
 
-    pub(in crate::ha) fn empty(self) -> Self {
+    pub fn empty(self) -> Self {
         self.down(ControlState::ShutDown).change(|v| {
             v.server.facts.data_dir = DataDir::Empty;
             v.server.facts.control = None;
@@ -282,18 +285,18 @@ impl View {
     }
 
     /// It cannot stream from a standby that is ahead.
-    pub(in crate::ha) fn cannot_catch_up(self) -> Self {
+    pub fn cannot_catch_up(self) -> Self {
         self.tagged(serde_json::json!({"nostream": true}))
     }
 
     /// It holds the lock and has passed the election under it.
-    pub(in crate::ha) fn cleared_for_promotion(self) -> Self {
+    pub fn cleared_for_promotion(self) -> Self {
         let takeover = Takeover { stage: Stage::Final, ..Takeover::new(self.now, Origin::Found, None, Vec::new()) };
         self.change(|v| v.memory.takeover = Some(Box::new(takeover)))
     }
 
     /// The cluster is from `patroni init`, with the servers `a`, `b` and `c`.
-    pub(in crate::ha) fn enrolled(self) -> Self {
+    pub fn enrolled(self) -> Self {
         use membership::{Enrolled, Membership, Ports};
         let ports = Ports { postgres: Some(5432), ..Ports::default() };
         let host = |name: &str| (name.to_owned(), Enrolled { address: name.to_owned(), ports, ..Enrolled::default() });
@@ -303,23 +306,23 @@ impl View {
         })
     }
 
-    pub(in crate::ha) fn strict_failover(self) -> Self {
+    pub fn strict_failover(self) -> Self {
         self.change(|v| v.global.strict_failover = Some(true))
     }
 
-    pub(in crate::ha) fn without_dcs(mut self) -> Self {
+    pub fn without_dcs(mut self) -> Self {
         self.cluster = Err(StoreFailure { reason: "no answer".to_owned(), is_revoked: false });
         self
     }
 
-    pub(in crate::ha) fn paused(mut self) -> Self {
+    pub fn paused(mut self) -> Self {
         self.global.pause = true;
         self.memory.pause.was_paused = true;
         self
     }
 
     /// The cluster follows a remote server, with a slot there and its archive.
-    pub(in crate::ha) fn standby_cluster(mut self) -> Self {
+    pub fn standby_cluster(mut self) -> Self {
         let text = |text: &str| Some(text.to_owned());
         self.global.standby_cluster = Some(StandbyCluster {
             host: text("far,farther"),
@@ -333,12 +336,12 @@ impl View {
         self
     }
 
-    pub(in crate::ha) fn tagged(mut self, json: serde_json::Value) -> Self {
+    pub fn tagged(mut self, json: serde_json::Value) -> Self {
         self.me.tags = tags(json);
         self
     }
 
-    pub(in crate::ha) fn failover(self, leader: Option<&str>, candidate: Option<&str>) -> Self {
+    pub fn failover(self, leader: Option<&str>, candidate: Option<&str>) -> Self {
         self.cluster_with(|c| {
             c.failover = Some(Failover {
                 revision: Revision(3),
@@ -349,7 +352,7 @@ impl View {
         })
     }
 
-    pub(in crate::ha) fn job(mut self, job: Job, phase: JobPhase) -> Self {
+    pub fn job(mut self, job: Job, phase: JobPhase) -> Self {
         let since = self.now - secs(5);
         if phase == JobPhase::Promoting {
             self.server.promote_signal = Some(PromoteSignal::Pending);
@@ -358,17 +361,17 @@ impl View {
         self
     }
 
-    pub(crate) fn ended(mut self, job: Job, result: JobResult) -> Self {
+    pub fn ended(mut self, job: Job, result: JobResult) -> Self {
         self.server.ended.push(JobEnd { id: JobId(40), job, result, at: self.now });
         self
     }
 
-    pub(in crate::ha) fn request(mut self, request: Request) -> Self {
+    pub fn request(mut self, request: Request) -> Self {
         self.requests.push(PendingRequest { id: RequestId(9), request, at: self.now });
         self
     }
 
-    pub(in crate::ha) fn history(self, lines: &[(u32, u64)]) -> Self {
+    pub fn history(self, lines: &[(u32, u64)]) -> Self {
         self.cluster_with(|c| {
             let line = |(timeline, lsn): &(u32, u64)| HistoryLine {
                 timeline: Timeline(*timeline),
@@ -382,7 +385,7 @@ impl View {
     }
 }
 
-pub(in crate::ha) fn restart_request() -> Request {
+pub fn restart_request() -> Request {
     Request::Restart {
         schedule: None,
         schedule_text: None,
@@ -393,7 +396,7 @@ pub(in crate::ha) fn restart_request() -> Request {
 }
 
 /// Host, port and database of `member`'s test URL.
-pub(in crate::ha) fn conn(name: &str) -> IndexMap<String, String> {
+pub fn conn(name: &str) -> IndexMap<String, String> {
     let pair = |(k, v): (&str, &str)| (k.to_owned(), v.to_owned());
     [("host", name), ("port", "5432"), ("dbname", "postgres")].map(pair).into_iter().collect()
 }

@@ -232,7 +232,7 @@ impl<'a> Request<'a> {
         let origins = scratch_settings::count_origins(&session).await?;
         drop(session);
         recovery.stop(server).await?;
-        let mut dynamic = crate::config::cache::load(self.dir).ok().flatten().unwrap_or_default();
+        let mut dynamic = crate::postgres::data_dir::config_cache::load(self.dir).ok().flatten().unwrap_or_default();
         allow_origins(&mut dynamic, origins, recovery.survey.major);
         // Standbys fetch the history file of every number.
         let control = recovery.installation.control_data(self.dir, &self.repository.cancel).await?;

@@ -10,7 +10,8 @@ use super::{config_file, failure, notes, on_disk};
 use crate::cluster::HistoryLine;
 use crate::cluster::backup::Target;
 use crate::config::backup::{Origin, Policy, Secrets, detached, names};
-use crate::config::{cache, patch};
+use crate::config::patch;
+use crate::postgres::data_dir::config_cache;
 use crate::postgres::data_dir::history;
 use crate::postgres::instance::Instance;
 use crate::postgres::process::program::pause;
@@ -196,7 +197,7 @@ async fn fill(
     let history = dir.join("pg_wal").join(history::file_name(restored.timeline));
     let install = move || {
         durable::replace(&history, with_own_reason(&std::fs::read_to_string(&history)?).as_bytes(), 0o600)?;
-        cache::save(&dir, &dynamic).map_err(std::io::Error::other)?;
+        config_cache::save(&dir, &dynamic).map_err(std::io::Error::other)?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&data_dir)?;
         std::fs::set_permissions(&data_dir, dir.metadata()?.permissions())?;
         move_entries(&dir, &data_dir, |_| true)

@@ -1,5 +1,6 @@
 //! The contents of a data directory, whether or not a server is running on it.
 
+pub mod config_cache;
 pub mod controldata;
 pub mod directory;
 pub(super) mod free_space;

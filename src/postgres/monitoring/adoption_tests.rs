@@ -9,8 +9,8 @@ fn what_an_adopted_server_would_lose_is_found() {
     [&data, &etc, &wal].into_iter().for_each(|it| std::fs::create_dir(it).unwrap());
     std::os::unix::fs::symlink(&wal, data.join("pg_wal")).unwrap();
     std::fs::create_dir(wal.join("lost+found")).unwrap();
-    let authority = || crate::membership::pki::new_authority("a", None, crate::types::Wall::UNIX_EPOCH).unwrap();
-    let (clients, members) = (authority().0.certificate, authority().0.certificate);
+    let authority = || std::fs::read_to_string(&crate::test_certificate::self_signed().cert).unwrap();
+    let (clients, members) = (authority(), authority());
     for (file, text) in [
         (etc.join("environment"), "# x = 1\nPATH = '/bin'\nARCHIVE_DIR = '/mnt'\n".to_owned()),
         (etc.join("postgresql.base.conf"), "ssl_ca_file = '../clients.crt'".to_owned()),

@@ -1,4 +1,4 @@
-//! The layering of the crate: a module may use only the lower layers that are listed for it.
+//! The layering of the code. The compiler checks it between the crates, and these tests also within each.
 
 mod imports;
 mod programs;
@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 /// Each module and the modules that it may use, from the lowest layer up.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("types", &[]),
-    ("clock", &["types"]),
-    ("sys", &["types", "clock"]),
-    ("net", &["types", "clock"]),
-    ("config", &["types", "clock", "sys", "net"]),
-    ("logging", &["types", "clock", "config"]),
+    ("config", &["types"]),
     ("cluster", &["types", "config"]),
     ("client_config", &["types", "config", "cluster"]),
     ("reports", &["types", "config", "cluster", "client_config"]),
+    ("clock", &["types"]),
+    ("sys", &["types", "clock"]),
+    ("net", &["types", "config", "clock"]),
+    ("logging", &["types", "config", "clock"]),
     ("ha", &["types", "config", "cluster", "reports"]),
     ("dcs", &["types", "clock", "sys", "net", "config", "cluster"]),
     ("postgres", &["types", "clock", "sys", "net", "config", "cluster", "reports"]),
@@ -196,27 +196,20 @@ fn no_arrow_runs_up() {
     assert!(wrong.is_empty(), "arrows that run up:\n{}", wrong.join("\n"));
 }
 
-/// Rules are pure: no I/O, no clock, no async, no randomness.
+/// Rules are pure: no I/O, no clock, no async, no randomness. Their crate has no library for those, but it has `std`.
 #[test]
 fn rules_are_pure() {
     let mut files = Vec::new();
     sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/ha"), &mut files);
     files.retain(is_no_test);
     assert!(!files.is_empty());
+    let manifest = include_str!("../../../crates/ha/Cargo.toml");
+    for library in ["patroni-host", "tokio", "actix", "fastrand", "tracing"] {
+        assert!(!manifest.contains(library), "patroni-ha depends on {library}");
+    }
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
-        for word in [
-            "tokio",
-            "actix",
-            "std::fs",
-            "std::net",
-            "std::process",
-            "std::env",
-            "fastrand",
-            "async fn",
-            "Clock",
-            "tracing::",
-        ] {
+        for word in ["std::fs", "std::net", "std::process", "std::env", "async fn"] {
             let used = text.lines().any(|l| !l.trim_start().starts_with("//") && l.contains(word));
             assert!(!used, "{} uses {word}", file.display());
         }
@@ -285,7 +278,8 @@ fn imports() -> imports::Imports {
     let mut files = Vec::new();
     sources(&src, &mut files);
     files.retain(is_no_test);
-    files.retain(|file| !file.starts_with(src.join("bin")) && !file.ends_with("src/main.rs"));
+    let is_root = |file: &PathBuf| file.to_string_lossy().contains("/src/lib_") || file.ends_with("src/main.rs");
+    files.retain(|file| !file.starts_with(src.join("bin")) && !is_root(file));
     imports::Imports::read(&src, &files)
 }
 

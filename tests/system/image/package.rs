@@ -7,11 +7,14 @@ use std::process::Command;
 #[needs(Git)]
 fn the_repository_has_one_package_with_programs() {
     let files = Command::new("git").args(["ls-files", "*Cargo.toml"]).current_dir(root()).output().unwrap();
-    assert_eq!(
-        String::from_utf8_lossy(&files.stdout),
-        "Cargo.toml\n",
-        "cargo install --git would ask which one is meant"
-    );
+    let has_programs = |manifest: &&str| {
+        let sources = root().join(manifest).with_file_name("src");
+        let is_found = sources.join("main.rs").exists() || sources.join("bin").exists();
+        is_found || std::fs::read_to_string(root().join(manifest)).unwrap().contains("[[bin]]")
+    };
+    let files = String::from_utf8_lossy(&files.stdout);
+    let with_programs = Vec::from_iter(files.lines().filter(has_programs));
+    assert_eq!(with_programs, ["Cargo.toml"], "cargo install --git would ask which one is meant");
 }
 
 /// Each command of `patronictl --help` has its line in the manual page.

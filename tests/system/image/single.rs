@@ -110,7 +110,9 @@ fn the_image_reports_what_it_is_and_keeps_no_packages() {
     // A missing file is reported as an error.
     let error = tried(&["run", "--rm", &image, "/etc/patroni/nothing.yml"]).unwrap_err();
     assert!(error.contains("/etc/patroni/nothing.yml does not exist"), "{error}");
-    assert!(docker(&["run", "--rm", &image, "--version"]).starts_with("patroni 4."));
+    assert!(
+        docker(&["run", "--rm", &image, "--version"]).starts_with(&format!("patroni {}", patroni::PATRONI_VERSION))
+    );
 }
 
 #[apply(system_test)]
@@ -122,6 +124,9 @@ fn the_user_is_numeric_and_unusable_options_are_explained() {
     for (option, advice) in [("--user=4242:4242", "--user 4242:0"), ("--read-only", "--tmpfs /run --tmpfs /tmp")] {
         let error = tried(&["run", "--rm", option, &image]).unwrap_err();
         assert!(error.contains(advice) && !error.contains("cannot create"), "{error}");
-        assert!(docker(&["run", "--rm", option, &image, "--version"]).starts_with("patroni 4."));
+        assert!(
+            docker(&["run", "--rm", option, &image, "--version"])
+                .starts_with(&format!("patroni {}", patroni::PATRONI_VERSION))
+        );
     }
 }

@@ -5,8 +5,8 @@ use super::launch::{Launch, launch};
 use crate::actors::config_store::Inherit;
 use crate::cluster::{PgState, Role};
 use crate::config::backup::Origin;
-use crate::config::cache;
 use crate::ha::JobResult;
+use crate::postgres::data_dir::config_cache;
 use crate::postgres::{PgError, StartAs};
 use tracing::error;
 
@@ -59,10 +59,12 @@ async fn make(context: &JobContext, custom: bool) -> Result<StartAs, PgError> {
 async fn inherit(context: &JobContext) -> Result<(), PgError> {
     let failed = |reason: String| PgError::File(format!("the restored configuration cannot be applied: {reason}"));
     let data_dir = context.server.settings().postgresql.data_dir.clone();
-    let loaded =
-        tokio::task::spawn_blocking(move || cache::load(&data_dir)).await.map_err(|it| failed(it.to_string()))?;
-    let data =
-        loaded.map_err(|it| failed(it.to_string()))?.ok_or_else(|| failed(format!("{} is missing", cache::FILE)))?;
+    let loaded = tokio::task::spawn_blocking(move || config_cache::load(&data_dir))
+        .await
+        .map_err(|it| failed(it.to_string()))?;
+    let data = loaded
+        .map_err(|it| failed(it.to_string()))?
+        .ok_or_else(|| failed(format!("{} is missing", config_cache::FILE)))?;
     let (done, applied) = tokio::sync::oneshot::channel();
     let store = context.server.inherit.borrow().clone().ok_or_else(|| failed("there is no config store".to_owned()))?;
     store.do_send(Inherit { data, done });

@@ -5,7 +5,7 @@ use crate::cluster::backup::{Plan, Point, Target};
 use crate::cluster::operation::{Parcel, RestoreReport, Restored, token_digest};
 use crate::cluster::{ControlData, ControlState};
 use crate::config::backup::names;
-use crate::config::member_http;
+use crate::net::member_http;
 use crate::postgres::PgError;
 use crate::postgres::backup::scratch::{self, Ending};
 use crate::postgres::backup::survey::Contents;

@@ -2,12 +2,13 @@
 
 use super::host::Host;
 use super::leave::{remove_traces, renaming, set_aside, suffix};
-use crate::config::{DynamicConfig, cache, parameters};
+use crate::config::{DynamicConfig, parameters};
 use crate::membership::{STATE_FILE, Stage, State, tls_files};
 use crate::postgres::configuration::conf_file;
 use crate::postgres::connection::conninfo::Conninfo;
 use crate::postgres::connection::options::SessionOptions;
 use crate::postgres::connection::session::{IN_RECOVERY, Session};
+use crate::postgres::data_dir::config_cache;
 use crate::postgres::debian;
 use crate::setup::host::adopt::{SYNC_NAMES, connection, edit, value};
 use crate::setup::host::service::quoted;
@@ -37,7 +38,7 @@ pub(super) fn run(host: &Host<'_>) -> Result<()> {
         bail!("commits would wait for a standby; run `ALTER SYSTEM RESET {SYNC_NAMES}` first");
     }
     check_clients(host)?;
-    let cached = machine.as_user(|| cache::load(data_dir).map_err(Error::from))?.unwrap_or_default();
+    let cached = machine.as_user(|| config_cache::load(data_dir).map_err(Error::from))?.unwrap_or_default();
     let global = DynamicConfig::of_dynamic(&cached).0;
     let has_agent = check_agent(host, &global)?;
     let file = debian::outside_server(Path::new(&ask("SHOW config_file")?));
@@ -67,8 +68,8 @@ pub(super) fn run(host: &Host<'_>) -> Result<()> {
         _ => Err(anyhow!("{SYNC_NAMES} is still set; see the server's log, and run this command again")),
     };
     machine.as_user(|| block_on(retry(is_cleared)))?;
-    if data_dir.join(cache::FILE).exists() {
-        machine.as_user(|| set_aside(&data_dir.join(cache::FILE), &suffix))?;
+    if data_dir.join(config_cache::FILE).exists() {
+        machine.as_user(|| set_aside(&data_dir.join(config_cache::FILE), &suffix))?;
     }
     remove_traces(host, &suffix)?;
     set_aside(config, &suffix)?;

@@ -48,7 +48,7 @@ pub(super) fn unlisted_clients(host: &Host<'_>, mode: Unlisted) -> Result<()> {
 /// Uses the agent's copy of the dynamic configuration, so it needs neither the agent nor the DCS.
 fn review(host: &Host<'_>, mode: Unlisted) -> Result<Review> {
     let (mut config, _) = Config::load(Some(&host.options.config), [], crate::dcs::STORES)?;
-    config.load_cache()?;
+    crate::postgres::data_dir::config_cache::restore(&mut config)?;
     let hosts = host.state.membership.servers().map(|(_, server)| server.address.clone()).collect();
     block_on(async { crate::clients::review_unlisted(config.settings(), &hosts, mode).await.map_err(Error::msg) })
 }

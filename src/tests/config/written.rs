@@ -1,6 +1,6 @@
 //! Unquoted strings that YAML parses as another type.
 
-use super::config_tests::{MINIMAL, load, settings_with};
+use super::testing::{MINIMAL, load, settings_with};
 use serde_json::json;
 
 fn warned(yaml: &str) -> Vec<String> {
@@ -64,8 +64,8 @@ fn a_reload_takes_up_quotes() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("p.yml");
     std::fs::write(&file, MINIMAL.replace("rep-pass", "0123")).unwrap();
-    let (mut config, _) = super::Config::load(Some(&file), vec![], crate::dcs::STORES).unwrap();
-    let password = |config: &super::Config| {
+    let (mut config, _) = crate::config::Config::load(Some(&file), vec![], crate::dcs::STORES).unwrap();
+    let password = |config: &crate::config::Config| {
         config.settings().postgresql.replication.password.as_ref().map(|password| password.reveal().to_owned())
     };
     assert_eq!(password(&config).as_deref(), Some("0123"));

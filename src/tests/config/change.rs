@@ -1,11 +1,11 @@
 //! Checks the *change* column of docs/reference/configuration.md: changes each key and derives the required action from
 //! the settings that differ.
 
-use super::config_tests::{MINIMAL, map};
-use super::manual_tests::{Key, is_dynamic, keys, only, other};
-use super::settings::*;
-use super::standby_cluster::StandbyCluster;
-use super::{Config, ConfigError, fixed, yaml};
+use super::manual::{Key, is_dynamic, keys, only, other};
+use super::testing::{MINIMAL, map};
+use crate::config::StandbyCluster;
+use crate::config::settings::*;
+use crate::config::{Config, ConfigError, fixed, yaml};
 use crate::dcs::consul::ConsulSettings;
 use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::kubernetes::KubernetesSettings;
@@ -236,7 +236,7 @@ fn beside(key: &str) -> Value {
         }
         _ => json!({}),
     };
-    super::patch(&mut tree, &map(needed));
+    crate::config::patch(&mut tree, &map(needed));
     Value::Object(tree)
 }
 
@@ -245,7 +245,7 @@ fn changed(key: &str, value: Value) -> Result<(Settings, Settings), ConfigError>
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("p.yml");
     let before = beside(key);
-    std::fs::write(folder.path().join(super::membership::LAYER_FILE), "{}").unwrap();
+    std::fs::write(folder.path().join(crate::config::membership::LAYER_FILE), "{}").unwrap();
     let value = if key == "membership.dir" { json!(folder.path()) } else { value };
     std::fs::write(&file, yaml::dump(&before, false)).unwrap();
     let (mut config, _) = Config::load(Some(&file), vec![], crate::dcs::STORES)?;
@@ -257,13 +257,13 @@ fn changed(key: &str, value: Value) -> Result<(Settings, Settings), ConfigError>
         }
         config.set_dynamic(&dynamic)?;
         let before = Settings::clone(&config.settings());
-        super::patch(&mut dynamic, &only(key, value));
+        crate::config::patch(&mut dynamic, &only(key, value));
         config.set_dynamic(&dynamic)?;
         return Ok((before, Settings::clone(&config.settings())));
     }
     let former = Settings::clone(&config.settings());
     let mut after = map(before);
-    super::patch(&mut after, &only(key, value));
+    crate::config::patch(&mut after, &only(key, value));
     std::fs::write(&file, yaml::dump(&Value::Object(after), false)).unwrap();
     assert!(config.reload()?, "{key}");
     Ok((former, Settings::clone(&config.settings())))

@@ -1,9 +1,9 @@
 //! Checks that docs/reference/configuration.md lists every key, default, bound and variable, and that the code agrees.
 
-use super::config_tests::{load, map, settings_with, with};
-use super::keys::{self, Key as Row, Layer, Rule, dynamic, postgresql};
-use super::settings::{DynamicConfig, Settings};
-use super::{environment, parameters, unsupported, yaml};
+use super::testing::{load, map, settings_with, with};
+use crate::config::keys::{self, Key as Row, Layer, Rule, dynamic, postgresql};
+use crate::config::settings::{DynamicConfig, Settings};
+use crate::config::{environment, parameters, unsupported, yaml};
 use crate::dcs::consul::ConsulSettings;
 use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::kubernetes::KubernetesSettings;
@@ -12,7 +12,7 @@ use crate::dcs::zookeeper::ZooKeeperSettings;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-const PAGE: &str = include_str!("../../docs/reference/configuration.md");
+const PAGE: &str = include_str!("../../../docs/reference/configuration.md");
 const USERS: [&str; 3] = ["superuser", "replication", "rewind"];
 const HEADER: &str = "| key | default | values | change | variable | meaning |";
 
@@ -194,7 +194,7 @@ fn the_defaults_of_the_manual_are_those_of_the_program() {
         let plain = if beside == json!({}) { &plain } else { &settings_with(beside.clone()) };
         let set = |value: Value| {
             let mut changes = beside.clone();
-            super::patch(changes.as_object_mut().unwrap(), &only(&key, value));
+            crate::config::patch(changes.as_object_mut().unwrap(), &only(&key, value));
             settings_with(changes)
         };
         // Binary names are stored as written.

@@ -1,4 +1,4 @@
-use crate::config::config_tests::{settings_with, with};
+use super::testing::{settings_with, with};
 use crate::dcs::etcd3::EtcdSettings;
 use serde_json::json;
 

@@ -1,49 +1,13 @@
 //! The configuration as a whole: layers in, settings out.
 
-use super::settings::*;
-use super::*;
+use super::testing::*;
+use crate::config::*;
 use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::raft::{RaftPace, RaftSettings};
-use serde_json::{Map, Value, json};
+use crate::postgres::data_dir::config_cache;
+use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
-
-pub(super) const MINIMAL: &str = "scope: batman
-name: a
-restapi: {listen: '127.0.0.1:8008'}
-etcd3: {host: '127.0.0.1:2379'}
-postgresql:
-  listen: 127.0.0.1:5432
-  data_dir: data/a
-  authentication:
-    replication: {username: replicator, password: rep-pass}
-";
-
-/// A typical configuration of one member.
-pub(super) const SAMPLE: &str = include_str!("sample.yml");
-
-pub(super) fn variables(entries: &[(&str, &str)]) -> Vec<(String, String)> {
-    entries.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
-}
-
-pub(super) fn load(yaml: &str) -> Result<(Config, Warnings), ConfigError> {
-    Config::load(None, variables(&[("PATRONI_CONFIGURATION", yaml)]), crate::dcs::STORES)
-}
-
-pub(super) fn map(value: Value) -> Map<String, Value> {
-    value.as_object().unwrap().clone()
-}
-
-/// The minimal configuration with changes on top.
-pub(super) fn with(changes: Value) -> Result<(Config, Warnings), ConfigError> {
-    let mut tree = map(yaml::load(MINIMAL, "minimal").unwrap());
-    patch(&mut tree, &map(changes));
-    load(&yaml::dump(&Value::Object(tree), false))
-}
-
-pub(super) fn settings_with(changes: Value) -> Settings {
-    (*with(changes).unwrap().0.settings()).clone()
-}
 
 #[test]
 fn the_sample_loads_without_a_warning() {
@@ -187,7 +151,7 @@ fn the_members_can_keep_the_store_themselves() {
 fn raft_timings_can_be_set_within_bounds() {
     let pace = |times: Value| {
         let mut section = json!({"self_addr": "a:1"});
-        super::patch(section.as_object_mut().unwrap(), times.as_object().unwrap());
+        crate::config::patch(section.as_object_mut().unwrap(), times.as_object().unwrap());
         raft(section).map(|raft| raft.pace)
     };
     let slow = pace(json!({"append_entries_period": 1, "min_timeout": "4", "max_timeout": "6500ms"})).unwrap();
@@ -368,21 +332,21 @@ fn the_dynamic_configuration_is_cached_in_the_data_directory() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let (mut config, _) = with(json!({"postgresql": {"data_dir": data}})).unwrap();
-    assert_eq!((config.load_cache(), config.save_cache()), (Ok(false), Ok(false)));
+    assert_eq!((config_cache::restore(&mut config), config_cache::update(&config)), (Ok(false), Ok(false)));
     fs::create_dir(&data).unwrap();
-    assert_eq!(config.save_cache(), Ok(false), "an empty data directory must stay empty");
+    assert_eq!(config_cache::update(&config), Ok(false), "an empty data directory must stay empty");
     fs::write(data.join("PG_VERSION"), "15").unwrap();
     let dynamic = map(json!({"ttl": 40, "z": 1, "a": {"b": null}}));
     assert_eq!(config.set_dynamic(&dynamic), Ok(true));
     assert_eq!(config.set_dynamic(&dynamic), Ok(false));
-    assert_eq!(config.save_cache(), Ok(true));
+    assert_eq!(config_cache::update(&config), Ok(true));
     let (mut other, _) = with(json!({"postgresql": {"data_dir": data}})).unwrap();
-    assert_eq!(other.load_cache(), Ok(true));
+    assert_eq!(config_cache::restore(&mut other), Ok(true));
     assert_eq!(other.dynamic().as_ref(), &dynamic);
     assert_eq!(other.settings().global.ttl, Duration::from_secs(40));
     assert_eq!(fs::read_dir(&data).unwrap().count(), 2);
-    fs::write(data.join(cache::FILE), "[1").unwrap();
-    assert!(other.load_cache().is_err());
+    fs::write(data.join(config_cache::FILE), "[1").unwrap();
+    assert!(config_cache::restore(&mut other).is_err());
     assert_eq!(other.dynamic().as_ref(), &dynamic);
 }
 

@@ -1,7 +1,7 @@
 //! How an agent calls the REST API of another member.
 
-use super::settings::Settings;
-use crate::net::{ClientTls, HttpOptions, KeyPair, Verify};
+use super::{ClientTls, HttpOptions, KeyPair, Verify};
+use crate::config::Settings;
 
 /// The certificates and credentials.
 #[must_use]

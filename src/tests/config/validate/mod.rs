@@ -4,10 +4,12 @@ mod messages;
 mod properties;
 mod report;
 
-use super::*;
-use serde_json::json;
+use crate::config::validate::*;
+use crate::config::{known, yaml};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 
 /// On this host `here` resolves, port 1 is open on all hosts except localhost, and PostgreSQL 15 is in /pg and in PATH.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! The configuration of patronictl.
 
-use super::config_tests::variables;
-use super::{ConfigError, CtlConfig};
+use super::testing::variables;
+use crate::config::{ConfigError, CtlConfig};
 use crate::dcs::consul::ConsulSettings;
 use crate::dcs::etcd3::EtcdSettings;
 use crate::dcs::raft::RaftSettings;

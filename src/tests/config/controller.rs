@@ -1,4 +1,4 @@
-use super::*;
+use crate::config::*;
 use crate::dcs::raft;
 
 fn load(text: &str) -> Result<ControllerConfig, ConfigError> {

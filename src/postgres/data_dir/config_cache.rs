@@ -1,6 +1,6 @@
 //! `patroni.dynamic.json` in the data directory: a copy of the dynamic configuration, in case the DCS loses it.
 
-use super::error::ConfigError;
+use crate::config::{Config, ConfigError};
 use crate::sys::durable;
 use serde_json::{Map, Value};
 use std::fs;
@@ -37,4 +37,23 @@ pub fn save(data_dir: &Path, dynamic: &Map<String, Value>) -> Result<bool, Confi
     let text = serde_json::to_string(dynamic).map_err(|error| failed(error.into()))?;
     durable::replace(&path, text.as_bytes(), mode).map_err(failed)?;
     Ok(true)
+}
+
+/// Makes the cached configuration the dynamic one. Returns whether the file exists.
+///
+/// # Errors
+/// The file is unreadable or not a JSON object. Nothing changes.
+pub fn restore(config: &mut Config) -> Result<bool, ConfigError> {
+    match load(&config.settings().postgresql.data_dir)? {
+        Some(dynamic) => config.set_dynamic(&dynamic).map(|_| true),
+        None => Ok(false),
+    }
+}
+
+/// Saves the dynamic configuration, unless the data directory is missing or empty. Returns whether it was written.
+///
+/// # Errors
+/// The file cannot be written. The old file is kept.
+pub fn update(config: &Config) -> Result<bool, ConfigError> {
+    save(&config.settings().postgresql.data_dir, &config.dynamic())
 }
