@@ -3,7 +3,7 @@
 
 mod tasks;
 
-use super::rewind::RewindState;
+use super::memory::RewindState;
 use super::{Command, Decision, Job, Outcome, Round, View, Why, Writes, failsafe};
 use crate::cluster::{DataDir, Unfinished};
 use serde::{Deserialize, Serialize};
@@ -274,7 +274,7 @@ fn was_asked_for(view: &View) -> bool {
         || view.stopping
         || !memory.pause.drops_fence(&view.global) && view.writes().are_possible()
         // The `failover` key is cleared when the candidate takes the lock.
-        || memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some())
+        || memory.takeover.get().is_some_and(|takeover| takeover.request().is_some())
         || memory.demotion.is_some()
         || memory.pause.has_switched_over
         || memory.process_end.is_some()
@@ -301,7 +301,7 @@ fn may_destroy(view: &View, job: &Job) -> bool {
         Job::CopyBeside { .. } => wal_is_missing(view),
         Job::Rewind { .. } => {
             let has_compared = view.done.iter().any(|(command, _)| matches!(command, Command::QueryLeader(_)));
-            has_compared || view.memory.rewind == RewindState::Need
+            has_compared || view.memory.rewind.state() == RewindState::Need
         }
         Job::Redirect { fork, .. } => {
             let has_fork = |wal: &crate::cluster::SenderWal| wal.fork_of(fork.parent) == Some(*fork);

@@ -34,7 +34,6 @@ pub mod shutdown;
 pub mod site_loss;
 mod slot_plan;
 pub mod sync;
-pub mod takeover;
 pub mod upstream;
 pub mod view;
 pub mod vip;

@@ -1,62 +1,7 @@
-//! A pure state machine that decides whether this server has diverged from the leader.
+//! Compares a server's history with the leader's. [`super::memory::Rewind`] keeps the result.
 
 use crate::cluster::{ControlData, ControlState};
 use crate::types::{Lsn, Timeline};
-use serde::{Deserialize, Serialize};
-
-/// The state of the divergence check.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RewindState {
-    /// No check is pending.
-    #[default]
-    Initial,
-    /// On a primary: the control file shows the new timeline, so other members can rewind from it.
-    Checkpoint,
-    /// The check is pending and runs as soon as the leader can be queried.
-    Check,
-    /// Diverged.
-    Need,
-    /// Diverged on a timeline with the same number as the leader's. pg_rewind compares only the numbers and changes
-    /// nothing, so the member must be reinitialized.
-    Twin,
-    /// Diverged from a leader that may lack commits. The data is kept until the operator decides.
-    Kept,
-    /// Not diverged.
-    NotNeed,
-    /// pg_rewind succeeded.
-    Success,
-    /// pg_rewind failed.
-    Failed,
-}
-
-impl RewindState {
-    /// Schedules the check, unless divergence is already known or no repair is configured (`wants_repair`). Whether a
-    /// repair is possible is decided later, because a new agent process may not know that yet.
-    pub fn arm(&mut self, wants_repair: bool) {
-        if wants_repair && *self != Self::Need {
-            *self = Self::Check;
-        }
-    }
-
-    /// No check is pending, and none has found a divergence. A primary that is demoted while no repair is configured
-    /// keeps [`Self::Checkpoint`].
-    #[must_use]
-    pub fn is_idle(self) -> bool {
-        matches!(self, Self::Initial | Self::Checkpoint | Self::NotNeed)
-    }
-
-    /// Whether the check is pending or has found a divergence.
-    #[must_use]
-    pub fn is_needed(self) -> bool {
-        matches!(self, Self::Check | Self::Need | Self::Twin)
-    }
-
-    /// pg_rewind has been run.
-    #[must_use]
-    pub fn executed(self) -> bool {
-        matches!(self, Self::Success | Self::Failed)
-    }
-}
 
 /// The end of a server's own history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -243,24 +188,6 @@ mod tests {
             (S::Unrecognized, (0, 0), None),
         ] {
             assert_eq!(LocalPoint::of_stopped(&control(state, min)), point, "{state:?}");
-        }
-    }
-
-    #[test]
-    fn arming_respects_what_is_known_and_possible() {
-        use RewindState as S;
-        for (state, wants_repair, after) in [
-            (S::Initial, true, S::Check),
-            (S::Initial, false, S::Initial),
-            (S::Checkpoint, true, S::Check),
-            (S::Need, true, S::Need),
-            (S::NotNeed, true, S::Check),
-            (S::Failed, true, S::Check),
-            (S::Success, false, S::Success),
-        ] {
-            let mut now = state;
-            now.arm(wants_repair);
-            assert_eq!(now, after, "{state:?}");
         }
     }
 }

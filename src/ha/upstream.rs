@@ -129,7 +129,7 @@ pub fn to_clone(view: &View, cluster: &Cluster, from_leader: bool) -> Option<(St
         offering.retain(|m| is_near(m));
     }
     let first: usize = view.me.name.as_str().bytes().map(usize::from).sum();
-    let next = first + view.memory.start.failures as usize;
+    let next = first + view.memory.start.failures() as usize;
     let picked = next.checked_rem(offering.len()).and_then(|i| offering.get(i));
     match picked {
         Some(member) => Some((format!("from replica '{}'", member.name), to_member(member, view)?)),

@@ -183,7 +183,7 @@ pub fn impatient(view: &View) -> Round {
         view.memory.switchover = None;
     }
     if let Ok(cluster) = &mut view.cluster
-        && view.memory.takeover.as_ref().is_some_and(|takeover| takeover.catch_up.is_some())
+        && view.memory.takeover.get().is_some_and(|takeover| takeover.catch_up().is_some())
     {
         Arc::make_mut(cluster).status.optime = None;
     }

@@ -3,7 +3,7 @@
 
 use patroni::cluster::Role;
 use patroni::ha::invariant::check_round;
-use patroni::ha::rewind::RewindState;
+use patroni::ha::memory::RewindState;
 use patroni::ha::{Cause, CycleResult, Decision, Event, Round, View, decide};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,7 @@ pub fn check(rules: fn(&View) -> Round, view: &View) -> Round {
         note("the rules panic".to_owned());
         resume_unwind(panic)
     });
-    if matches!(&round, Round::Done(finish) if finish.memory.rewind == RewindState::Kept) {
+    if matches!(&round, Round::Done(finish) if finish.memory.rewind.state() == RewindState::Kept) {
         KEPT.with_borrow_mut(|kept| kept.insert(view.me.name.clone()));
     }
     if let Round::Done(finish) = &round {

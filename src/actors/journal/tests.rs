@@ -143,7 +143,7 @@ fn positions_that_stand_still_are_read_from_format_1() {
     stored["promotion_replay"] = json!([7, since]);
     stored["wal_stall"] = json!({"lsn": 7, "since": since, "waiting_since": null, "forced": true, "is_overdue": false});
     let memory = from_value::<Memory>(stored).unwrap();
-    let catch_up = from_value::<crate::ha::takeover::CatchUp>(json!({"goal": 9, "position": 7, "moved_at": since}));
+    let catch_up = from_value::<crate::ha::memory::CatchUp>(json!({"goal": 9, "position": 7, "moved_at": since}));
     for (read, positions) in [(format!("{memory:?}"), 2), (format!("{:?}", catch_up.unwrap()), 1)] {
         assert_eq!(read.matches(&format!("{:?}", crate::types::Lsn(7))).count(), positions, "{read}");
         assert_eq!(read.matches(&format!("{since:?}")).count(), positions, "{read}");

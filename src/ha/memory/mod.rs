@@ -1,26 +1,43 @@
 //! State that is carried from one cycle to the next.
+//!
+//! A part that several rules change has a module of its own here. Its fields are private, so its methods are all of its
+//! transitions, and the head of the module explains them. Only a part that one or two files write has public fields.
 
+/// Lets the tests of the rules start from any state, without the transitions that lead there.
+#[cfg(test)]
+macro_rules! open_to_tests {
+    ($(#[$outer:meta])* pub struct $name:ident { $($(#[$inner:meta])* $field:ident: $type:ty),+ $(,)? }) => {
+        $(#[$outer])*
+        pub struct $name { $($(#[$inner])* pub(crate) $field: $type),+ }
+    };
+}
+
+mod follow;
 mod leader;
 mod operation;
 mod replication;
+mod rewind;
 mod server;
+mod start;
 mod stop;
+mod takeover;
 
+pub use follow::{ArchiveMemory, ArchiveStall, Attachment, Link};
 pub use leader::{
     CandidacyMemory, FailsafeCaller, FailsafeMemory, HealthMemory, LockMemory, PromotionMemory, RaceMemory, WalStall,
 };
 pub use operation::{OperationMemory, ReplayTrial, ServerClaim};
 pub use replication::{Handover, LogicalMemory, RepairMemory, SlotMemory, Stall};
+pub use rewind::{Divergence, Rewind, RewindState};
 pub use server::{
-    BootstrapMemory, CallbackMemory, JobMemory, PauseFence, PauseMemory, ScheduledRestart, StartEvent, StartMemory,
-    StopEvent,
+    BootstrapMemory, CallbackMemory, JobMemory, PauseFence, PauseMemory, ScheduledRestart, StartEvent, StopEvent,
 };
+pub use start::StartMemory;
 pub use stop::{Archiving, DemoteMode, Demotion, LinkCheck, ProcessEnd};
+pub use takeover::{CatchUp, Evidence, Origin, RequiredWal, Stage, Takeover, TakeoverMemory};
 
 use super::Outcome;
-use super::rewind::RewindState;
 use super::sync::SyncMemory;
-use super::takeover::{ArchiveMemory, Attachment, Takeover, is_default};
 use crate::cluster::{Cluster, Member, SwitchoverState};
 use crate::types::{Lsn, Mono, Timeline};
 use serde::{Deserialize, Serialize};
@@ -44,7 +61,7 @@ pub struct Memory {
     /// The last known local WAL position.
     pub position: Option<Lsn>,
     /// Divergence from the leader, and the checkpoint after a promotion.
-    pub rewind: RewindState,
+    pub rewind: Rewind,
     pub demotion: Option<Demotion>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverState>,
@@ -52,8 +69,8 @@ pub struct Memory {
     pub link_check: Option<LinkCheck>,
     #[serde(default)]
     pub race: RaceMemory,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub takeover: Option<Box<Takeover>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub takeover: TakeoverMemory,
     #[serde(default, skip_serializing_if = "is_default")]
     pub attachment: Attachment,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -118,4 +135,9 @@ impl Memory {
             None => {}
         }
     }
+}
+
+/// For fields that the journal omits.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

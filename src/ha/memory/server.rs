@@ -3,9 +3,8 @@
 use crate::cluster::{Postmaster, Role, ScheduledRestartData};
 use crate::config::DynamicConfig;
 use crate::ha::{JobId, RequestId};
-use crate::types::{Mono, Wall};
+use crate::types::Wall;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
 
 /// The running job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -29,24 +28,6 @@ pub struct BootstrapMemory {
     pub post_bootstrap_done: bool,
 }
 
-/// Attempts to start the server.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct StartMemory {
-    /// A start after a failure was attempted. The next cycle without a job checks the result.
-    pub recovering: bool,
-    /// When crash recovery in single-user mode was tried in this outage.
-    pub crash_recovery: Option<Mono>,
-    /// The timeout of the current start, from a restart request.
-    #[serde(rename = "start_timeout")]
-    pub timeout: Option<Duration>,
-    /// The number of consecutive failed starts.
-    #[serde(rename = "failed_starts")]
-    pub failures: u32,
-    /// The earliest time for a retry of a failed start.
-    #[serde(rename = "start_not_before")]
-    pub not_before: Option<Mono>,
-}
-
 /// Maintenance mode.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PauseMemory {
@@ -58,7 +39,7 @@ pub struct PauseMemory {
     /// The server has been down since a cycle of the pause.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_left_stopped: bool,
-    #[serde(rename = "pause_fence", default, skip_serializing_if = "crate::ha::takeover::is_default")]
+    #[serde(rename = "pause_fence", default, skip_serializing_if = "super::is_default")]
     pub fence: PauseFence,
 }
 

@@ -150,7 +150,7 @@ fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Step {
     let must_resign = violation.invariant.forbids_promotion() && !cycle.view.writes().are_possible();
     cycle.refused = Some(violation);
     if must_resign {
-        cycle.memory.takeover = None;
+        cycle.memory.takeover.end();
         cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
         demote::resign(cycle, None, Cause::LockLost)?;
         cycle.disable_watchdog();

@@ -9,14 +9,13 @@ pub mod nodes;
 pub use driver::*;
 
 use super::memory::{CallbackMemory, CandidacyMemory};
-use super::rewind::RewindState;
 use super::{
     Job, JobEnd, JobId, JobPhase, JobReport, JobResult, Me, Memory, PendingRequest, Request, RequestId, ServerReport,
     StoreFailure, View, WatchdogReport,
 };
 use crate::cluster::*;
 use crate::config::{DynamicConfig, StandbyCluster};
-use crate::ha::takeover::{Origin, Stage, Takeover};
+use crate::ha::memory::{Origin, Takeover};
 use crate::reports::PromoteSignal;
 use crate::types::{Lsn, Mono, PgVersion, SystemId, Timeline, Wall};
 use indexmap::IndexMap;
@@ -218,7 +217,7 @@ impl View {
         if let Some(control) = &mut self.server.facts.control {
             control.state = ControlState::InProduction;
         }
-        self.memory.rewind = RewindState::Checkpoint;
+        self.memory.rewind.checkpointed();
         self.status = Some(NodeStatus {
             timeline: Timeline(1),
             control_timeline: Some(Timeline(1)),
@@ -291,8 +290,9 @@ impl View {
 
     /// It holds the lock and has passed the election under it.
     pub fn cleared_for_promotion(self) -> Self {
-        let takeover = Takeover { stage: Stage::Final, ..Takeover::new(self.now, Origin::Found, None, Vec::new()) };
-        self.change(|v| v.memory.takeover = Some(Box::new(takeover)))
+        let mut takeover = Takeover::new(self.now, Origin::Found, None, Vec::new());
+        takeover.skip_election();
+        self.change(|v| v.memory.takeover.begin(takeover))
     }
 
     /// The cluster is from `patroni init`, with the servers `a`, `b` and `c`.

@@ -3,7 +3,7 @@
 use super::histories::{cluster, on, published, reserved, synchronous, written};
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::Quorum;
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::RewindState;
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobKind, JobResult, Outcome, View};
 use crate::types::{Lsn, Timeline};
@@ -58,7 +58,7 @@ fn it_keeps_its_data_unless_the_primary_ran_beside_it() {
             .change(|w| (w.leader_point, w.history) = (Some(point), Some(History { lines: vec![line.clone()] })));
         let trace = run(&if is_recorded { recorded(view, 3) } else { view }, &world);
         let rewinds = trace.job().is_some_and(|job| job.kind() == JobKind::Rewind);
-        assert_eq!((trace.finish.memory.rewind == RewindState::Kept, rewinds), (is_kept, !is_kept));
+        assert_eq!((trace.finish.memory.rewind.state == RewindState::Kept, rewinds), (is_kept, !is_kept));
     }
 }
 
@@ -93,7 +93,7 @@ fn a_stopped_twin_with_the_same_start_keeps_its_data() {
             (w.history, w.identity) = (Some(own), crc.map(|crc| TimelineStart { timeline: Timeline(2), crc }));
         });
         let trace = run(&view, &world);
-        assert_eq!(trace.finish.memory.rewind == RewindState::Kept, is_kept, "{crc:?} {first_leader}");
+        assert_eq!(trace.finish.memory.rewind.state == RewindState::Kept, is_kept, "{crc:?} {first_leader}");
         assert!(!trace.logged("must be reinitialized"));
     }
 }

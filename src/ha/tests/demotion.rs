@@ -178,7 +178,7 @@ fn an_old_primary_is_rewound_before_it_comes_back() {
     let memory = run(&down, &both()).finish.memory;
     let led = view().leader("b").down(ControlState::ShutDown).change(|v| {
         v.memory = memory;
-        v.memory.rewind = crate::ha::rewind::RewindState::Check;
+        v.memory.rewind.state = crate::ha::memory::RewindState::Check;
         v.global.use_pg_rewind = true;
         v.server.role = Role::Demoted;
     });
@@ -365,12 +365,12 @@ fn a_lease_is_not_shown_while_a_demotion_is_under_way() {
 
 #[test]
 fn a_divergence_is_looked_for_though_it_was_not_known_yet_whether_pg_rewind_works() {
-    use crate::ha::rewind::RewindState;
+    use crate::ha::memory::RewindState;
     // The first cycle of a process that finds its server running as a primary, and another leader.
     let first = self::view().primary().leader("b").change(|v| {
         v.global.use_pg_rewind = true;
         v.server.pg_rewind_works = None;
-        v.memory.rewind = RewindState::Initial;
+        v.memory.rewind.state = RewindState::Initial;
     });
     let trace = run(&first, &world());
     assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));

@@ -2,7 +2,7 @@
 
 use crate::cluster::ControlState as S;
 use crate::cluster::*;
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::RewindState;
 use crate::ha::testing::*;
 use crate::ha::{Command, Decision, Job, JobKind, JobResult, Outcome, View};
 use crate::types::{Lsn, Mono, Timeline};
@@ -174,7 +174,7 @@ fn an_old_primary_is_rewound_before_it_follows() {
     // the checkpoint record at 900 ends where the new timeline begins
     let fits = leader(950).change(|w| w.checkpoint_end = Some(950));
     let trace = does(old(S::ShutDown), fits, SECONDARY, Some(JobKind::Follow));
-    assert_eq!(trace.finish.memory.rewind, RewindState::NotNeed);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::NotNeed);
     let beyond = leader(950).change(|w| w.checkpoint_end = Some(960));
     does(old(S::ShutDown), beyond, "running pg_rewind from b", Some(JobKind::Rewind));
     does(old(S::ShutDown), leader(950), "running pg_rewind from b", Some(JobKind::Rewind));
@@ -214,13 +214,13 @@ fn a_failed_rewind_follows_the_settings() {
         |result| standby_down(S::ShutDown).change(|v| v.global.use_pg_rewind = true).ended(rewind_job(), result);
     let hard = || failed(JobResult::Failed("x".to_owned()));
     does(hard(), world(), SECONDARY, Some(JobKind::Follow));
-    assert_eq!(run(&hard(), &world()).finish.memory.rewind, RewindState::Failed);
+    assert_eq!(run(&hard(), &world()).finish.memory.rewind.state, RewindState::Failed);
     for set in [(|v: &mut View| v.global.remove_data_directory_on_rewind_failure = true) as fn(&mut View), |v| {
         v.global.remove_data_directory_on_diverged_timelines = true
     }] {
         let trace =
             does(hard().change(set), world(), "removing data directory after failed rewind", Some(JobKind::RemoveData));
-        assert_eq!(trace.finish.memory.rewind, RewindState::Initial);
+        assert_eq!(trace.finish.memory.rewind.state, RewindState::Initial);
     }
     // nothing is removed in pause, nor afterwards for a reason from before it
     let paused = hard().change(|v| {
@@ -236,7 +236,7 @@ fn a_failed_rewind_follows_the_settings() {
     });
     assert_ne!(run(&resumed, &world()).job().map(Job::kind), Some(JobKind::RemoveData));
     // the leader was unreachable: retry after a delay
-    let again = failed(JobResult::TryAgain("gone".to_owned())).change(|v| v.memory.rewind = RewindState::Need);
+    let again = failed(JobResult::TryAgain("gone".to_owned())).change(|v| v.memory.rewind.state = RewindState::Need);
     let trace = logs(again, world(), "running pg_rewind from b");
     let shown = crate::ha::explanation::Past::new(view().wall, &trace.finish.rule, trace.sentence().to_owned());
     assert_eq!(shown.sentence, "waiting to run pg_rewind from b");
@@ -259,7 +259,7 @@ fn a_failed_rewind_follows_the_settings() {
     // unless the attempt damaged the control file
     let spoiled = failed(JobResult::TryAgain("gone".to_owned()))
         .change(|v| v.server.facts.control.as_mut().unwrap().checksums = false);
-    assert_eq!(run(&spoiled, &world()).finish.memory.rewind, RewindState::Failed);
+    assert_eq!(run(&spoiled, &world()).finish.memory.rewind.state, RewindState::Failed);
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
             .ended(rewind_job(), JobResult::Done)
     };
     let trace = does(unchanged(), world(), SECONDARY, Some(JobKind::Follow));
-    assert_eq!(trace.finish.memory.rewind, RewindState::Failed);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::Failed);
     assert!(trace.logged("It must be reinitialized"));
     let removable = || unchanged().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     does(removable(), world(), "removing data directory after failed rewind", Some(JobKind::RemoveData));
@@ -308,7 +308,7 @@ fn a_rewind_that_leaves_a_standby_on_a_newer_timeline_has_failed() {
             removable().change(|v| v.server.facts.control.as_mut().unwrap().min_recovery_timeline = Timeline(2)),
         ),
     ] {
-        assert_eq!(run(&view, &world()).finish.memory.rewind, RewindState::Success, "{case}");
+        assert_eq!(run(&view, &world()).finish.memory.rewind.state, RewindState::Success, "{case}");
     }
 }
 
@@ -354,8 +354,8 @@ fn a_failed_start_is_detected() {
     let trace =
         run(&view().leader("b").change(recovering).change(|v| v.memory.start.crash_recovery = Some(v.now)), &world());
     assert!(!trace.finish.memory.start.recovering && trace.finish.memory.start.crash_recovery.is_none());
-    let success = view().leader("b").change(recovering).change(|v| v.memory.rewind = RewindState::Success);
-    assert_eq!(run(&success, &world()).finish.memory.rewind, RewindState::Initial);
+    let success = view().leader("b").change(recovering).change(|v| v.memory.rewind.state = RewindState::Success);
+    assert_eq!(run(&success, &world()).finish.memory.rewind.state, RewindState::Initial);
 }
 
 #[test]
@@ -367,7 +367,7 @@ fn pause_leaves_a_stopped_server_alone() {
     let armed = |state| {
         standby_down(S::ShutDown).paused().change(move |v| {
             v.global.use_pg_rewind = true;
-            v.memory.rewind = state;
+            v.memory.rewind.state = state;
         })
     };
     logs(armed(RewindState::Need), world(), "PAUSE: postgres is not running");

@@ -3,7 +3,7 @@
 use super::sync::{STAYS, key, leading, listed, steps, streams};
 use crate::cluster::*;
 use crate::config::settings::SynchronousMode::{self, On, Quorum};
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::RewindState;
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobKind, Outcome, View};
 use crate::types::{Lsn, Timeline};
@@ -193,7 +193,7 @@ fn a_diverged_standby_does_not_lead_and_reports_it() {
 #[test]
 fn a_former_primary_is_checked_for_divergence_if_pg_rewind_is_enabled_after_its_demotion() {
     let view = on(published(cluster(), 900), 2, 8).leader("b");
-    let view = view.change(|v| (v.global.use_pg_rewind, v.memory.rewind) = (true, RewindState::Checkpoint));
+    let view = view.change(|v| (v.global.use_pg_rewind, v.memory.rewind.state) = (true, RewindState::Checkpoint));
     assert!(run(&view, &world()).all().any(|command| matches!(command, Command::QueryLeader(_))));
 }
 
@@ -231,7 +231,7 @@ fn a_twin_that_began_at_the_same_position_is_copied_again() {
     });
     let rewinds = view.change(|v| v.global.use_pg_rewind = true);
     let trace = run(&rewinds, &world);
-    assert_eq!((trace.finish.memory.rewind, trace.job()), (RewindState::Twin, None));
+    assert_eq!((trace.finish.memory.rewind.state, trace.job()), (RewindState::Twin, None));
     let copies = rewinds.change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     assert_eq!(run(&copies, &world).job().map(Job::kind), Some(JobKind::Reinitialize));
 }
@@ -479,7 +479,7 @@ fn a_start_that_hangs_on_a_diverged_member_is_cancelled_when_there_is_a_primary(
         let view =
             published(cluster(), switch_point).leader("b").starting(20).job(follow, crate::ha::JobPhase::WaitReady);
         let view = view.change(|v| {
-            (v.global.use_pg_rewind, v.memory.rewind) = (true, RewindState::Check);
+            (v.global.use_pg_rewind, v.memory.rewind.state) = (true, RewindState::Check);
             v.server.job.as_mut().unwrap().since = v.now - secs(20);
         });
         let history = vec![(Timeline(1), Lsn(switch_point))];

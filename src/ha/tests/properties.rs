@@ -2,8 +2,7 @@
 //! every round), and does not panic.
 
 use crate::cluster::*;
-use crate::ha::memory::{Archiving, DemoteMode, Demotion, FailsafeCaller, ProcessEnd, StartEvent};
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::{Archiving, DemoteMode, Demotion, FailsafeCaller, ProcessEnd, RewindState, StartEvent};
 use crate::ha::testing::*;
 use crate::ha::{Command, Exit, Job, JobId, JobPhase, JobResult, Outcome, Request, View};
 use crate::reports::{FailsafeAnswer, FailsafeCall};
@@ -139,7 +138,7 @@ fn topics() -> Vec<Vec<Change>> {
         vec![same(), same(), c(View::signalled), c(|v| v.change(|v| v.server.promote_signal = Some(Unconfirmed)))],
         vec![same(), same(), c(|v| v.standby_cluster())],
         std::iter::once(same()).chain(roles.map(|role| c(move |v| v.change(|v| v.server.role = role)))).collect(),
-        std::iter::once(same()).chain(rewinds.map(|r| c(move |v| v.change(|v| v.memory.rewind = r)))).collect(),
+        std::iter::once(same()).chain(rewinds.map(|r| c(move |v| v.change(|v| v.memory.rewind.state = r)))).collect(),
         vec![
             same(),
             same(),

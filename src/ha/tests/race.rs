@@ -214,9 +214,10 @@ fn ineligible_members_do_not_race() {
     let nofailover = || cluster().tagged(serde_json::json!({"nofailover": true}));
     logs(nofailover(), world(), NEVER);
     // it may be ahead of the winner
-    let rewinding = |view: View| run(&view.change(|v| v.global.use_pg_rewind = true), &world()).finish.memory.rewind;
-    assert_eq!(rewinding(nofailover()), crate::ha::rewind::RewindState::Check);
-    assert_eq!(rewinding(nofailover().paused()), crate::ha::rewind::RewindState::Initial);
+    let rewinding =
+        |view: View| run(&view.change(|v| v.global.use_pg_rewind = true), &world()).finish.memory.rewind.state;
+    assert_eq!(rewinding(nofailover()), crate::ha::memory::RewindState::Check);
+    assert_eq!(rewinding(nofailover().paused()), crate::ha::memory::RewindState::Initial);
     logs(cluster().tagged(serde_json::json!({"failover_priority": 0})), world(), NEVER);
     let trace =
         logs(cluster().change(|v| v.memory.candidacy.no_race_until = Some(v.now + secs(1))), world(), NOT_FIRST);
@@ -336,7 +337,7 @@ fn a_failover_key_decides_who_may_race() {
     // a member that is passed over may be ahead of the candidate
     let trace =
         stands_back(key(Some("b"), Some("c")).change(|v| v.global.use_pg_rewind = true), world().peer(peer("c", 10)));
-    assert_eq!(trace.finish.memory.rewind, crate::ha::rewind::RewindState::Check);
+    assert_eq!(trace.finish.memory.rewind.state, crate::ha::memory::RewindState::Check);
 }
 
 fn changes_request(trace: &Trace) -> bool {

@@ -54,7 +54,10 @@ fn an_election_does_not_cover_a_server_that_was_down_afterwards() {
     let elected = || reserved(restarted(On, 1001), 2, Some("a"));
     steps_down(elected(), world());
     let running = elected().change(|v| v.memory.promotion.was_down = false).cleared_for_promotion();
-    assert_eq!(run(&running.clone().down(ControlState::InArchiveRecovery), &world()).finish.memory.takeover, None);
+    assert_eq!(
+        run(&running.clone().down(ControlState::InArchiveRecovery), &world()).finish.memory.takeover.current,
+        None
+    );
     does(running, world().peer(peer("b", 1008)), PROMOTED, Some(JobKind::Promote));
 }
 

@@ -152,11 +152,11 @@ fn no_member_waits_for_ever_for_one_that_ranks_by_other_rules() {
 
 #[test]
 fn a_member_with_a_full_disk_holds_the_lock_only_until_a_python_member_has_its_wal() {
-    use crate::ha::takeover::{Origin, Takeover};
+    use crate::ha::memory::{Origin, Takeover};
     for (lsn, held_for, is_released) in [(900, 0, false), (1000, 0, true), (900, 30, true)] {
         let view = view().leader("a").member("b", lsn).change(|v| {
             let takeover = Takeover::new(v.now - secs(held_for), Origin::Elected, None, Vec::new());
-            v.memory.takeover = Some(Takeover { replaces_python: true, ..takeover }.into());
+            v.memory.takeover.current = Some(Takeover { replaces_python: true, ..takeover }.into());
             v.server.facts.disk_full = true;
         });
         let view = view.member_with("a", |m| m.data.reserves_timelines = Some(true));

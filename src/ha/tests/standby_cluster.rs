@@ -1,7 +1,7 @@
 //! Standby clusters: upstreams, roles, bootstrap and promotion.
 
 use crate::cluster::*;
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::RewindState;
 use crate::ha::testing::*;
 use crate::ha::{Command, Job, JobKind, JobResult, Outcome, View};
 use crate::types::{Lsn, Timeline};
@@ -212,7 +212,7 @@ fn synchronous_modes_and_logical_slots_are_not_for_standby_clusters() {
 #[test]
 fn a_promotion_of_the_remote_server_is_noticed_by_its_history_file() {
     let rewinds =
-        |view: View| view.change(|v| (v.global.use_pg_rewind, v.memory.rewind) = (true, RewindState::NotNeed));
+        |view: View| view.change(|v| (v.global.use_pg_rewind, v.memory.rewind.state) = (true, RewindState::NotNeed));
     let line = view().history(&[(1, 900)]).cluster.unwrap().history.clone();
     let promoted = |world: World| world.change(|w| w.history = line.as_deref().cloned());
     // Replayed up to 1000, but the remote server switched timelines at 900: every member rewinds from it.
@@ -224,10 +224,10 @@ fn a_promotion_of_the_remote_server_is_noticed_by_its_history_file() {
     }
     // It switched at 1000: no divergence.
     let trace = logs(rewinds(leading()), promoted(point(true, 2, &[(1, 1000)])), LEADS);
-    assert_eq!(trace.finish.memory.rewind, RewindState::NotNeed);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::NotNeed);
     // A remote standby cannot be used for the comparison: the check stays pending.
     let trace = logs(rewinds(leading()), promoted(point(false, 2, &[])), LEADS);
-    assert_eq!(trace.finish.memory.rewind, RewindState::Check);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::Check);
     // Without a history file there is no check.
     let trace =
         logs(rewinds(leading()), point(true, 2, &[(1, 900)]).change(|w| w.history = Some(History::default())), LEADS);
@@ -246,7 +246,7 @@ fn a_promotion_of_the_remote_server_is_noticed_by_its_history_file() {
 fn a_diverged_member_of_a_standby_cluster_is_not_reinitialized() {
     let diverged = following().change(|v| {
         v.global.remove_data_directory_on_diverged_timelines = true;
-        v.memory.rewind = RewindState::Check;
+        v.memory.rewind.state = RewindState::Check;
     });
     logs(diverged, point(true, 2, &[(1, 900)]), FOLLOWS);
 }
@@ -304,7 +304,7 @@ fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
     let failed = down(leading()).ended(follow, JobResult::Failed("x".to_owned())).change(|v| {
         v.global.use_pg_rewind = true;
         v.memory.start.recovering = true;
-        v.memory.rewind = RewindState::Check;
+        v.memory.rewind.state = RewindState::Check;
     });
     let trace = logs(failed, world(), "removed leader key after trying and failing to start postgres");
     assert_eq!(trace.release(), Some(None));

@@ -1,7 +1,7 @@
 //! Running servers: the leader, a replica, DCS outages, maintenance mode.
 
 use crate::cluster::*;
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::RewindState;
 use crate::ha::testing::*;
 use crate::ha::{Command, Decision, Job, JobKind, JobPhase, JobResult, Outcome, View};
 use crate::types::{Lsn, Timeline};
@@ -158,7 +158,7 @@ fn a_standby_with_the_lock_is_promoted() {
     let promoted = "promoted self to leader because I had the session lock";
     let trace = does(view().leader("a"), world(), promoted, Some(JobKind::Promote));
     assert_eq!(trace.asked.iter().position(|c| *c == Command::RenewLeader), Some(0));
-    assert_eq!(trace.finish.memory.rewind, RewindState::Initial);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::Initial);
     // the promotion was already signalled
     let unfinished = "waiting to become primary after promote...";
     logs(view().leader("a").signalled(), world(), unfinished);
@@ -257,7 +257,7 @@ fn history_follows_the_timeline() {
 fn a_new_primary_runs_a_checkpoint() {
     let fresh = |control: u32| {
         view().primary().leader("a").change(|v| {
-            v.memory.rewind = RewindState::Initial;
+            v.memory.rewind.state = RewindState::Initial;
             v.status.as_mut().unwrap().control_timeline = Some(Timeline(control));
         })
     };
@@ -349,10 +349,10 @@ fn pause_leaves_servers_alone() {
     // leaving pause: divergence is checked again
     let answered = |v: &mut View| {
         v.memory.pause.was_paused = true;
-        v.memory.rewind = RewindState::Failed;
+        v.memory.rewind.state = RewindState::Failed;
     };
     let trace = run(&view().leader("b").change(answered), &world());
-    assert_eq!(trace.finish.memory.rewind, RewindState::Initial);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::Initial);
     assert!(!trace.finish.memory.pause.was_paused);
     // so is the checkpoint of a primary that was promoted manually
     let promoted = |v: &mut View| {
@@ -388,7 +388,7 @@ fn divergence_is_looked_at_when_the_leader_is_on_a_newer_timeline() {
         })
     };
     does(rewinding(), diverged(), "running pg_rewind from b", Some(JobKind::Rewind));
-    assert_eq!(logs(rewinding(), straight(), REPLICA).finish.memory.rewind, RewindState::NotNeed);
+    assert_eq!(logs(rewinding(), straight(), REPLICA).finish.memory.rewind.state, RewindState::NotNeed);
     logs(behind(), diverged(), REPLICA);
     let remove = behind().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     does(remove, diverged(), "reinitializing due to diverged timelines", Some(JobKind::Reinitialize));
@@ -421,16 +421,16 @@ fn divergence_is_looked_at_when_the_leader_is_on_a_newer_timeline() {
     assert!(logs(early, diverged(), "running pg_rewind from b").logged("Waiting for checkpoint on b before rewind"));
     // the leader is not a primary yet
     let standby = rewinding().member_with("b", |m| m.data.role = Some(Role::Replica));
-    assert_eq!(logs(standby, diverged(), REPLICA).finish.memory.rewind, RewindState::Check);
+    assert_eq!(logs(standby, diverged(), REPLICA).finish.memory.rewind.state, RewindState::Check);
     // the queries failed
     for world in [world(), straight().change(|w| w.own_timeline = None)] {
-        assert_eq!(logs(rewinding(), world, REPLICA).finish.memory.rewind, RewindState::Check);
+        assert_eq!(logs(rewinding(), world, REPLICA).finish.memory.rewind.state, RewindState::Check);
     }
     let recovering = diverged().change(|w| {
         w.leader_point =
             Some(Outcome::LeaderPoint { read_write: false, timeline: Timeline(2), lsn: Lsn(1), history: vec![] });
     });
-    assert_eq!(logs(rewinding(), recovering, REPLICA).finish.memory.rewind, RewindState::Check);
+    assert_eq!(logs(rewinding(), recovering, REPLICA).finish.memory.rewind.state, RewindState::Check);
     // not in pause
     logs(rewinding().paused(), diverged(), &format!("PAUSE: {REPLICA}"));
 }
@@ -450,15 +450,15 @@ fn timelines_of_the_same_number_that_began_elsewhere_are_twins() {
     let armed = || {
         view().leader("b").member_with("b", |m| m.data.role = Some(Role::Primary)).change(|v| {
             v.global.use_pg_rewind = true;
-            v.memory.rewind = RewindState::Check;
+            v.memory.rewind.state = RewindState::Check;
         })
     };
     let trace = logs(armed(), twin(500), REPLICA);
-    assert_eq!(trace.finish.memory.rewind, RewindState::NotNeed);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::NotNeed);
     assert!(trace.asked.contains(&crate::ha::Command::ReadHistory(Timeline(2))));
     // pg_rewind changes nothing between timelines with the same number, so it is not run
     let trace = logs(armed(), twin(400), REPLICA);
-    assert_eq!(trace.finish.memory.rewind, RewindState::Twin);
+    assert_eq!(trace.finish.memory.rewind.state, RewindState::Twin);
     assert!(trace.logged("Timeline 2 of the leader started at another point in WAL than the local one"));
     let allowed = armed().change(|v| v.global.remove_data_directory_on_diverged_timelines = true);
     does(allowed, twin(400), "reinitializing due to diverged timelines", Some(JobKind::Reinitialize));
@@ -472,10 +472,10 @@ fn timelines_of_the_same_number_that_began_elsewhere_are_twins() {
     };
     let trace = does(armed(), gone_on(400), "running pg_rewind from b", Some(JobKind::Rewind));
     assert!(trace.logged("Timeline 2 in the leader's history started at another point in WAL than the local one"));
-    assert_eq!(logs(armed(), gone_on(500), REPLICA).finish.memory.rewind, RewindState::NotNeed);
+    assert_eq!(logs(armed(), gone_on(500), REPLICA).finish.memory.rewind.state, RewindState::NotNeed);
     // a missing history proves nothing, and none is read without a pending check
     let unknown = logs(armed(), twin(400).change(|w| w.history = None), REPLICA);
-    assert_eq!(unknown.finish.memory.rewind, RewindState::NotNeed);
-    let unarmed = logs(armed().change(|v| v.memory.rewind = RewindState::NotNeed), twin(400), REPLICA);
+    assert_eq!(unknown.finish.memory.rewind.state, RewindState::NotNeed);
+    let unarmed = logs(armed().change(|v| v.memory.rewind.state = RewindState::NotNeed), twin(400), REPLICA);
     assert!(!unarmed.asked.iter().any(|c| matches!(c, crate::ha::Command::ReadHistory(_))));
 }

@@ -5,13 +5,13 @@ use crate::cluster::{Branch, NodeStatus, PeerStatus};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, EarlyExit, Lease, StageResult, Step};
 use crate::ha::election::{Election, ElectionResult, Obstacle, Occasion, Request, Verdict, elect};
+use crate::ha::memory::Origin;
 use crate::ha::rules::every_cycle::unfenced;
 use crate::ha::rules::fail::failsafe;
 use crate::ha::rules::follow::{attachment, replica};
 use crate::ha::rules::lead::leader;
 use crate::ha::rules::promote::takeover;
 use crate::ha::rules::step_down::demote::{self, Resigned};
-use crate::ha::takeover::Origin;
 use crate::ha::{Cause, Command, Decision, Event, Victory, call, upstream};
 use crate::types::lease::scaled;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return stand_back(cycle).map(Some);
     }
     let Some(lease) = cycle.acquire()? else {
-        cycle.memory.takeover = None;
+        cycle.memory.takeover.end();
         cycle.reload()?;
         // The watch does not report a change that has been read, so the vote for the winner cannot wait for a wake-up.
         attachment::bookkeeping(cycle);
@@ -162,7 +162,7 @@ fn is_paused_standby_leader(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
 }
 
 fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
-    cycle.memory.takeover = None;
+    cycle.memory.takeover.end();
     if is_paused_standby_leader(cycle)? {
         return Ok(Action::TakeLock(None));
     }
@@ -211,7 +211,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     takeover::begin(cycle, origin, members, responses);
     if replaces_python {
         cycle.warn("The preferred member runs Python Patroni, which ranks by other rules, and has not taken the lock");
-        cycle.memory.takeover.iter_mut().for_each(|takeover| takeover.replaces_python = true);
+        cycle.memory.takeover.replace_python();
     }
     Ok(Action::TakeLock(Some(victory)))
 }

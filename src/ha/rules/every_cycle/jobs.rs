@@ -7,11 +7,9 @@ use super::{requests, unfenced};
 use crate::cluster::{CallbackEvent, PgState, Readiness, Role, Upstream};
 use crate::ha::cycle::{Cycle, StageResult};
 use crate::ha::memory::StartEvent;
-use crate::ha::rewind::RewindState;
 use crate::ha::rules::fail::{failsafe, unresponsive};
 use crate::ha::rules::replicate::sync;
 use crate::ha::{Job, JobEnd, JobKind, JobPhase, JobResult, Level, ResponseKind};
-use std::time::Duration;
 
 /// First stage: never ends the cycle.
 pub fn settle(cycle: &mut Cycle<'_>) -> StageResult {
@@ -23,7 +21,7 @@ pub fn settle(cycle: &mut Cycle<'_>) -> StageResult {
         }
     }
     if cycle.facts.running && !cycle.facts.starting && cycle.view.server.job.is_none() {
-        cycle.memory.start.crash_recovery = None;
+        cycle.memory.start.end_outage();
         // The server is running, so the data directory is usable.
         cycle.memory.repair.remove_data = false;
     }
@@ -89,19 +87,10 @@ fn promoted(cycle: &mut Cycle<'_>, result: &JobResult) {
             cycle.memory.promotion.pre_promote_failed = true;
             postpone_start(cycle);
         }
-        JobResult::Prepared { archived } => {
-            if let Some(takeover) = &mut cycle.memory.takeover {
-                takeover.prepared = Some(*archived);
-            }
-        }
+        JobResult::Prepared { archived } => cycle.memory.takeover.prepared(*archived),
         JobResult::Failed(_) => postpone_start(cycle),
-        _ => went_well(cycle),
+        _ => cycle.memory.start.forget_failures(),
     }
-}
-
-fn went_well(cycle: &mut Cycle<'_>) {
-    cycle.memory.start.failures = 0;
-    cycle.memory.start.not_before = None;
 }
 
 fn rewound(cycle: &mut Cycle<'_>, result: &JobResult) {
@@ -112,7 +101,7 @@ fn rewound(cycle: &mut Cycle<'_>, result: &JobResult) {
             cycle.log(Level::Error, text);
             rewind_failed(cycle);
         }
-        JobResult::Done => cycle.memory.rewind = RewindState::Success,
+        JobResult::Done => cycle.memory.rewind.succeed(),
         // The attempt may have damaged the control file, which rules out a retry. An unreadable file does not prove
         // damage.
         JobResult::TryAgain(_) if cycle.facts.rewindable || cycle.view.server.facts.control.is_none() => {
@@ -140,7 +129,7 @@ fn is_left_on_newer_timeline(cycle: &Cycle<'_>) -> bool {
 }
 
 fn rewind_failed(cycle: &mut Cycle<'_>) {
-    cycle.memory.rewind = RewindState::Failed;
+    cycle.memory.rewind.fail();
     cycle.memory.repair.has_started_unrewound = false;
     let global = &cycle.view.global;
     let settings = [
@@ -149,7 +138,7 @@ fn rewind_failed(cycle: &mut Cycle<'_>) {
     ];
     if let Some((_, name)) = settings.iter().find(|(set, _)| *set) {
         cycle.warn(format!("{name} is set. removing..."));
-        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.rewind.reset();
         cycle.memory.repair.remove_data = true;
     }
 }
@@ -179,7 +168,7 @@ fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
     }
     match end.result {
         JobResult::Failed(_) | JobResult::TryAgain(_) => postpone_start(cycle),
-        JobResult::Done | JobResult::StillStarting => went_well(cycle),
+        JobResult::Done | JobResult::StillStarting => cycle.memory.start.forget_failures(),
         _ => {}
     }
 }
@@ -213,7 +202,7 @@ fn cloned(cycle: &mut Cycle<'_>, end: &JobEnd) {
     match &end.result {
         JobResult::Done | JobResult::StillStarting => {
             cycle.info(format!("bootstrapped {from}"));
-            went_well(cycle);
+            cycle.memory.start.forget_failures();
         }
         JobResult::Cancelled => {}
         _ => {
@@ -228,11 +217,8 @@ fn remote_url(remote: &Upstream) -> String {
     format!("postgresql://{}:{}", part("host", ""), part("port", "5432"))
 }
 
-/// Delays the retry of a failed attempt by 1, 2, 4, ... seconds, up to `loop_wait`.
 fn postpone_start(cycle: &mut Cycle<'_>) {
-    let pause = Duration::from_secs(1 << cycle.memory.start.failures.min(10)).min(cycle.view.global.loop_wait);
-    cycle.memory.start.failures = cycle.memory.start.failures.saturating_add(1);
-    cycle.memory.start.not_before = Some(cycle.view.now + pause);
+    cycle.memory.start.fail(cycle.view.now, cycle.view.global.loop_wait);
 }
 
 fn respond(cycle: &mut Cycle<'_>, end: &JobEnd) {

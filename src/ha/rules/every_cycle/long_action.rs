@@ -83,7 +83,7 @@ fn beside(cycle: &mut Cycle<'_>, job: &JobReport, action: String) -> Step {
     if let Some(rule) = promotion::supervise(cycle)? {
         return Ok(rule);
     }
-    let since = cycle.memory.start.crash_recovery.unwrap_or(job.since);
+    let since = cycle.memory.start.crash_recovery().unwrap_or(job.since);
     let time_limit = cycle.view.global.primary_start_timeout;
     let too_long = job.job.kind() == JobKind::CrashRecovery && cycle.view.now.since(since) >= time_limit;
     if too_long && !job.cancelled && !cycle.facts.paused && candidates::exists(cycle, None)? {

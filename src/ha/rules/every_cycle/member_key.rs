@@ -3,8 +3,7 @@
 use crate::PATRONI_VERSION;
 use crate::cluster::{GuardState, MemberData, NodeStatus, PgState, Role};
 use crate::ha::cycle::Cycle;
-use crate::ha::memory::ServerClaim;
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::{RewindState, ServerClaim};
 use crate::ha::rules::repair::delayed;
 use crate::ha::{Command, Decision, short_leases};
 use crate::types::Timeline;
@@ -21,7 +20,7 @@ pub fn command(cycle: &mut Cycle<'_>, rule: &Decision) -> Option<Command> {
 fn data(cycle: &mut Cycle<'_>) -> MemberData {
     let view = cycle.view;
     let pending = &view.server.pending_restart;
-    let awaits_checkpoint = cycle.facts.is_leader && cycle.memory.rewind != RewindState::Checkpoint;
+    let awaits_checkpoint = cycle.facts.is_leader && cycle.memory.rewind.state() != RewindState::Checkpoint;
     let supports = || short_leases::own_obstacle(&view.me.store, &view.watchdog).is_none();
     let mut data = MemberData {
         conn_url: Some(view.me.conn_url.clone()),
@@ -44,7 +43,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         raft_address: view.me.raft_address.clone(),
         reserves_timelines: view.me.reserves_timelines,
         records_unfenced: view.me.records_unfenced,
-        ballot: cycle.memory.takeover.as_ref().and_then(|takeover| takeover.ballot),
+        ballot: cycle.memory.takeover.get().and_then(|takeover| takeover.ballot()),
         logical_slots: cycle.memory.slots.logical.copies.clone(),
         delayed: (view.me.is_delayed && cycle.role == Role::Replica).then_some(true),
         awaits_delay: awaits_delay(cycle).then_some(true),

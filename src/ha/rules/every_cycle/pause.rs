@@ -2,7 +2,7 @@
 
 use crate::ha::Decision;
 use crate::ha::cycle::{Cycle, StageResult};
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::RewindState;
 use crate::ha::rules::lead::release;
 
 /// Handles entering and leaving maintenance mode. Never ends the cycle.
@@ -13,7 +13,7 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
         cycle.disable_watchdog();
     } else if !cycle.facts.paused && cycle.memory.pause.was_paused {
         // The operator may have changed anything meanwhile, so divergence and the checkpoint are checked again.
-        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.rewind.reset();
         cycle.memory.pause.has_switched_over = false;
         cycle.memory.repair.remove_data = false;
     }
@@ -46,7 +46,7 @@ pub fn stopped(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.memory.pause.has_switched_over {
         return Ok(Some(Decision::PausedNotRunning));
     }
-    let is_rewound = cycle.memory.rewind == RewindState::Success;
+    let is_rewound = cycle.memory.rewind.state() == RewindState::Success;
     let awaits_repair = cycle.memory.rewind.is_needed() && cycle.facts.can_repair;
     Ok(if is_rewound || awaits_repair { None } else { Some(Decision::PausedNotRunning) })
 }

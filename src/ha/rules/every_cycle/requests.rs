@@ -3,7 +3,6 @@
 use crate::cluster::ScheduledRestartData;
 use crate::ha::cycle::{Cycle, EarlyExit, Step};
 use crate::ha::memory::{ScheduledRestart, StartEvent};
-use crate::ha::rewind::RewindState;
 use crate::ha::rules::repair::discard::{self, NewCopy, Reason};
 use crate::ha::rules::step_down::restart;
 use crate::ha::{Command, Decision, PendingRequest, Request, RequestId, ResponseKind, upstream};
@@ -147,9 +146,9 @@ fn reinitialize(
     match discard::start(cycle, "reinitialize", Reason::Requested(copy))? {
         Ok(_) => {
             cycle.info(format!("reinitializing {from}"));
-            cycle.memory.rewind = RewindState::Initial;
+            cycle.memory.rewind.reset();
             cycle.memory.callbacks.start_event = Some(StartEvent::Start);
-            cycle.memory.start.recovering = false;
+            cycle.memory.start.abandon();
             cycle.respond(id, ResponseKind::Done, "reinitialize started");
             Ok(Some(Decision::JobInProgress("reinitialize".to_owned())))
         }

@@ -10,12 +10,12 @@ use crate::ha::{Cause, Decision};
 /// Whether a standby with a full disk keeps the lock without a promotion. Python members stream only from the
 /// leader, and do not take the lock until they have its WAL.
 pub fn supplies_python_members(cycle: &Cycle<'_>) -> bool {
-    let Some(takeover) = cycle.memory.takeover.as_ref().filter(|takeover| takeover.replaces_python) else {
+    let Some(takeover) = cycle.memory.takeover.get().filter(|takeover| takeover.replaces_python()) else {
         return false;
     };
     let may_lead = |member: &Member| member.runs_python() && member.is_running() && !member.data.tags.nofailover();
     let is_behind = |member: &Member| may_lead(member) && member.data.xlog_location < cycle.facts.position;
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
+    let has_time = cycle.view.now.since(takeover.since()) < cycle.view.global.regular_ttl();
     cycle.view.server.facts.disk_full && has_time && cycle.cluster.members.iter().any(is_behind)
 }
 
@@ -27,7 +27,7 @@ pub fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     }
     cycle.warn("The disk is full");
     // The election has already chosen that member. It can need this member's vote, which a handover does not count.
-    let replaces_python = cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.replaces_python);
+    let replaces_python = cycle.memory.takeover.get().is_some_and(|takeover| takeover.replaces_python());
     Ok(replaces_python || candidates::exists(cycle, None)?)
 }
 

@@ -7,9 +7,9 @@
 use crate::cluster::{ArchiveAccess, NodeStatus, PgState};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, StageResult};
+use crate::ha::memory::{ArchiveStall, Stage, Takeover};
 use crate::ha::rules::repair::last_copy::{self, Protection};
 use crate::ha::rules::replicate::sync;
-use crate::ha::takeover::{ArchiveStall, Stage, Takeover};
 use crate::types::{Mono, Timeline};
 use std::time::Duration;
 
@@ -74,19 +74,19 @@ fn has_streamed_until(cycle: &Cycle<'_>, moment: Mono) -> bool {
 /// How long the promotion waits for one fetch that makes no progress. The less is known about the WAL that the standby
 /// lacks, the more the archive can add.
 fn promotion_timeout(cycle: &Cycle<'_>, takeover: &Takeover) -> Duration {
-    if takeover.has_shutdown_checkpoint {
+    if takeover.has_shutdown_checkpoint() {
         return Duration::ZERO;
     }
     let lag = cycle.cluster.last_lsn().ahead_of(cycle.facts.position.unwrap_or_default());
-    let is_recent = has_streamed_until(cycle, takeover.since) && lag <= cycle.view.global.maximum_lag_on_failover;
+    let is_recent = has_streamed_until(cycle, takeover.since()) && lag <= cycle.view.global.maximum_lag_on_failover;
     // Even with all commits it waits as long as the other standbys, which must not get ahead of it.
-    if takeover.has_all_commits || is_recent { TIMEOUT } else { LONG_TIMEOUT }
+    if takeover.has_all_commits() || is_recent { TIMEOUT } else { LONG_TIMEOUT }
 }
 
 /// The timeout of each lookup of a history file before the promotion.
 pub fn search_timeout(cycle: &Cycle<'_>) -> Duration {
-    let needs_no_wal = |takeover: &Takeover| takeover.has_all_commits && has_streamed_until(cycle, takeover.since);
-    if cycle.memory.takeover.as_deref().is_some_and(needs_no_wal) { SHORT_SEARCH } else { TIMEOUT }
+    let needs_no_wal = |takeover: &Takeover| takeover.has_all_commits() && has_streamed_until(cycle, takeover.since());
+    if cycle.memory.takeover.get().is_some_and(needs_no_wal) { SHORT_SEARCH } else { TIMEOUT }
 }
 
 /// Whether this standby has just lost its stream, and synchronous commits wait until it connects again.
@@ -99,14 +99,15 @@ fn is_awaited(cycle: &Cycle<'_>) -> bool {
 fn fetch_timeout(cycle: &Cycle<'_>, closings: u32) -> Duration {
     let leader = cycle.cluster.leader_member();
     let has_primary = leader.is_some_and(|it| it.is_primary() && it.data.state == Some(PgState::Running));
-    match cycle.memory.takeover.as_deref() {
+    match cycle.memory.takeover.get() {
         _ if has_primary && closings == 0 && is_awaited(cycle) => RECONNECT_TIMEOUT,
         _ if !cycle.facts.has_lock => TIMEOUT * (1 << closings.min(MAX_DOUBLINGS)),
         // The previous agent has begun the promotion, so nothing is known about the WAL that the standby lacks.
         None if cycle.is_promoting() => LONG_TIMEOUT,
         // Another standby has the WAL, and the fetch only delays the connection to it.
-        Some(Takeover { stage: Stage::Checking, catch_up: Some(_), .. }) | None => TIMEOUT,
+        Some(takeover) if takeover.stage() == Stage::Checking && takeover.catch_up().is_some() => TIMEOUT,
         Some(takeover) => promotion_timeout(cycle, takeover),
+        None => TIMEOUT,
     }
 }
 
@@ -193,7 +194,7 @@ fn stall(cycle: &Cycle<'_>) -> Option<ArchiveStall> {
     // Only a running fetch is timed: replay also stands still during a long record.
     let running = before.filter(|before| before.fetch_pid.is_some() && fetch_pid.is_some());
     // PostgreSQL repeats a failed fetch several times in a promotion. The runs add up if no commit depends on them.
-    let adds_up = cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.has_all_commits);
+    let adds_up = cycle.memory.takeover.get().is_some_and(|takeover| takeover.has_all_commits());
     let same_fetch = running.filter(|before| adds_up || before.fetch_pid == fetch_pid);
     let unchanged = same_fetch.filter(|before| before.replayed == replayed && before.fetched == fetched);
     let since = unchanged.map_or(view.now, |before| before.since);

@@ -8,11 +8,10 @@ use crate::cluster::{ControlState, Member, NodeStatus, SenderWal, Upstream, WalE
 use crate::config::settings::SynchronousMode;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::{Attachment, Link, RewindState};
 use crate::ha::rules::repair::ancestry;
 use crate::ha::rules::repair::last_copy::{self, Protection};
 use crate::ha::rules::replicate::sync;
-use crate::ha::takeover::{Attachment, Link};
 use crate::ha::upstream;
 use crate::types::{Lsn, Mono, Timeline};
 use std::time::Duration;
@@ -150,16 +149,13 @@ pub fn must_wait(cycle: &mut Cycle<'_>, whom: &Upstream) -> Result<bool, EarlyEx
             if cycle.facts.leader.as_ref() != Some(&whom.name) {
                 cycle.memory.attachment.link = Link::Unchecked;
             }
-            if cycle.memory.rewind == RewindState::Kept {
-                // The leader has changed since that was decided.
-                cycle.memory.rewind = RewindState::Check;
-            }
+            cycle.memory.rewind.recheck();
             return Ok(false);
         }
         Verdict::Diverged => {
             cycle.info(format!("Not connecting to {}: this standby has diverged from it", whom.name));
             // A failed pg_rewind is repeated, as on a standby that is connected.
-            let is_due = cycle.memory.rewind.is_idle() || cycle.memory.rewind == RewindState::Failed;
+            let is_due = cycle.memory.rewind.is_idle() || cycle.memory.rewind.state() == RewindState::Failed;
             if is_due && !cycle.facts.paused {
                 cycle.memory.rewind.arm(cycle.facts.wants_repair);
             }

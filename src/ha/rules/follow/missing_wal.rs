@@ -4,8 +4,7 @@ use super::archive;
 use crate::cluster::{Branch, CopyObstacle, DataDir, Member, PeerStatus, PgState, ReplicationFault, Role, Upstream};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
-use crate::ha::memory::{Stall, StartEvent};
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::{RewindState, Stall, StartEvent};
 use crate::ha::rules::elect::poll;
 use crate::ha::rules::repair::ancestry::{self, LeaderWal};
 use crate::ha::rules::repair::discard::{self, NewCopy, Reason};
@@ -74,7 +73,7 @@ pub fn check(cycle: &mut Cycle<'_>) -> StageResult {
     let refused = discard::start(cycle, "reinitializing due to missing WAL", job)?.err();
     if refused.is_none() {
         cycle.memory.repair.copied_for_wal_at = Some(cycle.view.now);
-        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.rewind.reset();
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(Some(refused.unwrap_or(Decision::ReinitializingMissingWal)))
@@ -113,7 +112,7 @@ fn waiting_position(cycle: &Cycle<'_>) -> Option<Lsn> {
 
 fn is_diverged(cycle: &Cycle<'_>) -> bool {
     cycle.memory.repair.replication_fault == Some(ReplicationFault::Diverged)
-        || matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin | RewindState::Kept)
+        || matches!(cycle.memory.rewind.state(), RewindState::Need | RewindState::Twin | RewindState::Kept)
         || ancestry::is_off_lineage(cycle)
 }
 

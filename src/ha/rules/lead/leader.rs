@@ -3,8 +3,7 @@
 use super::{release, retention};
 use crate::cluster::{Member, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
-use crate::ha::memory::DemoteMode;
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::{DemoteMode, RewindState};
 use crate::ha::rules::elect::{candidates, failover};
 use crate::ha::rules::every_cycle::{pause, unfenced};
 use crate::ha::rules::fail::{failsafe, full_disk, unresponsive, wal_stall};
@@ -52,7 +51,7 @@ fn is_chosen(cycle: &Cycle<'_>) -> bool {
     match candidates::request(cycle) {
         Some(request) if request.candidate == Some(cycle.me()) => true,
         Some(request) if request.leader.is_none() => false,
-        _ => cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.request.is_some()),
+        _ => cycle.memory.takeover.get().is_some_and(|takeover| takeover.request().is_some()),
     }
 }
 
@@ -176,13 +175,13 @@ fn help_starting_members(cycle: &mut Cycle<'_>) {
 /// After a promotion, a checkpoint writes the new timeline to the control file, where pg_rewind reads it. It is
 /// requested until the control file shows the timeline; the supervisor runs only one at a time.
 fn checkpoint(cycle: &mut Cycle<'_>) {
-    if cycle.memory.rewind == RewindState::Checkpoint {
+    if cycle.memory.rewind.state() == RewindState::Checkpoint {
         return;
     }
     let Some(status) = &cycle.view.status else { return };
     let control = cycle.view.server.facts.control.as_ref().map(|c| c.timeline);
     if status.control_timeline.or(control) == Some(status.timeline) {
-        cycle.memory.rewind = RewindState::Checkpoint;
+        cycle.memory.rewind.checkpointed();
     } else {
         cycle.defer(Command::CheckpointAfterPromote);
     }

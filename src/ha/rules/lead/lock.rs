@@ -36,7 +36,7 @@ enum Reason {
 
 fn reason(cycle: &Cycle<'_>, rule: &Decision) -> Reason {
     // The candidate of a manual failover catches up for as long as it makes progress.
-    let is_manual = cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.is_manual_failover());
+    let is_manual = cycle.memory.takeover.get().is_some_and(|takeover| takeover.is_manual_failover());
     let catches_up = is_manual && matches!(rule, Decision::CatchingUp(_));
     if is_at_work(cycle) || catches_up || matches!(rule, Decision::Operation(_)) {
         return Reason::Work;
@@ -111,7 +111,7 @@ fn is_unattended(cycle: &Cycle<'_>, memory: &LockMemory) -> bool {
 /// The limit is above those of the individual waits, whose rules can name the cause.
 fn has_waited_too_long(cycle: &Cycle<'_>) -> bool {
     let global = &cycle.view.global;
-    let start = global.primary_start_timeout.max(cycle.memory.start.timeout.unwrap_or_default());
+    let start = global.primary_start_timeout.max(cycle.memory.start.timeout().unwrap_or_default());
     let start = if cycle.is_promoting() { start.max(promotion::MIN_TIMEOUT) } else { start };
     let fetch = if cycle.view.me.has_restore_command { archive::LONG_TIMEOUT } else { Duration::ZERO };
     let limit = start.saturating_add(global.regular_ttl() * WAITS_BEFORE_PROMOTION + fetch);

@@ -6,7 +6,6 @@ use crate::config::settings::SynchronousMode;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::permanent_slots;
-use crate::ha::rewind::RewindState;
 use crate::types::{Lsn, Timeline};
 use indexmap::IndexMap;
 
@@ -16,7 +15,8 @@ pub(super) fn forget_files(cycle: &mut Cycle<'_>) {
     (memory.last_timeline, memory.position, memory.repair.restarted_for) = (None, None, None);
     (memory.race.newest_seen, memory.repair.replication_fault, memory.repair.stall) = (None, None, None);
     memory.repair.primary_timeline = None;
-    (memory.rewind, memory.start.recovering) = (RewindState::Initial, false);
+    memory.rewind.reset();
+    memory.start.abandon();
 }
 
 /// A `status` without the positions of the replaced WAL.

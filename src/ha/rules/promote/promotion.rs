@@ -3,8 +3,7 @@
 use super::{takeover, timelines};
 use crate::cluster::NodeStatus;
 use crate::ha::cycle::{Cycle, StageResult, Step};
-use crate::ha::memory::DemoteMode;
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::{DemoteMode, Origin};
 use crate::ha::rules::elect::candidates;
 use crate::ha::rules::fail::{full_disk, unresponsive};
 use crate::ha::rules::follow::archive;
@@ -13,7 +12,6 @@ use crate::ha::rules::replicate::sync_blocked::CONFLICT_TIMEOUT;
 use crate::ha::rules::replicate::{slots, sync_primary};
 use crate::ha::rules::start::primary;
 use crate::ha::rules::step_down::demote;
-use crate::ha::takeover::{Origin, Stage};
 use crate::ha::{Cause, Command, Decision, Job, Why, Writes};
 use crate::types::{Timeline, UnchangedLsn};
 use std::time::Duration;
@@ -53,10 +51,10 @@ pub fn next_step(cycle: &mut Cycle<'_>) -> Step {
         return Ok(Decision::JobInProgress("promote".to_owned()));
     }
     let me = &cycle.view.me;
-    let takeover = cycle.memory.takeover.as_deref();
-    let is_elected = takeover.is_some_and(|takeover| takeover.origin != Origin::Found);
+    let takeover = cycle.memory.takeover.get();
+    let is_elected = takeover.is_some_and(|takeover| takeover.origin() != Origin::Found);
     let announcement = if is_elected { Decision::Promoted } else { Decision::PromotedWithLock };
-    let (archived, rule) = match takeover.and_then(|takeover| takeover.prepared) {
+    let (archived, rule) = match takeover.and_then(|takeover| takeover.prepared()) {
         Some(archived) => (archived, Decision::LeaderDuringJob("promote".to_owned())),
         None if !me.has_pre_promote && !me.has_restore_command => (Timeline(0), announcement),
         None => {
@@ -104,13 +102,12 @@ fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> St
     slots::warn_of_unproven(cycle);
     timelines::warn_of_gap(cycle, status, timeline);
     let memory = &mut cycle.memory;
-    if let Some(takeover) = &mut memory.takeover {
-        // The server may get the signal even if the job fails, so the election is not repeated.
-        (takeover.stage, takeover.ballot, takeover.prepared) = (Stage::Final, None, None);
-    }
+    memory.takeover.signalled();
     memory.promotion.attempts = memory.promotion.attempts.saturating_add(1);
-    (memory.last_timeline, memory.rewind) = (None, RewindState::Initial);
-    (memory.start.recovering, memory.promotion.was_down, memory.promotion.pre_promote_failed) = (false, false, false);
+    (memory.promotion.was_down, memory.promotion.pre_promote_failed) = (false, false);
+    memory.last_timeline = None;
+    memory.rewind.reset();
+    memory.start.abandon();
     Ok(None)
 }
 

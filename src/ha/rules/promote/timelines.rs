@@ -58,7 +58,7 @@ pub fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -
     let me = cycle.me();
     let number = next_number(cycle, status, archived);
     let is_reserved = state.reserved == number && state.reserved_by.as_deref() == Some(me);
-    let left_ahead = cycle.memory.takeover.as_ref().map(|takeover| takeover.left_ahead.to_vec()).unwrap_or_default();
+    let left_ahead = cycle.memory.takeover.get().map(|takeover| takeover.left_ahead().to_vec()).unwrap_or_default();
     let are_recorded = left_ahead.iter().all(|name| state.ahead_of_candidate.get(name) == Some(&number));
     if is_reserved && are_recorded && state.reserved_at <= status.replay_lsn {
         return Ok(Some(number));
@@ -69,7 +69,7 @@ pub fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -
         state.unreserved = Some(skipped);
     }
     (state.reserved, state.reserved_by, state.reserved_at) = (number, Some(me.to_owned()), status.replay_lsn);
-    if cycle.memory.takeover.as_ref().is_some_and(|takeover| takeover.is_manual_failover()) {
+    if cycle.memory.takeover.get().is_some_and(|takeover| takeover.is_manual_failover()) {
         state.unverified_until = None;
     } else if cycle.cluster.is_without_past() {
         state.unverified_until = Some((number, Lsn(0)));

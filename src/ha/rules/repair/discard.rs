@@ -8,7 +8,7 @@ use crate::cluster::{Fork, Unfinished, Upstream};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::invariant::{self, Invariant, Violation};
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::RewindState;
 use crate::ha::{Command, Decision, Job, JobId};
 
 /// Where a new copy comes from, and whom it follows.
@@ -46,8 +46,8 @@ impl Reason {
     /// What only the rules know. The invariant checks the rest.
     fn holds(&self, cycle: &Cycle<'_>) -> bool {
         match self {
-            Self::Rewind(_) => cycle.memory.rewind == RewindState::Need,
-            Self::Diverged(_) => matches!(cycle.memory.rewind, RewindState::Need | RewindState::Twin),
+            Self::Rewind(_) => cycle.memory.rewind.state() == RewindState::Need,
+            Self::Diverged(_) => matches!(cycle.memory.rewind.state(), RewindState::Need | RewindState::Twin),
             Self::RewindFailed => cycle.memory.repair.remove_data,
             Self::Unfinished(state) => cycle.view.server.facts.unfinished == Some(*state),
             Self::Requested(_) | Self::Replaced(_) | Self::MissedOperation | Self::Unreplayed(..) => {

@@ -7,8 +7,8 @@ use super::{delayed, last_copy};
 use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
-use crate::ha::memory::StartEvent;
-use crate::ha::rewind::{LeaderHistory, LocalPoint, RewindState};
+use crate::ha::memory::{Divergence, RewindState, StartEvent};
+use crate::ha::rewind::{LeaderHistory, LocalPoint};
 use crate::ha::{Decision, Job, Level, upstream};
 
 /// Runs a pending check if possible. Repairs a diverged data directory with crash recovery and pg_rewind, or by
@@ -18,11 +18,11 @@ pub fn repair(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     let Some((leader, to_leader)) = upstream::to_compare(cycle.view, &cycle.cluster) else { return Ok(None) };
-    if cycle.memory.rewind == RewindState::Check && cycle.facts.can_repair {
+    if cycle.memory.rewind.state() == RewindState::Check && cycle.facts.can_repair {
         check(cycle, leader.as_ref(), &to_leader)?;
     }
-    let twin = cycle.memory.rewind == RewindState::Twin;
-    if cycle.memory.rewind != RewindState::Need && !twin || delayed::awaits_operator(cycle) {
+    let twin = cycle.memory.rewind.state() == RewindState::Twin;
+    if cycle.memory.rewind.state() != RewindState::Need && !twin || delayed::awaits_operator(cycle) {
         return Ok(None);
     }
     if cycle.facts.can_rewind && !twin {
@@ -40,13 +40,13 @@ pub fn repair(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// Runs a pending check if possible. Returns whether it has found a divergence that will be repaired.
 pub fn is_found_now(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
-    let is_due = cycle.memory.rewind == RewindState::Check && cycle.facts.can_repair;
+    let is_due = cycle.memory.rewind.state() == RewindState::Check && cycle.facts.can_repair;
     if !is_due {
         return Ok(false);
     }
     let Some((leader, to_leader)) = upstream::to_compare(cycle.view, &cycle.cluster) else { return Ok(false) };
     check(cycle, leader.as_ref(), &to_leader)?;
-    Ok(cycle.memory.rewind == RewindState::Need)
+    Ok(cycle.memory.rewind.state() == RewindState::Need)
 }
 
 /// Whether the check is pending or has found a divergence, and a repair is possible.
@@ -83,7 +83,7 @@ pub fn note_fault(cycle: &mut Cycle<'_>) {
         return;
     }
     let streams = status.is_some_and(NodeStatus::is_streaming);
-    let rewind = cycle.memory.rewind;
+    let rewind = cycle.memory.rewind.state();
     let awaits_rewind = rewind == RewindState::Need && !streams;
     let is_known = matches!(rewind, RewindState::Twin | RewindState::Kept) || awaits_rewind;
     let has_diverged = is_known || is_off_lineage(cycle);
@@ -141,16 +141,17 @@ fn check(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: &Upstream) -
     cycle.info(format!("primary_timeline={timeline}"));
     let leader_wal = LeaderWal::Histories(local, LeaderHistory { timeline, lines: &history });
     let Some(relation) = ancestry::compare(cycle, leader_wal)? else { return Ok(()) };
-    cycle.memory.rewind = match relation {
-        Relation::Contained | Relation::Unknown(Doubt::SeemsContained) => RewindState::NotNeed,
-        _ if last_copy::may_discard(cycle, &to_leader.name, relation, leader_wal)?.is_none() => RewindState::Kept,
+    let divergence = match relation {
+        Relation::Contained | Relation::Unknown(Doubt::SeemsContained) => Divergence::None,
+        _ if last_copy::may_discard(cycle, &to_leader.name, relation, leader_wal)?.is_none() => Divergence::LastCopy,
         Relation::Twin { difference } => {
             let own = local.timeline;
             cycle.log(Level::Error, format!("Timeline {own} {difference} This member must be reinitialized"));
-            RewindState::Twin
+            Divergence::Twin
         }
-        _ => RewindState::Need,
+        _ => Divergence::Forked,
     };
+    cycle.memory.rewind.conclude(divergence);
     Ok(())
 }
 
@@ -203,7 +204,7 @@ fn rewind(cycle: &mut Cycle<'_>, leader: Option<&Member>, to_leader: Upstream) -
 /// Crash recovery in single-user mode runs once per outage, before an election or pg_rewind.
 pub fn is_crash_recovery_due(cycle: &Cycle<'_>) -> bool {
     let is_useful = cycle.facts.unlocked || cycle.facts.can_rewind;
-    cycle.memory.start.crash_recovery.is_none() && is_useful
+    cycle.memory.start.crash_recovery().is_none() && is_useful
 }
 
 /// Starts crash recovery in single-user mode if it is due.
@@ -213,14 +214,14 @@ pub fn crash_recovery(cycle: &mut Cycle<'_>) -> StageResult {
     }
     let refused = cycle.start("doing crash recovery in a single user mode", Job::CrashRecovery)?.err();
     if refused.is_none() {
-        cycle.memory.start.crash_recovery = Some(cycle.view.now);
+        cycle.memory.start.begin_crash_recovery(cycle.view.now);
     }
     Ok(Some(refused.unwrap_or(Decision::CrashRecovery)))
 }
 
 /// The earliest time for a retry of a failed attempt, if that is in the future.
 pub fn too_early(cycle: &Cycle<'_>) -> Option<crate::types::Mono> {
-    cycle.memory.start.not_before.filter(|moment| *moment > cycle.view.now)
+    cycle.memory.start.delayed_until(cycle.view.now)
 }
 
 fn copy_anew(cycle: &mut Cycle<'_>) -> StageResult {
@@ -233,7 +234,7 @@ fn copy_anew(cycle: &mut Cycle<'_>) -> StageResult {
     let copy = NewCopy { source: Some(Box::new(source)), upstream: follow.map(Box::new), basebackup_only: false };
     let refused = discard::start(cycle, "reinitializing due to diverged timelines", Reason::Diverged(copy))?.err();
     if refused.is_none() {
-        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.rewind.reset();
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(Some(refused.unwrap_or(Decision::ReinitializingDiverged)))

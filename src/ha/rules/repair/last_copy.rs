@@ -8,7 +8,8 @@
 use super::ancestry::{self, Doubt, LeaderWal, Relation};
 use crate::ha::Level;
 use crate::ha::cycle::{Cycle, EarlyExit};
-use crate::ha::rewind::{HistoryPoint, LeaderHistory, LocalPoint, RewindState, last_common_point};
+use crate::ha::memory::RewindState;
+use crate::ha::rewind::{HistoryPoint, LeaderHistory, LocalPoint, last_common_point};
 use crate::ha::rules::elect::former_primary;
 use crate::ha::rules::promote::by_hand;
 use crate::types::{Lsn, Timeline};
@@ -170,7 +171,7 @@ pub fn unverified_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
         || forgotten_restore(cycle).is_some_and(|restored| own >= restored)
         || former_primary::by_hand(cycle) == Some(own)
         || is_ahead_of_candidate(cycle, own)
-        || cycle.memory.rewind == RewindState::Kept;
+        || cycle.memory.rewind.state() == RewindState::Kept;
     is_unverified.then_some(own)
 }
 

@@ -6,7 +6,6 @@ use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::failsafe::caller;
 use crate::ha::memory::StartEvent;
-use crate::ha::rewind::RewindState;
 use crate::ha::rules::promote::timelines;
 use crate::ha::rules::repair::discard::{self, Reason};
 use crate::ha::rules::repair::diverged;
@@ -94,7 +93,7 @@ fn initialize(cycle: &mut Cycle<'_>) -> Step {
     cycle.memory.bootstrap.is_running = true;
     cycle.memory.bootstrap.has_failed = false;
     cycle.memory.bootstrap.post_bootstrap_done = false;
-    cycle.memory.rewind = RewindState::Initial;
+    cycle.memory.rewind.reset();
     Ok(rule)
 }
 
@@ -107,7 +106,7 @@ fn remote(cycle: &Cycle<'_>) -> (Option<Box<Upstream>>, Option<Box<Upstream>>) {
 fn clone(cycle: &mut Cycle<'_>, action: &str, job: Job, rule: Decision) -> Step {
     let refused = cycle.start(action, job)?.err();
     if refused.is_none() {
-        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.rewind.reset();
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(refused.unwrap_or(rule))

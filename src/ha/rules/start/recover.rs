@@ -4,8 +4,7 @@ use super::primary::{self, Start};
 use super::restored;
 use crate::cluster::{CallbackEvent, ControlState, PgState, Role};
 use crate::ha::cycle::{Cycle, Lease, StageResult, Step};
-use crate::ha::memory::{DemoteMode, StartEvent};
-use crate::ha::rewind::RewindState;
+use crate::ha::memory::{DemoteMode, RewindState, StartEvent};
 use crate::ha::rules::elect::candidates;
 use crate::ha::rules::fail::long_recovery;
 use crate::ha::rules::follow::attachment;
@@ -21,13 +20,12 @@ pub fn look_back(cycle: &mut Cycle<'_>) -> StageResult {
         let refused = discard::start(cycle, "removing data directory", Reason::RewindFailed)?.err();
         return Ok(Some(refused.unwrap_or(Decision::RemovingData)));
     }
-    if !cycle.memory.start.recovering {
+    if !cycle.memory.start.take_attempt() {
         return Ok(None);
     }
-    cycle.memory.start.recovering = false;
     // The remote server may be unavailable for a long time. A standby leader does not keep the lock while waiting for
     // it.
-    let open = cycle.facts.has_lock && cycle.memory.rewind == RewindState::Check;
+    let open = cycle.facts.has_lock && cycle.memory.rewind.state() == RewindState::Check;
     let may_start = open || !diverged::is_at_issue(cycle);
     if may_start && !cycle.facts.running {
         cycle.disable_watchdog();
@@ -38,10 +36,8 @@ pub fn look_back(cycle: &mut Cycle<'_>) -> StageResult {
         release::now(cycle, None)?;
         return Ok(Some(Decision::ReleasedAfterFailedStart));
     }
-    cycle.memory.start.crash_recovery = None;
-    if cycle.memory.rewind == RewindState::Success {
-        cycle.memory.rewind = RewindState::Initial;
-    }
+    cycle.memory.start.end_outage();
+    cycle.memory.rewind.started();
     Ok(None)
 }
 
@@ -153,7 +149,7 @@ fn start_primary(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
     let timeout = cycle.view.global.primary_start_timeout;
     let refused = primary::start(cycle, "starting primary after failure", Start::Holder(lease, timeout))?.err();
     if refused.is_none() {
-        cycle.memory.start.recovering = true;
+        cycle.memory.start.attempt();
         cycle.memory.callbacks.start_event = Some(StartEvent::Start);
     }
     Ok(refused.unwrap_or(Decision::StartingPrimary))
@@ -193,11 +189,12 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     let mut role = Role::Replica;
     let (rule, whom) = if lease.is_some() && !cycle.in_standby_cluster() {
         // Reset, so that the checkpoint after the coming promotion is requested.
-        cycle.memory.rewind = RewindState::Initial;
+        cycle.memory.rewind.reset();
         (Decision::StartingReadOnly, None)
     } else {
         // A running standby repeats a failed pg_rewind by itself, but a diverged server may be unable to start.
-        let is_retry_due = cycle.memory.rewind == RewindState::Failed && cycle.memory.repair.has_started_unrewound;
+        let is_retry_due =
+            cycle.memory.rewind.state() == RewindState::Failed && cycle.memory.repair.has_started_unrewound;
         if !cycle.memory.rewind.executed() || is_retry_due {
             cycle.memory.rewind.arm(cycle.facts.wants_repair);
         }
@@ -225,9 +222,9 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     };
     let refused = started.err();
     if refused.is_none() {
-        cycle.memory.start.recovering = true;
+        cycle.memory.start.attempt();
         cycle.memory.callbacks.start_event = Some(event);
-        cycle.memory.repair.has_started_unrewound = cycle.memory.rewind == RewindState::Failed;
+        cycle.memory.repair.has_started_unrewound = cycle.memory.rewind.state() == RewindState::Failed;
     }
     Ok(refused.unwrap_or(rule))
 }

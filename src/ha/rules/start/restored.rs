@@ -12,7 +12,7 @@ use crate::types::{Lsn, Timeline};
 pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     // A new agent does not know what happened to a server that it finds running.
     let is_new_agent = cycle.memory.candidacy.members_awaited.is_none();
-    let is_down = !cycle.facts.running && cycle.memory.takeover.is_none();
+    let is_down = !cycle.facts.running && cycle.memory.takeover.get().is_none();
     let has_leader_role = cycle.facts.is_primary || cycle.in_standby_cluster();
     if cycle.facts.running && has_leader_role {
         cycle.memory.promotion.was_down = false;

@@ -11,7 +11,7 @@ use crate::ha::{Cause, Decision};
 /// The lock holder's start has a timeout. A standby continues with the later stages.
 pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.facts.starting || cycle.facts.paused {
-        cycle.memory.start.timeout = None;
+        cycle.memory.start.end_timeout();
         return Ok(None);
     }
     if !cycle.facts.has_lock {
@@ -28,7 +28,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         demote::begin(cycle, DemoteMode::Cluster, Cause::Demotion)?;
         return Ok(Some(Decision::DemotingCluster));
     }
-    let time_limit = cycle.memory.start.timeout.unwrap_or(cycle.view.global.primary_start_timeout);
+    let time_limit = cycle.memory.start.timeout().unwrap_or(cycle.view.global.primary_start_timeout);
     let left = time_limit.saturating_sub(cycle.view.now.since(cycle.view.server.state_since));
     if left.is_zero() {
         if candidates::exists(cycle, None)? {

@@ -137,9 +137,7 @@ pub fn start(
     match started {
         Ok(id) => {
             cycle.emit(Event::Stopping(Cause::Restart));
-            // A failed restart is treated like a failed recovery: the lock is released.
-            cycle.memory.start.recovering = true;
-            cycle.memory.start.timeout = Some(timeout);
+            cycle.memory.start.attempt_restart(timeout);
             cycle.memory.callbacks.start_event = Some(StartEvent::Restart);
             Ok(Ok(id))
         }

@@ -9,7 +9,6 @@ use crate::cluster::{
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{DemoteMode, StartEvent};
-use crate::ha::rewind::RewindState;
 use crate::ha::rules::lead::release;
 use crate::ha::rules::operation::{hold, replacement};
 use crate::ha::rules::repair::discard::{self, NewCopy, Reason};
@@ -173,7 +172,9 @@ fn copy(cycle: &mut Cycle<'_>, restored: &Restored) -> Result<(), EarlyExit> {
     if discard::start(cycle, "reinitialize", Reason::Replaced(NewCopy { source, upstream, basebackup_only }))?.is_ok() {
         let memory = &mut cycle.memory;
         (memory.repair.copied_for, memory.callbacks.start_event) = (Some(restored.timeline), Some(StartEvent::Start));
-        (memory.operation.claim, memory.rewind, memory.repair.remove_data) = (None, RewindState::Initial, false);
+        memory.operation.claim = None;
+        memory.rewind.reset();
+        memory.repair.remove_data = false;
     }
     Ok(())
 }

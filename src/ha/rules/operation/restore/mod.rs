@@ -201,8 +201,8 @@ fn stop_server(cycle: &mut Cycle<'_>, job: Job) -> Result<(), EarlyExit> {
 
 /// Failures of the replaced server must not delay the start.
 fn forget_failures(cycle: &mut Cycle<'_>) {
-    let memory = &mut cycle.memory;
-    (memory.start.not_before, memory.start.failures, memory.repair.remove_data) = (None, 0, false);
+    cycle.memory.start.forget_failures();
+    cycle.memory.repair.remove_data = false;
 }
 
 fn add_warnings(restore: &mut Restore, warnings: &[String]) {

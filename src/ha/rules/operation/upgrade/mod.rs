@@ -18,7 +18,6 @@ use crate::cluster::operation::{
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{ServerClaim, StartEvent};
-use crate::ha::rewind::RewindState;
 use crate::ha::rules::repair::discard;
 use crate::ha::rules::replicate::sync;
 use crate::ha::rules::start::primary::{self, Start};
@@ -196,7 +195,7 @@ fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Decision {
     if !cycle.facts.running {
         super::replacement::forget_files(cycle);
     } else if cycle.facts.is_primary && !awaits_checkpoint(cycle) {
-        cycle.memory.rewind = RewindState::Checkpoint;
+        cycle.memory.rewind.checkpointed();
     }
     Decision::Operation(cycle.cluster.operation.as_deref().unwrap_or(record.operation).summary())
 }

@@ -4,10 +4,9 @@ use super::{Count, archive};
 use crate::cluster::Upstream;
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::Cycle;
+use crate::ha::memory::{Origin, Takeover};
 use crate::ha::rules::replicate::sync_blocked::CONFLICT_TIMEOUT;
-use crate::ha::takeover::{CatchUp, Origin, Takeover};
 use crate::ha::{Command, upstream};
-use crate::types::UnchangedLsn;
 use std::time::Duration;
 
 /// How long the position may stand still.
@@ -29,13 +28,13 @@ pub(super) fn progress(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &C
     let Some(name) = count.own.source.as_deref() else { return Progress::CaughtUp };
     // Patroni would elect that standby, and keep its commits.
     let has_given_way = count.election.responses.iter().any(|peer| peer.name == name && peer.disk_full);
-    if !is_lossless && !has_given_way && takeover.origin != Origin::ElectedToCatchUp {
+    if !is_lossless && !has_given_way && takeover.origin() != Origin::ElectedToCatchUp {
         return Progress::CaughtUp;
     }
-    let has_reached_goal = takeover.catch_up.is_some_and(|catch_up| count.status.wal_end().received >= catch_up.goal);
+    let has_reached_goal = takeover.catch_up().is_some_and(|catch_up| count.status.wal_end().received >= catch_up.goal);
     // A standby that is left ahead of a manual failover needs the operator, so one that still moves is followed for a while.
     let follows_source =
-        takeover.is_manual_failover() && cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
+        takeover.is_manual_failover() && cycle.view.now.since(takeover.since()) < cycle.view.global.regular_ttl();
     if has_reached_goal && !follows_source && count.own.obstacle().is_none() && !lacks_wal_of_switchover(cycle, count) {
         return Progress::CaughtUp;
     }
@@ -55,18 +54,15 @@ fn source(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, nam
     if view.me.tags.nostream() {
         return None;
     }
-    let before = takeover.catch_up;
     let goal = count.election.responses.iter().find(|peer| peer.name == name)?.position;
-    let position = UnchangedLsn::observe(before.map(|it| it.position), end.received, view.now);
-    let replay = UnchangedLsn::observe(before.and_then(|it| it.replay), end.replayed, view.now);
-    takeover.catch_up = Some(CatchUp { goal: before.map_or(goal, |it| it.goal), position, replay: Some(replay) });
+    let (position, replay) = takeover.observe_catch_up(goal, end, view.now);
     let is_manual = takeover.is_manual_failover();
     // PostgreSQL tries `restore_command` before it streams.
     let fetch = if view.me.has_restore_command { archive::TIMEOUT } else { Duration::ZERO };
     let timeout = fetch + if is_manual { MANUAL_TIMEOUT } else { TIMEOUT };
     let is_stalled = view.now.since(position.since.max(replay.since).max(view.server.state_since)) >= timeout;
     let limit = view.global.primary_start_timeout.max(view.global.regular_ttl());
-    let is_overdue = !is_manual && view.now.since(takeover.since) >= limit;
+    let is_overdue = !is_manual && view.now.since(takeover.since()) >= limit;
     if is_stalled || is_overdue {
         return None;
     }
@@ -75,7 +71,7 @@ fn source(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, nam
     if has_backlog && !count.status.is_streaming() && replay.duration(view.now) >= CONFLICT_TIMEOUT {
         cycle.defer(Command::EndRecoveryConflicts);
     }
-    let member = takeover.members.iter().find(|member| member.name == name)?;
+    let member = takeover.members().iter().find(|member| member.name == name)?;
     let mut source = Upstream { slot: None, ..upstream::to_member(member, view)? };
     // PostgreSQL streams only when it has replayed its own WAL, and the promotion would end the delay anyway.
     if is_manual && view.me.is_delayed {
@@ -91,6 +87,6 @@ pub(super) fn awaits_former_leader(cycle: &Cycle<'_>, takeover: &Takeover, count
     let former =
         count.election.responses.iter().find(|peer| Some(peer.name.as_str()) == name && peer.name != cycle.me());
     let is_starting = former.filter(|peer| peer.answered).is_some_and(|peer| !peer.reachable || peer.replays_own_wal);
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
+    let has_time = cycle.view.now.since(takeover.since()) < cycle.view.global.regular_ttl();
     is_starting && lacks_wal_of_switchover(cycle, count) && has_time && !cycle.view.me.tags.nostream()
 }

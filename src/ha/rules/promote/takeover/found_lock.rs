@@ -6,7 +6,7 @@ use crate::cluster::{PeerStatus, Role};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::Cycle;
 use crate::ha::election::Obstacle;
-use crate::ha::takeover::Takeover;
+use crate::ha::memory::Takeover;
 
 /// The holder gives the lock up to a member with more WAL. On a tie it keeps the lock.
 pub(super) fn defer_to_others(cycle: &mut Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> Option<NextStep> {
@@ -17,7 +17,7 @@ pub(super) fn defer_to_others(cycle: &mut Cycle<'_>, takeover: &Takeover, count:
         count.own.ahead.contains(&peer.name) && !is_uncertain
     };
     // It waits first, because no other member can win while it holds the lock.
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
+    let has_time = cycle.view.now.since(takeover.since()) < cycle.view.global.regular_ttl();
     if let Some(awaited) = responses.iter().find(|peer| has_time && may_have_led(cycle, peer)) {
         cycle.info(format!("Waiting for the position of {}, which may have been the primary", awaited.name));
         return Some(NextStep::Wait);

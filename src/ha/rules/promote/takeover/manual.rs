@@ -6,14 +6,14 @@
 
 use super::catch_up::{self, Progress};
 use super::{Count, NextStep};
-use crate::cluster::{NameSet, NewerCommits, PeerStatus, Role};
+use crate::cluster::{NewerCommits, PeerStatus, Role};
 use crate::ha::cycle::Cycle;
-use crate::ha::takeover::Takeover;
+use crate::ha::memory::Takeover;
 use crate::types::Lsn;
 
 /// Whether the candidate is promoted with the WAL that it has, as in Patroni.
 pub(super) fn discards_newer_commits(cycle: &Cycle<'_>, takeover: &Takeover) -> bool {
-    let is_requested = takeover.request.as_ref().is_some_and(|it| it.newer_commits == NewerCommits::Discard);
+    let is_requested = takeover.request().is_some_and(|it| it.newer_commits == NewerCommits::Discard);
     is_requested || !cycle.view.global.has_strict_failover()
 }
 
@@ -22,8 +22,7 @@ pub(super) fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Cou
         return NextStep::CatchUp(*source);
     }
     if count.own.source.is_none() {
-        // A source that appears later gets the full timeout.
-        takeover.catch_up = None;
+        takeover.end_catch_up();
     }
     let received = count.status.wal_end().received;
     let others = Vec::from_iter(count.election.responses.iter().filter(|peer| peer.name != cycle.me()));
@@ -31,12 +30,12 @@ pub(super) fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Cou
     let lacks_published_wal = received < cycle.cluster.last_lsn();
     let is_returning = |peer: &PeerStatus| peer.role == Some(Role::Demoted) && !peer.reachable && lacks_published_wal;
     let is_awaited = |peer: &&PeerStatus| is_returning(peer) || is_position_open(peer);
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
+    let has_time = cycle.view.now.since(takeover.since()) < cycle.view.global.regular_ttl();
     if has_time && others.iter().any(is_awaited) {
         return NextStep::Wait;
     }
     let wal = others.iter().filter_map(|peer| Some((peer.name.clone(), end_of_cluster_wal(cycle, count, peer)?)));
-    takeover.standby_wal = wal.collect();
+    takeover.observe_standbys(wal.collect());
     leave_ahead(cycle, takeover, received);
     NextStep::Promote
 }
@@ -64,12 +63,10 @@ fn end_of_cluster_wal(cycle: &Cycle<'_>, count: &Count<'_>, peer: &PeerStatus) -
 
 /// Notes the standbys that have WAL beyond `end`, where the promotion will fork.
 pub(super) fn leave_ahead(cycle: &mut Cycle<'_>, takeover: &mut Takeover, end: Lsn) {
-    let ahead: NameSet = takeover.standby_wal.iter().filter(|(_, lsn)| **lsn > end).map(|(name, _)| name).collect();
-    if !ahead.is_empty() && ahead != takeover.left_ahead {
+    if takeover.fork_at(end) && !takeover.left_ahead().is_empty() {
         cycle.warn(format!(
             "Could not catch up from {}. The failover continues, and a standby that is ahead keeps its data",
-            ahead.joined()
+            takeover.left_ahead().joined()
         ));
     }
-    takeover.left_ahead = ahead;
 }

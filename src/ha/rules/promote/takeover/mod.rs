@@ -14,11 +14,11 @@ use crate::cluster::{Failover, Member, NodeStatus, PeerStatus, Role, Upstream};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
 use crate::ha::election::{Candidate, Election, ElectionResult, Occasion, Request, elect};
 use crate::ha::failsafe::unfenced_primary_advice;
+use crate::ha::memory::{Evidence, Origin, Stage, Takeover};
 use crate::ha::rules::elect::{election_log, poll};
 use crate::ha::rules::follow::{archive, replica};
 use crate::ha::rules::start::primary;
 use crate::ha::rules::step_down::demote::{Resigned, resign};
-use crate::ha::takeover::{Origin, Stage, Takeover};
 use crate::ha::{Cause, Command, Decision};
 use catch_up::Progress;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     // Before PostgreSQL 13, catching up needs a restart.
     let is_down = !cycle.facts.running && cycle.job.is_none();
     if has_lost_lock || is_promoted || is_down || cycle.in_standby_cluster() {
-        cycle.memory.takeover = None;
+        cycle.memory.takeover.end();
     }
 }
 
@@ -69,7 +69,7 @@ pub fn begin(cycle: &mut Cycle<'_>, origin: Origin, members: Vec<Member>, respon
     // A member that did not respond would delay every further election by its timeout.
     let responded = |member: &Member| responses.iter().any(|peer| peer.answered && member.name == peer.name.as_str());
     let members = members.into_iter().filter(responded).collect();
-    cycle.memory.takeover = Some(Box::new(Takeover::new(cycle.view.now, origin, own_request(cycle), members)));
+    cycle.memory.takeover.begin(Takeover::new(cycle.view.now, origin, own_request(cycle), members));
     cycle.election_responses = Some(responses);
     archive::reopen(cycle);
 }
@@ -80,7 +80,7 @@ fn found(cycle: &mut Cycle<'_>) -> Takeover {
     let request = own_request(cycle).filter(|request| request.candidate.as_deref() == Some(cycle.me()));
     let mut takeover = Takeover::new(cycle.view.now, Origin::Found, request, poll::members_with_earlier(cycle));
     if cycle.role == Role::StandbyLeader {
-        takeover.stage = Stage::Final;
+        takeover.skip_election();
     }
     archive::reopen(cycle);
     takeover
@@ -88,11 +88,13 @@ fn found(cycle: &mut Cycle<'_>) -> Takeover {
 
 /// `None`: the promotion may go ahead, with the `sync` key as it was read in this cycle.
 pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
-    let mut takeover = cycle.memory.takeover.take().unwrap_or_else(|| Box::new(found(cycle)));
-    let is_decided = match takeover.stage {
+    let mut takeover = cycle.memory.takeover.take().unwrap_or_else(|| found(cycle));
+    let is_decided = match takeover.stage() {
         Stage::Checking if takeover.is_manual_failover() => manual::discards_newer_commits(cycle, &takeover),
         // A promotion that an earlier agent has begun.
-        Stage::Checking => cycle.facts.paused && takeover.request.is_none() && !cycle.view.global.has_strict_failover(),
+        Stage::Checking => {
+            cycle.facts.paused && takeover.request().is_none() && !cycle.view.global.has_strict_failover()
+        }
         // A former leader that has changed the key may have stopped waiting for this member.
         Stage::Passed(revision) => revision == cycle.cluster.sync.revision,
         Stage::Final => true,
@@ -106,10 +108,10 @@ pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
         NextStep::Promote => own_wal::prove(cycle, &mut takeover, status)?,
         other => other,
     };
-    cycle.memory.sync.ahead = cycle.memory.sync.ahead.union(&takeover.left_ahead);
-    let origin = takeover.origin;
-    let waited = cycle.view.now.since(takeover.since);
-    cycle.memory.takeover = Some(takeover);
+    cycle.memory.sync.ahead = cycle.memory.sync.ahead.union(takeover.left_ahead());
+    let origin = takeover.origin();
+    let waited = cycle.view.now.since(takeover.since());
+    cycle.memory.takeover.begin(takeover);
     let rule = match decision {
         NextStep::Promote => return Ok(None),
         NextStep::Release(reason) => return release(cycle, origin, &reason).map(Some),
@@ -132,13 +134,13 @@ pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
 fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeStatus) -> Result<NextStep, EarlyExit> {
     let responses = match cycle.election_responses.take() {
         Some(responses) => responses,
-        None => poll::all_responses(cycle, &takeover.members, status)?,
+        None => poll::all_responses(cycle, takeover.members(), status)?,
     };
     if let Some(primary) = responses.iter().find(|peer| peer.is_primary()) {
         return Ok(NextStep::Release(format!("{} runs as a primary", primary.name)));
     }
     let cluster = Arc::clone(&cycle.cluster);
-    let key = takeover.request.clone();
+    let key = takeover.request().cloned();
     let request = key.as_ref().map(Request::of);
     let ballot = ballot(cycle, takeover);
     let occasion = Occasion::Takeover { holder: cycle.me(), ballot };
@@ -152,13 +154,15 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
         false => decide(cycle, takeover, &count, ballot),
     };
     if matches!(decision, NextStep::Promote) {
-        if takeover.ballot.is_some() && ballot.is_none() {
+        if takeover.ballot().is_some() && ballot.is_none() {
             cycle.warn("A voter has not detached from the former primary within ttl. Its present position counts");
         }
-        takeover.stage = Stage::Passed(cluster.sync.revision);
-        takeover.has_all_commits = own.has_all_commits && !takeover.is_manual_failover();
-        takeover.has_shutdown_checkpoint = own.has_shutdown_checkpoint;
-        takeover.required_wal = own_wal::required(cycle, takeover, &count);
+        let evidence = Evidence {
+            has_all_commits: own.has_all_commits,
+            has_shutdown_checkpoint: own.has_shutdown_checkpoint,
+            required_wal: own_wal::required(cycle, takeover, &count),
+        };
+        takeover.pass(cluster.sync.revision, evidence);
         cycle.memory.sync.ahead = result.ahead_of(cycle.me());
     }
     Ok(decision)
@@ -168,25 +172,26 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
 /// former primary has long expired, so its fence or guard has stopped it. Without `strict_failover`, no standby detaches in
 /// maintenance mode.
 fn ballot(cycle: &Cycle<'_>, takeover: &Takeover) -> Option<u64> {
-    let has_time = cycle.view.now.since(takeover.since) < cycle.view.global.regular_ttl();
+    let has_time = cycle.view.now.since(takeover.since()) < cycle.view.global.regular_ttl();
     let can_detach = !cycle.facts.paused || cycle.view.global.has_strict_failover();
-    (has_time && can_detach).then(|| takeover.ballot.unwrap_or(cycle.view.wall.as_millisecond().unsigned_abs().max(1)))
+    (has_time && can_detach)
+        .then(|| takeover.ballot().unwrap_or(cycle.view.wall.as_millisecond().unsigned_abs().max(1)))
 }
 
 fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, ballot: Option<u64>) -> NextStep {
     let mut obstacle = count.own.obstacle();
-    if takeover.origin == Origin::Found {
+    if takeover.origin() == Origin::Found {
         if let Some(decision) = found_lock::defer_to_others(cycle, takeover, count) {
             return decision;
         }
         obstacle = obstacle.filter(|obstacle| found_lock::is_decisive(cycle, count, *obstacle));
     }
     let election = &count.election;
-    let waited = cycle.view.now.since(takeover.since);
+    let waited = cycle.view.now.since(takeover.since());
     // The votes are requested first, so that the voters detach while this member catches up.
     let awaits_votes = obstacle.is_some() && election.responses.iter().any(|peer| election.is_still_to_detach(peer));
     if awaits_votes {
-        takeover.ballot = ballot;
+        takeover.request_votes(ballot);
     }
     let has_given_up = match catch_up::progress(cycle, takeover, count) {
         Progress::Streams(source) => return NextStep::CatchUp(*source),
@@ -206,7 +211,7 @@ fn decide(cycle: &mut Cycle<'_>, takeover: &mut Takeover, count: &Count<'_>, bal
     }
     // A `nostream` member gets the rest from the archive during its promotion.
     let loses_commits = catch_up::lacks_wal_of_switchover(cycle, count) && !cycle.view.me.tags.nostream();
-    let must_catch_up = loses_commits || takeover.origin == Origin::ElectedToCatchUp;
+    let must_catch_up = loses_commits || takeover.origin() == Origin::ElectedToCatchUp;
     if has_given_up && must_catch_up {
         return NextStep::Release("this member could not catch up".to_owned());
     }
@@ -222,7 +227,7 @@ fn refuse(cycle: &Cycle<'_>, status: &NodeStatus, reason: String) -> NextStep {
 
 fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
     cycle.warn(format!("Releasing the leader key: {reason}"));
-    cycle.memory.takeover = None;
+    cycle.memory.takeover.end();
     if origin != Origin::Found {
         cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
         timelines::cancel_reservation(cycle)?;

@@ -7,8 +7,8 @@ use super::{Count, NextStep, archive, manual, refuse};
 use crate::cluster::{ControlData, NodeStatus};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
-use crate::ha::takeover::{RequiredWal, Takeover};
-use crate::types::{Lsn, UnchangedLsn};
+use crate::ha::memory::{RequiredWal, Takeover};
+use crate::types::Lsn;
 use std::time::Duration;
 
 /// How long replay may stand still before WAL that cannot be read. PostgreSQL tries its sources again every 5 s.
@@ -18,13 +18,13 @@ const DEFAULT_SEGMENT: u64 = 16 << 20;
 /// What the holder must prove. A member on a later timeline has replayed all WAL before its fork.
 pub(super) fn required(cycle: &Cycle<'_>, takeover: &Takeover, count: &Count<'_>) -> Option<RequiredWal> {
     let shared = count.own.shared?;
-    let until = match &takeover.request {
+    let until = match takeover.request() {
         None => count.election.confirmed()?,
         // The leader has published the end of its WAL.
         Some(request) if request.leader.is_some() => {
             count.election.confirmed().unwrap_or_default().max(cycle.cluster.last_lsn().min(shared))
         }
-        Some(_) => shared.min(*takeover.standby_wal.values().max()?),
+        Some(_) => shared.min(takeover.furthest_standby()?),
     };
     let own = count.election.responses.iter().find(|peer| peer.name == cycle.me())?;
     let timeline = own.wal_end().timeline().unwrap_or(count.election.cluster.lineage().timeline());
@@ -37,7 +37,7 @@ pub(super) fn prove(
     takeover: &mut Takeover,
     status: &NodeStatus,
 ) -> Result<NextStep, EarlyExit> {
-    let Some(wal) = &mut takeover.required_wal else { return Ok(NextStep::Promote) };
+    let Some(wal) = takeover.required_wal() else { return Ok(NextStep::Promote) };
     let replayed = status.replay_lsn.unwrap_or_default();
     let proven = replayed.max(wal.read_until);
     if proven >= wal.until {
@@ -51,7 +51,7 @@ pub(super) fn prove(
             if next < wal.until {
                 cycle.info(format!("Checking the WAL that is not yet replayed: at {next} of {}", wal.until));
             }
-            (wal.read_until, wal.replay) = (next, None);
+            takeover.wal_is_intact(next);
             cycle.wake_within(Duration::ZERO);
             return Ok(NextStep::Wait);
         }
@@ -59,15 +59,14 @@ pub(super) fn prove(
         Err(failure) => failure.to_string(),
     };
     // Only the server can read encrypted WAL, and the archive can have an intact copy.
-    let replay = UnchangedLsn::observe(wal.replay, replayed, cycle.view.now);
-    wal.replay = Some(replay);
+    let replay = takeover.wal_is_unreadable(replayed, cycle.view.now);
     if replay.duration(cycle.view.now) < TIMEOUT || archive::is_fetching(cycle) {
         return Ok(NextStep::Wait);
     }
     let reason = format!("this member has not replayed the confirmed position {}, and {problem}", wal.until);
     if takeover.is_manual_failover() {
         cycle.warn(format!("The failover can lose commits: {reason}"));
-        takeover.required_wal = None;
+        takeover.give_up_wal();
         manual::leave_ahead(cycle, takeover, proven);
         return Ok(NextStep::Promote);
     }

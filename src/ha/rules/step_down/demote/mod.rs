@@ -38,8 +38,8 @@ pub fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Result<()
     cycle.info(format!("Demoting self ({})", mode.as_str()));
     cycle.memory.rewind.arm(cycle.facts.wants_repair);
     cycle.memory.callbacks.start_event = None;
-    cycle.memory.start.timeout = None;
-    cycle.memory.start.recovering = false;
+    cycle.memory.start.end_timeout();
+    cycle.memory.start.abandon();
     if cycle.facts.paused {
         cycle.memory.pause.has_switched_over = true;
     }
@@ -130,7 +130,7 @@ pub fn proceed(cycle: &mut Cycle<'_>) -> Step {
     if demotion.stop.is_some() && demotion.stopped.is_some() && cycle.facts.running && cycle.job.is_none() {
         cycle.warn("pg_ctl stop failed");
         if demotion.mode.is_immediate()
-            && let Some(moment) = cycle.memory.start.not_before.filter(|m| *m > cycle.view.now)
+            && let Some(moment) = cycle.memory.start.delayed_until(cycle.view.now)
         {
             cycle.wake_at(moment);
             return Ok(Decision::AwaitingNewLeader);
