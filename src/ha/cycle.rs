@@ -7,7 +7,6 @@ use super::call::{self, Batch, Failure};
 use super::facts::Facts;
 use super::failsafe::with_caller;
 use super::invariant::{self, Violation};
-use super::memory::StopEvent;
 use super::{
     Cause, Command, CycleResult, Decision, Event, Exit, Job, JobId, JobKind, Level, LogLine, MAX_ROUNDS, Memory,
     Outcome, RequestId, Response, ResponseKind, Round, View, Why, Writes, sentence::sentence,
@@ -220,9 +219,7 @@ impl<'a> Cycle<'a> {
 
     /// The retention timers of slots restart with each new leader, and after a restart of the leader's agent.
     fn reset_retention(&mut self) {
-        let now = self.view.now;
-        let kept = self.cluster.status.retain_slots.iter().flatten();
-        self.memory.slots.retained = kept.map(|slot| (slot.clone(), now)).collect();
+        self.memory.slots.restart_retention(self.cluster.status.retain_slots.iter().flatten(), self.view.now);
     }
 
     fn leased(&mut self, outcome: &Result<Outcome, Failure>) -> Result<Option<Lease>, EarlyExit> {
@@ -289,7 +286,7 @@ impl<'a> Cycle<'a> {
         let kind = job.kind();
         match self.ask(call::start_job(job))? {
             Ok(id) => {
-                self.memory.jobs.action = Some((id, action.to_owned()));
+                self.memory.jobs.started(id, action);
                 (self.job, self.job_kind) = (Some(id), Some(kind));
                 if kind.stops_on_its_way() {
                     self.emit(Event::Stopping(Cause::Restart));
@@ -317,7 +314,7 @@ impl<'a> Cycle<'a> {
     /// Arranges for the `on_stop` callback to run when this job has stopped the current server.
     pub fn tell_of_stop(&mut self, job: JobId) {
         let server = self.view.server.facts.postmaster;
-        self.memory.callbacks.stop_event = server.map(|postmaster| StopEvent { job, postmaster, role: self.role });
+        self.memory.callbacks.expect_stop(job, server, self.role);
     }
 
     /// Whether the running job promotes the server, or prepares for that.
@@ -328,8 +325,8 @@ impl<'a> Cycle<'a> {
     /// The name of the running job.
     pub fn action(&self) -> String {
         let running = self.view.server.job.as_ref();
-        match &self.memory.jobs.action {
-            Some((id, name)) if self.job == Some(*id) => name.clone(),
+        match self.memory.jobs.action() {
+            Some((id, name)) if self.job == Some(id) => name.to_owned(),
             _ => running.map_or_else(|| "another action".to_owned(), |r| default_action(&r.job).to_owned()),
         }
     }
@@ -355,11 +352,11 @@ impl<'a> Cycle<'a> {
 
     /// Runs a callback, except during bootstrap.
     pub fn callback(&mut self, event: CallbackEvent, role: Role) {
-        if self.memory.bootstrap.is_running {
+        if self.memory.bootstrap.is_running() {
             return;
         }
         if event != CallbackEvent::OnReload {
-            self.memory.callbacks.joined = true;
+            self.memory.callbacks.join();
         }
         let role = if role == Role::Promoted { Role::Primary } else { role };
         self.defer(Command::Callback { event, role });

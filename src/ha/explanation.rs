@@ -141,7 +141,7 @@ fn facts(view: &View, finish: &CycleResult) -> Map<String, Value> {
         }
         None => add("answers", json!(false)),
     }
-    if let Some(timeline) = finish.memory.last_timeline {
+    if let Some(timeline) = finish.memory.last_timeline.get() {
         add("timeline", json!(timeline));
     }
     if let Some(job) = &server.job {
@@ -150,8 +150,8 @@ fn facts(view: &View, finish: &CycleResult) -> Map<String, Value> {
             json!({"job": job.job.kind(), "phase": phase(job), "seconds": view.now.since(job.since).as_secs()}),
         );
     }
-    if !finish.memory.slots.unproven.is_empty() {
-        add("unproven_slots", json!(finish.memory.slots.unproven));
+    if !finish.memory.slots.unproven().is_empty() {
+        add("unproven_slots", json!(finish.memory.slots.unproven()));
     }
     if view.global.pause {
         add("paused", json!(true));

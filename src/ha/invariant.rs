@@ -275,11 +275,11 @@ fn was_asked_for(view: &View) -> bool {
         || !memory.pause.drops_fence(&view.global) && view.writes().are_possible()
         // The `failover` key is cleared when the candidate takes the lock.
         || memory.takeover.get().is_some_and(|takeover| takeover.request().is_some())
-        || memory.demotion.is_some()
-        || memory.pause.has_switched_over
+        || memory.demotion.is_under_way()
+        || memory.pause.has_switched_over()
         || memory.process_end.is_some()
-        || memory.repair.remove_data
-        || memory.bootstrap.is_running
+        || memory.repair.is_removal_due()
+        || memory.bootstrap.is_running()
 }
 
 /// Whether a job starts or stops the server. A running standby may be restarted to follow another leader.
@@ -308,10 +308,10 @@ fn may_destroy(view: &View, job: &Job) -> bool {
             view.done.iter().any(|(_, outcome)| matches!(outcome, Outcome::SenderWal(wal) if has_fork(wal)))
         }
         Job::MoveDataAside => {
-            view.memory.bootstrap.is_running || unfinished == Some(Unfinished::Started) || is_replaced(view)
+            view.memory.bootstrap.is_running() || unfinished == Some(Unfinished::Started) || is_replaced(view)
         }
         Job::RemoveData => {
-            view.memory.repair.remove_data || rewind_failed(view) || unfinished == Some(Unfinished::NeverStarted)
+            view.memory.repair.is_removal_due() || rewind_failed(view) || unfinished == Some(Unfinished::NeverStarted)
         }
         _ => true,
     }
@@ -389,7 +389,7 @@ fn stops(view: &View) -> bool {
     let asked = |(c, _): &(Command, Outcome)| matches!(c, Command::StartJob(Job::Stop { .. }));
     let runs = view.server.job.as_ref().is_some_and(|j| matches!(j.job, Job::Stop { .. }));
     runs || view.done.iter().any(asked)
-        || view.memory.demotion.is_some()
-        || view.memory.bootstrap.is_running
+        || view.memory.demotion.is_under_way()
+        || view.memory.bootstrap.is_running()
         || view.memory.process_end.is_some()
 }

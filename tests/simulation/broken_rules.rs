@@ -180,7 +180,7 @@ pub fn unheeding(view: &View) -> Round {
 pub fn impatient(view: &View) -> Round {
     let mut view = view.clone();
     if view.server.facts.postmaster.is_none() {
-        view.memory.switchover = None;
+        view.memory.switchover.hand_over();
     }
     if let Ok(cluster) = &mut view.cluster
         && view.memory.takeover.get().is_some_and(|takeover| takeover.catch_up().is_some())
@@ -205,7 +205,7 @@ pub fn trusting(view: &View) -> Round {
 pub fn cutting(view: &View) -> Round {
     let mut round = decide(view);
     if let Round::Done(result) = &mut round
-        && result.memory.switchover == Some(SwitchoverState::Stopping)
+        && result.memory.switchover.state() == Some(SwitchoverState::Stopping)
     {
         let timeouts = ["a", "b", "c"].map(|slot| (slot.to_owned(), Duration::from_secs(10)));
         result.commands.insert(0, Command::EndStalledSenders(timeouts.into()));

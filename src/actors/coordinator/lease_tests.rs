@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::{Postmaster, Role};
-use crate::ha::memory::{Archiving, DemoteMode, Demotion};
+use crate::ha::memory::{Archiving, DemoteMode};
 
 fn primary(mut report: ServerReport) -> ServerReport {
     report.facts.postmaster = Some(Postmaster { pid: 100, start_ticks: 1 });
@@ -118,19 +118,9 @@ fn a_shorter_ttl_shortens_the_lease_before_the_next_renewal() {
 
 /// A demotion is in progress from the first cycle.
 fn demoting(mode: DemoteMode) -> Round {
-    let (role, archiving) = (Role::Primary, Archiving::Off);
-    let demotion = Demotion {
-        mode,
-        stop: None,
-        stopped: None,
-        role,
-        archiving,
-        released: false,
-        wait_until: None,
-        received: None,
-        candidate_seen_at: None,
-    };
-    done(finish(Memory { demotion: Some(demotion), ..Memory::default() }))
+    let mut memory = Memory::default();
+    memory.demotion.begin(mode, Role::Primary, Archiving::Off);
+    done(finish(memory))
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl Coordinator {
     fn read_timeout(&self, now: Mono) -> Duration {
         let configured = self.settings.global.retry_timeout;
         // A demotion that does not release the leader key proceeds regardless of the DCS.
-        let unneeded = self.memory.demotion.as_ref().is_some_and(|d| !d.mode.releases());
+        let unneeded = self.memory.demotion.mode().is_some_and(|mode| !mode.releases());
         let is_short = unneeded && self.store.is_unreachable || self.has_to_know_soon(now);
         let configured = if is_short { configured.min(lease_timeout::SHORT_TIMEOUT) } else { configured };
         lease_timeout::for_others(configured, self.lease_left(now))

@@ -122,10 +122,10 @@ impl SnapshotPublisher {
 
     /// Copies the rules' findings about replication.
     pub fn standby(&mut self, memory: &Memory) {
-        self.state.replica_timeline = memory.last_timeline;
-        self.state.replication_fault = memory.repair.replication_fault;
-        self.state.unfenced_primary.clone_from(&memory.candidacy.unfenced_primary);
-        self.state.last_switchover = memory.switchover;
+        self.state.replica_timeline = memory.last_timeline.get();
+        self.state.replication_fault = memory.fault.get();
+        self.state.unfenced_primary = memory.candidacy.unfenced_primary().map(str::to_owned);
+        self.state.last_switchover = memory.switchover.state();
         self.state.ballot = memory.attachment.ballot;
         self.state.foreign_standby_names = memory.sync.tracker.senders.foreign.to_vec();
     }

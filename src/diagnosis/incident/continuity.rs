@@ -67,7 +67,7 @@ impl Continuity {
         }
         // The notes of the observers may not have arrived.
         self.watched.take_if(|leader| leader != me && last_noted_leader(notes) != Some(leader));
-        if self.watched.replace(me.to_owned()).is_some() || view.memory.bootstrap.is_running {
+        if self.watched.replace(me.to_owned()).is_some() || view.memory.bootstrap.is_running() {
             return None;
         }
         let is_mixed = agents(cluster).any(|it| it.name != me && !reserves_timelines(it));

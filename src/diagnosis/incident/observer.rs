@@ -115,7 +115,7 @@ impl Observer {
         if let Some(status) = view.status.as_ref().filter(|status| status.in_recovery) {
             let received = status.receiver.as_ref().map(|receiver| receiver.timeline);
             let checkpoint = view.server.facts.control.as_ref().map(|control| control.timeline);
-            self.replayed = received.max(checkpoint).max(finish.memory.last_timeline).unwrap_or_default().max(
+            self.replayed = received.max(checkpoint).max(finish.memory.last_timeline.get()).unwrap_or_default().max(
                 // The receiver is gone when the leader is.
                 if received.is_none() { self.replayed } else { Timeline::default() },
             );
@@ -167,11 +167,11 @@ impl Observer {
         let control = server.facts.control.as_ref().filter(|control| control.state == ControlState::ShutDown)?;
         let goes_on = server.role == Role::Primary && has_lock(view) && !view.stopping;
         let end = (control.timeline, control.checkpoint_lsn);
-        let is_idle = server.facts.postmaster.is_none() && server.job.is_none() && !view.memory.bootstrap.is_running;
+        let is_idle = server.facts.postmaster.is_none() && server.job.is_none() && !view.memory.bootstrap.is_running();
         // The timelines of a directory that an upgrade has created are not those of the earlier leaders.
         let system_id = view.cluster.as_ref().ok().and_then(|cluster| cluster.system_id());
         let is_upgraded =
-            view.memory.operation.claim.is_some() || system_id.is_some_and(|id| Some(id) != control.system_id);
+            view.memory.operation.claimed().is_some() || system_id.is_some_and(|id| Some(id) != control.system_id);
         if !is_idle || goes_on || is_upgraded || self.last_end.replace(end) == Some(end) {
             return None;
         }
@@ -223,7 +223,7 @@ impl Observer {
         // a job that has stopped waiting for the promotion, which leaves the role `promoted`.
         let is_current = server.job.is_none() && server.role == Role::Primary;
         self.started_at = started.map(|end| wall(view, end.at)).or(self.started_at).filter(|_| is_current);
-        if view.memory.bootstrap.is_running || finish.memory.bootstrap.is_running {
+        if view.memory.bootstrap.is_running() || finish.memory.bootstrap.is_running() {
             self.was_idle = false;
             return None;
         }

@@ -12,34 +12,58 @@ macro_rules! open_to_tests {
     };
 }
 
+mod bootstrap;
+mod callbacks;
+mod candidacy;
+mod delay;
+mod demotion;
+mod fault;
 mod follow;
+mod health;
+mod jobs;
 mod leader;
+mod logical;
 mod operation;
-mod replication;
+mod pause;
+mod promotion;
+mod race;
+mod repair;
 mod rewind;
-mod server;
+mod slots;
 mod start;
 mod stop;
+mod switchover;
 mod takeover;
+mod timeline;
 
+pub use bootstrap::BootstrapMemory;
+pub use callbacks::{CallbackMemory, StartEvent, StopEvent};
+pub use candidacy::CandidacyMemory;
+pub use delay::DelayMemory;
+pub use demotion::{Archiving, DemoteMode, Demotion, DemotionMemory, StopJob};
+pub use fault::{FaultMemory, Stall};
 pub use follow::{ArchiveMemory, ArchiveStall, Attachment, Link};
-pub use leader::{
-    CandidacyMemory, FailsafeCaller, FailsafeMemory, HealthMemory, LockMemory, PromotionMemory, RaceMemory, WalStall,
-};
+pub use health::{HealthMemory, WalStall};
+pub use jobs::JobMemory;
+pub use leader::{FailsafeCaller, FailsafeMemory, LockMemory};
+pub use logical::{Handover, LogicalMemory};
 pub use operation::{OperationMemory, ReplayTrial, ServerClaim};
-pub use replication::{Handover, LogicalMemory, RepairMemory, SlotMemory, Stall};
+pub use pause::{PauseFence, PauseMemory};
+pub use promotion::PromotionMemory;
+pub use race::RaceMemory;
+pub use repair::RepairMemory;
 pub use rewind::{Divergence, Rewind, RewindState};
-pub use server::{
-    BootstrapMemory, CallbackMemory, JobMemory, PauseFence, PauseMemory, ScheduledRestart, StartEvent, StopEvent,
-};
+pub use slots::SlotMemory;
 pub use start::StartMemory;
-pub use stop::{Archiving, DemoteMode, Demotion, LinkCheck, ProcessEnd};
+pub use stop::{LinkCheck, ProcessEnd, ScheduledRestart};
+pub use switchover::SwitchoverMemory;
 pub use takeover::{CatchUp, Evidence, Origin, RequiredWal, Stage, Takeover, TakeoverMemory};
+pub use timeline::KnownTimeline;
 
 use super::Outcome;
 use super::sync::SyncMemory;
-use crate::cluster::{Cluster, Member, SwitchoverState};
-use crate::types::{Lsn, Mono, Timeline};
+use crate::cluster::{Cluster, Member};
+use crate::types::{Lsn, Mono};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -56,15 +80,14 @@ pub struct Memory {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expired_members: Vec<(Member, Mono)>,
     pub scheduled_restart: Option<ScheduledRestart>,
-    /// The last known local timeline.
-    pub last_timeline: Option<Timeline>,
+    pub last_timeline: KnownTimeline,
     /// The last known local WAL position.
     pub position: Option<Lsn>,
     /// Divergence from the leader, and the checkpoint after a promotion.
     pub rewind: Rewind,
-    pub demotion: Option<Demotion>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub switchover: Option<SwitchoverState>,
+    pub demotion: DemotionMemory,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub switchover: SwitchoverMemory,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link_check: Option<LinkCheck>,
     #[serde(default)]
@@ -102,9 +125,15 @@ pub struct Memory {
     #[serde(flatten)]
     pub promotion: PromotionMemory,
     #[serde(flatten)]
+    pub fault: FaultMemory,
+    #[serde(flatten)]
+    pub delay: DelayMemory,
+    #[serde(flatten)]
     pub repair: RepairMemory,
     #[serde(flatten)]
     pub slots: SlotMemory,
+    #[serde(rename = "logical_slots", default, skip_serializing_if = "is_default")]
+    pub logical: LogicalMemory,
 }
 
 impl Memory {
@@ -118,13 +147,13 @@ impl Memory {
     /// lease lasts longer, so that the fence does not act early.
     #[must_use]
     pub fn shown_lease(&self) -> Option<Mono> {
-        if self.demotion.is_none() { self.leads_until() } else { None }
+        self.leads_until().filter(|_| !self.demotion.is_under_way())
     }
 
     /// Until when failsafe mode is reported as active for this primary.
     #[must_use]
     pub fn shown_failsafe(&self) -> Option<Mono> {
-        if self.demotion.is_none() { self.failsafe.until } else { None }
+        self.failsafe.until.filter(|_| !self.demotion.is_under_way())
     }
 
     /// Records the right to lead that an outcome gives, if any.

@@ -1,70 +1,10 @@
-//! The state of a demotion, and of the agent's shutdown.
+//! The state of stops that are planned: before a switchover, on schedule, and with the agent.
 
-use crate::cluster::{Revision, Role};
+use crate::cluster::{Revision, ScheduledRestartData};
 use crate::ha::{Exit, JobId, JobResult};
-use crate::types::{Lsn, Mono, UnchangedLsn};
+use crate::types::{Lsn, Mono, Wall};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// How a primary is taken out of service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DemoteMode {
-    /// The DCS is unreachable: fast stop, lock untouched, then start as a standby without an upstream.
-    Offline,
-    /// A requested failover: checkpoint, fast stop, then release the lock and publish the final position.
-    Graceful,
-    /// The primary is unhealthy: immediate stop, then release the lock.
-    Immediate,
-    /// The lock is lost: immediate stop, leader key untouched.
-    ImmediateNolock,
-    /// The cluster became a standby cluster: fast stop, archive the shutdown checkpoint, then follow the remote server.
-    /// The lock is kept, or handed over if archiving is off.
-    Cluster,
-}
-
-impl DemoteMode {
-    /// The name in log lines.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Offline => "offline",
-            Self::Graceful => "graceful",
-            Self::Immediate => "immediate",
-            Self::ImmediateNolock => "immediate-nolock",
-            Self::Cluster => "demote-cluster",
-        }
-    }
-
-    /// Whether the server is stopped without a shutdown checkpoint.
-    #[must_use]
-    pub fn is_immediate(self) -> bool {
-        matches!(self, Self::Immediate | Self::ImmediateNolock)
-    }
-
-    /// Whether this demotion releases the leader lock once the server is down.
-    #[must_use]
-    pub fn releases(self) -> bool {
-        matches!(self, Self::Graceful | Self::Immediate)
-    }
-
-    /// Whether the leader lock is renewed while the server stops.
-    #[must_use]
-    pub fn keeps_lock(self) -> bool {
-        self.releases() || self == Self::Cluster
-    }
-}
-
-/// The archiving state of the WAL segment that contains the shutdown checkpoint.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Archiving {
-    /// It is not archived.
-    #[default]
-    Off,
-    /// It will be archived as soon as the server is down.
-    Due,
-    /// The job has been started.
-    Begun(JobId),
-}
 
 /// The leader's wait for a candidate to receive WAL, before a switchover.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -75,29 +15,6 @@ pub struct LinkCheck {
     /// The revision of the `failover` key. `None` after the leader has rewritten it, which is no new request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<Revision>,
-}
-
-/// A demotion in progress: stop, release the lock, wait for a new leader, start as a standby.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Demotion {
-    pub mode: DemoteMode,
-    /// The stop job, once started.
-    pub stop: Option<JobId>,
-    /// The stop job's result.
-    pub stopped: Option<JobResult>,
-    /// The role to pass to `on_stop`.
-    pub role: Role,
-    pub archiving: Archiving,
-    /// The leader lock has been released.
-    pub released: bool,
-    /// Until when to wait for a new leader, once the server is down and the lock is released.
-    pub wait_until: Option<Mono>,
-    /// The position of the furthest candidate, while the stopped primary of a switchover waits for one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub received: Option<UnchangedLsn>,
-    /// When the candidate of a switchover last responded during the stop.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub candidate_seen_at: Option<Mono>,
 }
 
 /// The progress of the agent's shutdown.
@@ -121,4 +38,11 @@ impl ProcessEnd {
     pub fn new(exit: Exit, now: Mono) -> Self {
         Self { exit, since: now, stop: None, stopped: None, escalated: false, released: false }
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ScheduledRestart {
+    pub at: Wall,
+    /// As shown in the member key.
+    pub data: ScheduledRestartData,
 }

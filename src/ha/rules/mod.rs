@@ -151,7 +151,7 @@ fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Step {
     cycle.refused = Some(violation);
     if must_resign {
         cycle.memory.takeover.end();
-        cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
+        cycle.memory.candidacy.abstain(cycle.view.now + cycle.view.global.regular_ttl());
         demote::resign(cycle, None, Cause::LockLost)?;
         cycle.disable_watchdog();
     }
@@ -161,7 +161,7 @@ fn refuse(cycle: &mut Cycle<'_>, violation: Violation) -> Step {
 pub(super) fn walk_as_witness(view: &View) -> Round {
     let mut cycle = Cycle::new(view);
     if super::membership::operation(&cycle.cluster).is_none() {
-        cycle.memory.operation.step = None;
+        cycle.memory.operation.forget_step();
     }
     match operation::members::advance(&mut cycle) {
         Ok(()) => cycle.into_finish(Decision::Operation("witness".to_owned()), None),

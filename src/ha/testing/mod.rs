@@ -8,7 +8,7 @@ pub mod nodes;
 
 pub use driver::*;
 
-use super::memory::{CallbackMemory, CandidacyMemory};
+use super::memory::{BootstrapMemory, CallbackMemory};
 use super::{
     Job, JobEnd, JobId, JobPhase, JobReport, JobResult, Me, Memory, PendingRequest, Request, RequestId, ServerReport,
     StoreFailure, View, WatchdogReport,
@@ -77,11 +77,7 @@ pub fn view() -> View {
         stopping: false,
         caller: None,
         host: None,
-        memory: Memory {
-            callbacks: CallbackMemory { joined: true, ..CallbackMemory::default() },
-            candidacy: CandidacyMemory { members_awaited: Some(Mono(secs(99_000))), ..CandidacyMemory::default() },
-            ..Memory::default()
-        },
+        memory: memory(),
         done: Vec::new(),
     };
     view.replica(1000).member("a", 1000)
@@ -90,6 +86,14 @@ pub fn view() -> View {
 /// The result of a cycle with this view.
 pub fn finish(view: &View) -> super::CycleResult {
     run(view, &world()).finish
+}
+
+/// An agent that has been running for a while.
+fn memory() -> Memory {
+    let mut memory = Memory::default();
+    memory.callbacks.join();
+    memory.candidacy.await_members(Mono(secs(99_000)));
+    memory
 }
 
 fn server() -> ServerReport {
@@ -279,7 +283,7 @@ impl View {
             v.server.facts.control = None;
             v.server.state = PgState::Stopped;
             v.server.role = Role::Uninitialized;
-            v.memory.callbacks.joined = false;
+            v.memory.callbacks = CallbackMemory::default();
         })
     }
 
@@ -317,7 +321,7 @@ impl View {
 
     pub fn paused(mut self) -> Self {
         self.global.pause = true;
-        self.memory.pause.was_paused = true;
+        self.memory.pause.observe(true, true);
         self
     }
 
@@ -399,4 +403,11 @@ pub fn restart_request() -> Request {
 pub fn conn(name: &str) -> IndexMap<String, String> {
     let pair = |(k, v): (&str, &str)| (k.to_owned(), v.to_owned());
     [("host", name), ("port", "5432"), ("dbname", "postgres")].map(pair).into_iter().collect()
+}
+
+pub fn completed_bootstrap() -> BootstrapMemory {
+    let mut bootstrap = BootstrapMemory::default();
+    bootstrap.begin();
+    bootstrap.complete();
+    bootstrap
 }

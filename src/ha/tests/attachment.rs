@@ -180,7 +180,7 @@ fn a_kept_member_neither_streams_nor_reads_the_archive_in_any_mode() {
                 (v.global.synchronous_mode, v.global.pause, v.me.has_restore_command) = (mode, pause, true);
                 v.global.use_pg_rewind = false;
                 v.status.as_mut().unwrap().receiver = None;
-                v.memory.last_timeline = v.server.facts.control.as_ref().map(|control| control.timeline);
+                v.memory.last_timeline.known = v.server.facts.control.as_ref().map(|control| control.timeline);
                 if is_cascading {
                     v.me.tags = tags(serde_json::json!({"replicatefrom": "c"}));
                 }

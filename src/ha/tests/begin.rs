@@ -20,7 +20,7 @@ fn new_member() -> View {
 fn conditions_for_initializing_a_cluster() {
     let trace = does(nothing(), world(), "trying to bootstrap a new cluster", Some(JobKind::Bootstrap));
     assert_eq!(trace.asked.first(), Some(&Command::Initialize { system_id: None, create_only: true }));
-    assert!(trace.finish.memory.bootstrap.is_running);
+    assert!(trace.finish.memory.bootstrap.is_running());
     let taken = world().change(|w| w.initialize = Some(Outcome::Conflict));
     logs(nothing(), taken, "failed to acquire initialize lock");
     let mute = world().change(|w| w.initialize = Some(Outcome::Unknown("late".to_owned())));
@@ -33,7 +33,7 @@ fn conditions_for_initializing_a_cluster() {
     logs(nothing().paused(), world(), "PAUSE: running with empty data directory");
     let refused = run(&nothing(), &world().change(|w| w.job = Some(Outcome::Conflict)));
     assert!(
-        refused.finish.commands.contains(&Command::CancelInitialize) && !refused.finish.memory.bootstrap.is_running
+        refused.finish.commands.contains(&Command::CancelInitialize) && !refused.finish.memory.bootstrap.is_running()
     );
 }
 
@@ -113,7 +113,7 @@ fn a_bootstrap_goes_through_its_steps() {
                 *c = Cluster { initialize: Some(String::new()), ..Cluster::default() };
             })
             .change(|v| {
-                v.memory.bootstrap.is_running = true;
+                v.memory.bootstrap.begin();
                 v.memory.callbacks.joined = false;
             })
     };
@@ -137,22 +137,18 @@ fn a_bootstrap_goes_through_its_steps() {
     assert_eq!(kinds[..3], expected.iter().map(std::mem::discriminant).collect::<Vec<_>>()[..]);
     assert_eq!(trace.asked[0], expected[0]);
     assert_eq!(trace.callbacks(), [(CallbackEvent::OnStart, Role::Primary)]);
-    assert!(!trace.finish.memory.bootstrap.is_running && trace.finish.memory.lease_until.is_some());
+    assert!(!trace.finish.memory.bootstrap.is_running() && trace.finish.memory.lease_until.is_some());
     assert_eq!(trace.finish.wake_in, Some(secs(0)), "the next cycle creates the slots");
     // the DCS does not respond: retry in the next cycle
     let mute = world().change(|w| w.initialize = Some(Outcome::Unreachable("no".to_owned())));
     let trace = logs(fresh().ended(Job::PostBootstrap, JobResult::Done), mute, "DCS is not accessible");
-    assert!(trace.finish.memory.bootstrap.is_running && trace.finish.memory.bootstrap.post_bootstrap_done);
+    assert!(trace.finish.memory.bootstrap.is_running() && trace.finish.memory.bootstrap.is_complete());
 }
 
 #[test]
 fn a_failed_bootstrap_cleans_up_after_itself() {
-    let fresh = || {
-        view()
-            .primary()
-            .cluster_with(|c| c.initialize = Some(String::new()))
-            .change(|v| v.memory.bootstrap.is_running = true)
-    };
+    let fresh =
+        || view().primary().cluster_with(|c| c.initialize = Some(String::new())).change(|v| v.memory.bootstrap.begin());
     for view in [
         fresh().ended(Job::Bootstrap, JobResult::Failed("initdb".to_owned())),
         fresh().ended(Job::Bootstrap, JobResult::Cancelled),
@@ -163,8 +159,7 @@ fn a_failed_bootstrap_cleans_up_after_itself() {
         assert!(trace.asked.contains(&Command::CancelInitialize));
         assert_eq!(trace.finish.exit, None);
     }
-    let moved =
-        fresh().empty().change(|v| v.memory.bootstrap.has_failed = true).ended(Job::MoveDataAside, JobResult::Done);
+    let moved = fresh().empty().change(|v| v.memory.bootstrap.fail()).ended(Job::MoveDataAside, JobResult::Done);
     let trace = logs(moved, world(), "");
     let reason = "Failed to bootstrap cluster".to_owned();
     assert_eq!(trace.finish.exit, Some(Exit { code: 1, reason, leave_postgres: false }));
@@ -174,14 +169,12 @@ fn a_failed_bootstrap_cleans_up_after_itself() {
 #[test]
 fn a_complete_bootstrap_is_not_given_up() {
     let complete = |view: View| {
-        view.cluster_with(|c| *c = Cluster { initialize: Some(String::new()), ..Cluster::default() }).change(|v| {
-            (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done, v.memory.callbacks.joined) =
-                (true, true, false)
-        })
+        view.cluster_with(|c| *c = Cluster { initialize: Some(String::new()), ..Cluster::default() })
+            .change(|v| (v.memory.bootstrap, v.memory.callbacks.joined) = (completed_bootstrap(), false))
     };
     // Its server crashed: it is recovered normally.
     let trace = run(&complete(view().down(ControlState::InProduction)), &world());
-    assert!(!trace.finish.memory.bootstrap.is_running && trace.job() != Some(&Job::MoveDataAside), "{trace:#?}");
+    assert!(!trace.finish.memory.bootstrap.is_running() && trace.job() != Some(&Job::MoveDataAside), "{trace:#?}");
     assert!(!trace.all().any(|c| *c == Command::CancelInitialize));
     // The agent shuts down.
     let exit = Exit { code: 0, reason: String::new(), leave_postgres: false };
@@ -200,7 +193,7 @@ fn a_leader_from_a_backup_proves_nothing_about_the_members_with_other_data() {
         let view =
             view().primary().cluster_with(|c| *c = Cluster { initialize: Some(String::new()), ..Cluster::default() });
         let view = view.change(|v| {
-            (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true);
+            v.memory.bootstrap = completed_bootstrap();
             v.status.as_mut().unwrap().timeline = timeline;
             v.server.facts.control.as_mut().unwrap().timeline = timeline;
         });
@@ -215,7 +208,7 @@ fn a_leader_from_a_backup_proves_nothing_about_the_members_with_other_data() {
 #[test]
 fn a_new_cluster_gives_way_to_data_that_came_meanwhile() {
     let view = view().primary().cluster_with(|c| c.initialize = Some("1234567890".to_owned()));
-    let view = view.change(|v| (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true));
+    let view = view.change(|v| v.memory.bootstrap = completed_bootstrap());
     let trace = does(view, world(), "", Some(JobKind::MoveDataAside));
     let touches =
         |c: &Command| matches!(c, Command::Initialize { .. } | Command::WriteConfig { .. } | Command::CancelInitialize);
@@ -226,11 +219,11 @@ fn a_new_cluster_gives_way_to_data_that_came_meanwhile() {
 fn a_recovery_from_a_backup_has_no_timeout() {
     let restored = || {
         let view = view().starting(400).cluster_with(|c| c.initialize = Some(String::new()));
-        view.change(|v| v.memory.bootstrap.is_running = true)
+        view.change(|v| v.memory.bootstrap.begin())
     };
     let waiting = "waiting for end of recovery after bootstrap";
     let trace = logs(restored().ended(Job::Bootstrap, JobResult::StillStarting), world(), waiting);
-    assert!(!trace.finish.memory.bootstrap.has_failed);
+    assert!(!trace.finish.memory.bootstrap.has_failed());
     assert_eq!(trace.finish.wake_in, Some(secs(1)));
     logs(restored(), world(), waiting);
 }
@@ -241,7 +234,7 @@ fn the_end_of_the_process_gives_a_bootstrap_up() {
         let exit = Exit { code: 0, reason: String::new(), leave_postgres: false };
         view.cluster_with(|c| c.initialize = Some(String::new())).change(|v| {
             v.stopping = true;
-            v.memory.bootstrap.is_running = true;
+            v.memory.bootstrap.begin();
             v.memory.process_end = Some(ProcessEnd::new(exit, v.now));
         })
     };

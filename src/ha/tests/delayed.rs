@@ -13,7 +13,7 @@ fn ahead() -> View {
     let view = published(view().leader("b"), 2000).member_with("b", |m| m.data.timeline = Some(Timeline(2)));
     with_status(view, |it| (it.receiver, it.receive_lsn) = (None, Some(Lsn(3000)))).change(|v| {
         (v.me.is_delayed, v.me.delay, v.global.use_pg_rewind) = (true, secs(3600), true);
-        v.memory.last_timeline = Some(Timeline(1));
+        v.memory.last_timeline.known = Some(Timeline(1));
     })
 }
 
@@ -92,7 +92,7 @@ fn beyond_the_fork_the_repair_ends_the_delay_unless_replay_is_paused() {
     for (seconds, published) in [(3599, Some(true)), (3600, None)] {
         let later = view().leader("b").change(|v| {
             (v.me, v.now) = (ahead().me, v.now + secs(seconds));
-            v.memory.repair.delay_ended_at = rewound.finish.memory.repair.delay_ended_at;
+            v.memory.delay.delay_ended_at = rewound.finish.memory.delay.delay_ended_at;
         });
         assert_eq!(run(&later, &world).member_key().unwrap().delay_ended, published);
     }

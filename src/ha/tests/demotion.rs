@@ -75,7 +75,7 @@ fn a_switchover_releases_the_key_when_the_server_is_down() {
     let led = waiting(self::view().leader("b")).change(|v| v.server.role = Role::Demoted);
     let follow = does(led, world(), "starting after demotion", Some(JobKind::Follow));
     assert!(matches!(follow.job(), Some(Job::Follow { upstream: Some(u), role: Role::Replica, .. }) if u.name == "b"));
-    assert_eq!(follow.finish.memory.demotion, None);
+    assert_eq!(follow.finish.memory.demotion.current, None);
     // only the role change callback runs
     let memory = follow.finish.memory.clone();
     let started = over(self::view().leader("b"), (memory, follow.job().unwrap().clone()), JobResult::Done);
@@ -115,7 +115,7 @@ fn a_lock_that_is_lost_during_the_stop_makes_it_immediate() {
     let view = running(leading().failover(Some("a"), None), switchover(), JobPhase::Checkpoint);
     let trace = run(&view, &conflict());
     assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
-    assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::ImmediateNolock));
+    assert_eq!(trace.finish.memory.demotion.current.as_ref().map(|d| d.mode), Some(DemoteMode::ImmediateNolock));
     let taken = running(leading().leader("b"), switchover(), JobPhase::Stopping);
     assert!(matches!(run(&taken, &world()).job(), Some(Job::Stop { mode: StopMode::Immediate, .. })));
     // a DCS timeout does not escalate: the stop is under way, and the fence enforces the lease
@@ -382,7 +382,7 @@ fn a_divergence_is_looked_for_though_it_was_not_known_yet_whether_pg_rewind_work
         w.leader_point = Some(Outcome::LeaderPoint { read_write: true, timeline, lsn: Lsn(2000), history });
     });
     let standby = |works: Option<bool>| {
-        let memory = Memory { demotion: None, ..trace.finish.memory.clone() };
+        let memory = Memory { demotion: Default::default(), ..trace.finish.memory.clone() };
         self::view().leader("b").change(|v| {
             v.global.use_pg_rewind = true;
             v.server.pg_rewind_works = works;

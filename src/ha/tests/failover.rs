@@ -39,7 +39,7 @@ fn a_request_that_can_be_met_demotes() {
         assert_eq!(trace.job(), Some(&stop));
         assert_eq!(trace.release(), None, "the key is held until the server is down");
         assert!(trace.finish.memory.lease_until.is_some());
-        assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Graceful));
+        assert_eq!(trace.finish.memory.demotion.current.as_ref().map(|d| d.mode), Some(DemoteMode::Graceful));
         assert!(!trace.finish.commands.iter().any(|c| matches!(c, Command::WriteFailover { .. })), "the key stays");
     }
     does(

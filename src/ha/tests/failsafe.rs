@@ -111,7 +111,7 @@ fn steps_down(view: View, world: World) -> Trace {
 #[track_caller]
 fn goes_on(view: View, world: World) -> Trace {
     let trace = logs(view, world, GOES_ON);
-    assert!(trace.member_key().is_none() && trace.finish.memory.demotion.is_none());
+    assert!(trace.member_key().is_none() && trace.finish.memory.demotion.current.is_none());
     trace
 }
 
@@ -396,11 +396,11 @@ fn the_first_cycle_with_the_store_ends_it() {
 fn a_consent_also_binds_a_member_that_has_just_bootstrapped() {
     let made = || {
         let view = view().primary().cluster_with(|c| *c = Cluster::default());
-        view.change(|v| (v.memory.bootstrap.is_running, v.memory.bootstrap.post_bootstrap_done) = (true, true))
+        view.change(|v| v.memory.bootstrap = completed_bootstrap())
     };
     let trace = logs(called(made(), "b", 20), world(), "running post_bootstrap");
     assert!(!trace.asked.contains(&Command::AcquireLeader) && trace.jobs().is_empty());
-    assert_eq!((trace.finish.wake_in, trace.finish.memory.bootstrap.post_bootstrap_done), (Some(secs(20)), true));
+    assert_eq!((trace.finish.wake_in, trace.finish.memory.bootstrap.is_complete()), (Some(secs(20)), true));
     logs(called(made(), "b", 0), world(), "initialized a new cluster");
 }
 

@@ -59,7 +59,7 @@ fn a_switchover_is_cancelled_if_the_last_wal_does_not_arrive() {
     let next = |view: View, seconds, received| {
         let view = view.change(|v| (v.memory, v.now) = (first.finish.memory.clone(), v.now + secs(seconds)));
         let trace = run(&view, &world().peer(peer("b", received)));
-        (trace.release().is_some(), trace.job().map(Job::kind), trace.finish.memory.switchover)
+        (trace.release().is_some(), trace.job().map(Job::kind), trace.finish.memory.switchover.state)
     };
     let (waits, cancels) = (Some(SwitchoverState::Stopping), Some(SwitchoverState::Cancelled));
     assert_eq!(next(down(), 5, 1000), (false, None, waits));
@@ -73,7 +73,10 @@ fn a_switchover_is_cancelled_if_the_last_wal_does_not_arrive() {
 #[test]
 fn a_switchover_whose_primary_crashes_becomes_a_failover() {
     let trace = run(&over(requested().down(ControlState::InProduction), switchover(), JobResult::Done), &world());
-    assert_eq!((trace.release(), trace.finish.memory.switchover), (Some(None), Some(SwitchoverState::Interrupted)));
+    assert_eq!(
+        (trace.release(), trace.finish.memory.switchover.state),
+        (Some(None), Some(SwitchoverState::Interrupted))
+    );
 }
 
 #[test]
@@ -181,7 +184,7 @@ fn the_primary_stops_only_for_a_candidate_that_receives_wal() {
         let view = sending(request(), flushed, &[("b", sent_to_b), ("c", 1000)])
             .change(|v| (v.memory, v.now) = (first.finish.memory.clone(), v.now + secs(seconds)));
         let trace = run(&view, &peers(b, c));
-        assert_eq!((trace.job().is_some(), trace.finish.memory.switchover), expected, "{case}");
+        assert_eq!((trace.job().is_some(), trace.finish.memory.switchover.state), expected, "{case}");
         let is_cleared = trace.all().any(|it| matches!(it, Command::WriteFailover { leader: None, .. }));
         let is_remembered = trace.finish.memory.link_check.is_some();
         assert_eq!((is_cleared, is_remembered), (expected == cancels, expected == waits), "{case}");
@@ -309,6 +312,6 @@ fn a_switchover_away_from_a_full_disk_continues_as_a_failover() {
     ] {
         let view = view.change(|v| (v.memory, v.now) = (first.finish.memory.clone(), v.now + secs(6)));
         let trace = run(&view, &world().peer(b));
-        assert_eq!((trace.release().is_some(), trace.finish.memory.switchover), expected, "{case}");
+        assert_eq!((trace.release().is_some(), trace.finish.memory.switchover.state), expected, "{case}");
     }
 }

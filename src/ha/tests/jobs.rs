@@ -142,7 +142,7 @@ fn callbacks_run_once() {
     assert_eq!(callbacks(standby().change(joining)), [(OnReload, Role::Replica), (OnStart, Role::Replica)]);
     assert_eq!(callbacks(view().primary().leader("a").change(joining)), [(OnStart, Role::Primary)]);
     // never while a cluster is being bootstrapped
-    assert_eq!(callbacks(view().primary().change(joining).change(|v| v.memory.bootstrap.is_running = true)), []);
+    assert_eq!(callbacks(view().primary().change(joining).change(|v| v.memory.bootstrap.begin())), []);
     // a promotion, as soon as it is signalled, once
     let promoting = || view().leader("a").job(promote(), JobPhase::Promoting);
     assert_eq!(callbacks(promoting()), [(OnRoleChange, Role::Primary)]);

@@ -193,8 +193,8 @@ fn standbys_restart_one_at_a_time_and_not_for_a_new_slot() {
     let waiting = leader.as_standby();
     let chosen = waiting.clone().cluster_with(|c| c.status.logical.as_mut().unwrap().copier = Some("a".into()));
     assert!(!restarts(&waiting) && restarts(&chosen));
-    let last_copy = run(&chosen, &lacking).finish.memory.slots;
-    assert!(!restarts(&chosen.change(|v| v.memory.slots = last_copy)), "the copy has failed");
+    let last_copy = run(&chosen, &lacking).finish.memory.logical;
+    assert!(!restarts(&chosen.change(|v| v.memory.logical = last_copy)), "the copy has failed");
 
     leader.member("b").state = Some(PgState::StartFailed);
     assert_eq!(leader.copier_after(1000), "b");
@@ -230,7 +230,7 @@ fn a_restart_waits_for_the_consumer_on_16_and_for_a_spare_standby_in_strict_mode
 #[test]
 fn a_switchover_waits_for_the_copies_of_its_candidate() {
     let requested = |leader: Option<&str>| Run(Run::leader().0.failover(leader, Some("c")));
-    let stops = |run: &mut Run, seconds| run.after(seconds).finish.memory.demotion.is_some();
+    let stops = |run: &mut Run, seconds| run.after(seconds).finish.memory.demotion.current.is_some();
     let mut leader = requested(Some("a"));
     leader.server().replication.clear();
     assert!(!stops(&mut leader, 0), "the slot is not even published");
@@ -240,9 +240,9 @@ fn a_switchover_waits_for_the_copies_of_its_candidate() {
     leader.member("c").state = Some(PgState::Running);
     assert!(!stops(leader.copies(Missing, Pending), 60), "a slow copy");
     let mut late = Run(leader.0.clone());
-    assert!(!stops(&mut late, 10) && late.0.memory.switchover == Some(SwitchoverState::LacksSlots));
+    assert!(!stops(&mut late, 10) && late.0.memory.switchover.state == Some(SwitchoverState::LacksSlots));
     let last = leader.copies(Missing, Ready).after(1);
-    assert!(last.finish.memory.demotion.is_some());
+    assert!(last.finish.memory.demotion.current.is_some());
     assert!(last.all().any(|it| *it == Command::SetSlotSafety([("s".to_owned(), true)].into())));
 
     assert!(stops(&mut requested(None), 0), "a manual failover");
@@ -300,7 +300,7 @@ fn a_new_primary_makes_its_copy_a_failover_slot() {
 
 #[test]
 fn a_switchover_waits_for_the_first_synchronization_of_a_table() {
-    let stops = |run: &mut Run, seconds| run.after(seconds).finish.memory.demotion.is_some();
+    let stops = |run: &mut Run, seconds| run.after(seconds).finish.memory.demotion.current.is_some();
     let synchronizing = |leader, candidate| {
         let mut run = Run(Run::leader().0.failover(leader, candidate));
         run.copies(Ready, Ready).server().replication.clear();
@@ -310,8 +310,10 @@ fn a_switchover_waits_for_the_first_synchronization_of_a_table() {
     let mut leader = synchronizing(Some("a"), Some("c"));
     assert!(!stops(&mut leader, 0) && !stops(&mut leader, 89));
     let mut late = Run(leader.0.clone());
-    assert!(late.after(1).logged("pg_1_sync_2_3") && late.0.memory.switchover == Some(SwitchoverState::LacksSlots));
-    assert!(late.0.memory.demotion.is_none());
+    assert!(
+        late.after(1).logged("pg_1_sync_2_3") && late.0.memory.switchover.state == Some(SwitchoverState::LacksSlots)
+    );
+    assert!(late.0.memory.demotion.current.is_none());
     leader.server().table_sync_slots.clear();
     assert!(stops(&mut leader, 0));
     let mut between_tables = synchronizing(Some("a"), Some("c"));

@@ -73,7 +73,7 @@ fn the_upstream_is_asked_only_about_a_standby_that_has_stalled() {
             receiver.status = "waiting".into();
             receiver
         });
-        v.memory.repair.replication_fault = Some(Diverged);
+        v.memory.fault.replication_fault = Some(Diverged);
     });
     let trace = run(&due(diverged), &gone);
     assert_eq!((probes(&trace), fault(&trace)), (false, Some(Diverged)));

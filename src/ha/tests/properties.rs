@@ -2,7 +2,9 @@
 //! every round), and does not panic.
 
 use crate::cluster::*;
-use crate::ha::memory::{Archiving, DemoteMode, Demotion, FailsafeCaller, ProcessEnd, RewindState, StartEvent};
+use crate::ha::memory::{
+    Archiving, DemoteMode, Demotion, FailsafeCaller, ProcessEnd, RewindState, StartEvent, StopJob,
+};
 use crate::ha::testing::*;
 use crate::ha::{Command, Exit, Job, JobId, JobPhase, JobResult, Outcome, Request, View};
 use crate::reports::{FailsafeAnswer, FailsafeCall};
@@ -77,13 +79,12 @@ fn topics() -> Vec<Vec<Change>> {
         c(move |v: View| {
             v.change(|v| {
                 let wait_until = waits.then(|| v.now + secs(1));
-                let stop = Some(JobId(40));
+                let stop = StopJob::Running(JobId(40));
                 let role = Role::Primary;
                 let archiving = Archiving::Due;
-                v.memory.demotion = Some(Demotion {
+                v.memory.demotion.current = Some(Demotion {
                     mode,
                     stop,
-                    stopped: None,
                     role,
                     archiving,
                     released,
@@ -208,7 +209,7 @@ fn topics() -> Vec<Vec<Change>> {
         vec![
             same(),
             same(),
-            c(|v| v.change(|v| v.memory.bootstrap.is_running = true)),
+            c(|v| v.change(|v| v.memory.bootstrap.begin())),
             c(|v| v.change(|v| v.memory.promotion.pre_promote_failed = true)),
             c(|v| v.change(|v| v.memory.callbacks.start_event = Some(StartEvent::Restart))),
             c(|v| v.change(|v| v.memory.start.not_before = Some(v.now + secs(1)))),
@@ -331,9 +332,11 @@ proptest! {
         let mut memory = start.memory;
         for (view, picks) in steps {
             let mut picks = picks.into_iter().cycle();
-            let bootstrapping = memory.bootstrap.is_running && view.memory.bootstrap.is_running;
+            let bootstrapping = memory.bootstrap.is_running() && view.memory.bootstrap.is_running();
             let mut view = view.change(|v| v.memory = memory);
-            view.memory.bootstrap.is_running = bootstrapping;
+            if !bootstrapping {
+                view.memory.bootstrap.end();
+            }
             memory = drive(&view, |view, command| any_response(view, command, picks.next().unwrap_or(0))).finish.memory;
         }
     }

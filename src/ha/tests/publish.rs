@@ -157,7 +157,7 @@ fn the_member_key() {
     // the timeline comes from a replication connection when the leader's differs
     let trace = run(&archive, &world().change(|w| w.own_timeline = Some(3)));
     assert_eq!(trace.member_key().unwrap().timeline, Some(Timeline(3)));
-    let known = archive.change(|v| v.memory.last_timeline = Some(Timeline(1)));
+    let known = archive.change(|v| v.memory.last_timeline.known = Some(Timeline(1)));
     assert!(!run(&known, &world()).asked.contains(&Command::QueryOwnTimeline));
     // no positions while a job is running
     let busy = key(view().leader("b").job(Job::CrashRecovery, JobPhase::Working));

@@ -167,7 +167,7 @@ fn lag_and_timeline_decide() {
         assert_eq!(unknown.sentence(), if check { WON } else { NOT_FIRST });
         stands_back(timeline(check), own(2).peer(PeerStatus { in_recovery: Some(false), ..far }));
     }
-    let cached = timeline(true).change(|v| v.memory.last_timeline = Some(Timeline(2)));
+    let cached = timeline(true).change(|v| v.memory.last_timeline.known = Some(Timeline(2)));
     let trace = run(&cached, &world());
     assert_eq!(
         trace.asked.first(),
@@ -181,10 +181,10 @@ fn lag_and_timeline_decide() {
 #[test]
 fn a_primary_does_not_remember_the_timeline_on_which_it_was_a_standby() {
     // It may never reach the DCS while it is the primary.
-    let promoted = view().primary().without_dcs().change(|v| v.memory.last_timeline = Some(Timeline(1)));
-    assert_eq!(run(&promoted, &world()).finish.memory.last_timeline, None);
-    let standby = view().without_dcs().change(|v| v.memory.last_timeline = Some(Timeline(1)));
-    assert_eq!(run(&standby, &world()).finish.memory.last_timeline, Some(Timeline(1)));
+    let promoted = view().primary().without_dcs().change(|v| v.memory.last_timeline.known = Some(Timeline(1)));
+    assert_eq!(run(&promoted, &world()).finish.memory.last_timeline.known, None);
+    let standby = view().without_dcs().change(|v| v.memory.last_timeline.known = Some(Timeline(1)));
+    assert_eq!(run(&standby, &world()).finish.memory.last_timeline.known, Some(Timeline(1)));
 }
 
 #[test]

@@ -252,7 +252,7 @@ fn in_the_race_only_the_reserved_timeline_comes_before_a_position() {
     let lags = cluster().change(|v| v.global.maximum_lag_on_failover = 0);
     wins(lags, world().peer(reported(2, None, 900)).change(mine(1)));
     // a member on an abandoned timeline, however far it advanced
-    let ahead = cluster().change(|v| v.memory.last_timeline = Some(Timeline(2)));
+    let ahead = cluster().change(|v| v.memory.last_timeline.known = Some(Timeline(2)));
     let ahead = || ahead.clone().change(|v| v.status.as_mut().unwrap().receiver = None);
     wins(ahead(), world().peer(reported(1, None, 5000)));
     stands_back(ahead(), world().peer(reported(2, None, 5000)));
@@ -270,7 +270,7 @@ fn a_member_that_knows_of_a_newer_timeline_gives_no_vote() {
     assert_eq!(run(&racer, &c(1, Some(2), 900)).sentence(), NOT_FIRST);
     // it is ignored as being on an older timeline only if it knows of none after that of the key's writer
     let newer = racer.change(|v| {
-        v.memory.last_timeline = Some(Timeline(2));
+        v.memory.last_timeline.known = Some(Timeline(2));
         v.status.as_mut().unwrap().receiver = None;
     });
     let newer = key(reserved(newer, 2, Some("a")), "a", 1, &["b", "c"]);

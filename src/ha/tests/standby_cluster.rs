@@ -318,7 +318,7 @@ fn a_stopped_server_starts_behind_its_leader_or_the_remote_server() {
 fn a_leader_that_is_fed_by_an_archive_publishes_the_timeline_that_it_replays() {
     let view = leading().change(|v| {
         v.status.as_mut().unwrap().receiver = None;
-        (v.memory.last_timeline, v.server.facts.newest_timeline) = (Some(Timeline(1)), Some(Timeline(2)));
+        (v.memory.last_timeline.known, v.server.facts.newest_timeline) = (Some(Timeline(1)), Some(Timeline(2)));
     });
     let trace = run(&view, &world().change(|w| w.own_timeline = Some(2)));
     assert_eq!(trace.member_key().unwrap().timeline, Some(Timeline(2)));

@@ -100,8 +100,8 @@ fn without_an_archive_the_lock_may_go_to_a_member_that_has_all_wal() {
     assert_eq!(trace.callbacks(), [(CallbackEvent::OnStop, Role::Primary)]);
     // Released: as in a switchover, other members get two seconds.
     let (memory, job) = begun(&plain());
-    let given =
-        over(leading(), (memory, job), stopped()).change(|v| v.memory.demotion.as_mut().unwrap().released = true);
+    let given = over(leading(), (memory, job), stopped())
+        .change(|v| v.memory.demotion.current.as_mut().unwrap().released = true);
     let given = given.cluster_with(|c| c.leader = None);
     logs(given.clone(), plain(), "waiting for a new leader after demotion");
     let trace = does(given.leader("b"), plain(), "starting after demotion", Some(JobKind::Follow));
@@ -140,7 +140,7 @@ fn a_stop_that_fails_becomes_an_immediate_one() {
     });
     let trace = run(&failed, &archiving());
     assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, .. })), "{:?}", trace.job());
-    assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Immediate));
+    assert_eq!(trace.finish.memory.demotion.current.as_ref().map(|d| d.mode), Some(DemoteMode::Immediate));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn in_pause_the_primary_stays() {
 fn what_would_become_a_primary_is_ended() {
     let demotes = |view: View| {
         let trace = run(&view, &archiving());
-        assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Cluster));
+        assert_eq!(trace.finish.memory.demotion.current.as_ref().map(|d| d.mode), Some(DemoteMode::Cluster));
         assert_eq!(trace.sentence(), BEGINS);
     };
     let standby = || view().standby_cluster().member("b", 1100).leader("a");
@@ -162,13 +162,16 @@ fn what_would_become_a_primary_is_ended() {
     demotes(leading().job(Job::Restart { timeout: None }, JobPhase::Working));
     let promote = Job::Promote { wait: secs(10), timeline: None };
     let trace = run(&standby().job(promote.clone(), JobPhase::PrePromote), &archiving());
-    assert!(trace.all().any(|c| *c == Command::CancelJob) && trace.finish.memory.demotion.is_none());
+    assert!(trace.all().any(|c| *c == Command::CancelJob) && trace.finish.memory.demotion.current.is_none());
     // The promotion was signalled: the server is demoted once it is a primary.
     let trace = run(&standby().job(promote, JobPhase::Promoting), &archiving());
     assert!(!trace.all().any(|c| *c == Command::CancelJob));
     demotes(leading().signalled());
     let unreachable = run(&leading().without_dcs(), &world());
-    assert_eq!(unreachable.finish.memory.demotion.map(|d| d.mode), Some(DemoteMode::Offline));
+    assert_eq!(unreachable.finish.memory.demotion.current.map(|d| d.mode), Some(DemoteMode::Offline));
     let lost = world().change(|w| w.renew = Some(Outcome::Conflict));
-    assert_eq!(run(&leading(), &lost).finish.memory.demotion.map(|d| d.mode), Some(DemoteMode::ImmediateNolock));
+    assert_eq!(
+        run(&leading(), &lost).finish.memory.demotion.current.map(|d| d.mode),
+        Some(DemoteMode::ImmediateNolock)
+    );
 }

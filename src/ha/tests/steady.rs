@@ -91,11 +91,7 @@ fn a_dcs_failure_is_not_a_lost_lock() {
     logs(view().primary().paused().without_dcs(), world(), "PAUSE: DCS is not accessible");
     logs(view().primary().leader("a").paused(), mute(world()), "PAUSE: DCS is not accessible");
     logs(view().down(ControlState::ShutDown).without_dcs(), world(), "DCS is not accessible");
-    logs(
-        view().primary().without_dcs().change(|v| v.memory.bootstrap.is_running = true),
-        world(),
-        "DCS is not accessible",
-    );
+    logs(view().primary().without_dcs().change(|v| v.memory.bootstrap.begin()), world(), "DCS is not accessible");
 }
 
 #[test]
@@ -112,7 +108,7 @@ fn a_primary_asks_an_unreachable_store_again_as_long_as_its_lease_allows() {
             None,
         );
         assert_eq!((trace.member_key(), trace.finish.wake_in), (None, Some(wake)));
-        assert!(trace.finish.memory.shown_lease().is_some() && trace.finish.memory.demotion.is_none());
+        assert!(trace.finish.memory.shown_lease().is_some() && trace.finish.memory.demotion.current.is_none());
     };
     holds(led().without_dcs().lease(20), world(), 14, secs(1));
     holds(led().without_dcs().lease(6), world(), 0, secs(1));

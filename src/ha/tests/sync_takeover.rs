@@ -145,7 +145,8 @@ fn a_voter_that_never_leads_has_its_vote_and_no_veto() {
     let voter = |lsn: u64| PeerStatus { tags: nofailover(), ..peer("c", lsn) };
     let primary = PeerStatus { in_recovery: Some(false), ..voter(0) };
     let old = PeerStatus { timeline: Some(crate::types::Timeline(1)), ..voter(900) };
-    let moved_on = || racer().history(&[(1, 10)]).change(|v| v.memory.last_timeline = Some(crate::types::Timeline(2)));
+    let moved_on =
+        || racer().history(&[(1, 10)]).change(|v| v.memory.last_timeline.known = Some(crate::types::Timeline(2)));
     for (what, view, voter, wins) in [
         ("not ahead", racer(), voter(1000), true),
         ("unfit for its watchdog", racer(), PeerStatus { watchdog_failed: true, ..voter(1000) }, true),
@@ -231,7 +232,7 @@ fn with_a_quorum_a_requested_candidate_that_may_lack_commits_does_not_take_over(
 fn a_member_on_a_newer_timeline_is_ahead_wherever_it_is() {
     let racer = |mode| {
         let view = view().member("b", 1000).member("c", 1000).change(|v| v.global.synchronous_mode = mode);
-        key(view, "b", 1, &["a", "c"]).change(|v| v.memory.last_timeline = Some(crate::types::Timeline(1)))
+        key(view, "b", 1, &["a", "c"]).change(|v| v.memory.last_timeline.known = Some(crate::types::Timeline(1)))
     };
     let promoted = |timeline| {
         let c = PeerStatus { timeline: Some(crate::types::Timeline(timeline)), ..peer("c", 900) };

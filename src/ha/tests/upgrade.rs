@@ -5,7 +5,7 @@ use crate::cluster::{ControlState, DataDir, Milestone, PeerStatus, PgState, Revi
 use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use crate::ha::election::{Election, Occasion, elect};
-use crate::ha::memory::{Archiving, DemoteMode, Demotion};
+use crate::ha::memory::{Archiving, DemoteMode, Demotion, StopJob};
 use crate::ha::testing::*;
 use crate::ha::{Command, JobKind, Outcome, View};
 use crate::types::{Lsn, PgVersion};
@@ -289,10 +289,9 @@ fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
 
     // The stop of a demotion is replaced once, by that demotion.
     let demoting = archiving(Revert, 1).change(|v| {
-        v.memory.demotion = Some(Demotion {
+        v.memory.demotion.current = Some(Demotion {
             mode: DemoteMode::Offline,
-            stop: v.server.job.as_ref().map(|job| job.id),
-            stopped: None,
+            stop: StopJob::Running(v.server.job.as_ref().unwrap().id),
             role: crate::cluster::Role::Primary,
             archiving: Archiving::Off,
             released: false,
@@ -303,7 +302,7 @@ fn a_stop_that_waits_for_the_archiver_ends_after_a_minute_or_an_abort() {
     });
     let trace = run(&demoting, &world());
     assert!(matches!(trace.job(), Some(crate::ha::Job::Stop { mode: crate::cluster::StopMode::Immediate, .. })));
-    assert_eq!(trace.finish.memory.demotion.map(|it| it.mode), Some(DemoteMode::ImmediateNolock));
+    assert_eq!(trace.finish.memory.demotion.current.map(|it| it.mode), Some(DemoteMode::ImmediateNolock));
 }
 
 /// The first agents wrote no other fields, and saved no copy in the data directory.

@@ -88,7 +88,7 @@ fn a_primary_whose_required_watchdog_fails_steps_down() {
     let trace = does(with(REQUIRED, leads()), refusing(), refused, Some(JobKind::Stop));
     assert!(matches!(trace.job(), Some(Job::Stop { mode: StopMode::Immediate, role: Some(Role::Demoted), .. })));
     assert_eq!(trace.release(), None, "the key is kept until the server is down");
-    assert_eq!(trace.finish.memory.demotion.as_ref().map(|d| d.mode), Some(DemoteMode::Immediate));
+    assert_eq!(trace.finish.memory.demotion.current.as_ref().map(|d| d.mode), Some(DemoteMode::Immediate));
     logs(with(AUTOMATIC, leads()), refusing(), LEADER);
     logs(with(COUNTING, leads()), refusing(), LEADER);
     // in pause it is not activated
@@ -223,8 +223,8 @@ fn it_is_disabled_where_there_is_nothing_to_end() {
 fn a_new_cluster_needs_it_before_its_keys_are_written() {
     let made = || {
         let view = view().primary().change(|v| {
-            v.memory.bootstrap.is_running = true;
-            v.memory.bootstrap.post_bootstrap_done = true;
+            v.memory.bootstrap.begin();
+            v.memory.bootstrap.complete();
         });
         with(REQUIRED, view.cluster_with(|c| c.initialize = Some(String::new())))
     };

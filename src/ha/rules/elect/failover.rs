@@ -2,7 +2,7 @@
 
 use super::link_check::{self, Links};
 use super::{candidates, election_log, poll};
-use crate::cluster::{Failover, MemberData, PeerStatus, SwitchoverState};
+use crate::cluster::{Failover, MemberData, PeerStatus};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::election::{Occasion, Request};
@@ -125,7 +125,7 @@ fn verdict(cycle: &mut Cycle<'_>, key: &Failover, action: &str, bare: &str) -> R
         other => return Ok(other.into()),
     }
     if key.leader.is_some() {
-        cycle.memory.switchover = None;
+        cycle.memory.switchover.consider();
     }
     // A holder that is not promoted yet, as after a cancelled switchover, writes no shutdown checkpoint to wait for.
     let has_final_position = key.leader.is_some() && !cycle.facts.is_primary && !cycle.in_standby_cluster();
@@ -163,7 +163,7 @@ fn check_candidates(cycle: &mut Cycle<'_>, key: &Failover, reached: Option<Lsn>)
         Links::Usable => {}
         Links::Pending => return Ok(Some(Verdict::Wait)),
         Links::Stalled => {
-            cycle.memory.switchover = Some(SwitchoverState::Cancelled);
+            cycle.memory.switchover.cancel();
             return Ok(Some(Verdict::Refuse));
         }
     }

@@ -19,7 +19,7 @@ pub enum LastPrimary {
 }
 
 pub fn last(cycle: &Cycle<'_>) -> LastPrimary {
-    let Some(timeline) = cycle.memory.repair.primary_timeline else { return LastPrimary::NotSeen };
+    let Some(timeline) = cycle.memory.repair.primary_timeline() else { return LastPrimary::NotSeen };
     let cluster = &cycle.cluster;
     let is_this_cluster = cluster.system_id().is_some() && cluster.system_id() == cycle.facts.system_id;
     let key_applies = is_this_cluster && !cycle.in_standby_cluster() && !cluster.is_without_past();
@@ -42,7 +42,7 @@ pub fn recorded(cycle: &Cycle<'_>) -> Option<Timeline> {
 
 /// Whether this member was a primary on this timeline, elected or not.
 pub fn was_on(cycle: &Cycle<'_>, timeline: Timeline) -> bool {
-    cycle.memory.repair.primary_timeline == Some(timeline) || recorded(cycle) == Some(timeline)
+    cycle.memory.repair.primary_timeline() == Some(timeline) || recorded(cycle) == Some(timeline)
 }
 
 /// The timeline on which this member was a primary without an election.

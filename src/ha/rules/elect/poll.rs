@@ -80,7 +80,7 @@ fn is_lost(cycle: &Cycle<'_>, former: &Member) -> bool {
     }
     let Some(present) = cycle.cluster.member(former.name.as_str()) else { return true };
     // On Kubernetes a member key does not expire with the lock. A leader that is down leaves it as it was.
-    if cycle.view.me.store != "kubernetes" || !cycle.facts.unlocked || cycle.memory.race.has_missed_reads {
+    if cycle.view.me.store != "kubernetes" || !cycle.facts.unlocked || cycle.memory.race.has_missed_reads() {
         return false;
     }
     let is_requested = cycle.cluster.failover.as_ref().is_some_and(|key| !key.is_empty());
@@ -100,7 +100,7 @@ pub fn ask(cycle: &mut Cycle<'_>, members: &[Member]) -> Result<Vec<PeerStatus>,
         None => call::poll_peers(asked),
     };
     // The winner would otherwise wait for the lost host twice. Later elections of a vacancy may have no winner.
-    let is_first_election = cycle.facts.unlocked && !cycle.facts.is_primary && cycle.memory.race.since.is_none();
+    let is_first_election = cycle.facts.unlocked && !cycle.facts.is_primary && !cycle.memory.race.has_held_election();
     let probe = lost.filter(|_| is_first_election).and_then(|lost| upstream::to_member(lost, cycle.view));
     let (responses, probed) = cycle.ask((command, probe.map(call::is_writable)))?;
     cycle.early_probe = probed;
@@ -129,7 +129,7 @@ pub fn all_responses(
     let current = status_on_earlier_timeline(cycle, status)?;
     let own = own_response(cycle, current.as_deref().unwrap_or(status), &responses)?;
     responses.push(own);
-    cycle.memory.race.newest_seen = responses.iter().filter_map(PeerStatus::highest_timeline).max();
+    cycle.memory.race.observe_timelines(responses.iter().filter_map(PeerStatus::highest_timeline).max());
     Ok(responses)
 }
 
@@ -172,13 +172,16 @@ fn own_response(cycle: &mut Cycle<'_>, status: &NodeStatus, peers: &[PeerStatus]
     let end = own_wal_end(cycle, status, peers)?;
     let newest_timeline = view.server.facts.newest_timeline;
     let seen = peers.iter().filter_map(PeerStatus::highest_timeline).max().max(Some(cycle.facts.cluster_timeline));
-    let remembered = cycle.memory.last_timeline.filter(|timeline| Some(*timeline) >= newest_timeline);
+    let remembered = cycle.memory.last_timeline.get().filter(|timeline| Some(*timeline) >= newest_timeline);
     let mut timeline = end.timeline().or(remembered);
     let is_required = timeline.is_none() && view.global.check_timeline;
     let is_in_doubt = timeline < seen.filter(|seen| seen.0 > 1) || is_required;
     if status.in_recovery && is_in_doubt && !cycle.in_standby_cluster() {
         match cycle.ask(call::query_own_timeline())? {
-            Ok(reported) if reported.0 > 0 => (timeline, cycle.memory.last_timeline) = (Some(reported), Some(reported)),
+            Ok(reported) if reported.0 > 0 => {
+                timeline = Some(reported);
+                cycle.memory.last_timeline.observe(reported);
+            }
             _ if timeline.is_none() && checkpoint_timeline(cycle).is_some() => timeline = checkpoint_timeline(cycle),
             _ if timeline.is_none() => cycle.info("Can not figure out my timeline"),
             _ => {}

@@ -29,7 +29,7 @@ pub fn finds_unfenced_primary(cycle: &mut Cycle<'_>, responses: &[PeerStatus]) -
     if was_paused && !cycle.view.global.has_strict_failover() {
         return Ok(false);
     }
-    cycle.memory.candidacy.unfenced_primary = Some(primary);
+    cycle.memory.candidacy.find_unfenced(primary);
     Ok(true)
 }
 
@@ -40,7 +40,7 @@ fn suspects(cycle: &Cycle<'_>, responses: &[PeerStatus]) -> Vec<Upstream> {
     let is_unreachable = |name: &str| responses.iter().any(|peer| peer.name == name && !peer.reachable);
     let suspect = former.filter(|former| former.data.guard.is_some() && is_unreachable(former.name.as_str()));
     let mut servers = Vec::from_iter(suspect.and_then(|former| upstream::to_member(former, cycle.view)));
-    if cycle.view.global.has_strict_failover() && (former.is_none() || cycle.memory.race.has_seen_pause) {
+    if cycle.view.global.has_strict_failover() && (former.is_none() || cycle.memory.race.has_seen_pause()) {
         let is_new = |other: &Upstream| suspect.is_none_or(|former| former.name != other.name.as_str());
         servers.extend(servers_without_agent(cycle, responses).into_iter().filter(is_new));
     }

@@ -32,10 +32,9 @@ enum Action {
 
 /// Applies when no member holds the lock.
 pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
-    cycle.memory.candidacy.unfenced_primary = None;
+    cycle.memory.candidacy.forget_unfenced();
     if !cycle.facts.unlocked {
-        cycle.memory.race.since = None;
-        cycle.memory.race.has_missed_reads = false;
+        cycle.memory.race.end_vacancy();
         return Ok(None);
     }
     if let Some(left) = backoff(cycle) {
@@ -55,7 +54,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return replica::follow(cycle, Decision::LostRaceDemoted, Decision::LostRaceFollowing).map(Some);
     };
     // No earlier agent has begun a promotion under this lock.
-    cycle.memory.promotion.was_down = false;
+    cycle.memory.promotion.regain_track();
     // Another member can have led while a slow DCS was granting the lock.
     let max_age = scaled(RESPONSES_HOLD, cycle.view.global.ttl);
     if lease.took > max_age && !cycle.facts.is_primary {
@@ -80,15 +79,14 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 /// `loop_wait` to publish their keys, which may all have expired during an outage of the DCS. With a short lease it
 /// waits one `ttl`.
 pub fn await_members(cycle: &mut Cycle<'_>) -> StageResult {
-    if cycle.memory.candidacy.members_awaited.is_none() && cycle.view.cluster.is_ok() {
+    if cycle.memory.candidacy.members_awaited().is_none() && cycle.view.cluster.is_ok() {
         let cluster = &cycle.cluster;
         let global = &cycle.view.global;
         let exists = cluster.initialize.as_ref().is_some_and(|text| !text.is_empty())
             || cluster.history.as_ref().is_some_and(|history| !history.lines.is_empty());
         let alone = cluster.members.iter().all(|m| m.name == cycle.me());
         let wait = if global.has_short_lease() { global.ttl } else { global.loop_wait };
-        cycle.memory.candidacy.members_awaited =
-            Some(cycle.view.now + if exists && alone { wait } else { Duration::ZERO });
+        cycle.memory.candidacy.await_members(cycle.view.now + if exists && alone { wait } else { Duration::ZERO });
     }
     Ok(None)
 }
@@ -97,7 +95,7 @@ pub fn await_members(cycle: &mut Cycle<'_>) -> StageResult {
 fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let facts = &cycle.facts;
     let is_chosen = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
-    if cycle.memory.candidacy.no_race_until.is_some_and(|until| cycle.view.now < until) {
+    if cycle.memory.candidacy.abstains(cycle.view.now) {
         cycle.info("backoff: skip leader race after pre_promote script failure and releasing the lock voluntarily");
         return Ok(true);
     }
@@ -116,7 +114,7 @@ fn abstains(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
         cycle.info("This member has not reached the timeline of the last restore, so it cannot become the leader");
         return Ok(true);
     }
-    let Some(until) = cycle.memory.candidacy.members_awaited.filter(|until| cycle.view.now < *until && !is_chosen)
+    let Some(until) = cycle.memory.candidacy.members_awaited().filter(|until| cycle.view.now < *until && !is_chosen)
     else {
         return Ok(false);
     };
@@ -177,7 +175,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     let cluster = Arc::clone(&cycle.cluster);
     let last_led = cycle.memory.last_led.clone();
     let former_leader = last_led.as_ref().and_then(|led| led.leader_name()).map(|name| name.as_str());
-    let elapsed = view.now.since(*cycle.memory.race.since.get_or_insert(view.now));
+    let elapsed = view.now.since(cycle.memory.race.hold_election(view.now));
     let request = Request::due(&cluster, &view.global, view.wall);
     let occasion = Occasion::Vacancy { former_leader, elapsed };
     let election = Election { cluster: &cluster, global: &view.global, responses: &responses, request, occasion };
@@ -192,7 +190,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     {
         failsafe::advise_forced(cycle, &responses);
     }
-    let has_failed_to_catch_up = own.must_catch_up && cycle.memory.race.no_catch_up_until > Some(view.now);
+    let has_failed_to_catch_up = own.must_catch_up && !cycle.memory.race.may_catch_up(view.now);
     let has_won = result.winners().contains(&own.name) && !has_failed_to_catch_up;
     if cycle.facts.is_primary {
         return Ok(if has_won { Action::TakeLock(None) } else { Action::StandBack });
@@ -244,7 +242,7 @@ fn backoff(cycle: &mut Cycle<'_>) -> Option<Duration> {
     if wanted.is_zero() || chosen || cycle.facts.paused || cycle.facts.is_primary || global.standby_cluster.is_some() {
         return None;
     }
-    let since = *cycle.memory.candidacy.backing_off_since.get_or_insert(cycle.view.now);
+    let since = cycle.memory.candidacy.back_off(cycle.view.now);
     let left = wanted.saturating_sub(cycle.view.now.since(since));
     let moves = cycle.view.status.as_ref().is_some_and(NodeStatus::is_streaming) && cycle.facts.position > Some(before);
     let is_first_cycle = left > wanted.saturating_sub(global.loop_wait);

@@ -16,14 +16,12 @@ pub fn settle(cycle: &mut Cycle<'_>) -> StageResult {
     for end in &cycle.view.server.ended {
         remember(cycle, end);
         respond(cycle, end);
-        if cycle.memory.jobs.action.as_ref().is_some_and(|(id, _)| *id == end.id) {
-            cycle.memory.jobs.action = None;
-        }
+        cycle.memory.jobs.ended(end.id);
     }
     if cycle.facts.running && !cycle.facts.starting && cycle.view.server.job.is_none() {
         cycle.memory.start.end_outage();
         // The server is running, so the data directory is usable.
-        cycle.memory.repair.remove_data = false;
+        cycle.memory.repair.cancel_removal();
     }
     announce(cycle);
     cycle.memory.position = cycle.facts.position.or(cycle.memory.position);
@@ -47,7 +45,7 @@ pub fn settle(cycle: &mut Cycle<'_>) -> StageResult {
 /// demote it.
 pub fn forget_standby_timeline(cycle: &mut Cycle<'_>) {
     if cycle.facts.is_primary || matches!(cycle.role, Role::Promoted | Role::Primary) {
-        cycle.memory.last_timeline = None;
+        cycle.memory.last_timeline.forget();
     }
 }
 
@@ -59,7 +57,7 @@ fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
         JobResult::StillStarting | JobResult::Cancelled => None,
     };
     if let Some(text) = &failed {
-        let name = cycle.memory.jobs.action.as_ref().map_or("action", |(_, name)| name.as_str()).to_owned();
+        let name = cycle.memory.jobs.action().map_or("action", |(_, name)| name).to_owned();
         cycle.log(Level::Error, format!("{name} failed: {text}"));
     }
     match end.job.kind() {
@@ -69,22 +67,18 @@ fn remember(cycle: &mut Cycle<'_>, end: &JobEnd) {
         JobKind::StartPrimary | JobKind::Follow | JobKind::Restart | JobKind::CopySlots => started(cycle, end),
         JobKind::Clone | JobKind::Reinitialize => cloned(cycle, end),
         // Recovery from a backup can outlast any start timeout.
-        JobKind::Bootstrap => {
-            cycle.memory.bootstrap.has_failed |= !matches!(end.result, JobResult::Done | JobResult::StillStarting);
-        }
-        JobKind::PostBootstrap => match end.result {
-            JobResult::Done => cycle.memory.bootstrap.post_bootstrap_done = true,
-            _ => cycle.memory.bootstrap.has_failed = true,
-        },
-        JobKind::RemoveData => cycle.memory.repair.remove_data &= failed.is_some(),
-        JobKind::CrashRecovery | JobKind::ArchiveCheckpoint | JobKind::MoveDataAside => {}
+        JobKind::Bootstrap if matches!(end.result, JobResult::Done | JobResult::StillStarting) => {}
+        JobKind::PostBootstrap if end.result == JobResult::Done => cycle.memory.bootstrap.complete(),
+        JobKind::Bootstrap | JobKind::PostBootstrap => cycle.memory.bootstrap.fail(),
+        JobKind::RemoveData if failed.is_none() => cycle.memory.repair.cancel_removal(),
+        JobKind::RemoveData | JobKind::CrashRecovery | JobKind::ArchiveCheckpoint | JobKind::MoveDataAside => {}
     }
 }
 
 fn promoted(cycle: &mut Cycle<'_>, result: &JobResult) {
     match result {
         JobResult::PrePromoteFailed => {
-            cycle.memory.promotion.pre_promote_failed = true;
+            cycle.memory.promotion.fail_pre_promote();
             postpone_start(cycle);
         }
         JobResult::Prepared { archived } => cycle.memory.takeover.prepared(*archived),
@@ -130,7 +124,7 @@ fn is_left_on_newer_timeline(cycle: &Cycle<'_>) -> bool {
 
 fn rewind_failed(cycle: &mut Cycle<'_>) {
     cycle.memory.rewind.fail();
-    cycle.memory.repair.has_started_unrewound = false;
+    cycle.memory.repair.rewind_failed();
     let global = &cycle.view.global;
     let settings = [
         (global.remove_data_directory_on_rewind_failure, "remove_data_directory_on_rewind_failure"),
@@ -139,7 +133,7 @@ fn rewind_failed(cycle: &mut Cycle<'_>) {
     if let Some((_, name)) = settings.iter().find(|(set, _)| *set) {
         cycle.warn(format!("{name} is set. removing..."));
         cycle.memory.rewind.reset();
-        cycle.memory.repair.remove_data = true;
+        cycle.memory.repair.require_removal();
     }
 }
 
@@ -147,9 +141,7 @@ fn stopped(cycle: &mut Cycle<'_>, end: &JobEnd) {
     if matches!(end.result, JobResult::Failed(_)) {
         postpone_start(cycle);
     }
-    if let Some(demotion) = cycle.memory.demotion.as_mut().filter(|d| d.stop == Some(end.id)) {
-        demotion.stopped = Some(end.result.clone());
-    }
+    cycle.memory.demotion.stop_ended(end.id, &end.result);
     if let Some(process_end) = cycle.memory.process_end.as_mut().filter(|p| p.stop == Some(end.id)) {
         process_end.stopped = Some(end.result.clone());
     }
@@ -157,13 +149,12 @@ fn stopped(cycle: &mut Cycle<'_>, end: &JobEnd) {
 
 fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
     if matches!(end.job, Job::Redirect { .. }) && matches!(end.result, JobResult::TryAgain(_) | JobResult::Cancelled) {
-        cycle.memory.repair.redirected = None;
-        cycle.memory.callbacks.start_event.take_if(|event| *event == StartEvent::Restart);
+        cycle.memory.delay.retry_redirection();
+        cycle.memory.callbacks.cancel_restart();
     }
-    if let Some(StartEvent::RoleChange(role)) = cycle.memory.callbacks.start_event
-        && end.result != JobResult::Cancelled
+    if end.result != JobResult::Cancelled
+        && let Some(role) = cycle.memory.callbacks.take_role_change()
     {
-        cycle.memory.callbacks.start_event = None;
         cycle.callback(CallbackEvent::OnRoleChange, role);
     }
     match end.result {
@@ -174,10 +165,10 @@ fn started(cycle: &mut Cycle<'_>, end: &JobEnd) {
 }
 
 fn cloned(cycle: &mut Cycle<'_>, end: &JobEnd) {
-    let name = cycle.memory.jobs.action.as_ref().map_or(String::new(), |(_, name)| name.clone());
+    let name = cycle.memory.jobs.action().map_or("", |(_, name)| name).to_owned();
     let replaced_from = end.job.source_of_new_copy().filter(|source| source.is_member);
     let from = match (&end.job, replaced_from) {
-        (Job::Clone { source, .. }, _) if cycle.memory.bootstrap.is_running => {
+        (Job::Clone { source, .. }, _) if cycle.memory.bootstrap.is_running() => {
             format!("clone from remote member {}", source.as_deref().map_or("None".to_owned(), remote_url))
         }
         (_, Some(source)) => {
@@ -189,15 +180,12 @@ fn cloned(cycle: &mut Cycle<'_>, end: &JobEnd) {
     let done = matches!(end.result, JobResult::Done | JobResult::StillStarting);
     if matches!(end.job, Job::CopyBeside { .. }) && !done {
         // The old data is still there, so only the rule for missing WAL can begin the next attempt.
-        let repair = &mut cycle.memory.repair;
-        repair.copied_for_wal_at = None;
-        repair.lacked_room_at = matches!(end.result, JobResult::TryAgain(_)).then_some(end.at);
+        cycle.memory.repair.fail_copy(matches!(end.result, JobResult::TryAgain(_)).then_some(end.at));
     }
-    if cycle.memory.bootstrap.is_running {
+    if cycle.memory.bootstrap.is_running() {
         // A clone of the remote server needs no `post_bootstrap`; only the keys of the standby cluster remain to be
         // written.
-        cycle.memory.bootstrap.post_bootstrap_done |= done;
-        cycle.memory.bootstrap.has_failed |= !done;
+        if done { cycle.memory.bootstrap.complete() } else { cycle.memory.bootstrap.fail() }
     }
     match &end.result {
         JobResult::Done | JobResult::StillStarting => {
@@ -227,9 +215,7 @@ fn respond(cycle: &mut Cycle<'_>, end: &JobEnd) {
         JobResult::StillStarting => (ResponseKind::NotDone, "postgres is still starting"),
         _ => (ResponseKind::NotDone, "restart failed"),
     };
-    let (now, later) = cycle.memory.jobs.waiting.drain(..).partition::<Vec<_>, _>(|(job, _)| *job == end.id);
-    cycle.memory.jobs.waiting = later;
-    for (_, request) in now {
+    for request in cycle.memory.jobs.take_requests(Some(end.id)) {
         cycle.respond(request, kind, text);
     }
 }
@@ -241,15 +227,14 @@ fn announce(cycle: &mut Cycle<'_>) {
     let promoted = server.ended.iter().filter(|e| e.job.kind() == JobKind::Promote);
     let promoted = promoted.filter(|e| matches!(e.result, JobResult::Done | JobResult::StillStarting));
     let signalled = promoting.map(|j| j.id).into_iter().chain(promoted.map(|e| e.id)).last();
-    if signalled.is_some() && signalled != cycle.memory.callbacks.announced_promotion {
-        cycle.memory.callbacks.announced_promotion = signalled;
+    if signalled.is_some_and(|job| cycle.memory.callbacks.announce_promotion(job)) {
         cycle.callback(CallbackEvent::OnRoleChange, Role::Primary);
     }
     announce_stop(cycle);
     let server = &cycle.view.server;
     let up = cycle.facts.running && server.state == PgState::Running && server.readiness != Readiness::Rejecting;
     if up && server.job.is_none() {
-        match cycle.memory.callbacks.start_event.take() {
+        match cycle.memory.callbacks.take_start() {
             Some(StartEvent::Start) => cycle.callback(CallbackEvent::OnStart, cycle.role),
             Some(StartEvent::Restart) => cycle.callback(CallbackEvent::OnRestart, cycle.role),
             Some(StartEvent::RoleChange(role)) => cycle.callback(CallbackEvent::OnRoleChange, role),
@@ -260,15 +245,10 @@ fn announce(cycle: &mut Cycle<'_>) {
 
 /// Runs `on_stop` as soon as the server has exited, because the rest of the job can take hours.
 fn announce_stop(cycle: &mut Cycle<'_>) {
-    let Some(event) = cycle.memory.callbacks.stop_event else { return };
     let server = &cycle.view.server;
-    let gone = server.facts.postmaster != Some(event.postmaster);
-    let over = server.job.as_ref().is_none_or(|j| j.id != event.job);
-    if gone || over {
-        cycle.memory.callbacks.stop_event = None;
-    }
-    if gone {
-        cycle.callback(CallbackEvent::OnStop, event.role);
+    if let Some(role) = cycle.memory.callbacks.take_stop(server.facts.postmaster, server.job.as_ref().map(|job| job.id))
+    {
+        cycle.callback(CallbackEvent::OnStop, role);
     }
 }
 
@@ -276,9 +256,9 @@ fn announce_stop(cycle: &mut Cycle<'_>) {
 pub fn announce_first_start(cycle: &mut Cycle<'_>) {
     let promoting = cycle.has_promotion_job();
     let free = cycle.job.is_none() || promoting;
-    let pending = cycle.memory.callbacks.start_event.is_some() || cycle.memory.demotion.is_some();
+    let pending = cycle.memory.callbacks.expects_start() || cycle.memory.demotion.is_under_way();
     let settled = cycle.facts.running && !cycle.facts.starting && free && !pending;
-    if !settled || cycle.memory.callbacks.joined || cycle.memory.bootstrap.is_running || cycle.exit.is_some() {
+    if !settled || cycle.memory.callbacks.has_joined() || cycle.memory.bootstrap.is_running() || cycle.exit.is_some() {
         return;
     }
     if !promoting && !cycle.facts.is_primary {
@@ -293,7 +273,7 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
         return;
     }
     if !cycle.facts.unlocked {
-        cycle.memory.candidacy.backing_off_since = None;
+        cycle.memory.candidacy.end_backoff();
     }
     // Use the state from the DCS, without the failsafe caller: that one may have fewer members.
     let is_first = cycle.memory.last_led.is_none();
@@ -308,6 +288,6 @@ fn remember_cluster(cycle: &mut Cycle<'_>) {
         cycle.forget_lease();
     }
     if !cycle.facts.has_lock {
-        cycle.memory.promotion.reserving_since = None;
+        cycle.memory.promotion.end_reservation();
     }
 }

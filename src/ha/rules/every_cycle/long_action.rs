@@ -22,7 +22,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         leader::upkeep(cycle);
         return beside(cycle, &job, action).map(Some);
     }
-    if !cycle.memory.bootstrap.is_running && !pause::leaves_server_alone(cycle) && cycle.view.writes().need_lock() {
+    if !cycle.memory.bootstrap.is_running() && !pause::leaves_server_alone(cycle) && cycle.view.writes().need_lock() {
         cycle.info(format!("Demoting primary during {action}"));
         demote::begin(cycle, DemoteMode::ImmediateNolock, Cause::LockLost)?;
         return Ok(Some(Decision::LostLeaderDuringJob(action)));

@@ -37,14 +37,14 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         pause: cycle.facts.paused.then_some(true),
         guard: Some(view.watchdog.guard).filter(|guard| *guard != GuardState::Off),
         short_leases: (view.global.short_leases.is_some() && supports()).then_some(true),
-        replication_fault: cycle.memory.repair.replication_fault,
-        copy_obstacle: cycle.memory.repair.copy_obstacle,
+        replication_fault: cycle.memory.fault.get(),
+        copy_obstacle: cycle.memory.fault.copy_obstacle(),
         site: view.me.site.clone(),
         raft_address: view.me.raft_address.clone(),
         reserves_timelines: view.me.reserves_timelines,
         records_unfenced: view.me.records_unfenced,
         ballot: cycle.memory.takeover.get().and_then(|takeover| takeover.ballot()),
-        logical_slots: cycle.memory.slots.logical.copies.clone(),
+        logical_slots: cycle.memory.logical.copies().clone(),
         delayed: (view.me.is_delayed && cycle.role == Role::Replica).then_some(true),
         awaits_delay: awaits_delay(cycle).then_some(true),
         delay_ended: delayed::has_lost_delay(cycle).then_some(true),
@@ -54,7 +54,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         data.tags.0.insert("nosync".to_owned(), true.into());
         data.tags.0.insert("sync_priority".to_owned(), 0.into());
     }
-    if cycle.memory.operation.claim == Some(ServerClaim::Parked) {
+    if cycle.memory.operation.claimed() == Some(ServerClaim::Parked) {
         data.tags.0.insert("nostream".to_owned(), true.into());
     }
     let quiet = view.server.job.as_ref().is_none_or(|j| j.job.kind().is_part_of_promotion());
@@ -70,14 +70,13 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
 
 /// Replay is seen at work between two waits, so a wait counts for a while.
 fn awaits_delay(cycle: &mut Cycle<'_>) -> bool {
-    let (view, seen_at) = (cycle.view, &mut cycle.memory.repair.awaited_delay_at);
+    let (view, delay) = (cycle.view, &mut cycle.memory.delay);
     match &view.status {
-        Some(status) if status.awaits_delay => *seen_at = Some(view.now),
+        Some(status) if status.awaits_delay => delay.observe_wait(view.now),
         Some(status) if status.in_recovery && view.me.is_delayed => {}
-        _ => *seen_at = None,
+        _ => delay.forget_wait(),
     }
-    seen_at.take_if(|at| view.now.since(*at) > view.global.regular_ttl());
-    seen_at.is_some()
+    delay.has_waited_within(view.global.regular_ttl(), view.now)
 }
 
 fn positions(cycle: &mut Cycle<'_>, status: &NodeStatus, data: &mut MemberData) {
@@ -93,12 +92,12 @@ fn positions(cycle: &mut Cycle<'_>, status: &NodeStatus, data: &mut MemberData) 
     let received = status.receiver.as_ref().map(|r| r.timeline).filter(|t| t.0 > 0);
     // The control file lags by a restartpoint.
     let control = if cycle.role == Role::StandbyLeader { status.control_timeline } else { None };
-    let known = cycle.memory.last_timeline.filter(|t| t.0 > 0);
+    let known = cycle.memory.last_timeline.get().filter(|t| t.0 > 0);
     let timeline: Option<Timeline> = received.or(control.max(known));
-    if timeline.is_some() {
-        cycle.memory.last_timeline = timeline;
+    if let Some(timeline) = timeline {
+        cycle.memory.last_timeline.observe(timeline);
     }
-    data.timeline = cycle.memory.last_timeline.filter(|t| t.0 > 0);
+    data.timeline = cycle.memory.last_timeline.get().filter(|t| t.0 > 0);
 }
 
 /// `streaming`, `in archive recovery`, or `None` if unknown.

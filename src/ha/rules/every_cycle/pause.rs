@@ -8,19 +8,16 @@ use crate::ha::rules::lead::release;
 /// Handles entering and leaving maintenance mode. Never ends the cycle.
 pub fn bookkeeping(cycle: &mut Cycle<'_>) -> StageResult {
     let has_leader = !cycle.facts.unlocked;
-    cycle.memory.race.has_seen_pause = cycle.facts.paused || cycle.memory.race.has_seen_pause && !has_leader;
+    cycle.memory.race.observe_pause(cycle.facts.paused, has_leader);
     if drops_fence(cycle) {
         cycle.disable_watchdog();
-    } else if !cycle.facts.paused && cycle.memory.pause.was_paused {
+    } else if !cycle.facts.paused && cycle.memory.pause.was_paused() {
         // The operator may have changed anything meanwhile, so divergence and the checkpoint are checked again.
         cycle.memory.rewind.reset();
-        cycle.memory.pause.has_switched_over = false;
-        cycle.memory.repair.remove_data = false;
+        cycle.memory.pause.resume();
+        cycle.memory.repair.cancel_removal();
     }
-    let memory = &mut cycle.memory.pause;
-    memory.is_left_stopped =
-        !cycle.facts.running && (cycle.facts.paused || memory.was_paused && memory.is_left_stopped);
-    memory.was_paused = cycle.facts.paused;
+    cycle.memory.pause.observe(cycle.facts.paused, cycle.facts.running);
     Ok(None)
 }
 
@@ -43,7 +40,7 @@ pub fn stopped(cycle: &mut Cycle<'_>) -> StageResult {
         release::now(cycle, None)?;
         return Ok(Some(Decision::PausedReleasedNotRunning));
     }
-    if !cycle.memory.pause.has_switched_over {
+    if !cycle.memory.pause.has_switched_over() {
         return Ok(Some(Decision::PausedNotRunning));
     }
     let is_rewound = cycle.memory.rewind.state() == RewindState::Success;

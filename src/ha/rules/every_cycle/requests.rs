@@ -46,7 +46,7 @@ pub fn act(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
     }
     let mut result = rule;
     for pending in &cycle.view.requests {
-        let waits = cycle.memory.jobs.waiting.iter().any(|(_, id)| *id == pending.id);
+        let waits = cycle.memory.jobs.is_waiting(pending.id);
         if waits || cycle.is_answered(pending.id) {
             continue;
         }
@@ -71,9 +71,9 @@ pub fn reinitialization_is_next(cycle: &Cycle<'_>) -> bool {
 
 /// Why no job can begin now.
 fn busy(cycle: &Cycle<'_>) -> Option<String> {
-    if cycle.job.is_some() || cycle.memory.demotion.is_some() {
+    if cycle.job.is_some() || cycle.memory.demotion.is_under_way() {
         Some(format!("{} already in progress", cycle.action()))
-    } else if cycle.memory.bootstrap.is_running {
+    } else if cycle.memory.bootstrap.is_running() {
         Some("bootstrap already in progress".to_owned())
     } else {
         cycle.memory.operation.owns_server().then(|| "operation already in progress".to_owned())
@@ -102,7 +102,7 @@ fn restart_now(
     }
     match restart::start(cycle, filter, timeout)? {
         Ok(job) => {
-            cycle.memory.jobs.waiting.push((job, id));
+            cycle.memory.jobs.wait(job, id);
             Ok(Some(Decision::RestartInitiated))
         }
         Err(text) => {
@@ -124,7 +124,8 @@ fn reinitialize(
         Some("I am the leader, can not reinitialize".to_owned())
     } else {
         let memory = &cycle.memory;
-        let must_finish = memory.bootstrap.is_running || memory.demotion.is_some() || memory.operation.owns_server();
+        let must_finish =
+            memory.bootstrap.is_running() || memory.demotion.is_under_way() || memory.operation.owns_server();
         if force && !must_finish { None } else { busy(cycle) }
     };
     if let Some(text) = refusal {
@@ -147,7 +148,7 @@ fn reinitialize(
         Ok(_) => {
             cycle.info(format!("reinitializing {from}"));
             cycle.memory.rewind.reset();
-            cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+            cycle.memory.callbacks.expect(StartEvent::Start);
             cycle.memory.start.abandon();
             cycle.respond(id, ResponseKind::Done, "reinitialize started");
             Ok(Some(Decision::JobInProgress("reinitialize".to_owned())))
@@ -168,13 +169,13 @@ pub fn refuse_rest(cycle: &mut Cycle<'_>) {
     }
     let text = if ending { "Patroni is shutting down" } else { "DCS is not accessible" };
     for pending in &cycle.view.requests {
-        let waits = cycle.memory.jobs.waiting.iter().any(|(_, id)| *id == pending.id);
+        let waits = cycle.memory.jobs.is_waiting(pending.id);
         if !waits && !cycle.is_answered(pending.id) {
             cycle.respond(pending.id, ResponseKind::NotDone, text);
         }
     }
     if cycle.exit.is_some() {
-        for (_, id) in std::mem::take(&mut cycle.memory.jobs.waiting) {
+        for id in cycle.memory.jobs.take_requests(None) {
             cycle.respond(id, ResponseKind::NotDone, text);
         }
     }

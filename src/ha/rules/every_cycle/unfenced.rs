@@ -26,7 +26,11 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     if is_needed && cycle.view.writes().are_possible() {
         return maintain_own(cycle);
     }
-    cycle.memory.pause.fence = if is_needed { PauseFence::Dropped } else { PauseFence::Kept };
+    if is_needed {
+        cycle.memory.pause.drop_fence()
+    } else {
+        cycle.memory.pause.keep_fence()
+    }
     let me = cycle.me();
     let is_own_obsolete = !cycle.view.global.has_strict_failover() || is_fenced_or_harmless(cycle);
     if !is_own_obsolete && is_recorded(cycle) {
@@ -41,11 +45,11 @@ fn maintain_own(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let has_lease = view.memory.leads_until().is_some();
     // The guard of an earlier agent process protects the lock until this one takes over.
     let is_relied_on = has_lease || cycle.facts.has_lock && !is_recorded(cycle);
-    if cycle.memory.pause.fence == PauseFence::Kept && !is_relied_on {
-        cycle.memory.pause.fence = PauseFence::Dropped;
+    if cycle.memory.pause.fence() == PauseFence::Kept && !is_relied_on {
+        cycle.memory.pause.drop_fence();
     }
     // A server in an unknown state is mostly a standby that does not listen yet.
-    let must_record = view.writes().need_lock() || cycle.memory.pause.fence == PauseFence::Kept;
+    let must_record = view.writes().need_lock() || cycle.memory.pause.fence() == PauseFence::Kept;
     if view.cluster.is_ok() && must_record && !record(cycle)? {
         return Ok(());
     }
@@ -58,7 +62,7 @@ pub fn record(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let view = cycle.view;
     let is_needed = cycle.facts.paused && view.global.has_strict_failover();
     // A record from before this pause is written again, so that a delayed removal of it fails.
-    if !is_needed || cycle.memory.pause.fence == PauseFence::Recorded && is_recorded(cycle) {
+    if !is_needed || cycle.memory.pause.fence() == PauseFence::Recorded && is_recorded(cycle) {
         return Ok(true);
     }
     let mut state = cycle.cluster.timeline_state.clone();
@@ -66,7 +70,7 @@ pub fn record(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     state.unfenced.insert(view.me.name.clone(), server);
     let is_written = write(cycle, state)?;
     if is_written {
-        cycle.memory.pause.fence = PauseFence::Recorded;
+        cycle.memory.pause.record_unfenced();
     }
     Ok(is_written)
 }
@@ -79,7 +83,7 @@ fn is_recorded(cycle: &Cycle<'_>) -> bool {
 fn is_fenced_or_harmless(cycle: &Cycle<'_>) -> bool {
     let view = cycle.view;
     // A watchdog is activated later in the first cycle after the pause.
-    let awaits_watchdog = view.watchdog.wanted && view.memory.pause.was_paused;
+    let awaits_watchdog = view.watchdog.wanted && view.memory.pause.was_paused();
     let is_fenced = cycle.facts.has_lock && cycle.facts.is_leader && !awaits_watchdog;
     is_fenced || !view.writes().are_possible()
 }

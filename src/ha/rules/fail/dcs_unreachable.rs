@@ -15,7 +15,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     match &cycle.view.cluster {
         Ok(_) => Ok(None),
         Err(failure) => {
-            cycle.memory.race.has_missed_reads = true;
+            cycle.memory.race.miss_read();
             cycle.log(Level::Error, format!("Error communicating with DCS: {}", failure.reason));
             step_down(cycle).map(Some)
         }
@@ -56,7 +56,7 @@ pub fn step_down(cycle: &mut Cycle<'_>) -> Step {
     if cycle.memory.process_end.is_some() {
         return Ok(Decision::Stopping);
     }
-    if cycle.memory.demotion.is_some() {
+    if cycle.memory.demotion.is_under_way() {
         return demote::proceed(cycle);
     }
     let job = cycle.view.server.job.as_ref();
@@ -65,7 +65,7 @@ pub fn step_down(cycle: &mut Cycle<'_>) -> Step {
         cycle.defer(Command::CancelJob);
     }
     let primary = cycle.facts.is_primary || cycle.view.writes().need_lock();
-    if pause::leaves_server_alone(cycle) || cycle.memory.bootstrap.is_running {
+    if pause::leaves_server_alone(cycle) || cycle.memory.bootstrap.is_running() {
         return Ok(Decision::StoreSilent);
     }
     if !primary {

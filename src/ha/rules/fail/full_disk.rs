@@ -34,11 +34,11 @@ pub fn gives_way(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
 /// Demotes the primary when its disk has been full for `retry_timeout`. It stays if no other member has free space.
 pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if !cycle.view.server.facts.disk_full || cycle.facts.paused {
-        cycle.memory.health.disk_full_since = None;
+        cycle.memory.health.forget_full_disk();
         return Ok(None);
     }
     let now = cycle.view.now;
-    let since = *cycle.memory.health.disk_full_since.get_or_insert(now);
+    let since = cycle.memory.health.observe_full_disk(now);
     let time_limit = cycle.view.global.retry_timeout;
     let left = time_limit.saturating_sub(now.since(since));
     if !left.is_zero() {
@@ -49,7 +49,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if cycle.view.server.job.is_some() || !candidates::has_replacement(cycle)? {
         return Ok(None);
     }
-    cycle.memory.health.disk_full_since = None;
+    cycle.memory.health.forget_full_disk();
     demote::begin(cycle, DemoteMode::Graceful, Cause::DiskFull)?;
     Ok(Some(Decision::DemotedDiskFull))
 }

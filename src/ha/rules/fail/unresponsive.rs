@@ -23,13 +23,13 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) {
         Readiness::Accepting | Readiness::Rejecting => Some(server.probed_at.unwrap_or(now)),
     };
     let answered = answered.max(server.status_error.map(|error| error.at));
-    cycle.memory.health.last_sign = cycle.memory.health.last_sign.max(answered).or(Some(now));
+    cycle.memory.health.observe_response(answered, now);
 }
 
 /// Demotes an unresponsive leader after `ttl` if another member can take over. An agent that hung together with the
 /// server would have lost the lock by then.
 pub fn rule(cycle: &mut Cycle<'_>) -> Step {
-    let since = cycle.memory.health.last_sign.unwrap_or(cycle.view.now);
+    let since = cycle.memory.health.last_sign().unwrap_or(cycle.view.now);
     let global = &cycle.view.global;
     // Cycles are slow while the server hangs, and the stop takes another one. That matters with a short lease.
     let time_limit = if global.has_short_lease() { global.ttl - lease::margin(global.ttl) } else { global.ttl };

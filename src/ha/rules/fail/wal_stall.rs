@@ -40,10 +40,8 @@ fn flush_state(cycle: &Cycle<'_>) -> Option<FlushState> {
 /// Forgets a stall as soon as the flush position moves or the server is not a primary.
 pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     let state = flush_state(cycle);
-    let has_ended = |stall: &mut WalStall| {
-        state.is_some_and(|state| state.wal_flush == WalFlush::Done || state.lsn != stall.flush.lsn)
-    };
-    cycle.memory.health.wal_stall.take_if(|stall| !cycle.facts.is_primary || has_ended(stall));
+    let has_ended = |flushed| state.is_some_and(|state| state.wal_flush == WalFlush::Done || state.lsn != flushed);
+    cycle.memory.health.end_stall_unless(|flushed| cycle.facts.is_primary && !has_ended(flushed));
 }
 
 /// For the primary that holds the lock.
@@ -53,9 +51,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     if wal_flush == WalFlush::Done {
         return Ok(None);
     }
-    let flush = UnchangedLsn { lsn, since: now };
-    let first_seen = WalStall { flush, waiting_since: None, forced: false, is_overdue: false, successor_since: None };
-    let mut stall = cycle.memory.health.wal_stall.take().unwrap_or(first_seen);
+    let mut stall = cycle.memory.health.take_stall(UnchangedLsn { lsn, since: now });
     stall.waiting_since = (wal_flush == WalFlush::Awaited).then(|| stall.waiting_since.unwrap_or(now));
     if stall.waiting_since.is_none() && stall.flush.since < now && !std::mem::replace(&mut stall.forced, true) {
         // A process that hangs in open() shows no wait event. The WAL writer shows one when it queues up behind it.
@@ -69,7 +65,7 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     stall.successor_since = has_successor.then(|| stall.successor_since.unwrap_or(cycle.view.now));
     stall.is_overdue = left == Some(Duration::ZERO);
     let stalls_alone = stall.successor_since.is_some_and(|since| now.since(since) >= RESUME_TIME);
-    cycle.memory.health.wal_stall = Some(stall);
+    cycle.memory.health.keep_stall(stall);
     let Some(left) = left else { return Ok(None) };
     if may_fail_over {
         cycle.wake_within(left.saturating_sub(NOTICE).max(RECHECK));

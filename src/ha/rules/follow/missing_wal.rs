@@ -22,13 +22,12 @@ const COPY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// In each cycle: the fault ends when the standby progresses, is replaced, or no longer follows a member.
 pub fn bookkeeping(cycle: &mut Cycle<'_>) {
-    let Some(stall) = cycle.memory.repair.stall else { return };
+    let Some(stall) = cycle.memory.fault.stall() else { return };
     let moved = cycle.facts.position.is_some_and(|position| position > stall.position);
     let server = &cycle.view.server;
     let replaced = server.state == PgState::CreatingReplica || server.facts.data_dir == DataDir::Empty;
     if moved || replaced || cycle.facts.has_lock || cycle.facts.is_primary || cycle.view.me.tags.nostream() {
-        cycle.memory.repair.stall = None;
-        set_fault(cycle, false);
+        cycle.memory.fault.end_stall();
     }
 }
 
@@ -40,27 +39,29 @@ pub fn check(cycle: &mut Cycle<'_>) -> StageResult {
     let next = Stall { position, probe_at: now + (cycle.view.global.loop_wait * STALLED_CYCLES).max(SHORTEST_STALL) };
     // While the archive is skipped, nothing shows whether it has the WAL. It gets the time for a fetch afterwards.
     if let Some(until) = cycle.memory.archive.closed_until {
-        cycle.memory.repair.stall =
-            Some(Stall { position, probe_at: next.probe_at.max(until + SHORTEST_STALL + archive::TIMEOUT) });
+        cycle
+            .memory
+            .fault
+            .schedule_probe(Stall { position, probe_at: next.probe_at.max(until + SHORTEST_STALL + archive::TIMEOUT) });
         return Ok(None);
     }
     // The position is lower for a while after a restart or a rewind.
-    let due = cycle.memory.repair.stall.filter(|stall| stall.position == position).map(|stall| stall.probe_at <= now);
+    let due = cycle.memory.fault.stall().filter(|stall| stall.position == position).map(|stall| stall.probe_at <= now);
     if due != Some(false) {
-        cycle.memory.repair.stall = Some(next);
+        cycle.memory.fault.schedule_probe(next);
     }
     if due != Some(true) {
         return Ok(None);
     }
     let Some(removed) = probe(cycle, &whom, position)? else { return Ok(None) };
-    let is_new = cycle.memory.repair.replication_fault.is_none();
-    set_fault(cycle, removed);
+    let is_new = cycle.memory.fault.get().is_none();
+    cycle.memory.fault.observe_upstream(removed);
     if !removed {
         return Ok(None);
     }
     let job = copy_job(cycle, &whom, position)?;
     let obstacle = job.as_ref().err().copied();
-    if std::mem::replace(&mut cycle.memory.repair.copy_obstacle, obstacle) != obstacle || is_new {
+    if cycle.memory.fault.observe_obstacle(obstacle) || is_new {
         let advice = obstacle.map_or("It is copied again.", CopyObstacle::advice);
         let text =
             format!("The WAL at {position} that this standby needs has been removed from {}. {advice}", whom.name);
@@ -72,9 +73,9 @@ pub fn check(cycle: &mut Cycle<'_>) -> StageResult {
     }
     let refused = discard::start(cycle, "reinitializing due to missing WAL", job)?.err();
     if refused.is_none() {
-        cycle.memory.repair.copied_for_wal_at = Some(cycle.view.now);
+        cycle.memory.repair.copy_for_wal(cycle.view.now);
         cycle.memory.rewind.reset();
-        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.expect(StartEvent::Start);
     }
     Ok(Some(refused.unwrap_or(Decision::ReinitializingMissingWal)))
 }
@@ -111,7 +112,7 @@ fn waiting_position(cycle: &Cycle<'_>) -> Option<Lsn> {
 }
 
 fn is_diverged(cycle: &Cycle<'_>) -> bool {
-    cycle.memory.repair.replication_fault == Some(ReplicationFault::Diverged)
+    cycle.memory.fault.get() == Some(ReplicationFault::Diverged)
         || matches!(cycle.memory.rewind.state(), RewindState::Need | RewindState::Twin | RewindState::Kept)
         || ancestry::is_off_lineage(cycle)
 }
@@ -119,15 +120,6 @@ fn is_diverged(cycle: &Cycle<'_>) -> bool {
 /// `None`: it is not known, or the server has another history.
 fn probe(cycle: &mut Cycle<'_>, server: &Upstream, from: Lsn) -> Result<Option<bool>, EarlyExit> {
     Ok(cycle.ask(call::is_wal_removed(server.clone(), from))?.ok())
-}
-
-fn set_fault(cycle: &mut Cycle<'_>, removed: bool) {
-    if !removed {
-        cycle.memory.repair.copy_obstacle = None;
-    }
-    if cycle.memory.repair.replication_fault != Some(ReplicationFault::Diverged) {
-        cycle.memory.repair.replication_fault = removed.then_some(ReplicationFault::MissingWal);
-    }
 }
 
 /// The job that replaces the data directory, if the leader has shown in this cycle that it has all of its contents.
@@ -182,7 +174,7 @@ fn obstacle_in_settings(cycle: &Cycle<'_>) -> Option<CopyObstacle> {
         (cycle.in_standby_cluster(), CopyObstacle::StandbyCluster),
         (!global.remove_data_directory_on_missing_wal, CopyObstacle::SettingOff),
         (cycle.facts.paused, CopyObstacle::Paused),
-        (is_recent(cycle, cycle.memory.repair.copied_for_wal_at), CopyObstacle::CopiedRecently),
+        (is_recent(cycle, cycle.memory.repair.copied_for_wal_at()), CopyObstacle::CopiedRecently),
         (sync.matches(cycle.me(), true) && !is_kept, CopyObstacle::Synchronous),
     ];
     obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle))
@@ -198,7 +190,7 @@ fn reason_to_delete_first(cycle: &Cycle<'_>) -> Option<CopyObstacle> {
     if cycle.view.me.lacks_basebackup && cycle.cluster.enrolled().is_none() {
         return Some(CopyObstacle::NoBasebackup);
     }
-    is_recent(cycle, cycle.memory.repair.lacked_room_at).then_some(CopyObstacle::NoRoom)
+    is_recent(cycle, cycle.memory.repair.lacked_room_at()).then_some(CopyObstacle::NoRoom)
 }
 
 fn lacks_wal(member: &Member) -> bool {

@@ -122,7 +122,7 @@ fn redirect(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
 
 /// In maintenance mode a server is rewound only after a switchover during the same pause.
 fn may_repair(cycle: &Cycle<'_>) -> bool {
-    !cycle.facts.paused || cycle.memory.pause.has_switched_over
+    !cycle.facts.paused || cycle.memory.pause.has_switched_over()
 }
 
 /// A standby cluster detects a promotion in the remote cluster by the history file that arrives with the WAL.
@@ -166,7 +166,7 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     let others = (wants_own_timeline(cycle).then(call::query_own_timeline), slots::due_call(cycle));
     let (recovery, (timeline, slots)) = cycle.ask((call::check_recovery(whom.clone()), others))?;
     if let Some(Ok(timeline @ Timeline(1..))) = timeline {
-        cycle.memory.last_timeline = Some(timeline);
+        cycle.memory.last_timeline.observe(timeline);
     }
     if let Some(Ok(report)) = slots {
         slots::found(cycle, report);
@@ -182,7 +182,7 @@ fn adjust_recovery(cycle: &mut Cycle<'_>, whom: Option<Upstream>, role: Role) ->
     }
     cycle.memory.attachment.waiting_since = None;
     // The configuration files of a server that was already running are rewritten once.
-    let adopt = !cycle.memory.callbacks.joined && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
+    let adopt = !cycle.memory.callbacks.has_joined() && !cycle.facts.starting && cycle.facts.version_at_least(120_000);
     if let Some(call::RecoveryCheck { restart, .. }) = wanted.filter(|check| check.change || adopt) {
         change_recovery(cycle, whom, role, restart)?;
         return Ok(true);
@@ -202,12 +202,12 @@ fn change_recovery(
     role: Role,
     restart: bool,
 ) -> Result<(), EarlyExit> {
-    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
+    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.has_joined());
     if restart {
         let job = Job::Follow { upstream: whom, role, timeout: None };
         if cycle.stop_for(Cause::Restart, "changing primary_conninfo and restarting", job)?.is_ok() {
             let restarted = if event == StartEvent::Start { StartEvent::Restart } else { event };
-            cycle.memory.callbacks.start_event = Some(restarted);
+            cycle.memory.callbacks.expect(restarted);
         }
     } else {
         cycle.defer(Command::ReloadRecovery { upstream: whom, role });
@@ -226,7 +226,7 @@ fn change_recovery(
 fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
     let receiving = |s: &crate::cluster::NodeStatus| s.receiver.as_ref().is_some_and(|r| r.timeline.0 > 0);
     let needs_no_query = cycle.facts.starting || cycle.view.status.as_ref().is_none_or(receiving);
-    let known = cycle.memory.last_timeline;
+    let known = cycle.memory.last_timeline.get();
     let has_newer_history = cycle.facts.has_lock && known < cycle.view.server.facts.newest_timeline;
     let may_be_outdated = known.is_none() || has_newer_history || known != cycle.facts.leader_timeline;
     !needs_no_query && may_be_outdated
@@ -235,6 +235,6 @@ fn wants_own_timeline(cycle: &Cycle<'_>) -> bool {
 /// The local timeline, if the leader is on a later one.
 fn timeline_behind_leader(cycle: &Cycle<'_>) -> Option<Timeline> {
     let received = cycle.view.status.as_ref().and_then(|s| s.receiver.as_ref()).map(|r| r.timeline);
-    let mine = received.filter(|t| t.0 > 0).or(cycle.memory.last_timeline);
+    let mine = received.filter(|t| t.0 > 0).or(cycle.memory.last_timeline.get());
     mine.filter(|mine| Some(*mine) < cycle.facts.leader_timeline)
 }

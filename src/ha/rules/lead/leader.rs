@@ -57,7 +57,7 @@ fn is_chosen(cycle: &Cycle<'_>) -> bool {
 
 /// The holder of a standby cluster's lock follows the remote server.
 fn lead_standby_cluster(cycle: &mut Cycle<'_>) -> Step {
-    cycle.memory.promotion.pre_promote_failed = false;
+    cycle.memory.promotion.forget_pre_promote();
     let leads = cycle.role == Role::StandbyLeader;
     // The key is from a time with a primary. After a promotion it would vouch for standbys that lack later commits.
     if let Some(revision) = cycle.cluster.sync.revision
@@ -102,10 +102,10 @@ pub fn upkeep(cycle: &mut Cycle<'_>) {
 
 /// Ensures that the lock holder is a primary and that its watchdog is active.
 pub fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -> Step {
-    if cycle.memory.promotion.pre_promote_failed && (!cycle.facts.paused || takeover::can_be_taken_back(cycle)) {
+    if cycle.memory.promotion.pre_promote_failed() && (!cycle.facts.paused || takeover::can_be_taken_back(cycle)) {
         cycle.warn("Releasing the leader key voluntarily because the pre-promote script failed");
-        cycle.memory.promotion.pre_promote_failed = false;
-        cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
+        cycle.memory.promotion.forget_pre_promote();
+        cycle.memory.candidacy.abstain(cycle.view.now + cycle.view.global.regular_ttl());
         takeover::withdraw_candidacy(cycle);
         demote::resign(cycle, None, Cause::LockLost)?;
         return Ok(Decision::PromotionCancelled);
@@ -130,7 +130,7 @@ pub fn enforce(cycle: &mut Cycle<'_>, _lease: Lease, message: Decision) -> Step 
             return Ok(rule);
         }
         cycle.set_role(Role::Primary);
-        cycle.memory.last_timeline = None;
+        cycle.memory.last_timeline.forget();
         sync_primary::maintain(cycle)?;
         history::maintain(cycle, status)?;
         unfenced::publish_servers(cycle);

@@ -53,8 +53,8 @@ fn reason(cycle: &Cycle<'_>, rule: &Decision) -> Reason {
 
 fn is_at_work(cycle: &Cycle<'_>) -> bool {
     let memory = &cycle.memory;
-    let is_stopping = memory.demotion.is_some() || memory.process_end.is_some();
-    cycle.job.is_some() || is_stopping || memory.bootstrap.is_running || memory.operation.owns_server()
+    let is_stopping = memory.demotion.is_under_way() || memory.process_end.is_some();
+    cycle.job.is_some() || is_stopping || memory.bootstrap.is_running() || memory.operation.owns_server()
 }
 
 fn is_left_to_operator(cycle: &Cycle<'_>) -> bool {

@@ -37,5 +37,5 @@ pub fn is_allowed(cycle: &Cycle<'_>) -> bool {
 /// full disk takes none. That does not hold up an operator who works in maintenance mode or with a recovery target.
 fn may_have_unrecorded_signal(cycle: &Cycle<'_>) -> bool {
     let is_left_to_operator = cycle.facts.paused || cycle.view.server.facts.recovery_target.is_some();
-    cycle.memory.promotion.was_down && !is_left_to_operator
+    cycle.memory.promotion.was_down() && !is_left_to_operator
 }

@@ -99,7 +99,7 @@ fn positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String, Lsn> {
 
 /// The last known positions of all slots, plus this member's position under the name of its slot on other members.
 pub fn all_positions(cycle: &Cycle<'_>, position: Lsn) -> IndexMap<String, Lsn> {
-    let there = cycle.memory.slots.local.iter().filter_map(|(name, lsn, _)| lsn.map(|lsn| (name.clone(), lsn)));
+    let there = cycle.memory.slots.local().filter_map(|(name, lsn)| lsn.map(|lsn| (name.clone(), lsn)));
     there.chain([(slot_name(cycle.me()), position)]).collect()
 }
 
@@ -114,22 +114,16 @@ fn retained(cycle: &mut Cycle<'_>, slots: &IndexMap<String, Lsn>) -> Vec<String>
         members.push(slot_name(cycle.me()));
     }
     let view = cycle.view;
-    let kept = &mut cycle.memory.slots.retained;
-    kept.extend(slots.keys().filter(|name| members.contains(name)).map(|name| (name.clone(), view.now)));
-    kept.retain(|name, _| !is_permanent_physical(view, name));
+    cycle.memory.slots.renew_retention(slots.keys().filter(|name| members.contains(name)), view.now);
     let removal = cluster.running_operation().and_then(Operation::removal).filter(|it| it.step >= RemovalStep::Revoke);
     let removed = removal.map(|removal| slot_name(&removal.member)).filter(|slot| !members.contains(slot));
-    kept.retain(|name, _| Some(name) != removed.as_ref());
-    let expired: Vec<String> =
-        kept.iter().filter(|(_, seen)| view.now.since(**seen) >= ttl).map(|(n, _)| n.clone()).collect();
-    kept.retain(|name, _| !expired.contains(name));
-    let mut names: Vec<String> = kept.keys().cloned().collect();
-    names.sort_unstable();
+    let needs_none = |name: &str| is_permanent_physical(view, name) || removed.as_deref() == Some(name);
+    let expired = cycle.memory.slots.expire(needs_none, ttl, view.now);
     // Without retention, the slots of present members expire at once but are still kept, so they are not logged.
     for name in expired.iter().filter(|name| !members.contains(name)) {
         let text =
             format!("Replication slot '{name}' for absent cluster member is expired after {} sec.", ttl.as_secs());
         cycle.info(text);
     }
-    names
+    cycle.memory.slots.retained()
 }

@@ -73,7 +73,7 @@ fn compare(cycle: &Cycle<'_>, saved: &SavedUpgrade, work: Option<&str>) -> Store
     let has_target = own_system_id(cycle).as_ref() == Some(&saved.target_system_id);
     let has_newer_data = has_target && cycle.cluster.system_id().is_some() && !dcs_has_target;
     // Otherwise the operator may have stopped the agents and removed the cluster, to restore a backup.
-    let has_kept_running = cycle.memory.callbacks.joined && !cycle.facts.paused;
+    let has_kept_running = cycle.memory.callbacks.has_joined() && !cycle.facts.paused;
     let was_restored = stored.is_some() || has_kept_running;
     let is_unfinished = work == Some(&saved.id);
     let is_forgotten = has_newer_data && was_restored;

@@ -52,7 +52,7 @@ fn perform(cycle: &mut Cycle<'_>, task: Task) -> Result<(), EarlyExit> {
         Task::After(work, next) => run(cycle, work, Some(*next)),
         Task::Write(next) => write_membership(cycle, next),
         Task::Record(next) => write(cycle, *next).map(drop),
-        Task::Switchover if cycle.job.is_some() || cycle.memory.demotion.is_some() => Ok(()),
+        Task::Switchover if cycle.job.is_some() || cycle.memory.demotion.is_under_way() => Ok(()),
         Task::Switchover => hand_over(cycle),
     }
 }

@@ -15,7 +15,7 @@ use crate::cluster::operation::{OperationKind, abridged};
 use crate::config::{patch, permanent_slots_key};
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult, Step};
-use crate::ha::memory::{DemoteMode, OperationMemory, ServerClaim};
+use crate::ha::memory::{DemoteMode, ServerClaim};
 use crate::ha::rules::elect::candidates;
 use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, Command, Decision};
@@ -33,10 +33,10 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(Some(rule));
     }
     // The later stages supervise these, and renew the lock meanwhile.
-    if cycle.job.is_some() || cycle.memory.demotion.is_some() || cycle.memory.bootstrap.is_running {
+    if cycle.job.is_some() || cycle.memory.demotion.is_under_way() || cycle.memory.bootstrap.is_running() {
         return Ok(None);
     }
-    cycle.memory.operation.claim = None;
+    cycle.memory.operation.release();
     replacement::end_commits_alone(cycle)?;
     for reconcile in [generation::reconcile, switch::reconcile, restore::rule] {
         if let Some(rule) = reconcile(cycle)? {
@@ -45,7 +45,7 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
     }
     let operation = cycle.cluster.operation.clone().filter(|operation| operation.concerns(cycle.me()));
     if cycle.facts.paused || operation.is_none() {
-        cycle.memory.operation = OperationMemory::default();
+        cycle.memory.operation.end();
     }
     let Some(operation) = operation else { return Ok(None) };
     match &operation.kind {
@@ -63,10 +63,8 @@ pub(super) fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// For how long this member has seen the operation at this step.
 fn time_in(cycle: &mut Cycle<'_>, id: &str, step: &str) -> Duration {
-    let name = format!("{id} {step}");
     let now = cycle.view.now;
-    let known = cycle.memory.operation.step.take().filter(|(known, _)| *known == name);
-    now.since(cycle.memory.operation.step.insert(known.unwrap_or((name, now))).1)
+    now.since(cycle.memory.operation.observe_step(format!("{id} {step}"), now))
 }
 
 /// Requests a switchover as soon as any other member can take over.
@@ -161,6 +159,6 @@ fn hold(cycle: &mut Cycle<'_>, action: &str) -> Step {
     if let Some(rule) = keep_lock(cycle)? {
         return Ok(rule);
     }
-    cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
+    cycle.memory.operation.claim(ServerClaim::Exclusive);
     Ok(Decision::Operation(action.to_owned()))
 }

@@ -12,9 +12,11 @@ use indexmap::IndexMap;
 /// Forgets what describes the files of the stopped server.
 pub(super) fn forget_files(cycle: &mut Cycle<'_>) {
     let memory = &mut cycle.memory;
-    (memory.last_timeline, memory.position, memory.repair.restarted_for) = (None, None, None);
-    (memory.race.newest_seen, memory.repair.replication_fault, memory.repair.stall) = (None, None, None);
-    memory.repair.primary_timeline = None;
+    memory.position = None;
+    memory.last_timeline.forget();
+    memory.race.observe_timelines(None);
+    memory.fault.forget_files();
+    memory.repair.forget_files();
     memory.rewind.reset();
     memory.start.abandon();
 }

@@ -173,7 +173,7 @@ fn restart(cycle: &mut Cycle<'_>, operation: &Operation, state: &RollingRestart,
         hand_over(cycle)?;
         return Ok(None);
     }
-    cycle.memory.operation.claim = Some(ServerClaim::Restart);
+    cycle.memory.operation.claim(ServerClaim::Restart);
     let filter = RestartFilter::default();
     if restart::must_wait(cycle, &filter) {
         return Ok(None);

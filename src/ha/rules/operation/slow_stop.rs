@@ -7,7 +7,6 @@ use super::{RETRY, time_in, write};
 use crate::cluster::operation::{Direction, OperationKind, RestoreStep, SwitchStep, UpgradeStep};
 use crate::cluster::{Operation, StopMode};
 use crate::ha::cycle::{Cycle, StageResult, Step};
-use crate::ha::rules::step_down::demote;
 use crate::ha::{Decision, Job, JobPhase, JobReport};
 use std::time::Duration;
 
@@ -27,9 +26,9 @@ pub(super) fn supervise(cycle: &mut Cycle<'_>) -> StageResult {
         Some(next) if waited >= TIMEOUT => drop(write(cycle, next)?),
         None if waited >= RETRY => {
             cycle.warn("Not waiting for the archiver and the standbys any longer: stopping PostgreSQL immediately");
-            match cycle.memory.demotion.as_ref().map(|demotion| demotion.mode) {
+            match cycle.memory.demotion.mode() {
                 // A demotion would replace a stop that it has not started.
-                Some(mode) => demote::escalate(cycle, mode),
+                Some(mode) => cycle.memory.demotion.escalate(mode),
                 None => return stop_immediately(cycle).map(Some),
             }
         }

@@ -19,8 +19,8 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         return Ok(());
     }
     let recorded = former_primary::recorded(cycle);
-    cycle.memory.repair.is_replaced &= recorded.is_some() && cycle.memory.repair.primary_timeline.is_none();
-    if cycle.memory.repair.is_replaced && recorded.is_some_and(|timeline| needs_identity(cycle, timeline)) {
+    let is_obsolete = cycle.memory.repair.observe_record(recorded.is_some());
+    if is_obsolete && recorded.is_some_and(|timeline| needs_identity(cycle, timeline)) {
         return write_now(cycle, None);
     }
     let (LastPrimary::ReservedNumber(led) | LastPrimary::ByHand(led)) = former_primary::last(cycle) else {
@@ -49,7 +49,7 @@ fn forget_replaced_data(cycle: &mut Cycle<'_>) {
             && matches!(end.result, JobResult::Done | JobResult::StillStarting)
     };
     if cycle.view.server.facts.backup_label || cycle.view.server.ended.iter().any(is_copy) {
-        (cycle.memory.repair.primary_timeline, cycle.memory.repair.is_replaced) = (None, true);
+        cycle.memory.repair.replace_data();
     }
 }
 
@@ -58,16 +58,17 @@ fn forget_replaced_data(cycle: &mut Cycle<'_>) {
 fn remember_primary(cycle: &mut Cycle<'_>) {
     use ControlState::{InCrashRecovery, InProduction, ShutDown, ShuttingDown};
     let facts = &cycle.view.server.facts;
-    let known = &mut cycle.memory.repair.primary_timeline;
+    let memory = &mut cycle.memory.repair;
     let is_stopped_primary = !cycle.facts.running && !facts.recovery_files && !facts.backup_label;
     let stopped = if is_stopped_primary { facts.control.as_ref() } else { None };
     match (&cycle.view.status, stopped) {
-        (Some(status), _) if !status.in_recovery => *known = Some(status.timeline),
-        (Some(status), _) if status.is_streaming() && status.wal_end().timeline() != *known => *known = None,
-        (None, Some(control)) if control.state == ShutDown => *known = Some(control.timeline),
+        (Some(status), _) if !status.in_recovery => memory.observe_primary(status.timeline),
+        (Some(status), _) if status.is_streaming() => memory.observe_streaming(status.wal_end().timeline()),
+        (None, Some(control)) if control.state == ShutDown => memory.observe_primary(control.timeline),
         // The control file shows a new timeline only after a checkpoint.
         (None, Some(control)) if matches!(control.state, InProduction | InCrashRecovery | ShuttingDown) => {
-            *known = Some(facts.newest_timeline.map_or(control.timeline, |newest| newest.max(control.timeline)));
+            memory
+                .observe_primary(facts.newest_timeline.map_or(control.timeline, |newest| newest.max(control.timeline)));
         }
         _ => {}
     }
@@ -83,7 +84,7 @@ pub fn record(cycle: &mut Cycle<'_>) {
     let is_repaired = cycle.view.status.as_ref().is_some_and(|status| {
         let position = cycle.cluster.lineage().locate_server(cycle.me(), status.wal_end());
         status.is_streaming() && position.is_some_and(|at| at.branch == Branch::Published)
-    }) && cycle.memory.repair.replication_fault.is_none();
+    }) && cycle.memory.fault.get().is_none();
     let wanted = match former_primary::last(cycle) {
         LastPrimary::ByHand(timeline) => Some(timeline),
         _ if is_repaired && former_primary::recorded(cycle).is_some() => None,

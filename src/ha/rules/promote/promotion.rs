@@ -13,7 +13,7 @@ use crate::ha::rules::replicate::{slots, sync_primary};
 use crate::ha::rules::start::primary;
 use crate::ha::rules::step_down::demote;
 use crate::ha::{Cause, Command, Decision, Job, Why, Writes};
-use crate::types::{Timeline, UnchangedLsn};
+use crate::types::Timeline;
 use std::time::Duration;
 
 /// The end of recovery can be as slow on every member, so a low `primary_start_timeout` would prevent all promotions.
@@ -60,7 +60,7 @@ pub fn next_step(cycle: &mut Cycle<'_>) -> Step {
         None => {
             let timeline = me.has_restore_command.then(|| timelines::next_number(cycle, status, Timeline(0)));
             // Discard the result of an earlier attempt, made in maintenance mode or under a lock that was lost.
-            cycle.memory.promotion.pre_promote_failed = false;
+            cycle.memory.promotion.forget_pre_promote();
             let timeout = me.has_restore_command.then(|| archive::search_timeout(cycle));
             return Ok(cycle
                 .start("promote", Job::PreparePromotion { timeline, timeout })?
@@ -103,9 +103,8 @@ fn promote(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -> St
     timelines::warn_of_gap(cycle, status, timeline);
     let memory = &mut cycle.memory;
     memory.takeover.signalled();
-    memory.promotion.attempts = memory.promotion.attempts.saturating_add(1);
-    (memory.promotion.was_down, memory.promotion.pre_promote_failed) = (false, false);
-    memory.last_timeline = None;
+    memory.promotion.attempt();
+    memory.last_timeline.forget();
     memory.rewind.reset();
     memory.start.abandon();
     Ok(None)
@@ -126,20 +125,20 @@ fn announce_to_python_members(cycle: &mut Cycle<'_>) {
 /// Forgets the progress of a promotion that has ended.
 pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     if !cycle.is_promoting() {
-        cycle.memory.promotion.replay = None;
+        cycle.memory.promotion.forget_replay();
     }
     if cycle.view.writes() == Writes::Possible(Why::Primary) || !cycle.facts.has_lock {
-        cycle.memory.promotion.attempts = 0;
+        cycle.memory.promotion.forget_attempts();
     }
 }
 
 /// Releases the lock of a standby that crashes in each promotion. Its restarts succeed, so no start timeout applies.
 fn give_up(cycle: &mut Cycle<'_>) -> StageResult {
-    if cycle.memory.promotion.attempts < MAX_ATTEMPTS || cycle.facts.paused || !candidates::exists(cycle, None)? {
+    if cycle.memory.promotion.attempts() < MAX_ATTEMPTS || cycle.facts.paused || !candidates::exists(cycle, None)? {
         return Ok(None);
     }
-    cycle.memory.promotion.attempts = 0;
-    cycle.memory.candidacy.no_race_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
+    cycle.memory.promotion.forget_attempts();
+    cycle.memory.candidacy.abstain(cycle.view.now + cycle.view.global.regular_ttl());
     demote::resign(cycle, None, Cause::Crash)?;
     Ok(Some(Decision::NotPromotedAfterFailures))
 }
@@ -151,9 +150,8 @@ pub fn supervise(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     };
     let replayed = status.replay_lsn.unwrap_or_default();
-    let before = if archive::is_fetching(cycle) { None } else { cycle.memory.promotion.replay };
-    let replay = UnchangedLsn::observe(before, replayed, view.now);
-    cycle.memory.promotion.replay = Some(replay);
+    let is_fetching = archive::is_fetching(cycle);
+    let replay = cycle.memory.promotion.observe_replay(replayed, is_fetching, view.now);
     cycle.wake_within(CONFLICT_TIMEOUT);
     let standstill = replay.duration(view.now);
     if standstill >= CONFLICT_TIMEOUT {
@@ -164,7 +162,7 @@ pub fn supervise(cycle: &mut Cycle<'_>) -> StageResult {
         return Ok(None);
     }
     // Its end-of-recovery record would make it win again.
-    cycle.memory.candidacy.no_race_until = Some(view.now + view.global.regular_ttl());
+    cycle.memory.candidacy.abstain(view.now + view.global.regular_ttl());
     demote::begin(cycle, DemoteMode::Immediate, Cause::Unresponsive)?;
     Ok(Some(Decision::PromotionTimedOut))
 }

@@ -42,7 +42,7 @@ pub fn next_number(cycle: &Cycle<'_>, status: &NodeStatus, archived: Timeline) -
     // `restore_command` reads only the first backup repository.
     let archived = archived.max(crate::ha::backup::highest_foreign_timeline(&cycle.cluster));
     let seen =
-        [cycle.memory.race.newest_seen.unwrap_or_default(), cycle.cluster.lineage().highest(), reserved, archived];
+        [cycle.memory.race.newest_seen().unwrap_or_default(), cycle.cluster.lineage().highest(), reserved, archived];
     let used = seen.into_iter().filter(|timeline| is_plausible(*timeline, own)).fold(own, Timeline::max);
     Timeline(used.0.saturating_add(1))
 }
@@ -86,7 +86,7 @@ pub fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -
     }
     let failure = match cycle.ask(call::write_timeline(state.clone()))? {
         Ok(revision) => {
-            cycle.memory.promotion.reserving_since = None;
+            cycle.memory.promotion.end_reservation();
             Arc::make_mut(&mut cycle.cluster).timeline_state =
                 TimelineState { revision: Some(revision), ..state.clone() };
             return Ok(Some(state.reserved));
@@ -96,7 +96,7 @@ pub fn reserve(cycle: &mut Cycle<'_>, status: &NodeStatus, archived: Timeline) -
     cycle.warn(format!("Could not reserve timeline {} in the DCS: {failure}", state.reserved));
     // A DCS that renews the lock but keeps refusing this key must not leave the cluster without a primary, unless a
     // standby would then lose its data.
-    let since = *cycle.memory.promotion.reserving_since.get_or_insert(cycle.view.now);
+    let since = cycle.memory.promotion.fail_reservation(cycle.view.now);
     cycle.wake_within(RETRY);
     Ok((are_recorded && cycle.view.now.since(since) >= cycle.view.global.regular_ttl()).then_some(state.reserved))
 }
@@ -106,7 +106,7 @@ pub fn warn_of_gap(cycle: &mut Cycle<'_>, status: &NodeStatus, number: Timeline)
     let own = status
         .wal_end()
         .timeline()
-        .or(cycle.memory.last_timeline)
+        .or(cycle.memory.last_timeline.get())
         .or(crate::ha::rules::elect::poll::checkpoint_timeline(cycle));
     if let Some(own) = own.filter(|own| own.0.saturating_add(1) < number.0) {
         cycle.warn(format!(

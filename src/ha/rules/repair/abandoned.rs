@@ -17,9 +17,7 @@ pub fn restart(cycle: &mut Cycle<'_>, upstream: Option<Upstream>, own: Timeline)
     let cluster = cycle.facts.cluster_timeline;
     // After the restart PostgreSQL takes the newest history file, so it must have the leader's.
     let has_file = cycle.view.server.facts.newest_timeline >= Some(cluster);
-    let is_due = has_file
-        && cycle.memory.repair.restarted_for != Some(cluster)
-        && cycle.memory.repair.replication_fault.is_none();
+    let is_due = has_file && cycle.memory.repair.restarted_for() != Some(cluster) && cycle.memory.fault.get().is_none();
     if !is_due || cycle.facts.paused || cycle.facts.starting || cycle.in_standby_cluster() {
         return Ok(());
     }
@@ -33,8 +31,8 @@ pub fn restart(cycle: &mut Cycle<'_>, upstream: Option<Upstream>, own: Timeline)
     let job = Job::Follow { upstream: upstream.map(Box::new), role: Role::Replica, timeout: None };
     if cycle.stop_for(Cause::Restart, "restarting to leave an abandoned timeline", job)?.is_ok() {
         cycle.info(format!("Restarting PostgreSQL so that it follows timeline {cluster} instead of an abandoned one"));
-        (cycle.memory.repair.restarted_for, cycle.memory.callbacks.start_event) =
-            (Some(cluster), Some(StartEvent::Restart));
+        cycle.memory.repair.restart_for(cluster);
+        cycle.memory.callbacks.expect(StartEvent::Restart);
     }
     Ok(())
 }

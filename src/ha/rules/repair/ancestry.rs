@@ -156,9 +156,11 @@ fn own_timeline(cycle: &Cycle<'_>) -> Option<Timeline> {
 pub fn own_end(cycle: &Cycle<'_>, status: &NodeStatus) -> WalEnd {
     let end = status.wal_end();
     WalEnd {
-        timeline: end
-            .timeline()
-            .or(cycle.memory.last_timeline.max(crate::ha::rules::elect::poll::checkpoint_timeline(cycle))),
+        timeline: end.timeline().or(cycle
+            .memory
+            .last_timeline
+            .get()
+            .max(crate::ha::rules::elect::poll::checkpoint_timeline(cycle))),
         ..end
     }
 }

@@ -36,8 +36,8 @@ pub fn restart(
     let timelines = (redirection.1.parent, cycle.facts.cluster_timeline);
     if discard::start(cycle, "restarting to keep the delay", redirection.reason(upstream))?.is_ok() {
         cycle.emit(Event::Stopping(Cause::Restart));
-        cycle.memory.repair.redirected = Some(timelines);
-        cycle.memory.callbacks.start_event = Some(StartEvent::Restart);
+        cycle.memory.delay.redirect(timelines);
+        cycle.memory.callbacks.expect(StartEvent::Restart);
     }
     Ok(())
 }
@@ -45,20 +45,20 @@ pub fn restart(
 /// `None` unless this delayed standby would replay WAL after a fork, and may discard that WAL.
 pub fn redirection(cycle: &mut Cycle<'_>) -> Result<Option<Redirection>, EarlyExit> {
     let Some((own, lsn)) = fork_ahead(cycle) else { return Ok(None) };
-    let timelines = Some((own, cycle.facts.cluster_timeline));
+    let timelines = (own, cycle.facts.cluster_timeline);
     let cluster = cycle.cluster.clone();
     let leader = upstream::to_leader(cycle.view, &cluster);
     let Some((leader, source)) = leader.filter(|(it, _)| it.is_primary() && it.data.replay_lsn.is_none()) else {
         return Ok(None);
     };
-    if cycle.memory.repair.redirected == timelines || !has_wal_after(cycle, own, lsn)? {
+    if cycle.memory.delay.is_redirected(timelines) || !has_wal_after(cycle, own, lsn)? {
         return Ok(None);
     }
     let Ok(sender) = cycle.ask(call::query_sender(source.clone()))? else { return Ok(None) };
     let is_published = |fork: &Fork| fork.lsn == lsn && leader.data.timeline == Some(sender.timeline);
     let Some(fork) = sender.fork_of(own).filter(is_published) else { return Ok(None) };
     if cycle.view.server.facts.newest_timeline >= Some(fork.child) && has_record_at(cycle, fork.child, lsn)? {
-        cycle.memory.repair.redirected = timelines;
+        cycle.memory.delay.redirect(timelines);
         return Ok(None);
     }
     if awaits_operator(cycle) {
@@ -71,7 +71,7 @@ pub fn redirection(cycle: &mut Cycle<'_>) -> Result<Option<Redirection>, EarlyEx
         if is_forked { last_copy::may_discard(cycle, &source.name, Relation::Forked, leader_wal)? } else { None };
     let Some(accepted) = accepted else {
         // The rules for a diverged member apply to it later.
-        cycle.memory.repair.redirected = timelines;
+        cycle.memory.delay.redirect(timelines);
         return Ok(None);
     };
     cycle.info(format!(
@@ -125,7 +125,7 @@ fn after_header(lsn: Lsn) -> Lsn {
 /// repair would take that away.
 pub fn awaits_operator(cycle: &mut Cycle<'_>) -> bool {
     let is_paused = cycle.view.me.is_delayed && cycle.view.status.as_ref().is_some_and(|it| it.replay_paused);
-    if !std::mem::replace(&mut cycle.memory.repair.has_told_of_pause, is_paused) && is_paused {
+    if cycle.memory.delay.observe_pause(is_paused) {
         cycle.warn(
             "This delayed standby has WAL that the leader lacks, and is left alone while its replay is paused. Read \
              what you need, and then run `SELECT pg_wal_replay_resume()`. It loses its delay if it replays that WAL",
@@ -136,10 +136,7 @@ pub fn awaits_operator(cycle: &mut Cycle<'_>) -> bool {
 
 /// Whether the data is newer than the delay because of a repair. The delay counts from the end of that.
 pub fn has_lost_delay(cycle: &mut Cycle<'_>) -> bool {
-    let (view, ended_at) = (cycle.view, &mut cycle.memory.repair.delay_ended_at);
-    if ended_at.is_some() && (view.server.job.is_some() || view.server.state != PgState::Running) {
-        *ended_at = Some(view.now);
-    }
-    ended_at.take_if(|at| view.now.since(*at) >= view.me.delay);
-    ended_at.is_some()
+    let view = cycle.view;
+    let is_being_repaired = view.server.job.is_some() || view.server.state != PgState::Running;
+    cycle.memory.delay.rebuild(is_being_repaired, view.me.delay, view.now)
 }

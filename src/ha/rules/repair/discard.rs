@@ -48,7 +48,7 @@ impl Reason {
         match self {
             Self::Rewind(_) => cycle.memory.rewind.state() == RewindState::Need,
             Self::Diverged(_) => matches!(cycle.memory.rewind.state(), RewindState::Need | RewindState::Twin),
-            Self::RewindFailed => cycle.memory.repair.remove_data,
+            Self::RewindFailed => cycle.memory.repair.is_removal_due(),
             Self::Unfinished(state) => cycle.view.server.facts.unfinished == Some(*state),
             Self::Requested(_) | Self::Replaced(_) | Self::MissedOperation | Self::Unreplayed(..) => {
                 !cycle.facts.has_lock
@@ -89,7 +89,7 @@ pub fn start(cycle: &mut Cycle<'_>, action: &str, reason: Reason) -> Result<Resu
     }
     let ends_delay = cycle.view.me.is_delayed && reason.is_repair();
     let started = cycle.start(action, reason.into_job())?;
-    if ends_delay && started.is_ok() && cycle.memory.repair.delay_ended_at.replace(cycle.view.now).is_none() {
+    if ends_delay && started.is_ok() && cycle.memory.delay.lose(cycle.view.now) {
         cycle.warn(
             "The delay of this standby has ended: the repair brings its data to the present. It cannot undo earlier \
              mistakes any more, so use a backup for those",

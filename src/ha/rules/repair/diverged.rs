@@ -4,7 +4,7 @@
 use super::ancestry::{self, Doubt, LeaderWal, Relation, is_off_lineage};
 use super::discard::{self, NewCopy, Reason};
 use super::{delayed, last_copy};
-use crate::cluster::{ControlData, ControlState, Member, NodeStatus, ReplicationFault, Role, SenderWal, Upstream};
+use crate::cluster::{ControlData, ControlState, Member, NodeStatus, Role, SenderWal, Upstream};
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::memory::{Divergence, RewindState, StartEvent};
@@ -87,11 +87,7 @@ pub fn note_fault(cycle: &mut Cycle<'_>) {
     let awaits_rewind = rewind == RewindState::Need && !streams;
     let is_known = matches!(rewind, RewindState::Twin | RewindState::Kept) || awaits_rewind;
     let has_diverged = is_known || is_off_lineage(cycle);
-    if !cycle.facts.is_primary && has_diverged {
-        cycle.memory.repair.replication_fault = Some(ReplicationFault::Diverged);
-    } else {
-        cycle.memory.repair.replication_fault.take_if(|fault| *fault == ReplicationFault::Diverged);
-    }
+    cycle.memory.fault.observe_divergence(!cycle.facts.is_primary && has_diverged);
 }
 
 /// A former primary is not started before it is known whether pg_rewind can repair it.
@@ -235,7 +231,7 @@ fn copy_anew(cycle: &mut Cycle<'_>) -> StageResult {
     let refused = discard::start(cycle, "reinitializing due to diverged timelines", Reason::Diverged(copy))?.err();
     if refused.is_none() {
         cycle.memory.rewind.reset();
-        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.expect(StartEvent::Start);
     }
     Ok(Some(refused.unwrap_or(Decision::ReinitializingDiverged)))
 }

@@ -1,7 +1,7 @@
 //! Decides when replication slots are synchronized and copied. `slot_plan` decides which slots should exist.
 
 use super::logical::{self, copies};
-use crate::cluster::{CopyState, Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
+use crate::cluster::{Role, SlotPlan, SlotProof, SlotReport, WantedSlot};
 use crate::config::python::repr;
 use crate::config::settings::SynchronousMode;
 use crate::ha::call::{self, Call};
@@ -56,10 +56,10 @@ fn pass(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
     let free = cycle.job.is_none() || begins_promotion;
     let busy = cycle.view.server.job.as_ref().is_some_and(|j| j.job.kind() != JobKind::Promote);
     let ready = cycle.facts.running && !cycle.facts.starting && cycle.view.status.is_some();
-    let quiet = cycle.memory.demotion.is_none() && cycle.memory.process_end.is_none() && cycle.exit.is_none();
+    let quiet = !cycle.memory.demotion.is_under_way() && cycle.memory.process_end.is_none() && cycle.exit.is_none();
     let known = cycle.cluster.config.is_some();
     let wanted = ready && free && !busy && quiet && known && cycle.facts.version_at_least(90_400);
-    if cycle.slots_done || !wanted || cycle.memory.bootstrap.is_running {
+    if cycle.slots_done || !wanted || cycle.memory.bootstrap.is_running() {
         return None;
     }
     cycle.slots_done = true;
@@ -71,12 +71,9 @@ fn pass(cycle: &mut Cycle<'_>) -> Option<Call<SlotReport>> {
 /// Records which slots exist and which must be copied.
 pub fn found(cycle: &mut Cycle<'_>, report: SlotReport) {
     cycle.slots_to_copy.retain(|slot| report.copy.contains(&slot.name));
-    cycle.memory.slots.local = report.slots;
-    cycle.memory.slots.unproven = report.unproven;
+    cycle.memory.slots.observe(report.slots, report.unproven);
     cycle.logical_slots = report.changed;
-    let memory = &mut cycle.memory.slots.logical;
-    memory.last_copy.take_if(|(names, _)| names.iter().all(|name| report.copies.get(name) == Some(&CopyState::Ready)));
-    memory.copies = report.copies;
+    cycle.memory.logical.observe_copies(report.copies);
     copies::hurry(cycle);
 }
 
@@ -146,13 +143,13 @@ pub fn copy(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
     if cycle.start("copy_logical_slots", job)?.is_err() {
         return Ok(rule);
     }
-    cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+    cycle.memory.callbacks.expect(StartEvent::Start);
     Ok(Decision::CopyingSlots(names))
 }
 
 /// Warns at the start of a promotion that consumers of these slots may miss changes.
 pub fn warn_of_unproven(cycle: &mut Cycle<'_>) {
-    let names = std::mem::take(&mut cycle.memory.slots.unproven);
+    let names = cycle.memory.slots.take_unproven();
     if !names.is_empty() {
         let names: Vec<String> = names.into_iter().map(|name| repr(&Value::from(name))).collect();
         let names = names.join(", ");
@@ -175,8 +172,7 @@ pub fn enforce_feedback(cycle: &mut Cycle<'_>) {
         role: Role::Replica,
     };
     let wanted = slot_plan::needs_feedback(node);
-    if wanted != cycle.memory.slots.feedback {
-        cycle.memory.slots.feedback = wanted;
+    if cycle.memory.slots.enforce_feedback(wanted) {
         cycle.defer(Command::EnforceFeedback(wanted));
     }
 }

@@ -261,7 +261,7 @@ pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     let asked = cycle.view.requests.iter().any(|r| matches!(r.request, Request::Restart { .. }));
     let due = cycle.memory.scheduled_restart.as_ref().is_some_and(|restart| restart.at <= cycle.view.wall);
     let is_copier = cycle.cluster.status.logical.as_ref().is_some_and(|it| it.copier.as_deref() == Some(cycle.me()));
-    let due = due || is_copier || cycle.memory.operation.claim == Some(ServerClaim::Restart);
+    let due = due || is_copier || cycle.memory.operation.claimed() == Some(ServerClaim::Restart);
     if cycle.memory.process_end.is_none() && !asked && !due && cycle.view.server.job.is_none() {
         cycle.memory.sync.leaving_until = None;
     }

@@ -90,9 +90,7 @@ fn initialize(cycle: &mut Cycle<'_>) -> Step {
         cycle.defer(Command::CancelInitialize);
         return Ok(refused);
     }
-    cycle.memory.bootstrap.is_running = true;
-    cycle.memory.bootstrap.has_failed = false;
-    cycle.memory.bootstrap.post_bootstrap_done = false;
+    cycle.memory.bootstrap.begin();
     cycle.memory.rewind.reset();
     Ok(rule)
 }
@@ -107,32 +105,32 @@ fn clone(cycle: &mut Cycle<'_>, action: &str, job: Job, rule: Decision) -> Step 
     let refused = cycle.start(action, job)?.err();
     if refused.is_none() {
         cycle.memory.rewind.reset();
-        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.expect(StartEvent::Start);
     }
     Ok(refused.unwrap_or(rule))
 }
 
 /// Advances this process's bootstrap between and after its jobs.
 pub fn progress(cycle: &mut Cycle<'_>) -> StageResult {
-    if !cycle.memory.bootstrap.is_running {
+    if !cycle.memory.bootstrap.is_running() {
         return Ok(None);
     }
     let moved = cycle.view.server.ended.iter().any(|end| end.job.kind() == JobKind::MoveDataAside);
     if moved {
-        cycle.memory.bootstrap.is_running = false;
+        cycle.memory.bootstrap.end();
         let reason = "Failed to bootstrap cluster".to_owned();
         cycle.exit = Some(Exit { code: 1, reason, leave_postgres: false });
         return Ok(Some(Decision::BootstrapFailed));
     }
-    if cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed && !cycle.facts.running {
+    if cycle.memory.bootstrap.is_complete() && !cycle.facts.running {
         // The bootstrap is complete but not yet published, so the stopped server is recovered normally.
-        cycle.memory.bootstrap.is_running = false;
+        cycle.memory.bootstrap.end();
         return Ok(None);
     }
-    if cycle.memory.bootstrap.has_failed || !cycle.facts.running {
+    if cycle.memory.bootstrap.has_failed() || !cycle.facts.running {
         return fail(cycle).map(Some);
     }
-    if cycle.memory.bootstrap.post_bootstrap_done {
+    if cycle.memory.bootstrap.is_complete() {
         return publish(cycle).map(Some);
     }
     if cycle.view.status.as_ref().is_none_or(|status| status.in_recovery) {
@@ -146,7 +144,7 @@ pub fn progress(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// Deletes `initialize` and moves the data directory aside. The agent then exits.
 fn fail(cycle: &mut Cycle<'_>) -> Step {
-    cycle.memory.bootstrap.has_failed = true;
+    cycle.memory.bootstrap.fail();
     if !is_taken(cycle) {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         if let Err(failure) = cycle.ask(call::cancel_initialize())?
@@ -163,14 +161,14 @@ fn fail(cycle: &mut Cycle<'_>) -> Step {
 /// because a later one belongs to another attempt.
 pub fn release_interrupted(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let is_left = cycle.cluster.initialize.as_deref() == Some("") && cycle.facts.unlocked;
-    if is_left && !cycle.memory.bootstrap.has_failed {
+    if is_left && !cycle.memory.bootstrap.has_failed() {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         if cycle.ask(call::cancel_initialize())?.is_err_and(|failure| failure.is_unconfirmed()) {
             return Err(EarlyExit::DcsUnreachable);
         }
         cycle.wake_within(Duration::ZERO);
     }
-    cycle.memory.bootstrap.has_failed = true;
+    cycle.memory.bootstrap.fail();
     Ok(())
 }
 
@@ -209,9 +207,8 @@ fn publish(cycle: &mut Cycle<'_>) -> Step {
     if cycle.acquire()?.is_none() {
         cycle.log(Level::Error, "another member holds the leader key of the cluster that was just bootstrapped");
     }
-    cycle.memory.bootstrap.is_running = false;
-    cycle.memory.bootstrap.post_bootstrap_done = false;
-    cycle.memory.callbacks.start_event = None;
+    cycle.memory.bootstrap.publish();
+    cycle.memory.callbacks.cancel_start();
     let role = if standby { Role::StandbyLeader } else { Role::Primary };
     cycle.set_role(role);
     cycle.callback(CallbackEvent::OnStart, role);

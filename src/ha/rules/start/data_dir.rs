@@ -96,7 +96,7 @@ fn may_join(cycle: &mut Cycle<'_>) -> StageResult {
     if let Some(theirs) = cycle.cluster.system_id() {
         return if theirs == mine { Ok(None) } else { foreign(cycle, theirs, mine) };
     }
-    let fresh = cycle.facts.unlocked && !cycle.facts.paused && !cycle.memory.callbacks.joined;
+    let fresh = cycle.facts.unlocked && !cycle.facts.paused && !cycle.memory.callbacks.has_joined();
     if !fresh {
         return Ok(None);
     }

@@ -16,7 +16,7 @@ use crate::ha::{Cause, Decision, Job};
 
 /// Checks the result of a start attempt, in the first cycle after it.
 pub fn look_back(cycle: &mut Cycle<'_>) -> StageResult {
-    if cycle.memory.repair.remove_data && !cycle.facts.running && !cycle.facts.paused {
+    if cycle.memory.repair.is_removal_due() && !cycle.facts.running && !cycle.facts.paused {
         let refused = discard::start(cycle, "removing data directory", Reason::RewindFailed)?.err();
         return Ok(Some(refused.unwrap_or(Decision::RemovingData)));
     }
@@ -132,7 +132,7 @@ fn continues_after_pause(cycle: &Cycle<'_>) -> bool {
     let is_current = cluster.status.optime.is_some_and(|lsn| lsn <= control.checkpoint_lsn) && !has_successor(cycle);
     let was_primary = control.state == ControlState::ShutDown && !view.server.facts.recovery_files;
     let may_lead = !cycle.facts.nofailover && !cycle.facts.paused && !cycle.in_standby_cluster();
-    view.me.ends_container && cycle.memory.pause.is_left_stopped && is_alone && is_current && was_primary && may_lead
+    view.me.ends_container && cycle.memory.pause.is_left_stopped() && is_alone && is_current && was_primary && may_lead
 }
 
 /// Whether the DCS shows a later timeline or another primary. The lock alone does not exclude that: a renewal that was
@@ -150,7 +150,7 @@ fn start_primary(cycle: &mut Cycle<'_>, lease: Lease) -> Step {
     let refused = primary::start(cycle, "starting primary after failure", Start::Holder(lease, timeout))?.err();
     if refused.is_none() {
         cycle.memory.start.attempt();
-        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.expect(StartEvent::Start);
     }
     Ok(refused.unwrap_or(Decision::StartingPrimary))
 }
@@ -194,7 +194,7 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     } else {
         // A running standby repeats a failed pg_rewind by itself, but a diverged server may be unable to start.
         let is_retry_due =
-            cycle.memory.rewind.state() == RewindState::Failed && cycle.memory.repair.has_started_unrewound;
+            cycle.memory.rewind.state() == RewindState::Failed && cycle.memory.repair.has_started_unrewound();
         if !cycle.memory.rewind.executed() || is_retry_due {
             cycle.memory.rewind.arm(cycle.facts.wants_repair);
         }
@@ -214,7 +214,7 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
         return Ok(Decision::FailedStart);
     }
     let timeout = lease.map(|_| cycle.view.global.primary_start_timeout).filter(|timeout| !timeout.is_zero());
-    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.joined);
+    let event = StartEvent::of_standby(cycle.role, role, cycle.memory.callbacks.has_joined());
     let action = crate::ha::sentence::STANDBY_START;
     let started = match delayed::redirection(cycle)? {
         Some(redirection) => discard::start(cycle, action, redirection.reason(whom))?,
@@ -223,8 +223,8 @@ fn start_standby(cycle: &mut Cycle<'_>, lease: Option<Lease>) -> Step {
     let refused = started.err();
     if refused.is_none() {
         cycle.memory.start.attempt();
-        cycle.memory.callbacks.start_event = Some(event);
-        cycle.memory.repair.has_started_unrewound = cycle.memory.rewind.state() == RewindState::Failed;
+        cycle.memory.callbacks.expect(event);
+        cycle.memory.repair.start_standby(cycle.memory.rewind.state() == RewindState::Failed);
     }
     Ok(refused.unwrap_or(rule))
 }

@@ -11,13 +11,13 @@ use crate::types::{Lsn, Timeline};
 
 pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     // A new agent does not know what happened to a server that it finds running.
-    let is_new_agent = cycle.memory.candidacy.members_awaited.is_none();
+    let is_new_agent = cycle.memory.candidacy.members_awaited().is_none();
     let is_down = !cycle.facts.running && cycle.memory.takeover.get().is_none();
     let has_leader_role = cycle.facts.is_primary || cycle.in_standby_cluster();
     if cycle.facts.running && has_leader_role {
-        cycle.memory.promotion.was_down = false;
+        cycle.memory.promotion.regain_track();
     } else if is_down || is_new_agent {
-        cycle.memory.promotion.was_down = true;
+        cycle.memory.promotion.lose_track();
     }
 }
 

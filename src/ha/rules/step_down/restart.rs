@@ -57,9 +57,10 @@ pub fn isoformat(at: Wall) -> String {
 pub fn scheduled(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
     let Some(restart) = cycle.memory.scheduled_restart.clone() else { return Ok(rule) };
     // Without a leader or the DCS, the leader race has priority.
-    let idle = cycle.job.is_none() && cycle.memory.demotion.is_none() && cycle.facts.running && !cycle.facts.unlocked;
+    let idle =
+        cycle.job.is_none() && !cycle.memory.demotion.is_under_way() && cycle.facts.running && !cycle.facts.unlocked;
     let idle = idle && !cycle.memory.operation.owns_server();
-    if !idle || cycle.memory.process_end.is_some() || cycle.memory.bootstrap.is_running || cycle.exit.is_some() {
+    if !idle || cycle.memory.process_end.is_some() || cycle.memory.bootstrap.is_running() || cycle.exit.is_some() {
         return Ok(rule);
     }
     let started = cycle.view.status.as_ref().and_then(|s| s.postmaster_start_time.clone());
@@ -138,7 +139,7 @@ pub fn start(
         Ok(id) => {
             cycle.emit(Event::Stopping(Cause::Restart));
             cycle.memory.start.attempt_restart(timeout);
-            cycle.memory.callbacks.start_event = Some(StartEvent::Restart);
+            cycle.memory.callbacks.expect(StartEvent::Restart);
             Ok(Ok(id))
         }
         Err(Decision::JobRefused(_, other)) => Ok(Err(format!("{other} already in progress"))),

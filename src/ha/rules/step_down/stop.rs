@@ -44,7 +44,7 @@ pub fn begin(cycle: &mut Cycle<'_>, exit: Exit) -> Result<(), EarlyExit> {
     let leave = pause::drops_fence(cycle) && cycle.view.stopping && !cycle.view.me.ends_container;
     let exit = Exit { leave_postgres: leave || exit.leave_postgres, ..exit };
     cycle.memory.process_end = Some(ProcessEnd::new(exit, cycle.view.now));
-    cycle.memory.demotion = None;
+    cycle.memory.demotion.end();
     proceed(cycle).map(|_| ())
 }
 
@@ -236,7 +236,7 @@ fn give_up_bootstrap(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
         cycle.info("removing initialize key after failed attempt to bootstrap the cluster");
         cycle.defer(Command::CancelInitialize);
     }
-    cycle.memory.bootstrap.is_running = false;
+    cycle.memory.bootstrap.end();
     Ok(false)
 }
 
@@ -273,8 +273,8 @@ fn awaits_copy_of_wal(cycle: &mut Cycle<'_>, end: &ProcessEnd) -> Result<bool, E
 /// After the stop: release the lock, update the member key, and exit.
 fn finish(cycle: &mut Cycle<'_>, end: ProcessEnd) -> Step {
     // A bootstrap that is complete but not yet published is continued by the next agent process.
-    let is_complete = cycle.memory.bootstrap.post_bootstrap_done && !cycle.memory.bootstrap.has_failed;
-    let unfinished = cycle.memory.bootstrap.is_running && !is_complete;
+    let is_complete = cycle.memory.bootstrap.is_complete();
+    let unfinished = cycle.memory.bootstrap.is_running() && !is_complete;
     if unfinished && give_up_bootstrap(cycle)? {
         return Ok(Decision::Stopping);
     }

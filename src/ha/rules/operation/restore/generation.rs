@@ -52,7 +52,7 @@ fn compare(cycle: &Cycle<'_>) -> Option<(Restored, Data)> {
         return Some((restored, Data::Restored));
     }
     // While a new copy replays the archive, the server can report an earlier timeline than that of its position.
-    let is_new_copy = cycle.memory.repair.copied_for == Some(restored.timeline);
+    let is_new_copy = cycle.memory.repair.copied_for() == Some(restored.timeline);
     let (timeline, lsn) = if is_new_copy { on_disk } else { replayed.unwrap_or(on_disk) };
     let was_standby = matches!(control.state, ControlState::InArchiveRecovery | ControlState::ShutDownInRecovery);
     let cannot_start = cycle.view.server.state == PgState::StartFailed;
@@ -98,7 +98,7 @@ fn reset_keys(cycle: &mut Cycle<'_>, restored: &Restored) -> StageResult {
         return Ok(None);
     }
     let rule = hold(cycle, "publishing the restored timeline")?;
-    cycle.memory.slots.retained.clear();
+    cycle.memory.slots.end_retention();
     let status = call::write_status(replacement::cleared_status(cycle, Some(restored.checkpoint)));
     for reset in [status].into_iter().chain(cycle.cluster.sync.revision.map(call::delete_sync)) {
         if cycle.ask(reset)?.is_err() {
@@ -168,13 +168,14 @@ fn copy(cycle: &mut Cycle<'_>, restored: &Restored) -> Result<(), EarlyExit> {
     }
     let upstream = upstream::to_follow(cycle.view, &cycle.cluster).map(Box::new);
     // Another method can have restored a backup of the discarded history.
-    let basebackup_only = cycle.memory.repair.copied_for == Some(restored.timeline);
+    let basebackup_only = cycle.memory.repair.copied_for() == Some(restored.timeline);
     if discard::start(cycle, "reinitialize", Reason::Replaced(NewCopy { source, upstream, basebackup_only }))?.is_ok() {
         let memory = &mut cycle.memory;
-        (memory.repair.copied_for, memory.callbacks.start_event) = (Some(restored.timeline), Some(StartEvent::Start));
-        memory.operation.claim = None;
+        memory.repair.copy_for_restore(restored.timeline);
+        memory.callbacks.expect(StartEvent::Start);
+        memory.operation.release();
         memory.rewind.reset();
-        memory.repair.remove_data = false;
+        memory.repair.cancel_removal();
     }
     Ok(())
 }

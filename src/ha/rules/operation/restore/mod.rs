@@ -92,8 +92,7 @@ fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
     let member = &record.restore.member;
     let ttl = cycle.view.global.regular_ttl();
     let is_absent = !record.is_member(cycle) && cycle.cluster.member(member).is_none();
-    let absent_since = &mut cycle.memory.operation.absent_since;
-    *absent_since = is_absent.then(|| absent_since.unwrap_or(cycle.view.now));
+    let absent_since = cycle.memory.operation.observe_member(is_absent, cycle.view.now);
     let (limit, allowed_absence) = match record.restore.step {
         RestoreStep::Recover | RestoreStep::Prepare => (WORK_TIMEOUT, ABSENCE_TIMEOUT),
         RestoreStep::Confirm => (CONFIRM_TIMEOUT, ABSENCE_TIMEOUT),
@@ -185,7 +184,7 @@ fn primary<'c>(cycle: &'c Cycle<'_>) -> Option<&'c Member> {
 /// The result of a cycle in which the restore controls the server, and has dealt with the lock.
 fn held(cycle: &mut Cycle<'_>, action: String) -> StageResult {
     cycle.wake_within(RETRY);
-    cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
+    cycle.memory.operation.claim(ServerClaim::Exclusive);
     if !cycle.facts.running {
         replacement::forget_files(cycle);
     }
@@ -202,7 +201,7 @@ fn stop_server(cycle: &mut Cycle<'_>, job: Job) -> Result<(), EarlyExit> {
 /// Failures of the replaced server must not delay the start.
 fn forget_failures(cycle: &mut Cycle<'_>) {
     cycle.memory.start.forget_failures();
-    cycle.memory.repair.remove_data = false;
+    cycle.memory.repair.cancel_removal();
 }
 
 fn add_warnings(restore: &mut Restore, warnings: &[String]) {

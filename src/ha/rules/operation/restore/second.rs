@@ -46,8 +46,7 @@ pub(super) fn is_awaited(cycle: &mut Cycle<'_>, record: Record<'_>, wanted: Seco
     }
     let Second { progress, activity, .. } = second;
     let report = format!("{} {} {wanted:?} {progress:?} {activity}", record.operation.id, record.restore.attempt);
-    let known = cycle.memory.operation.second.take().filter(|(known, _)| *known == report);
-    let since = cycle.memory.operation.second.insert(known.unwrap_or((report, cycle.view.now))).1;
+    let since = cycle.memory.operation.observe_second(report, cycle.view.now);
     cycle.wake_within(RETRY);
     cycle.view.now.since(since) < STALL_TIMEOUT
 }

@@ -119,7 +119,7 @@ impl Record<'_> {
     }
 
     fn held(&self, cycle: &mut Cycle<'_>) -> Decision {
-        cycle.memory.operation.claim = Some(ServerClaim::Exclusive);
+        cycle.memory.operation.claim(ServerClaim::Exclusive);
         Decision::Operation(cycle.cluster.operation.as_deref().unwrap_or(self.operation).summary())
     }
 }

@@ -49,9 +49,7 @@ fn prepare(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), EarlyExit> {
     if let Some(slot) = &record.switch.slot {
         match cycle.view.global.slots.get(slot) {
             None => return write_config(cycle, |config| set_slot(config, slot, json!({"type": "physical"}))).map(drop),
-            Some(value)
-                if fits_cluster(value, true) && cycle.memory.slots.local.iter().all(|(name, ..)| name != slot) =>
-            {
+            Some(value) if fits_cluster(value, true) && cycle.memory.slots.local().all(|(name, ..)| name != slot) => {
                 return Ok(());
             }
             Some(_) => {}

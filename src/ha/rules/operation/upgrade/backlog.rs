@@ -19,9 +19,7 @@ pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<b
     let now = cycle.view.now;
     let backlog = primary.write_lsn.ahead_of(standby.replayed);
     let next = ReplayTrial { target: primary.write_lsn, backlog, since: now };
-    // An earlier operation can have left one.
-    let running = cycle.memory.operation.replay_trial.filter(|trial| now.since(trial.since) <= record.elapsed);
-    let trial = *cycle.memory.operation.replay_trial.insert(running.unwrap_or(next));
+    let trial = cycle.memory.operation.continue_trial(next, record.elapsed);
     if standby.replayed >= trial.target {
         return Ok(true);
     }
@@ -38,7 +36,7 @@ pub(super) fn is_replayed(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<b
         );
         return record.revert(cycle, error).map(|()| false);
     }
-    cycle.memory.operation.replay_trial = Some(next);
+    cycle.memory.operation.repeat_trial(next);
     let change = |upgrade: &mut Upgrade| {
         let Some(member) = upgrade.members.get_mut(name) else { return };
         member.warnings.retain(|text| !text.starts_with(WAITING));

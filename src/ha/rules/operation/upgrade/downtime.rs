@@ -8,7 +8,7 @@ use crate::ha::cycle::{Cycle, EarlyExit, StageResult};
 use crate::ha::rules::operation::{RETRY, shutdown_checkpoint};
 use crate::ha::rules::step_down::demote::{self, Resigned};
 use crate::ha::{Cause, Command, Job};
-use crate::types::{Lsn, UnchangedLsn};
+use crate::types::Lsn;
 use std::time::Duration;
 
 /// Includes the checkpoint before the stop.
@@ -52,11 +52,9 @@ pub(super) fn stop(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 
 pub(super) fn rule(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
     let now = cycle.view.now;
-    let unlocked_since = &mut cycle.memory.operation.unlocked_since;
-    *unlocked_since = cycle.facts.unlocked.then(|| unlocked_since.unwrap_or(now));
+    cycle.memory.operation.observe_lock(cycle.facts.unlocked, now);
     let received = record.upgrade.members.values().filter_map(|it| it.received).fold(0, u64::saturating_add);
-    let unchanged = cycle.memory.operation.transfer.filter(|(before, _)| *before == received);
-    cycle.memory.operation.transfer = (received > 0).then(|| unchanged.unwrap_or((received, now)));
+    cycle.memory.operation.observe_transfer(received, now);
     if let Some(error) = failure(cycle, record) {
         // The new primary may have accepted writes. An upgraded standby takes over, as in any failover.
         if record.upgrade.step != UpgradeStep::Start {
@@ -91,7 +89,7 @@ pub(super) fn relink_timeout(record: Record<'_>) -> Duration {
 
 /// The time in the step `Relink` at which the last bytes of the catalog archive were reported.
 fn last_report(cycle: &Cycle<'_>, record: Record<'_>) -> Option<Duration> {
-    let (_, at) = cycle.memory.operation.transfer?;
+    let at = cycle.memory.operation.transfer_changed_at()?;
     Some(record.elapsed.saturating_sub(cycle.view.now.since(at)))
 }
 
@@ -112,7 +110,7 @@ fn failure(cycle: &mut Cycle<'_>, record: Record<'_>) -> Option<String> {
     let global = &cycle.view.global;
     // After an outage of the DCS, the leader needs a cycle to take the lock again.
     let grace = global.loop_wait + global.retry_timeout;
-    let vacancy = cycle.memory.operation.unlocked_since.map(|since| cycle.view.now.since(since));
+    let vacancy = cycle.memory.operation.unlocked_since().map(|since| cycle.view.now.since(since));
     let is_lost = !record.is_leader(cycle) && vacancy.is_some_and(|length| length >= grace);
     if is_lost || cycle.facts.leader.as_ref().is_some_and(|holder| holder != leader) {
         return Some(format!("{leader} lost the leader lock"));
@@ -205,8 +203,7 @@ fn report_transfer(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<bool, Ea
 /// Whether the standby has replayed the checkpoint, or has stopped making progress. Its control file decides later.
 fn has_replayed(cycle: &mut Cycle<'_>, checkpoint: Lsn) -> bool {
     let replayed = cycle.view.status.as_ref().and_then(|s| s.replay_lsn).unwrap_or_default();
-    let replay = UnchangedLsn::observe(cycle.memory.operation.replay, replayed, cycle.view.now);
-    cycle.memory.operation.replay = Some(replay);
+    let replay = cycle.memory.operation.observe_replay(replayed, cycle.view.now);
     cycle.wake_within(REPLAY_POLL);
     let is_held_back = cycle.view.status.as_ref().is_some_and(|status| status.awaits_delay);
     replayed > checkpoint || is_held_back || replay.duration(cycle.view.now) >= REPLAY_TIMEOUT

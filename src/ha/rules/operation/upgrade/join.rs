@@ -151,7 +151,7 @@ pub(super) fn replace_identity(cycle: &mut Cycle<'_>, record: Record<'_>) -> Res
     if sync.is_some() {
         cluster.sync = SyncState::default();
     }
-    cycle.memory.slots.retained.clear();
+    cycle.memory.slots.end_retention();
     // A standby that finds no slot waits for 5 s.
     slots::synchronize(cycle)?;
     let system_id = record.upgrade.target_system_id().and_then(SystemId::parse);
@@ -196,11 +196,11 @@ pub(super) fn copy(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
         if discard::start(cycle, "reinitialize", Reason::Replaced(NewCopy { source, upstream, basebackup_only: true }))?
             .is_ok()
         {
-            cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+            cycle.memory.callbacks.expect(StartEvent::Start);
         }
         let rule = held(cycle, record);
         // The copy needs its slot.
-        cycle.memory.operation.claim = None;
+        cycle.memory.operation.release();
         return Ok(Some(rule));
     }
     hold(cycle, record)

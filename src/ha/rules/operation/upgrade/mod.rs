@@ -191,7 +191,7 @@ fn hold(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
 /// The result of a cycle in which the operation controls the server.
 fn held(cycle: &mut Cycle<'_>, record: Record<'_>) -> Decision {
     let is_parked = record.is_kept(cycle.me()) && record.upgrade.direction == Direction::Forward;
-    cycle.memory.operation.claim = Some(if is_parked { ServerClaim::Parked } else { ServerClaim::Exclusive });
+    cycle.memory.operation.claim(if is_parked { ServerClaim::Parked } else { ServerClaim::Exclusive });
     if !cycle.facts.running {
         super::replacement::forget_files(cycle);
     } else if cycle.facts.is_primary && !awaits_checkpoint(cycle) {
@@ -222,7 +222,7 @@ fn start_primary(cycle: &mut Cycle<'_>, record: Record<'_>) -> StageResult {
         && cycle.activate_watchdog()?
         && primary::start(cycle, "starting primary", Start::Holder(lease, timeout))?.is_ok()
     {
-        cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+        cycle.memory.callbacks.expect(StartEvent::Start);
     } else {
         cycle.wake_within(RETRY);
     }

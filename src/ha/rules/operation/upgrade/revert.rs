@@ -70,7 +70,7 @@ fn may_start(cycle: &Cycle<'_>) -> bool {
 /// Whether a start has failed during the current step.
 fn has_failed_to_start(cycle: &Cycle<'_>) -> bool {
     let server = &cycle.view.server;
-    let is_recent = cycle.memory.operation.step.as_ref().is_some_and(|(_, since)| server.state_since > *since);
+    let is_recent = cycle.memory.operation.step_since().is_some_and(|since| server.state_since > since);
     is_recent && matches!(server.state, PgState::StartFailed | PgState::Crashed)
 }
 
@@ -158,7 +158,7 @@ fn start_old_version(cycle: &mut Cycle<'_>, record: Record<'_>) -> Result<(), Ea
                 .start("starting as a secondary", Job::Follow { upstream: None, role: Role::Replica, timeout: None })?
                 .is_ok()
             {
-                cycle.memory.callbacks.start_event = Some(StartEvent::Start);
+                cycle.memory.callbacks.expect(StartEvent::Start);
             }
         }
     }

@@ -116,7 +116,7 @@ pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
         NextStep::Promote => return Ok(None),
         NextStep::Release(reason) => return release(cycle, origin, &reason).map(Some),
         NextStep::RestartAsStandby(reason) => {
-            cycle.memory.promotion.was_down = true;
+            cycle.memory.promotion.lose_track();
             return release(cycle, origin, &reason).map(Some);
         }
         NextStep::AwaitVotes => Decision::AwaitingVotes,
@@ -229,7 +229,7 @@ fn release(cycle: &mut Cycle<'_>, origin: Origin, reason: &str) -> Step {
     cycle.warn(format!("Releasing the leader key: {reason}"));
     cycle.memory.takeover.end();
     if origin != Origin::Found {
-        cycle.memory.race.no_catch_up_until = Some(cycle.view.now + cycle.view.global.regular_ttl());
+        cycle.memory.race.suspend_catch_up(cycle.view.now + cycle.view.global.regular_ttl());
         timelines::cancel_reservation(cycle)?;
     }
     withdraw_candidacy(cycle);

@@ -19,7 +19,7 @@ pub(super) fn member_slots(cycle: &Cycle<'_>) -> Vec<String> {
     let cluster = &cycle.cluster;
     let members = cluster.members.iter().map(|member| slot_name(member.name.as_str()));
     let members: Vec<String> = members.chain(cluster.status.retain_slots.iter().flatten().cloned()).collect();
-    let local = cycle.memory.slots.local.iter().map(|(name, ..)| name);
+    let local = cycle.memory.slots.local().map(|(name, ..)| name);
     let mut slots: Vec<String> = local.filter(|name| members.contains(name)).cloned().collect();
     slots.sort_unstable();
     slots
@@ -47,14 +47,12 @@ pub(super) fn on_primary(cycle: &mut Cycle<'_>) -> Vec<String> {
         // Consumers wait as long as commits do.
         return if needed == 0 { Vec::new() } else { member_slots(cycle) };
     };
-    let (now, memory) = (cycle.view.now, &mut cycle.memory.slots.logical);
-    let due = memory.reached.take_if(|(_, at)| now.since(*at) >= MAX_LAG).map(|(lsn, _)| lsn);
-    memory.reached.get_or_insert((reached, now));
-    standbys.sort_by_key(|(slot, lsn)| !memory.awaited.contains(slot) || Some(*lsn) < due);
+    let (now, memory) = (cycle.view.now, &mut cycle.memory.logical);
+    let due = memory.observe_flush(reached, MAX_LAG, now);
+    standbys.sort_by_key(|(slot, lsn)| !memory.awaited().contains(slot) || Some(*lsn) < due);
     standbys.truncate(needed.max(1));
-    memory.awaited = standbys.iter().map(|(slot, _)| slot.clone()).collect();
-    memory.awaited.sort_unstable();
-    let awaited = memory.awaited.clone();
+    memory.await_slots(standbys.iter().map(|(slot, _)| slot.clone()).collect());
+    let awaited = memory.awaited().to_vec();
     if standbys.iter().any(|(_, lsn)| *lsn < reached) {
         cycle.wake_within(MAX_LAG * 2);
     }

@@ -31,30 +31,28 @@ pub(super) fn choose(
 ) -> Option<String> {
     let (cluster, now) = (Arc::clone(&cycle.cluster), cycle.view.now);
     let lacks = |member: &&Member| member.data.logical_slots.values().any(|copy| *copy == CopyState::Missing);
-    let memory = &mut cycle.memory.slots.logical;
-    let since = |member: &Member| (member.name.to_string(), *memory.lacking.get(member.name.as_str()).unwrap_or(&now));
-    memory.lacking = cluster.members.iter().filter(lacks).map(since).collect();
-    let turn_since = memory.turn_since.take().unwrap_or(now);
+    let memory = &mut cycle.memory.logical;
+    memory.observe_lacking(cluster.members.iter().filter(lacks).map(|member| member.name.as_str()), now);
+    let turn_since = memory.take_turn().unwrap_or(now);
     let record = cluster.status.logical.as_deref();
     if let Some(holder) = record.and_then(|record| cluster.member(record.copier.as_deref()?)) {
         // If the copy keeps a server from starting, no other standby may follow it, unless a switchover asks for that.
-        let gives_way =
-            cycle.memory.slots.logical.handover.as_ref().is_some_and(|it| holder.name != it.candidate.as_str());
+        let gives_way = cycle.memory.logical.handover().is_some_and(|it| holder.name != it.candidate.as_str());
         let is_down = holder.data.state != Some(PgState::Running) && !gives_way;
         let is_busy = may_restart(cycle, holder, entries, slots) || !is_streaming(holder);
         if is_down || is_busy && now.since(turn_since) < TURN {
-            cycle.memory.slots.logical.turn_since = Some(turn_since);
+            cycle.memory.logical.give_turn(turn_since);
             return Some(holder.name.to_string());
         }
-        cycle.memory.slots.logical.lacking.remove(holder.name.as_str());
+        cycle.memory.logical.end_turn(holder.name.as_str());
         // The next cycle sees whether it confirms commits again.
         cycle.wake_within(POLL);
         return None;
     }
     let waiting = cluster.members.iter().filter(|it| is_streaming(it) && may_restart(cycle, it, entries, slots));
-    let next = waiting.min_by_key(|member| cycle.memory.slots.logical.lacking.get(member.name.as_str()))?;
+    let next = waiting.min_by_key(|member| cycle.memory.logical.lacking_since(member.name.as_str()))?;
     cycle.info(format!("Letting {} restart to copy logical slots", next.name));
-    cycle.memory.slots.logical.turn_since = Some(now);
+    cycle.memory.logical.give_turn(now);
     Some(next.name.to_string())
 }
 
@@ -68,21 +66,21 @@ fn may_restart(
     entries: &BTreeMap<String, SlotEntry>,
     slots: &[LogicalSlot],
 ) -> bool {
-    let memory = &cycle.memory.slots.logical;
-    let Some(lacking_since) = memory.lacking.get(member.name.as_str()) else { return false };
-    let waited = cycle.view.now.since(*lacking_since);
+    let memory = &cycle.memory.logical;
+    let Some(lacking_since) = memory.lacking_since(member.name.as_str()) else { return false };
+    let waited = cycle.view.now.since(lacking_since);
     let needs_restart = |name: &str, patience: Duration| {
         let can_confirm = |slot: &LogicalSlot| slot.name == name && slot.is_active && !slot.definition.two_phase;
         waited >= patience || !cycle.facts.version_at_least(160_000) || !slots.iter().any(can_confirm)
     };
     let mut missing =
         usable(entries).filter(|(name, _)| member.data.logical_slots.get(*name) == Some(&CopyState::Missing));
-    if let Some(handover) = &memory.handover {
+    if let Some(handover) = memory.handover() {
         return member.name == handover.candidate.as_str()
             && missing.any(|(name, _)| needs_restart(name, PATIENCE_IN_SWITCHOVER));
     }
     let patience = PATIENCE.max(cycle.view.global.loop_wait * 6);
-    let hands_over = is_requested(cycle) || cycle.memory.demotion.is_some() || cycle.memory.process_end.is_some();
+    let hands_over = is_requested(cycle) || cycle.memory.demotion.is_under_way() || cycle.memory.process_end.is_some();
     let is_idle = cycle.cluster.running_operation().is_none_or(crate::cluster::Operation::awaits_operator);
     let is_quiet = !hands_over && !cycle.facts.paused && is_idle;
     is_quiet
@@ -125,7 +123,7 @@ fn is_requested(cycle: &Cycle<'_>) -> bool {
 
 /// Shortens the cycles of a standby for which a switchover or the other standbys may be waiting.
 pub(in crate::ha::rules) fn hurry(cycle: &mut Cycle<'_>) {
-    let is_lacking = cycle.memory.slots.logical.copies.values().any(|copy| *copy != CopyState::Ready);
+    let is_lacking = cycle.memory.logical.copies().values().any(|copy| *copy != CopyState::Ready);
     if is_lacking && is_requested(cycle) {
         cycle.wake_within(POLL);
     }
@@ -135,8 +133,7 @@ pub(in crate::ha::rules) fn hurry(cycle: &mut Cycle<'_>) {
 pub(in crate::ha::rules) fn begin(cycle: &mut Cycle<'_>, slots: &[WantedSlot]) -> bool {
     let names: Vec<String> = slots.iter().map(|slot| slot.name.clone()).collect();
     let pause = if is_requested(cycle) { RETRY_IN_SWITCHOVER } else { RETRY };
-    let last = cycle.memory.slots.logical.last_copy.as_ref();
-    let has_failed = last.is_some_and(|(tried, at)| *tried == names && cycle.view.now.since(*at) < pause);
+    let has_failed = cycle.memory.logical.has_tried(&names, pause, cycle.view.now);
     if !has_turn(cycle) || has_failed {
         return false;
     }
@@ -144,6 +141,6 @@ pub(in crate::ha::rules) fn begin(cycle: &mut Cycle<'_>, slots: &[WantedSlot]) -
     if sync::mode(cycle) == SynchronousMode::On && !is_requested(cycle) && sync::must_wait_for_release(cycle) {
         return false;
     }
-    cycle.memory.slots.logical.last_copy = Some((names, cycle.view.now));
+    cycle.memory.logical.begin_copy(names, cycle.view.now);
     true
 }

@@ -2,7 +2,7 @@
 //! for the first time. The primary serves clients meanwhile.
 
 use super::{copies, originals, record, usable};
-use crate::cluster::{Failover, Member, PeerStatus, SwitchoverState};
+use crate::cluster::{Failover, Member, PeerStatus};
 use crate::config::settings::SynchronousMode;
 use crate::ha::cycle::Cycle;
 use crate::ha::memory::Handover;
@@ -40,7 +40,7 @@ fn table_syncs(cycle: &Cycle<'_>) -> String {
     let current = current_table_syncs(cycle);
     // A subscriber with many tables has no such slot between two of them.
     let quiet = TABLE_SYNC_GAP.max(cycle.view.global.loop_wait * 2);
-    match &cycle.memory.slots.logical.table_syncs {
+    match cycle.memory.logical.table_syncs() {
         Some((last, since)) if current.is_empty() && cycle.view.now.since(*since) < quiet => last.clone(),
         _ => current,
     }
@@ -53,7 +53,7 @@ fn current_table_syncs(cycle: &Cycle<'_>) -> String {
 
 /// For a switchover that could begin now with one of the `eligible` members.
 pub(in crate::ha::rules) fn begin(cycle: &mut Cycle<'_>, key: &Failover, eligible: &[&PeerStatus]) -> Copies {
-    if key.leader.is_none() || cycle.memory.slots.logical.handover.is_some() {
+    if key.leader.is_none() || cycle.memory.logical.handover().is_some() {
         return Copies::Ready;
     }
     let is_ready =
@@ -76,8 +76,8 @@ pub(in crate::ha::rules) fn begin(cycle: &mut Cycle<'_>, key: &Failover, eligibl
         cycle.info(format!("The switchover waits until subscribers have synchronized their tables: {table_syncs}"));
     }
     let was_synchronous = cycle.cluster.sync.matches(&candidate, false);
-    cycle.memory.slots.logical.handover = Some(Handover { candidate, since: cycle.view.now, was_synchronous });
-    cycle.memory.switchover = Some(SwitchoverState::CopyingSlots);
+    cycle.memory.logical.begin_handover(Handover { candidate, since: cycle.view.now, was_synchronous });
+    cycle.memory.switchover.await_slots();
     Copies::Wait
 }
 
@@ -88,13 +88,13 @@ fn copier<'c>(cycle: &'c Cycle<'_>) -> Option<&'c str> {
 /// Comes before the other checks of a switchover, which would refuse a candidate that is restarting.
 pub(in crate::ha::rules) fn proceed(cycle: &mut Cycle<'_>) -> Copies {
     let cluster = Arc::clone(&cycle.cluster);
-    let Some(handover) = cycle.memory.slots.logical.handover.clone() else { return Copies::Ready };
+    let Some(handover) = cycle.memory.logical.handover().cloned() else { return Copies::Ready };
     let Some(member) = cluster.member(&handover.candidate) else { return Copies::Ready };
     let (name, waited) = (&handover.candidate, cycle.view.now.since(handover.since));
     let table_syncs = table_syncs(cycle);
     if !table_syncs.is_empty() && waited < TIMEOUT {
         cycle.wake_within(TABLE_SYNC_POLL);
-        cycle.memory.switchover = Some(SwitchoverState::CopyingSlots);
+        cycle.memory.switchover.await_slots();
         return Copies::Wait;
     }
     if !table_syncs.is_empty() {
@@ -104,7 +104,7 @@ pub(in crate::ha::rules) fn proceed(cycle: &mut Cycle<'_>) -> Copies {
              slot with pg_drop_replication_slot()",
             TIMEOUT.as_secs()
         ));
-        cycle.memory.switchover = Some(SwitchoverState::LacksSlots);
+        cycle.memory.switchover.lack_slots();
         return Copies::TimedOut;
     }
     let lacked = lacked_by(cycle, member).join(", ");
@@ -120,7 +120,7 @@ pub(in crate::ha::rules) fn proceed(cycle: &mut Cycle<'_>) -> Copies {
         return Copies::Ready;
     }
     if waited < TIMEOUT {
-        cycle.memory.switchover = Some(SwitchoverState::CopyingSlots);
+        cycle.memory.switchover.await_slots();
         return Copies::Wait;
     }
     cycle.warn(format!(
@@ -128,34 +128,30 @@ pub(in crate::ha::rules) fn proceed(cycle: &mut Cycle<'_>) -> Copies {
          `patronictl doctor`. To give up a slot, drop it or add it to ignore_slots",
         TIMEOUT.as_secs()
     ));
-    cycle.memory.switchover = Some(SwitchoverState::LacksSlots);
+    cycle.memory.switchover.lack_slots();
     Copies::TimedOut
 }
 
 /// With `synchronous_mode: on`, a standby that is replaced does not become synchronous again, and cannot be promoted.
 pub(in crate::ha::rules) fn holds_sync_list(cycle: &Cycle<'_>) -> bool {
-    let memory = &cycle.memory.slots.logical;
+    let memory = &cycle.memory.logical;
     let is_restarting = |it: &Handover| it.was_synchronous && copier(cycle) == Some(&it.candidate);
     sync::mode(cycle) == SynchronousMode::On
-        && memory.handover.as_ref().is_some_and(is_restarting)
-        && memory.turn_since.is_some_and(|since| cycle.view.now.since(since) < RESTART_TIMEOUT)
+        && memory.handover().is_some_and(is_restarting)
+        && memory.turn_since().is_some_and(|since| cycle.view.now.since(since) < RESTART_TIMEOUT)
 }
 
 /// Ends the wait if its request or the lock is gone.
 pub(super) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    let (current, last) = (current_table_syncs(cycle), &mut cycle.memory.slots.logical.table_syncs);
-    // A table that keeps failing has the same slot each time, and must not prevent every switchover.
-    if !current.is_empty() && last.as_ref().is_none_or(|(names, _)| *names != current) {
-        *last = Some((current, cycle.view.now));
-    }
+    let current = current_table_syncs(cycle);
+    cycle.memory.logical.observe_table_syncs(current, cycle.view.now);
     if cycle.view.cluster.is_err() && cycle.facts.is_leader {
         return;
     }
     let key = cycle.cluster.failover.as_ref().filter(|key| key.leader.is_some() && key.scheduled_at.is_none());
     let candidate = key.and_then(|key| key.candidate.as_ref());
-    let memory = &mut cycle.memory;
-    let ended = memory.slots.logical.handover.take_if(|it| !cycle.facts.has_lock || candidate != Some(&it.candidate));
-    if ended.is_some() && memory.switchover == Some(SwitchoverState::CopyingSlots) {
-        memory.switchover = (!cycle.facts.has_lock).then_some(SwitchoverState::Interrupted);
+    let has_lock = cycle.facts.has_lock;
+    if cycle.memory.logical.end_handover_unless(candidate.filter(|_| has_lock)) {
+        cycle.memory.switchover.end_wait_for_slots(has_lock);
     }
 }

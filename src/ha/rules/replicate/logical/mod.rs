@@ -9,7 +9,6 @@ mod record;
 use crate::cluster::{CopyState, LogicalPlan, LogicalSlot, Role, SlotEntry, SlotRecord, SlotState, WantedSlot};
 use crate::ha::Command;
 use crate::ha::cycle::Cycle;
-use crate::ha::memory::LogicalMemory;
 use crate::types::Lsn;
 use indexmap::IndexMap;
 use std::collections::BTreeMap;
@@ -102,8 +101,7 @@ fn announce_safety(cycle: &mut Cycle<'_>, entries: &BTreeMap<String, SlotEntry>)
         .filter(|_| !successors.is_empty())
         .map(|(name, _)| (name.clone(), successors.iter().all(|member| member.has_copy_of(name))))
         .collect();
-    if cycle.memory.slots.logical.safety != safety {
-        cycle.memory.slots.logical.safety.clone_from(&safety);
+    if cycle.memory.logical.announce_safety(&safety) {
         cycle.defer(Command::SetSlotSafety(safety));
     }
 }
@@ -111,12 +109,11 @@ fn announce_safety(cycle: &mut Cycle<'_>, entries: &BTreeMap<String, SlotEntry>)
 /// Forgets what only a leader or only a standby knows.
 pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     handover::bookkeeping(cycle);
-    let memory = &mut cycle.memory.slots.logical;
+    let memory = &mut cycle.memory.logical;
     if cycle.facts.is_primary || !cycle.facts.running {
-        memory.copies.clear();
+        memory.forget_copies();
     }
     if !cycle.facts.is_leader {
-        let LogicalMemory { copies, last_copy, safety, .. } = std::mem::take(memory);
-        *memory = LogicalMemory { copies, last_copy, safety, ..LogicalMemory::default() };
+        memory.step_down();
     }
 }

@@ -29,8 +29,8 @@ fn entry(cycle: &Cycle<'_>, name: &str, slot: Option<&LogicalSlot>) -> Option<Sl
     }
     let declares = |definition: &SlotDefinition| declaration == Some(Some(definition.kind()));
     let has_settled = |state: SlotState| {
-        let since = cycle.memory.slots.logical.since.get(name).filter(|(noted, _)| *noted == state);
-        since.is_some_and(|(_, since)| cycle.view.now.since(*since) >= SETTLING_TIME)
+        let since = cycle.memory.logical.state_since(name, state);
+        since.is_some_and(|since| cycle.view.now.since(since) >= SETTLING_TIME)
     };
     let ended = |previous: &SlotEntry, state, declared| SlotEntry {
         state,
@@ -79,11 +79,10 @@ fn do_all_stream(cycle: &Cycle<'_>) -> bool {
 /// Notes since when each slot has its state, and logs a loss.
 pub(super) fn note_changes(cycle: &mut Cycle<'_>, entries: &BTreeMap<String, SlotEntry>) {
     let cluster = Arc::clone(&cycle.cluster);
-    let before = std::mem::take(&mut cycle.memory.slots.logical.since);
-    for (name, entry) in entries {
-        let unchanged = before.get(name).filter(|(state, _)| *state == entry.state);
-        cycle.memory.slots.logical.since.insert(name.clone(), *unchanged.unwrap_or(&(entry.state, cycle.view.now)));
-        let record = cluster.status.logical.as_deref().filter(|_| unchanged.is_none());
+    let states = entries.iter().map(|(name, entry)| (name, entry.state));
+    let changed = cycle.memory.logical.observe_states(states, cycle.view.now);
+    for (name, entry) in entries.iter().filter(|(name, _)| changed.contains(name)) {
+        let record = cluster.status.logical.as_deref();
         let Some(record) = record.filter(|record| record.usable().any(|(usable, _)| usable == name)) else { continue };
         let has_vanished = entry.state == SlotState::Dropped && !entry.declared && record.leader != cycle.me();
         if entry.state == SlotState::Lost {

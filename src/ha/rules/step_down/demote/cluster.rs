@@ -19,22 +19,22 @@ pub(super) fn archiving(cycle: &mut Cycle<'_>) -> Result<Archiving, EarlyExit> {
 }
 
 pub(super) fn is_archiving(cycle: &Cycle<'_>, demotion: &Demotion) -> bool {
-    matches!(demotion.archiving, Archiving::Begun(id) if cycle.job == Some(id))
+    matches!(demotion.archiving(), Archiving::Begun(id) if cycle.job == Some(id))
 }
 
 /// After the stop: archive, publish the end of WAL, and start as a standby of the remote server, keeping the lock.
 pub(super) fn after_stop(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Step {
-    if !matches!(demotion.archiving, Archiving::Begun(_)) {
+    if !matches!(demotion.archiving(), Archiving::Begun(_)) {
         announce_stop(cycle, demotion);
         if begin_archiving(cycle, demotion)? {
             return Ok(during_stop(cycle));
         }
     }
-    if demotion.released {
+    if demotion.is_released() {
         begin_wait(cycle);
         return wait_or_follow(cycle);
     }
-    if let Some(JobResult::Stopped { checkpoint, .. }) = demotion.stopped
+    if let Some(JobResult::Stopped { checkpoint, .. }) = demotion.stop().result().cloned()
         && cycle.facts.has_lock
     {
         cycle.defer(Command::WriteStatus(Status { optime: Some(checkpoint), ..cycle.cluster.status.clone() }));
@@ -44,16 +44,14 @@ pub(super) fn after_stop(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Step {
 
 /// A server that was not shut down cleanly has no checkpoint to archive.
 fn begin_archiving(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Result<bool, EarlyExit> {
-    if demotion.archiving == Archiving::Off {
+    if demotion.archiving() == Archiving::Off {
         cycle.info("Not archiving latest checkpoint WAL file. Archiving is not configured.");
         return Ok(false);
     }
-    if !matches!(demotion.stopped, Some(JobResult::Stopped { .. })) {
+    if !matches!(demotion.stop().result(), Some(JobResult::Stopped { .. })) {
         return Ok(false);
     }
     let Ok(id) = cycle.start(ACTION, Job::ArchiveCheckpoint)? else { return Ok(false) };
-    if let Some(now) = cycle.memory.demotion.as_mut() {
-        now.archiving = Archiving::Begun(id);
-    }
+    cycle.memory.demotion.archiving_started(id);
     Ok(true)
 }

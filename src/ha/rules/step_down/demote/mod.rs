@@ -37,26 +37,15 @@ pub fn begin(cycle: &mut Cycle<'_>, mode: DemoteMode, cause: Cause) -> Result<()
     cycle.emit(Event::Demoting(cause));
     cycle.info(format!("Demoting self ({})", mode.as_str()));
     cycle.memory.rewind.arm(cycle.facts.wants_repair);
-    cycle.memory.callbacks.start_event = None;
+    cycle.memory.callbacks.cancel_start();
     cycle.memory.start.end_timeout();
     cycle.memory.start.abandon();
     if cycle.facts.paused {
-        cycle.memory.pause.has_switched_over = true;
+        cycle.memory.pause.switch_over();
     }
     let role = cycle.role;
     let archiving = if mode == DemoteMode::Cluster { cluster::archiving(cycle)? } else { Archiving::Off };
-    let demotion = Demotion {
-        mode,
-        stop: None,
-        stopped: None,
-        role,
-        archiving,
-        released: false,
-        wait_until: None,
-        received: None,
-        candidate_seen_at: None,
-    };
-    cycle.memory.demotion = Some(demotion);
+    cycle.memory.demotion.begin(mode, role, archiving);
     switchover::begin(cycle);
     if mode == DemoteMode::ImmediateNolock {
         cycle.forget_lease();
@@ -81,7 +70,7 @@ pub fn resign(cycle: &mut Cycle<'_>, optime: Option<Lsn>, cause: Cause) -> Resul
 
 /// Continues a demotion in progress.
 pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
-    if cycle.memory.demotion.is_none() {
+    if !cycle.memory.demotion.is_under_way() {
         return Ok(None);
     }
     keep_lock(cycle)?;
@@ -90,35 +79,35 @@ pub fn rule(cycle: &mut Cycle<'_>) -> StageResult {
 
 /// Renews the lease until this demotion releases the lock. Losing the lock escalates to an immediate stop.
 fn keep_lock(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
+    let Some(demotion) = cycle.memory.demotion.get().cloned() else { return Ok(()) };
     let stopping = cycle.facts.running || cycle.job.is_some();
-    if !demotion.mode.keeps_lock() || demotion.released || !stopping {
+    if !demotion.mode().keeps_lock() || demotion.is_released() || !stopping {
         return Ok(());
     }
     let held = if cycle.facts.has_lock { cycle.renew()?.is_some() } else { false };
     // In a standby cluster the lock cannot make another member a primary, so the stop may finish cleanly. It must
     // finish before the fence's deadline.
-    let harmless = demotion.mode == DemoteMode::Cluster && cycle.in_standby_cluster();
+    let harmless = demotion.mode() == DemoteMode::Cluster && cycle.in_standby_cluster();
     if !held && !cycle.facts.paused && !harmless {
         cycle.log(Level::Error, "failed to update leader lock");
         cycle.forget_lease();
-        escalate(cycle, DemoteMode::ImmediateNolock);
+        cycle.memory.demotion.escalate(DemoteMode::ImmediateNolock);
     }
     Ok(())
 }
 
 /// The next step of a demotion.
 pub fn proceed(cycle: &mut Cycle<'_>) -> Step {
-    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(Decision::AwaitingNewLeader) };
-    if demotion.wait_until.is_some() {
+    let Some(demotion) = cycle.memory.demotion.get().cloned() else { return Ok(Decision::AwaitingNewLeader) };
+    if demotion.wait_until().is_some() {
         return wait_or_follow(cycle);
     }
     if cluster::is_archiving(cycle, &demotion) {
         return Ok(during_stop(cycle));
     }
-    let stop_runs = cycle.job.is_some() && cycle.job == demotion.stop;
-    if stop_runs && demotion.mode == DemoteMode::Graceful && postmaster::hangs_in_stop(cycle)? {
-        escalate(cycle, DemoteMode::Immediate);
+    let stop_runs = cycle.job.is_some() && cycle.job == demotion.stop().job();
+    if stop_runs && demotion.mode() == DemoteMode::Graceful && postmaster::hangs_in_stop(cycle)? {
+        cycle.memory.demotion.escalate(DemoteMode::Immediate);
     } else if stop_runs {
         at_safe_point(cycle);
         release_early(cycle)?;
@@ -127,15 +116,15 @@ pub fn proceed(cycle: &mut Cycle<'_>) -> Step {
         }
         return Ok(during_stop(cycle));
     }
-    if demotion.stop.is_some() && demotion.stopped.is_some() && cycle.facts.running && cycle.job.is_none() {
+    if demotion.stop().result().is_some() && cycle.facts.running && cycle.job.is_none() {
         cycle.warn("pg_ctl stop failed");
-        if demotion.mode.is_immediate()
+        if demotion.mode().is_immediate()
             && let Some(moment) = cycle.memory.start.delayed_until(cycle.view.now)
         {
             cycle.wake_at(moment);
             return Ok(Decision::AwaitingNewLeader);
         }
-        escalate(cycle, demotion.mode);
+        cycle.memory.demotion.escalate(demotion.mode());
     }
     if cycle.facts.running || cycle.job.is_some() {
         stop_server(cycle)?;
@@ -156,35 +145,21 @@ fn during_stop(cycle: &Cycle<'_>) -> Decision {
     if renewed { Decision::LeaderDuringJob(cycle.action()) } else { Decision::JobInProgress(cycle.action()) }
 }
 
-/// Switches to an immediate stop.
-pub fn escalate(cycle: &mut Cycle<'_>, mode: DemoteMode) {
-    if let Some(demotion) = cycle.memory.demotion.as_mut() {
-        let failed = demotion.stopped.take().is_some();
-        if !demotion.mode.is_immediate() || failed {
-            demotion.stop = None;
-        }
-        demotion.mode = match mode {
-            DemoteMode::Graceful | DemoteMode::Immediate | DemoteMode::Cluster => DemoteMode::Immediate,
-            DemoteMode::Offline | DemoteMode::ImmediateNolock => DemoteMode::ImmediateNolock,
-        };
-    }
-}
-
 /// Starts the stop job. An immediate stop replaces any running job. If the stop is refused, the job is cancelled and
 /// the stop is retried.
 fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
-    if demotion.stop.is_some() && cycle.job == demotion.stop {
+    let Some(demotion) = cycle.memory.demotion.get().cloned() else { return Ok(()) };
+    if demotion.stop().job().is_some() && cycle.job == demotion.stop().job() {
         return Ok(());
     }
-    let immediate = demotion.mode.is_immediate();
+    let immediate = demotion.mode().is_immediate();
     let job = Job::Stop {
         mode: if immediate { StopMode::Immediate } else { StopMode::Fast },
-        checkpoint: demotion.mode == DemoteMode::Graceful && !cycle.facts.starting,
+        checkpoint: demotion.mode() == DemoteMode::Graceful && !cycle.facts.starting,
         timeout: match immediate {
             true if is_unresponsive(cycle)
                 || postmaster::accepts_no_connection(cycle)
-                || cycle.memory.health.wal_stall.as_ref().is_some_and(|stall| stall.is_overdue) =>
+                || cycle.memory.health.is_stall_overdue() =>
             {
                 Some(lease::scaled(UNRESPONSIVE_STOP_TIMEOUT, cycle.view.global.ttl))
             }
@@ -193,18 +168,13 @@ fn stop_server(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         },
         role: Some(Role::Demoted),
     };
-    let action = match demotion.mode {
+    let action = match demotion.mode() {
         DemoteMode::Graceful => failover_action(cycle),
         DemoteMode::Cluster => cluster::ACTION.to_owned(),
         other => format!("demote {}", other.as_str()),
     };
     match cycle.start(&action, job)? {
-        Ok(id) => {
-            if let Some(demotion) = cycle.memory.demotion.as_mut() {
-                demotion.stop = Some(id);
-                demotion.stopped = None;
-            }
-        }
+        Ok(id) => cycle.memory.demotion.stop_started(id),
         Err(_) => {
             cycle.defer(Command::CancelJob);
             cycle.wake_within(RETRY);
@@ -230,15 +200,15 @@ pub fn stop_timeout(cycle: &Cycle<'_>) -> Option<Duration> {
 /// The control file says "shut down" while archiving continues. Releases the lock as soon as a candidate has received
 /// the shutdown checkpoint.
 fn release_early(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(()) };
+    let Some(demotion) = cycle.memory.demotion.get().cloned() else { return Ok(()) };
     let Some((checkpoint, release)) = shut_down_point(cycle) else { return Ok(()) };
-    let optime = match demotion.mode {
+    let optime = match demotion.mode() {
         DemoteMode::Graceful => release,
         // The remote cluster has to reach the checkpoint.
-        DemoteMode::Cluster if demotion.archiving == Archiving::Off => checkpoint,
+        DemoteMode::Cluster if demotion.archiving() == Archiving::Off => checkpoint,
         _ => return Ok(()),
     };
-    if demotion.released || !cycle.facts.is_leader {
+    if demotion.is_released() || !cycle.facts.is_leader {
         return Ok(());
     }
     let survey = candidates::survey(cycle, Some(checkpoint))?;
@@ -247,14 +217,14 @@ fn release_early(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         return switchover::replace_lost_candidate(cycle, &survey.responses, Some(checkpoint));
     }
     cycle.set_role(Role::Demoted);
-    cycle.memory.switchover = None;
+    cycle.memory.switchover.hand_over();
     give_up_key(cycle, Some(optime))
 }
 
 fn end_stalled_senders(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
-    let unsent = match &cycle.memory.demotion {
-        Some(Demotion { mode: DemoteMode::Graceful, released: true, .. }) => UnsentWal::SentLater,
-        Some(Demotion { mode: DemoteMode::Graceful, .. }) if cycle.facts.has_lock => UnsentWal::Lost,
+    let unsent = match cycle.memory.demotion.get().filter(|demotion| demotion.mode() == DemoteMode::Graceful) {
+        Some(demotion) if demotion.is_released() => UnsentWal::SentLater,
+        Some(_) if cycle.facts.has_lock => UnsentWal::Lost,
         _ => return Ok(()),
     };
     senders::end_stalled(cycle, unsent)
@@ -271,28 +241,26 @@ pub fn shut_down_point(cycle: &Cycle<'_>) -> Option<(Lsn, Lsn)> {
 
 fn give_up_key(cycle: &mut Cycle<'_>, optime: Option<Lsn>) -> Result<(), EarlyExit> {
     release::now(cycle, optime)?;
-    if let Some(demotion) = cycle.memory.demotion.as_mut() {
-        demotion.released = true;
-    }
+    cycle.memory.demotion.lock_released();
     Ok(())
 }
 
 fn after_stop(cycle: &mut Cycle<'_>) -> Step {
-    let Some(demotion) = cycle.memory.demotion.clone() else { return Ok(Decision::AwaitingNewLeader) };
+    let Some(demotion) = cycle.memory.demotion.get().cloned() else { return Ok(Decision::AwaitingNewLeader) };
     cycle.disable_watchdog();
     cycle.set_role(Role::Demoted);
-    if demotion.mode == DemoteMode::Cluster {
+    if demotion.mode() == DemoteMode::Cluster {
         return cluster::after_stop(cycle, &demotion);
     }
-    if demotion.mode.releases() {
-        let optime = match &demotion.stopped {
-            Some(JobResult::Stopped { release, .. }) if demotion.mode == DemoteMode::Graceful => Some(*release),
+    if demotion.mode().releases() {
+        let optime = match demotion.stop().result() {
+            Some(JobResult::Stopped { release, .. }) if demotion.mode() == DemoteMode::Graceful => Some(*release),
             _ => None,
         };
         if let Some(rule) = switchover::await_successor(cycle, &demotion, optime)? {
             return Ok(rule);
         }
-        if !demotion.released && cycle.facts.has_lock {
+        if !demotion.is_released() && cycle.facts.has_lock {
             give_up_key(cycle, optime)?;
         }
         begin_wait(cycle);
@@ -300,29 +268,26 @@ fn after_stop(cycle: &mut Cycle<'_>) -> Step {
         cycle.forget_lease();
     }
     announce_stop(cycle, &demotion);
-    if demotion.mode.releases() { wait_or_follow(cycle) } else { follow(cycle) }
+    if demotion.mode().releases() { wait_or_follow(cycle) } else { follow(cycle) }
 }
 
 /// Gives other members time to take the released lock.
 fn begin_wait(cycle: &mut Cycle<'_>) {
-    let until = cycle.view.now + PAUSE_AFTER_RELEASE;
-    if let Some(now) = cycle.memory.demotion.as_mut() {
-        now.wait_until = Some(until);
-    }
+    cycle.memory.demotion.await_leader(cycle.view.now + PAUSE_AFTER_RELEASE);
 }
 
 /// Runs `on_stop` after a successful stop.
 fn announce_stop(cycle: &mut Cycle<'_>, demotion: &Demotion) {
-    if matches!(demotion.stopped, Some(JobResult::Stopped { .. } | JobResult::Done)) {
-        cycle.callback(CallbackEvent::OnStop, demotion.role);
+    if matches!(demotion.stop().result(), Some(JobResult::Stopped { .. } | JobResult::Done)) {
+        cycle.callback(CallbackEvent::OnStop, demotion.role());
     }
 }
 
 /// A new leader ends the wait at once.
 fn wait_or_follow(cycle: &mut Cycle<'_>) -> Step {
-    let until = cycle.memory.demotion.as_ref().and_then(|d| d.wait_until).unwrap_or(cycle.view.now);
-    let before = cycle.view.memory.demotion.as_ref();
-    if cycle.facts.has_lock && before.is_some_and(|d| d.released && d.wait_until.is_some()) {
+    let until = cycle.memory.demotion.get().and_then(|d| d.wait_until()).unwrap_or(cycle.view.now);
+    let before = cycle.view.memory.demotion.get();
+    if cycle.facts.has_lock && before.is_some_and(|d| d.is_released() && d.wait_until().is_some()) {
         // The release failed or was not confirmed.
         release::now(cycle, None)?;
     }
@@ -336,9 +301,9 @@ fn wait_or_follow(cycle: &mut Cycle<'_>) -> Step {
 
 /// Starts the server as a standby, or rewinds it first.
 fn follow(cycle: &mut Cycle<'_>) -> Step {
-    let offline = cycle.memory.demotion.as_ref().is_some_and(|d| d.mode == DemoteMode::Offline);
-    let role_before = cycle.memory.demotion.as_ref().map_or(Role::Demoted, |d| d.role);
-    cycle.memory.demotion = None;
+    let offline = cycle.memory.demotion.mode() == Some(DemoteMode::Offline);
+    let role_before = cycle.memory.demotion.get().map_or(Role::Demoted, |d| d.role());
+    cycle.memory.demotion.end();
     let mut whom = None;
     if !offline {
         if diverged::is_superseded(cycle) {
@@ -355,8 +320,7 @@ fn follow(cycle: &mut Cycle<'_>) -> Step {
     let job = Job::Follow { upstream: whom, role, timeout: None };
     let refused = cycle.start("starting after demotion", job)?.err();
     if refused.is_none() {
-        cycle.memory.callbacks.start_event =
-            Some(StartEvent::of_standby(role_before, role, cycle.memory.callbacks.joined));
+        cycle.memory.callbacks.expect(StartEvent::of_standby(role_before, role, cycle.memory.callbacks.has_joined()));
     }
     Ok(refused.unwrap_or(Decision::StartingAfterDemotion))
 }

@@ -23,17 +23,17 @@ const LOST_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) fn begin(cycle: &mut Cycle<'_>) {
     let is_requested = candidates::request(cycle).is_some_and(|request| request.leader == Some(cycle.me()));
     let is_standby = cycle.view.server.facts.recovery_files;
-    cycle.memory.switchover = (is_requested && !is_standby).then_some(SwitchoverState::Stopping);
+    cycle.memory.switchover.begin_demotion(is_requested && !is_standby);
 }
 
 /// Whether the lock is kept for a successor that has all WAL.
 fn is_pending(cycle: &Cycle<'_>) -> bool {
-    cycle.memory.switchover == Some(SwitchoverState::Stopping)
+    cycle.memory.switchover.state() == Some(SwitchoverState::Stopping)
 }
 
 /// Notices that a switchover has become a failover. A manual failover accepts the loss.
 pub(in crate::ha::rules) fn bookkeeping(cycle: &mut Cycle<'_>) {
-    let is_graceful = cycle.memory.demotion.as_ref().is_some_and(|demotion| demotion.mode == DemoteMode::Graceful);
+    let is_graceful = cycle.memory.demotion.mode() == Some(DemoteMode::Graceful);
     let is_forced = candidates::request(cycle).is_some_and(|request| request.leader.is_none());
     let may_interrupt = !is_graceful || is_forced;
     if is_pending(cycle) && may_interrupt {
@@ -43,7 +43,7 @@ pub(in crate::ha::rules) fn bookkeeping(cycle: &mut Cycle<'_>) {
 
 fn interrupt(cycle: &mut Cycle<'_>) {
     cycle.warn("The switchover was interrupted before a successor had all WAL. The guarantees of a failover apply");
-    cycle.memory.switchover = Some(SwitchoverState::Interrupted);
+    cycle.memory.switchover.interrupt();
 }
 
 /// Before the shutdown checkpoint, which the full socket of a lost candidate prevents: whether the candidate does not
@@ -73,13 +73,12 @@ pub(super) fn replace_lost_candidate(
 ) -> Result<(), EarlyExit> {
     let view = cycle.view;
     let Some(key) = cycle.cluster.failover.clone().filter(|key| key.candidate.is_some()) else { return Ok(()) };
-    let (Some(demotion), Some((_, signalled_at))) = (cycle.memory.demotion.as_mut(), view.server.last_stop) else {
-        return Ok(());
-    };
+    let Some((_, signalled_at)) = view.server.last_stop else { return Ok(()) };
     if asked.iter().any(|peer| peer.reachable || peer.is_busy) {
-        demotion.candidate_seen_at = Some(view.now);
+        cycle.memory.demotion.candidate_seen(view.now);
     }
-    let silence = view.now.since(demotion.candidate_seen_at.map_or(signalled_at, |at| at.max(signalled_at)));
+    let Some(demotion) = cycle.memory.demotion.get() else { return Ok(()) };
+    let silence = view.now.since(demotion.candidate_seen_at().map_or(signalled_at, |at| at.max(signalled_at)));
     if !is_pending(cycle) || cycle.facts.paused || silence < LOST_CANDIDATE_TIMEOUT.min(view.global.ttl / 2) {
         return Ok(());
     }
@@ -93,7 +92,7 @@ pub(super) fn replace_lost_candidate(
         return Ok(());
     };
     cycle.warn(format!("The candidate does not respond: switching over to {} instead", best.name));
-    cycle.memory.demotion.iter_mut().for_each(|demotion| demotion.candidate_seen_at = Some(view.now));
+    cycle.memory.demotion.candidate_seen(view.now);
     cycle.wake_within(Duration::ZERO);
     let candidate = Some(best.name.clone());
     let expect = Some(key.revision);
@@ -112,7 +111,7 @@ pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: O
     }
     let survey = candidates::survey(cycle, end)?;
     if !survey.successors.is_empty() {
-        cycle.memory.switchover = None;
+        cycle.memory.switchover.hand_over();
         return Ok(None);
     }
     if cycle.renew()?.is_none() {
@@ -120,8 +119,8 @@ pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: O
         return Ok(None);
     }
     let positions = survey.responses.iter().map(|peer| peer.position).filter(|position| Some(*position) < end);
-    let furthest = positions.chain(demotion.received.map(|before| before.lsn)).max().unwrap_or_default();
-    let received = UnchangedLsn::observe(demotion.received, furthest, cycle.view.now);
+    let furthest = positions.chain(demotion.received().map(|before| before.lsn)).max().unwrap_or_default();
+    let received = UnchangedLsn::observe(demotion.received(), furthest, cycle.view.now);
     let needs_archive = survey.responses.iter().any(|peer| peer.tags.nostream());
     let timeout = ARRIVAL_TIMEOUT + if needs_archive { archive::LONG_TIMEOUT } else { Duration::ZERO };
     if received.duration(cycle.view.now) >= timeout {
@@ -132,7 +131,7 @@ pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: O
         }
         return cancel(cycle, demotion).map(Some);
     }
-    cycle.memory.demotion = Some(Demotion { received: Some(received), ..demotion.clone() });
+    cycle.memory.demotion.await_candidate(received);
     cycle.wake_within(RETRY);
     Ok(Some(Decision::AwaitingNewLeader))
 }
@@ -140,7 +139,7 @@ pub(super) fn await_successor(cycle: &mut Cycle<'_>, demotion: &Demotion, end: O
 /// Keeps the lock and starts the server, which is then promoted like any holder.
 fn cancel(cycle: &mut Cycle<'_>, demotion: &Demotion) -> Step {
     cycle.warn("Cancelling the switchover: no candidate has received all WAL. Check their replication connections");
-    cycle.memory.switchover = Some(SwitchoverState::Cancelled);
+    cycle.memory.switchover.cancel();
     // In maintenance mode only a requested member is promoted.
     let candidate = cycle.facts.paused.then(|| cycle.me().to_owned());
     let expect = cycle.cluster.failover.as_ref().map(|key| key.revision);
