@@ -180,7 +180,7 @@ pub fn unheeding(view: &View) -> Round {
 pub fn impatient(view: &View) -> Round {
     let mut view = view.clone();
     if view.server.facts.postmaster.is_none() {
-        view.memory.switchover.hand_over();
+        view.memory.switchover = Default::default();
     }
     if let Ok(cluster) = &mut view.cluster
         && view.memory.takeover.get().is_some_and(|takeover| takeover.catch_up().is_some())

@@ -127,7 +127,7 @@ impl SnapshotPublisher {
         self.state.unfenced_primary = memory.candidacy.unfenced_primary().map(str::to_owned);
         self.state.last_switchover = memory.switchover.state();
         self.state.ballot = memory.attachment.ballot;
-        self.state.foreign_standby_names = memory.sync.tracker.senders.foreign.to_vec();
+        self.state.foreign_standby_names = memory.sync.senders().foreign.to_vec();
     }
 
     pub fn scheduled_restart(&mut self, restart: Option<ScheduledRestart>) {

@@ -33,6 +33,7 @@ mod slots;
 mod start;
 mod stop;
 mod switchover;
+mod sync;
 mod takeover;
 mod timeline;
 
@@ -57,11 +58,11 @@ pub use slots::SlotMemory;
 pub use start::StartMemory;
 pub use stop::{LinkCheck, ProcessEnd, ScheduledRestart};
 pub use switchover::SwitchoverMemory;
+pub use sync::SyncMemory;
 pub use takeover::{CatchUp, Evidence, Origin, RequiredWal, Stage, Takeover, TakeoverMemory};
 pub use timeline::KnownTimeline;
 
 use super::Outcome;
-use super::sync::SyncMemory;
 use crate::cluster::{Cluster, Member};
 use crate::types::{Lsn, Mono};
 use serde::{Deserialize, Serialize};

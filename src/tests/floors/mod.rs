@@ -228,6 +228,17 @@ fn one_function_releases_the_leader_lock() {
 }
 
 #[test]
+fn one_module_sets_synchronous_standby_names() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/ha/rules");
+    let mut files = Vec::new();
+    sources(&root, &mut files);
+    files.retain(is_no_test);
+    let sets = |text: String| text.contains("set_sync_names") || text.contains("SetSyncNames");
+    files.retain(|file| sets(std::fs::read_to_string(file).unwrap()));
+    assert_eq!(files, [root.join("replicate/standby_names.rs")]);
+}
+
+#[test]
 fn one_function_starts_a_primary() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/ha/rules");
     let mut files = Vec::new();

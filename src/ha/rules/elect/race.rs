@@ -204,7 +204,7 @@ fn take_part(cycle: &mut Cycle<'_>) -> Result<Action, EarlyExit> {
     }
     let origin = if own.must_catch_up { Origin::ElectedToCatchUp } else { Origin::Elected };
     let replaces_python = own.replaces_python;
-    cycle.memory.sync.ahead = result.ahead_of(cycle.me());
+    cycle.memory.sync.win(result.ahead_of(cycle.me()));
     let victory = Box::new(victory(&election, result, cycle.me()));
     takeover::begin(cycle, origin, members, responses);
     if replaces_python {

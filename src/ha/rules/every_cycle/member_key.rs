@@ -50,7 +50,7 @@ fn data(cycle: &mut Cycle<'_>) -> MemberData {
         delay_ended: delayed::has_lost_delay(cycle).then_some(true),
         ..MemberData::default()
     };
-    if cycle.memory.sync.leaving_until.is_some() {
+    if cycle.memory.sync.is_leaving() {
         data.tags.0.insert("nosync".to_owned(), true.into());
         data.tags.0.insert("sync_priority".to_owned(), 0.into());
     }

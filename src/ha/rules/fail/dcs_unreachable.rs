@@ -78,7 +78,7 @@ pub fn step_down(cycle: &mut Cycle<'_>) -> Step {
         return Ok(rule);
     }
     if !is_revoked && let Some(left) = lease_left(cycle) {
-        cut_off::hold_commits(cycle);
+        cut_off::hold_commits(cycle)?;
         return Ok(Decision::LeaseOutlastsStore(left.as_secs()));
     }
     cycle.info("demoting self because DCS is not accessible and I was a leader");

@@ -67,7 +67,7 @@ pub fn follow(cycle: &mut Cycle<'_>, demoted: Decision, followed: Decision) -> S
         return Ok(followed);
     }
     resume_replay(cycle);
-    sync_quorum::set_list_of_standby(cycle);
+    sync_quorum::set_list_of_standby(cycle)?;
     sync_blocked::end_recovery_conflicts(cycle)?;
     cut_off::end_on_standby(cycle)?;
     // While there is no leader, a standby keeps its upstream: it may still receive WAL, and before PostgreSQL 13 each

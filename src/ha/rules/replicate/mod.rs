@@ -2,6 +2,7 @@
 
 pub(super) mod logical;
 pub(super) mod slots;
+pub(super) mod standby_names;
 pub(super) mod sync;
 pub(super) mod sync_blocked;
 pub(super) mod sync_primary;

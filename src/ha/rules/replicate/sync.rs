@@ -2,23 +2,21 @@
 //!
 //! In these modules "the list" is `synchronous_standby_names`, and "the key" is the `sync` key in the DCS.
 
-use crate::cluster::{NodeStatus, SyncNames, SyncState};
+use super::standby_names::{self, List};
+use crate::cluster::{NodeStatus, SyncState};
 use crate::config::settings::SynchronousMode;
 use crate::ha::call::{self, Failure};
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::memory::ServerClaim;
 use crate::ha::sync::names::Filler;
 use crate::ha::sync::senders::Context;
-use crate::ha::sync::{NameSet, Observed, SitePolicy, SyncMemory, Tracker, Wanted, placeholder};
+use crate::ha::sync::{NameSet, Observed, SitePolicy, Wanted, placeholder};
 use crate::ha::{Command, Level, MAX_ROUNDS, Request};
-use crate::types::Mono;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How soon an unconfirmed change is retried.
-pub const RETRY: Duration = Duration::from_secs(1);
-/// The list of a server whose commits wait for any one standby.
-pub const ANY: &str = "*";
+pub use super::standby_names::RETRY;
+
 /// For how long, and how often, a newly listed standby is checked for confirmation.
 pub const CONFIRM: Duration = Duration::from_secs(2);
 pub const LOOK: Duration = Duration::from_millis(500);
@@ -66,7 +64,7 @@ fn site_policy<'a>(cycle: &Cycle<'a>) -> SitePolicy<'a> {
 
 /// The members that must not confirm this primary's commits, although the key may name them.
 pub fn unfit(cycle: &Cycle<'_>) -> NameSet {
-    site_policy(cycle).excluded(&cycle.cluster).union(&cycle.memory.sync.ahead)
+    site_policy(cycle).excluded(&cycle.cluster).union(cycle.memory.sync.ahead())
 }
 
 // --- steps of a primary ---
@@ -80,7 +78,7 @@ pub fn filler(cycle: &Cycle<'_>) -> Filler {
 /// Returns whether that applies; the caller then does nothing else.
 pub fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Result<bool, EarlyExit> {
     if !cycle.view.global.keeps_sync_names() || !observed.active.is_empty() {
-        cycle.memory.sync.holding = false;
+        cycle.memory.sync.release_names();
         return Ok(false);
     }
     if !observed.untrusted.union(&unfit(cycle)).intersection(&voters(&cycle.cluster.sync)).is_empty() {
@@ -93,21 +91,20 @@ pub fn hold(cycle: &mut Cycle<'_>, observed: &Observed, text: &str) -> Result<bo
     }
     let status = cycle.latest_status.as_deref().or(cycle.view.status.as_ref());
     let kept = status.is_some_and(|status| status.synchronous_standby_names == text);
-    if !cycle.memory.sync.holding {
+    if cycle.memory.sync.hold_names() {
         let old = format!("Continue using old value of synchronous_standby_names=\"{text}\". ");
         let old = if kept && !voters(&cycle.cluster.sync).is_empty() { old } else { String::new() };
         cycle.warn(format!(
             "No active replication connections from Patroni members and synchronous_mode_strict is requested. \
              {old}Commits will be delayed."
         ));
-        cycle.memory.sync.holding = true;
     }
     if !kept && may_go_on(cycle) {
         cycle.info(format!("Assigning synchronous_standby_names to {text}"));
-        if set_list(cycle, text)? {
+        if standby_names::set(cycle, List::Primary(text))? {
             // The tracker must see every value of the list.
             observe(cycle, mode(cycle) == SynchronousMode::Quorum);
-        } else if !cycle.memory.sync.unsettled && !voters(&cycle.cluster.sync).is_empty() {
+        } else if !cycle.memory.sync.is_unsettled() && !voters(&cycle.cluster.sync).is_empty() {
             // Commits are not waiting for the standbys in the key.
             let alone = alone(cycle);
             write(cycle, alone)?;
@@ -150,38 +147,11 @@ pub fn write(cycle: &mut Cycle<'_>, state: SyncState) -> Result<bool, EarlyExit>
     if failure != Failure::Conflict {
         cycle.log(Level::Error, format!("failed to write the sync key: {failure}"));
     }
-    cycle.memory.sync.unsettled |= matches!(failure, Failure::Unknown(_) | Failure::Failed(_));
+    if matches!(failure, Failure::Unknown(_) | Failure::Failed(_)) {
+        cycle.memory.sync.unsettle();
+    }
     cycle.wake_within(RETRY);
     Ok(false)
-}
-
-/// Sets the list, and returns whether it is in effect.
-pub fn set_list(cycle: &mut Cycle<'_>, text: &str) -> Result<bool, EarlyExit> {
-    let outcome = cycle.ask(call::set_sync_names(SyncNames::Own(text.to_owned())))?;
-    cycle.memory.sync.owned = true;
-    let status = match outcome {
-        Ok(status) => status,
-        Err(failure) => {
-            cycle.memory.sync.unsettled = true;
-            cycle.log(Level::Error, format!("failed to set synchronous_standby_names: {failure}"));
-            cycle.wake_within(RETRY);
-            return Ok(false);
-        }
-    };
-    let taken = status.synchronous_standby_names == text;
-    if !taken {
-        cycle.warn(format!(
-            "synchronous_standby_names should be '{text}', but PostgreSQL has '{}'",
-            status.synchronous_standby_names
-        ));
-    }
-    let in_force = !status.waits_for_nobody_yet;
-    if taken && !in_force {
-        cycle.info("Commits do not wait for standbys yet: PostgreSQL's checkpointer is busy".to_owned());
-        cycle.wake_within(RETRY);
-    }
-    cycle.latest_status = Some(status);
-    Ok(taken && in_force)
 }
 
 /// Evaluates the newest server status.
@@ -200,11 +170,7 @@ pub fn observe(cycle: &mut Cycle<'_>, quorum: bool) -> Option<Observed> {
     };
     let cluster = Arc::clone(&cycle.cluster);
     examine_senders(cycle, &status);
-    let SyncMemory { tracker, ahead, .. } = &mut cycle.memory.sync;
-    let has_followed = |name: &str| cluster.member(name).is_some_and(|m| m.data.timeline == Some(status.timeline));
-    *ahead = ahead.iter().filter(|name| !has_followed(name)).collect();
-    tracker.senders.pending = tracker.senders.pending.union(ahead);
-    let (observed, changed, error) = tracker.observe(&status, &cluster, wanted);
+    let (observed, changed, error) = cycle.memory.sync.observe(&status, &cluster, wanted);
     cycle.latest_status = Some(status);
     if let Some(error) = error {
         cycle.warn(error);
@@ -225,7 +191,7 @@ pub fn examine_senders(cycle: &mut Cycle<'_>, status: &NodeStatus) {
         me: cycle.me(),
         now: cycle.view.now,
     };
-    let findings = cycle.memory.sync.tracker.senders.examine(&status.replication, status.write_lsn, context);
+    let findings = cycle.memory.sync.examine_senders(status, context);
     for warning in findings.warnings {
         cycle.warn(warning);
     }
@@ -249,21 +215,21 @@ pub fn may_go_on(cycle: &mut Cycle<'_>) -> bool {
 pub fn bookkeeping(cycle: &mut Cycle<'_>) {
     let has_lost_lock = !cycle.facts.has_lock && cycle.view.cluster.is_ok();
     if !cycle.facts.is_primary || has_lost_lock {
-        forget(cycle);
+        cycle.memory.sync.forget_primary();
     }
     if !cycle.facts.has_lock && !cycle.facts.unlocked {
-        cycle.memory.sync.ahead = NameSet::default();
+        cycle.memory.sync.forget_ahead();
     }
     // Standbys cannot reconnect while the primary does not respond.
     if cycle.view.status.is_none() {
-        cycle.memory.sync.missing_since = None;
+        cycle.memory.sync.forget_missing();
     }
     let asked = cycle.view.requests.iter().any(|r| matches!(r.request, Request::Restart { .. }));
     let due = cycle.memory.scheduled_restart.as_ref().is_some_and(|restart| restart.at <= cycle.view.wall);
     let is_copier = cycle.cluster.status.logical.as_ref().is_some_and(|it| it.copier.as_deref() == Some(cycle.me()));
     let due = due || is_copier || cycle.memory.operation.claimed() == Some(ServerClaim::Restart);
     if cycle.memory.process_end.is_none() && !asked && !due && cycle.view.server.job.is_none() {
-        cycle.memory.sync.leaving_until = None;
+        cycle.memory.sync.stay();
     }
     warn_of_placeholder(cycle);
 }
@@ -274,22 +240,10 @@ fn warn_of_placeholder(cycle: &mut Cycle<'_>) {
     let rows = view.status.iter().filter(|status| !status.in_recovery).flat_map(|status| &status.replication);
     let receivers = rows.map(|row| row.application_name.as_str());
     let doubt = placeholder::doubt(&cycle.cluster, &view.global, cycle.facts.version, receivers);
-    let (since, is_logged) = cycle.memory.sync.placeholder_doubt.unwrap_or((view.now, false));
-    let is_due = view.now.since(since) > view.global.loop_wait * 2;
-    cycle.memory.sync.placeholder_doubt = (doubt.is_some() || is_logged).then_some((since, is_logged || is_due));
-    if let Some(doubt) = doubt.filter(|_| is_due && !is_logged) {
+    let is_due = cycle.memory.sync.observe_doubt(doubt.is_some(), view.global.loop_wait * 2, view.now);
+    if let Some(doubt) = doubt.filter(|_| is_due) {
         cycle.warn(format!("{doubt}. {}", placeholder::ADVICE));
     }
-}
-
-pub fn forget(cycle: &mut Cycle<'_>) {
-    let sync = &mut cycle.memory.sync;
-    sync.tracker = Tracker::default();
-    sync.quorum_since = None;
-    sync.confirm_until = None;
-    sync.holding = false;
-    sync.blocked = None;
-    sync.missing_since = None;
 }
 
 /// A synchronous standby that is about to stop first asks to be released, so that commits do not block on it. Returns
@@ -304,8 +258,8 @@ pub fn must_wait_for_release(cycle: &mut Cycle<'_>) -> bool {
         return false;
     }
     let now = cycle.view.now;
-    let is_new = cycle.memory.sync.leaving_until.is_none();
-    let until: Mono = *cycle.memory.sync.leaving_until.get_or_insert(now + cycle.view.global.loop_wait * 2);
+    let is_new = !cycle.memory.sync.is_leaving();
+    let until = cycle.memory.sync.leave(now + cycle.view.global.loop_wait * 2);
     if now >= until {
         return false;
     }
@@ -314,8 +268,7 @@ pub fn must_wait_for_release(cycle: &mut Cycle<'_>) -> bool {
     cycle.wake_within(if is_new { Duration::ZERO } else { LEAVE_LOOK.min(until.since(now)) });
     let is_published = cycle.cluster.member(cycle.me()).is_some_and(|own| own.data.tags.nosync());
     let leader = cycle.cluster.leader_member().and_then(|leader| leader.data.api_url.clone());
-    if let Some(url) = leader.filter(|_| is_published && cycle.memory.sync.woken_for != Some(until)) {
-        cycle.memory.sync.woken_for = Some(until);
+    if let Some(url) = leader.filter(|_| is_published && cycle.memory.sync.wake_leader()) {
         cycle.defer(Command::WakePeer(url));
     }
     true

@@ -20,12 +20,7 @@ pub fn report(cycle: &mut Cycle<'_>) {
     let Some(status) = &view.status else { return };
     let has_standby = status.replication.iter().any(|row| matches!(row.sync_state.as_str(), "sync" | "quorum"));
     let is_strict = sync::mode(cycle) != SynchronousMode::Off && view.global.synchronous_mode_strict;
-    let Some((since, is_reported)) = cycle.memory.sync.blocked.filter(|_| is_strict && !has_standby) else {
-        cycle.memory.sync.blocked = (is_strict && !has_standby).then_some((view.now, false));
-        return;
-    };
-    if !is_reported && view.now.since(since) >= view.global.ttl {
-        cycle.memory.sync.blocked = Some((since, true));
+    if cycle.memory.sync.observe_blocked(is_strict && !has_standby, view.global.ttl, view.now) {
         cycle.warn(format!("Commits wait, because no synchronous standby is connected. {STRICT_REMEDY}"));
     }
 }
@@ -34,7 +29,7 @@ pub fn report(cycle: &mut Cycle<'_>) {
 /// for that, the queries that block replay are terminated, as in a promotion.
 pub fn end_recovery_conflicts(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let view = cycle.view;
-    let before = cycle.memory.sync.replay.take();
+    let before = cycle.memory.sync.take_replay();
     let Some(status) = view.status.as_ref().filter(|status| status.in_recovery && !status.is_streaming()) else {
         return Ok(());
     };
@@ -54,7 +49,7 @@ pub fn end_recovery_conflicts(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     }
     let timeout = if others().next().is_some() { OTHER_STANDBY_TIMEOUT } else { CONFLICT_TIMEOUT };
     let replay = UnchangedLsn::observe(before, status.replay_lsn.unwrap_or_default(), view.now);
-    cycle.memory.sync.replay = Some(replay);
+    cycle.memory.sync.keep_replay(replay);
     cycle.wake_within(CONFLICT_TIMEOUT);
     // The key of a standby shows its connection only after that member's next cycle.
     if replay.duration(view.now) >= timeout && !poll::ask(cycle, &[leader])?.iter().any(|it| it.has_sync_standby) {

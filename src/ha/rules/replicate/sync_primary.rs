@@ -4,14 +4,15 @@
 //! which members may take over. They are changed one after the other, the key by compare-and-swap. A change with an
 //! unknown outcome may still take effect, so `settle` rules that out before anything else is decided.
 
-use super::sync::{self, alone, filler, mode, quorum_is_active, set_list, voters, write};
+use super::standby_names::{self, List};
+use super::sync::{self, alone, filler, mode, quorum_is_active, voters, write};
 use super::{sync_blocked, sync_priority, sync_quorum, sync_reconnect};
-use crate::cluster::{SyncNames, SyncState};
+use crate::cluster::SyncState;
 use crate::config::settings::SynchronousMode;
 use crate::ha::call;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::sync::appearance::Changed;
-use crate::ha::sync::{NameSet, SyncMemory, names};
+use crate::ha::sync::{NameSet, names};
 use std::sync::Arc;
 
 /// Runs on a primary after it has renewed the lock.
@@ -38,11 +39,13 @@ fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let is_listed = |name: &str| listed.star || named.contains(renamed.member(name));
     let there = status.replication.iter().filter(|row| is_listed(&row.application_name));
     let in_vain = there.count() < listed.num && !cycle.view.global.synchronous_mode_strict;
-    if cycle.view.now < *cycle.memory.sync.confirm_until.get_or_insert(cycle.view.now + cycle.view.global.loop_wait) {
+    let until = cycle.memory.sync.confirm_until().unwrap_or(cycle.view.now + cycle.view.global.loop_wait);
+    cycle.memory.sync.await_confirmation(until);
+    if cycle.view.now < until {
         cycle.wake_within(sync::RETRY);
     }
     // Names that an earlier agent process wrote to the key were valid, so they stay.
-    if cycle.memory.sync.owned && !voters(&cycle.cluster.sync).is_empty() {
+    if cycle.memory.sync.owns_list() && !voters(&cycle.cluster.sync).is_empty() {
         let alone = alone(cycle);
         if !write(cycle, alone)? {
             return Ok(false);
@@ -50,7 +53,7 @@ fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     }
     // Commits may be waiting anyway, with too few standbys to confirm them.
     if in_vain && voters(&cycle.cluster.sync).is_empty() {
-        set_list(cycle, "")?;
+        standby_names::set(cycle, List::Primary(""))?;
     }
     Ok(false)
 }
@@ -58,9 +61,9 @@ fn is_in_force(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
 /// Returns whether the server may be promoted: either the key allows no other member to take over, or the list already
 /// waits for as many standbys as the key promises.
 pub fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
-    sync::forget(cycle);
+    cycle.memory.sync.forget_primary();
     // The key and the list are both written below, which supersedes any unconfirmed change.
-    cycle.memory.sync.unsettled = false;
+    cycle.memory.sync.settle();
     if mode(cycle) == SynchronousMode::Off {
         switch_off(cycle)?;
         return Ok(true);
@@ -85,7 +88,7 @@ pub fn before_promotion(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     }) else {
         return Ok(false);
     };
-    if set_list(cycle, &text)? {
+    if standby_names::set(cycle, List::Primary(&text))? {
         return Ok(true);
     }
     // The first commits may not wait for any standby, so no other member may take over until the list is in effect. The
@@ -118,10 +121,10 @@ fn kept_standbys(cycle: &Cycle<'_>) -> NameSet {
 fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let state = cycle.cluster.sync.clone();
     // An earlier agent process may have left its own list. If the list is the user's, nothing changes.
-    let left_behind = !cycle.memory.sync.given_back
+    let left_behind = !cycle.memory.sync.has_given_list_back()
         && state.is_empty()
         && cycle.view.status.as_ref().is_some_and(|status| !status.synchronous_standby_names.is_empty());
-    let mut give_back = cycle.memory.sync.owned || left_behind;
+    let mut give_back = cycle.memory.sync.owns_list() || left_behind;
     if let Some(revision) = state.revision
         && !state.is_empty()
     {
@@ -134,9 +137,8 @@ fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
             Err(failure) => cycle.warn(format!("the sync key could not be deleted: {failure}")),
         }
     }
-    if give_back && cycle.ask(call::set_sync_names(SyncNames::Users))?.is_ok() {
-        let leaving_until = cycle.memory.sync.leaving_until;
-        cycle.memory.sync = SyncMemory { leaving_until, given_back: true, ..SyncMemory::default() };
+    if give_back && standby_names::set(cycle, List::Users)? {
+        cycle.memory.sync.switch_off();
     }
     Ok(())
 }
@@ -145,16 +147,16 @@ fn switch_off(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
 /// new revision, so the old write fails. Changes of the list are applied in order, so setting it again has the same
 /// effect.
 fn settle(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
-    if !cycle.memory.sync.unsettled {
+    if !cycle.memory.sync.is_unsettled() {
         return Ok(true);
     }
-    cycle.memory.sync.unsettled = false;
+    cycle.memory.sync.settle();
     let state = cycle.cluster.sync.clone();
     if state.revision.is_some() && !write(cycle, state)? {
-        cycle.memory.sync.unsettled = true;
+        cycle.memory.sync.unsettle();
         return Ok(false);
     }
     let Some(status) = &cycle.view.status else { return Ok(false) };
     let text = status.synchronous_standby_names.clone();
-    set_list(cycle, &text)
+    standby_names::set(cycle, List::Primary(&text))
 }

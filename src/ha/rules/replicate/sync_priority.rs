@@ -1,5 +1,6 @@
 //! `synchronous_mode: on`: commits wait for every listed standby, and each member in the key has all commits.
 
+use super::standby_names::{self, List};
 use super::sync;
 use crate::cluster::SyncState;
 use crate::ha::cycle::{Cycle, EarlyExit};
@@ -23,7 +24,7 @@ pub fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let settled = *picked == voters && *picked == observed.listed && observed.num == picked.len();
     let lacks_star = star && !observed.star;
     if settled && !lacks_star {
-        cycle.memory.sync.confirm_until = None;
+        cycle.memory.sync.end_confirmation();
         return Ok(());
     }
     let common = voters.intersection(&observed.confirmed);
@@ -86,16 +87,16 @@ fn assign(cycle: &mut Cycle<'_>, observed: &Observed, common: &NameSet, star: bo
     if changes {
         let shown = if star { "['*']".to_owned() } else { picked.as_list() };
         cycle.info(format!("Assigning synchronous standby status to {shown}"));
-        if !sync::set_list(cycle, &text)? {
+        if !standby_names::set(cycle, List::Primary(&text))? {
             return Ok(());
         }
-        cycle.memory.sync.confirm_until = Some(cycle.view.now + sync::CONFIRM);
+        cycle.memory.sync.await_confirmation(cycle.view.now + sync::CONFIRM);
         let Some(observed) = sync::observe(cycle, false) else { return Ok(()) };
         now = observed;
     }
     // The list was built from `picked`. Standbys that connected or left since are handled in the next cycle.
     let confirmed = now.confirmed.intersection(picked);
-    if *picked != confirmed && cycle.memory.sync.confirm_until.is_some_and(|until| cycle.view.now < until) {
+    if *picked != confirmed && cycle.memory.sync.confirm_until().is_some_and(|until| cycle.view.now < until) {
         cycle.wake_within(sync::LOOK);
     }
     if confirmed.is_empty() || confirmed == *common {

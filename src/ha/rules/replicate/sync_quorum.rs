@@ -1,10 +1,10 @@
 //! `synchronous_mode: quorum`: commits wait for any N listed standbys, and a candidate needs enough votes from the
 //! key's members to include one of them. [`crate::ha::quorum`] computes the steps.
 
+use super::standby_names::{self, List};
 use super::sync;
-use crate::cluster::{SyncNames, SyncState};
+use crate::cluster::SyncState;
 use crate::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
-use crate::ha::Command;
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::quorum::{Goal, QuorumState, Transition, transitions};
 use crate::ha::rules::elect::candidates;
@@ -18,8 +18,8 @@ const RESTART: Duration = Duration::from_secs(1);
 /// Adapts the list and the key to the active standbys. After a promotion they get `loop_wait` to reconnect.
 pub fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     let now = cycle.view.now;
-    let since = *cycle.memory.sync.quorum_since.get_or_insert(now);
-    let confirming = cycle.memory.sync.confirm_until.take().filter(|until| now < *until);
+    let since = cycle.memory.sync.observe_quorum_mode(now);
+    let confirming = cycle.memory.sync.end_confirmation().filter(|until| now < *until);
     // If names are kept, standbys that have not reconnected are not dropped, so there is no need to wait.
     let patient = !cycle.view.global.keeps_sync_names();
     if patient && since != now && now.since(since) <= cycle.view.global.loop_wait && confirming.is_none() {
@@ -60,9 +60,9 @@ pub fn maintain(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
     }
     let state = state(cycle, &observed);
     let expected = i64::try_from(state.sync.len()).unwrap_or(i64::MAX) - state.numsync;
-    if state.quorum > expected && confirm_until.is_some() {
+    if let Some(until) = confirm_until.filter(|_| state.quorum > expected) {
         // More votes are required until the standbys have caught up.
-        cycle.memory.sync.confirm_until = confirm_until;
+        cycle.memory.sync.await_confirmation(until);
         cycle.wake_within(RESTART);
     }
     Ok(())
@@ -111,7 +111,7 @@ fn take_steps(cycle: &mut Cycle<'_>, observed: &Observed, confirm_until: Mono) -
                 return Ok(observed.map_or(Taken::Some, |observed| Taken::List(Box::new(observed))));
             }
             Transition::Restart => {
-                cycle.memory.sync.confirm_until = Some(confirm_until);
+                cycle.memory.sync.await_confirmation(confirm_until);
                 cycle.wake_within(RESTART);
             }
         }
@@ -196,7 +196,7 @@ fn set_list(cycle: &mut Cycle<'_>, num: i64, of: &NameSet) -> Result<Option<Obse
         num = 1;
     }
     let text = names::any_of(num, of, cycle.facts.version, sync::filler(cycle));
-    Ok(if sync::set_list(cycle, &text)? { sync::observe(cycle, true) } else { None })
+    Ok(if standby_names::set(cycle, List::Primary(&text))? { sync::observe(cycle, true) } else { None })
 }
 
 /// `synchronous_mode_strict` was switched on or off while there is no standby.
@@ -222,18 +222,18 @@ pub fn list_to_promote_with(cycle: &mut Cycle<'_>) -> Result<Option<String>, Ear
 /// The list has no effect on a standby, and is emptied to avoid confusing operators. A strict mode with the placeholder
 /// keeps that instead, so that a promotion by hand acknowledges nothing. A new list takes a moment to come into force,
 /// so the candidate of a switchover sets its own while the leader stops.
-pub fn set_list_of_standby(cycle: &mut Cycle<'_>) {
-    let Some(status) = cycle.view.status.as_ref().filter(|status| status.in_recovery) else { return };
+pub fn set_list_of_standby(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
+    let Some(status) = cycle.view.status.as_ref().filter(|status| status.in_recovery) else { return Ok(()) };
     let has_placeholder = status.synchronous_standby_names == STRICT_PLACEHOLDER_NAME;
     // Without the DCS, a new agent does not know whether strict mode is on by default.
     if cycle.facts.has_lock || cycle.job.is_some() || has_placeholder && cycle.view.cluster.is_err() {
-        return;
+        return Ok(());
     }
     if sync::mode(cycle) == SynchronousMode::Off {
-        if has_placeholder && !std::mem::replace(&mut cycle.memory.sync.given_back, true) {
-            cycle.defer(Command::SetSyncNames(SyncNames::Users));
+        if has_placeholder && !cycle.memory.sync.has_given_list_back() {
+            standby_names::set(cycle, List::UsersUnchecked)?;
         }
-        return;
+        return Ok(());
     }
     let is_candidate = candidates::request(cycle).is_some_and(|request| request.candidate == Some(cycle.me()));
     let text = match () {
@@ -242,9 +242,9 @@ pub fn set_list_of_standby(cycle: &mut Cycle<'_>) {
         () => String::new(),
     };
     if status.synchronous_standby_names != text {
-        (cycle.memory.sync.owned, cycle.memory.sync.given_back) = (true, false);
-        cycle.defer(Command::SetSyncNames(SyncNames::Own(text)));
+        standby_names::set(cycle, List::Standby(&text))?;
     }
+    Ok(())
 }
 
 fn plan_promotion(cycle: &Cycle<'_>) -> (SyncState, String) {

@@ -1,6 +1,7 @@
 //! A synchronous standby that has lost its connection, for example in a restart of the primary, gets time to reconnect.
 //! Commits wait meanwhile. Otherwise they would be acknowledged without any standby.
 
+use super::standby_names::{self, List};
 use super::{sync, sync_quorum};
 use crate::cluster::{Member, PeerStatus};
 use crate::config::settings::SynchronousMode;
@@ -32,14 +33,14 @@ pub fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     };
     let listed = names::parse(&status.synchronous_standby_names).unwrap_or_default();
     let named: NameSet = listed.names.iter().map(|name| renamed.member(name)).collect();
-    let untrusted = cycle.memory.sync.tracker.senders.untrusted();
+    let untrusted = cycle.memory.sync.senders().untrusted();
     let rest = named.difference(&untrusted);
     // Commits must go on waiting for as many standbys as the key promises.
     let can_shorten = sync::mode(cycle) == SynchronousMode::Quorum && rest.len() >= listed.num;
     let counted = if can_shorten { &rest } else { &named };
     let missing: Vec<&str> = counted.iter().filter(|name| !streams(name)).collect();
     if listed.star || counted.len() >= listed.num + missing.len() {
-        cycle.memory.sync.missing_since = None;
+        cycle.memory.sync.forget_missing();
         return Ok(false);
     }
     let is_in_key = !sync::voters(key).intersection(&untrusted).is_empty();
@@ -62,7 +63,7 @@ pub fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
     let members = missing.into_iter().filter_map(|name| cycle.cluster.member(name));
     let expected: Vec<Member> = members.filter(is_expected).cloned().collect();
     // Each start of the primary restarts the timeout.
-    let since = (*cycle.memory.sync.missing_since.get_or_insert(now)).max(cycle.view.server.state_since);
+    let since = cycle.memory.sync.miss_standbys(now).max(cycle.view.server.state_since);
     if now.since(since) >= RECONNECT_TIMEOUT {
         return Ok(false);
     }
@@ -76,7 +77,7 @@ pub fn awaits_standby(cycle: &mut Cycle<'_>) -> Result<bool, EarlyExit> {
 fn shorten_list(cycle: &mut Cycle<'_>, num: usize, rest: &NameSet) -> Result<bool, EarlyExit> {
     cycle.info(format!("Setting synchronous replication to {num} of {} ({})", rest.len(), rest.joined()));
     let text = names::any_of(num, rest, cycle.facts.version, sync::filler(cycle));
-    sync::set_list(cycle, &text)
+    standby_names::set(cycle, List::Primary(&text))
 }
 
 /// Whether `num` of these standbys have all commits up to the change of the list. Any of those can have been confirmed

@@ -72,7 +72,7 @@ pub fn scheduled(cycle: &mut Cycle<'_>, rule: Decision) -> Step {
         return Ok(rule);
     }
     let filter = filter_of(&restart.data.rest);
-    let leaving = cycle.memory.sync.leaving_until.is_some() && restart.at <= cycle.view.wall;
+    let leaving = cycle.memory.sync.is_leaving() && restart.at <= cycle.view.wall;
     let due = if leaving { Due::Now } else { due(cycle, "restart", restart.at, Some(&restart.data.schedule)) };
     match due {
         Due::Later => return Ok(rule),

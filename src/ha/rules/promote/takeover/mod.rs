@@ -108,7 +108,7 @@ pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
         NextStep::Promote => own_wal::prove(cycle, &mut takeover, status)?,
         other => other,
     };
-    cycle.memory.sync.ahead = cycle.memory.sync.ahead.union(takeover.left_ahead());
+    cycle.memory.sync.leave_ahead(takeover.left_ahead());
     let origin = takeover.origin();
     let waited = cycle.view.now.since(takeover.since());
     cycle.memory.takeover.begin(takeover);
@@ -163,7 +163,7 @@ fn hold_election(cycle: &mut Cycle<'_>, takeover: &mut Takeover, status: &NodeSt
             required_wal: own_wal::required(cycle, takeover, &count),
         };
         takeover.pass(cluster.sync.revision, evidence);
-        cycle.memory.sync.ahead = result.ahead_of(cycle.me());
+        cycle.memory.sync.win(result.ahead_of(cycle.me()));
     }
     Ok(decision)
 }
