@@ -68,7 +68,7 @@ pub use node::{
     ProcessStarts, Readiness, ReplicationConnection, ServerFacts, StopMode, SyncNames, TimelineStart, Unfinished,
     Upstream, WalFlush, WalReceiver,
 };
-pub use operation::Operation;
+pub use operation::{Milestone, Operation};
 pub use peer::{PeerStatus, WAL_PAGE};
 pub use schedule::ScheduleTime;
 pub use slot::{SlotCopy, SlotPlan, SlotProof, SlotReport, WantedSlot};
@@ -78,7 +78,7 @@ pub use status::{Confirmed, Status};
 pub use strict::STRICT_FROM;
 pub use sync::SyncState;
 pub use timeline::{PublishedTimeline, TimelineState, UnfencedServer};
-pub use upgrade_files::{Milestone, RestoreDirectory, SavedRestore, SavedSwitch, SavedUpgrade, UpgradeFiles};
+pub use upgrade_files::{RestoreDirectory, SavedRestore, SavedSwitch, SavedUpgrade, UpgradeFiles};
 pub use view::{ClusterView, MemberView, Position, Positions, ScheduledSwitchover, host_and_port};
 
 use crate::types::{Lsn, MemberName, SystemId, Timeline};

@@ -1,25 +1,8 @@
 //! What major upgrades, restores and switches between clusters have left in a data directory.
 
-use super::operation::{Restored, Switch};
+use super::operation::{Milestone, Operation, Restored, Switch};
 use crate::types::{Timeline, Wall};
 use serde::{Deserialize, Serialize};
-
-/// The points of an upgrade that a restored DCS must not undo, in their order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Milestone {
-    /// The primary has stopped, and the members move their files.
-    Stopped,
-    /// The new version may have run on the leader.
-    Starting,
-    /// The old files are put back, and the new ones removed.
-    Reverted,
-    /// The new version has run, and has changed the data files that it shares with the old one.
-    Started,
-    /// It is being finished or was rolled back, so the other version's files are removed.
-    Decided,
-    /// The rollback was given up, because the kept standby was lost.
-    Revised,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct UpgradeFiles {
@@ -84,5 +67,32 @@ impl SavedRestore {
     #[must_use]
     pub fn rank(&self) -> (Option<Timeline>, u32) {
         (self.restored.as_ref().map(|restored| restored.timeline), self.serial)
+    }
+}
+
+impl Operation {
+    /// What the rules need of the copy in a data directory.
+    #[must_use]
+    pub fn as_saved_upgrade(&self) -> Option<SavedUpgrade> {
+        let upgrade = self.upgrade()?;
+        Some(SavedUpgrade {
+            id: self.id.clone(),
+            started_at: self.started_at,
+            milestone: upgrade.milestone()?,
+            failed_rollbacks: upgrade.failed_rollbacks,
+            target_system_id: upgrade.target_system_id().unwrap_or_default().to_owned(),
+        })
+    }
+
+    #[must_use]
+    pub fn as_saved_switch(&self) -> Option<SavedSwitch> {
+        let (id, requested_by) = (self.id.clone(), self.requested_by.clone());
+        Some(SavedSwitch { id, requested_by, started_at: self.started_at, switch: self.switch()?.clone() })
+    }
+
+    #[must_use]
+    pub fn as_saved_restore(&self) -> Option<SavedRestore> {
+        let (serial, id, restored) = (self.restore()?.serial, self.id.clone(), self.restored.clone());
+        Some(SavedRestore { id, started_at: self.started_at, number: self.restores, serial, restored })
     }
 }

@@ -2,8 +2,24 @@
 //! older than the other: a member can have been away, and the DCS can have been restored.
 
 use super::upgrade::{Direction, MemberProgress, Upgrade, UpgradeStep};
-use crate::cluster::upgrade_files::Milestone;
 use serde::{Deserialize, Serialize};
+
+/// The points of an upgrade that a restored DCS must not undo, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Milestone {
+    /// The primary has stopped, and the members move their files.
+    Stopped,
+    /// The new version may have run on the leader.
+    Starting,
+    /// The old files are put back, and the new ones removed.
+    Reverted,
+    /// The new version has run, and has changed the data files that it shares with the old one.
+    Started,
+    /// It is being finished or was rolled back, so the other version's files are removed.
+    Decided,
+    /// The rollback was given up, because the kept standby was lost.
+    Revised,
+}
 
 impl Upgrade {
     /// Derived from the step, so that it survives a write by an agent that does not know it.

@@ -10,7 +10,7 @@ mod switch;
 mod task;
 mod upgrade;
 
-pub use generation::EarlierUpgrade;
+pub use generation::{EarlierUpgrade, Milestone};
 pub use members::{Assignment, Removal, RemovalStep, Rotate};
 pub use restart::{RollingRestart, Turn};
 pub use restore::{Parcel, Restore, RestoreStep, Restored, Second, SecondProgress};
@@ -21,7 +21,7 @@ pub use upgrade::{
     Direction, LOGICAL_STALL_TIMEOUT, MemberProgress, NewCluster, Participant, Upgrade, UpgradeStep, token_digest,
 };
 
-use super::{Revision, SavedRestore, SavedSwitch, SavedUpgrade};
+use super::Revision;
 use crate::types::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -192,12 +192,6 @@ impl Operation {
         next
     }
 
-    #[must_use]
-    pub fn as_saved_restore(&self) -> Option<SavedRestore> {
-        let (serial, id, restored) = (self.restore()?.serial, self.id.clone(), self.restored.clone());
-        Some(SavedRestore { id, started_at: self.started_at, number: self.restores, serial, restored })
-    }
-
     /// Whether nothing happens until the operator decides.
     #[must_use]
     pub fn awaits_operator(&self) -> bool {
@@ -209,25 +203,6 @@ impl Operation {
     pub fn upgrades(&self) -> impl Iterator<Item = EarlierUpgrade> {
         let own = self.upgrade().and_then(|upgrade| EarlierUpgrade::of(&self.id, upgrade));
         self.earlier_upgrades.iter().cloned().chain(own)
-    }
-
-    /// What the rules need of the copy in a data directory.
-    #[must_use]
-    pub fn as_saved_upgrade(&self) -> Option<SavedUpgrade> {
-        let upgrade = self.upgrade()?;
-        Some(SavedUpgrade {
-            id: self.id.clone(),
-            started_at: self.started_at,
-            milestone: upgrade.milestone()?,
-            failed_rollbacks: upgrade.failed_rollbacks,
-            target_system_id: upgrade.target_system_id().unwrap_or_default().to_owned(),
-        })
-    }
-
-    #[must_use]
-    pub fn as_saved_switch(&self) -> Option<SavedSwitch> {
-        let (id, requested_by) = (self.id.clone(), self.requested_by.clone());
-        Some(SavedSwitch { id, requested_by, started_at: self.started_at, switch: self.switch()?.clone() })
     }
 
     /// Whether the primary is stopped on purpose, so that clients should wait for it.
