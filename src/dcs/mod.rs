@@ -6,6 +6,7 @@
 pub mod consul;
 mod etcd2;
 pub mod etcd3;
+mod etcd_watch;
 pub mod failover;
 mod groups;
 pub mod key_value;

@@ -8,6 +8,7 @@ mod request;
 mod response;
 mod watch;
 
+use super::etcd_watch::Watcher;
 use super::etcd3::{self, Discovery, EtcdSettings};
 use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{
@@ -28,7 +29,6 @@ use response::{Node, code};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use watch::Watcher;
 
 struct Etcd2Store {
     keys: Keys,
@@ -43,7 +43,7 @@ struct Etcd2Store {
     is_deputy: bool,
     member: Mutex<Option<OwnMember>>,
     seen: Mutex<Revisions>,
-    watcher: Watcher,
+    watcher: Watcher<Caller>,
 }
 
 /// The member key as we last wrote it.

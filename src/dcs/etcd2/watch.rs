@@ -3,178 +3,98 @@
 use super::caller::{Caller, index};
 use super::request::Request;
 use super::response::{Event, Refusal, code};
-use crate::dcs::key_value::{Revisions, ShouldWake};
+use crate::clock::Clock;
+use crate::dcs::etcd_watch::{Context, PROBE_AFTER, PROBE_TIMEOUT, Source, Turn};
+use crate::dcs::key_value::ShouldWake;
 use crate::dcs::wake::Change;
-use crate::sys::Alarm;
+use async_trait::async_trait;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use std::time::Duration;
-use tokio::sync::{Mutex, Notify};
-use tokio::time::{sleep, timeout};
 
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-const MIN_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// A server that has been idle for this long is probed, and abandoned if the probe times out. The reads of the cycles
-/// are usually frequent enough that no probe is needed.
-const PROBE_AFTER: Duration = Duration::from_secs(12);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum size of one event.
 const LINE_LIMIT: usize = 8 * 1024 * 1024;
 
-struct Open {
-    endpoint: String,
+pub(super) struct Stream {
     /// etcd's index when the stream was opened.
     since: u64,
-    stream: Incoming,
+    body: Incoming,
     /// The incomplete next line.
     rest: Vec<u8>,
 }
 
-#[derive(Default)]
-struct State {
-    open: Option<Open>,
-    alarm: Option<Alarm>,
-    /// The first unseen index, or 0 before the first event.
-    next: u64,
-    /// The value of `Seen::replaced` to which `next` belongs.
-    replaced: u64,
-    broken: bool,
-    pause: Duration,
-}
+#[async_trait]
+impl Source for Caller {
+    type Stream = Stream;
 
-pub(super) struct Watcher {
-    prefix: String,
-    state: Mutex<State>,
-    lost: Notify,
-}
-
-impl Watcher {
-    pub(super) fn new(prefix: String) -> Self {
-        Self { prefix, state: Mutex::default(), lost: Notify::new() }
+    fn clock(&self) -> &Clock {
+        self.clock()
     }
 
-    /// Returns when an open watch breaks.
-    pub(super) async fn lost(&self) {
-        self.lost.notified().await;
+    fn endpoint(&self) -> String {
+        self.rotation().current().map(str::to_owned).unwrap_or_default()
     }
 
-    /// Returns on a relevant change. Dropping the future loses nothing: the stream stays open for the next call.
-    pub(super) async fn changed(
-        &self,
-        caller: &Caller,
-        seen: &parking_lot::Mutex<Revisions>,
-        should_wake: ShouldWake<'_>,
-    ) {
-        let mut state = self.state.lock().await;
-        loop {
-            let replaced = seen.lock().replaced();
-            if state.replaced != replaced {
-                // etcd was recreated or restored, so the old indexes are meaningless.
-                state.open = None;
-                (state.next, state.replaced) = (0, replaced);
+    fn abandon(&self, endpoint: &str) {
+        self.leave(endpoint);
+    }
+
+    async fn open(&self, endpoint: &str, prefix: &str, start: Option<u64>) -> Result<Stream, String> {
+        let response = self.watch(endpoint, &Request::watch(prefix.to_owned(), start)).await?;
+        Ok(Stream { since: index(response.headers()), body: response.into_body(), rest: Vec::new() })
+    }
+
+    async fn turn(&self, stream: &mut Stream, context: Context<'_>) -> Turn {
+        let endpoint = context.endpoint;
+        let left = self.left.notified();
+        if self.rotation().current() != Some(endpoint) {
+            tracing::debug!("watch: requests to {endpoint} fail");
+            return Turn::Reopen { wakes: false };
+        }
+        tokio::select! {
+            frame = stream.body.frame() => {
+                let data = frame.and_then(|frame| frame.ok()?.into_data().ok());
+                let Some(data) = data.filter(|data| stream.rest.len() + data.len() < LINE_LIMIT) else {
+                    return Turn::Broken;
+                };
+                self.note_watch_event();
+                stream.rest.extend_from_slice(&data);
+                return take(stream, context);
             }
-            let alarm = state.alarm.get_or_insert_with(|| Alarm::new(caller.clock().clone())).clone();
-            let left = caller.left.notified();
-            let Some(open) = state.open.as_mut() else {
-                if self.open(&mut state, caller, seen).await {
-                    return;
-                }
-                continue;
-            };
-            if caller.rotation().current() != Some(open.endpoint.as_str()) {
-                tracing::debug!("watch: requests to {} fail", open.endpoint);
-                // The watch is reopened at the same index, so no event is missed.
-                state.open = None;
-                continue;
-            }
-            let probe_at = caller.last_response() + PROBE_AFTER;
-            tokio::select! {
-                frame = open.stream.frame() => {
-                    let data = frame.and_then(|frame| frame.ok()?.into_data().ok());
-                    let Some(data) = data.filter(|data| open.rest.len() + data.len() < LINE_LIMIT) else {
-                        self.close(&mut state, caller);
-                        continue;
-                    };
-                    caller.note_watch_event();
-                    open.rest.extend_from_slice(&data);
-                    if take(&mut state, &seen.lock(), should_wake) {
-                        return;
-                    }
-                }
-                () = left => {}
-                () = alarm.until(probe_at) => {
-                    let is_idle = caller.clock().mono() >= caller.last_response() + PROBE_AFTER;
-                    if is_idle && caller.text(&open.endpoint, "/version", PROBE_TIMEOUT).await.is_none() {
-                        tracing::debug!("watch: {} does not respond", open.endpoint);
-                        self.close(&mut state, caller);
-                    }
+            () = left => {}
+            () = context.alarm.until(self.last_response() + PROBE_AFTER) => {
+                let is_idle = self.clock().mono() >= self.last_response() + PROBE_AFTER;
+                if is_idle && self.text(endpoint, "/version", PROBE_TIMEOUT).await.is_none() {
+                    tracing::debug!("watch: {endpoint} does not respond");
+                    return Turn::Broken;
                 }
             }
         }
-    }
-
-    /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &parking_lot::Mutex<Revisions>) -> bool {
-        if state.broken {
-            sleep(state.pause.max(MIN_PAUSE)).await;
-        }
-        let endpoint = caller.rotation().current().map(str::to_owned).unwrap_or_default();
-        let read = seen.lock().revision();
-        let next = (read > 0).then_some(read + 1).max((state.next > 0).then_some(state.next));
-        let request = Request::watch(self.prefix.clone(), next);
-        let error = match timeout(OPEN_TIMEOUT, caller.watch(&endpoint, &request)).await {
-            Ok(Ok(response)) => {
-                let since = index(response.headers());
-                state.open = Some(Open { endpoint, since, stream: response.into_body(), rest: Vec::new() });
-                return std::mem::take(&mut state.broken);
-            }
-            Ok(Err(error)) => error,
-            Err(_) => "timed out".to_owned(),
-        };
-        tracing::debug!("watch at {endpoint}: {error}");
-        caller.leave(&endpoint);
-        state.broken = true;
-        state.pause = (state.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
-        false
-    }
-
-    fn close(&self, state: &mut State, caller: &Caller) {
-        if let Some(open) = state.open.take() {
-            caller.leave(&open.endpoint);
-            self.lost.notify_one();
-        }
-        state.broken = true;
-        state.pause = (state.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
+        Turn::Open { wakes: false }
     }
 }
 
-/// Consumes the complete lines and returns whether any is a relevant change.
-fn take(state: &mut State, seen: &Revisions, should_wake: ShouldWake<'_>) -> bool {
-    let Some(open) = state.open.as_mut() else { return false };
-    let Some(end) = open.rest.iter().rposition(|byte| *byte == b'\n') else { return false };
-    let lines: Vec<u8> = open.rest.drain(..=end).collect();
-    let since = open.since;
-    let mut changed = false;
+/// Consumes the complete lines.
+fn take(stream: &mut Stream, context: Context<'_>) -> Turn {
+    let Some(end) = stream.rest.iter().rposition(|byte| *byte == b'\n') else { return Turn::Open { wakes: false } };
+    let lines: Vec<u8> = stream.rest.drain(..=end).collect();
+    let seen = context.seen.lock();
+    let (mut wakes, mut has_ended) = (false, false);
     for line in lines.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         if let Ok(event) = serde_json::from_slice::<Event>(line) {
-            state.pause = Duration::ZERO;
-            state.next = state.next.max(event.node.modified + 1);
-            changed |= seen.is_new(event.node.modified) && matters(&event, should_wake);
-            if event.node.modified <= since {
-                // When etcd serves an event from its history, it sends nothing further on that stream.
-                state.open = None;
-            }
+            context.progress.received(Some(event.node.modified));
+            wakes |= seen.is_new(event.node.modified) && matters(&event, context.should_wake);
+            // When etcd serves an event from its history, it sends nothing further on that stream.
+            has_ended |= event.node.modified <= stream.since;
             continue;
         }
         // An error ends the stream.
         if serde_json::from_slice::<Refusal>(line).is_ok_and(|refusal| refusal.code == code::INDEX_CLEARED) {
             // The events are no longer in etcd's history. The next read covers them.
-            (state.next, state.open) = (0, None);
-            return true;
+            context.progress.next = 0;
+            return Turn::Reopen { wakes: true };
         }
     }
-    changed
+    if has_ended { Turn::Reopen { wakes } } else { Turn::Open { wakes } }
 }
 
 fn matters(event: &Event, should_wake: ShouldWake<'_>) -> bool {

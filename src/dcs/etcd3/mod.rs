@@ -16,6 +16,7 @@ mod version;
 mod watch;
 mod write;
 
+use super::etcd_watch::Watcher;
 use super::failover::{Effect, Retries, Rotation};
 use super::key_value::{Entry, Expect, KeyValueStore, Release, Revisions, ShouldWake};
 use super::{ClientRole, ConnectError, DcsError, Lease, Scope, ServerClusters, StoreServer, countdown};
@@ -37,7 +38,6 @@ use session::Session;
 pub use settings::{EtcdSettings, KIND};
 use std::sync::Arc;
 use std::time::Duration;
-use watch::Watcher;
 use write::{item, revision_of};
 
 /// How often etcd's member list and version are refreshed.
@@ -49,7 +49,7 @@ struct Etcd3Store {
     caller: Arc<Caller>,
     session: Session,
     seen: Mutex<Revisions>,
-    watcher: Watcher,
+    watcher: Watcher<Caller>,
     looked_around: Mutex<Option<Mono>>,
     /// Agents query etcd's version; `patronictl` does not.
     asks_version: bool,

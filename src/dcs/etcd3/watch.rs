@@ -5,206 +5,123 @@ use super::caller::Caller;
 use super::endpoint::Access;
 use super::error::Failure;
 use super::write::{item, version};
-use crate::dcs::key_value::{Revisions, ShouldWake};
+use crate::clock::Clock;
+use crate::dcs::etcd_watch::{Context, OPEN_TIMEOUT, PROBE_AFTER, PROBE_TIMEOUT, Source, Turn};
 use crate::dcs::wake::Change;
-use crate::sys::Alarm;
-use etcd_client::{Error, Event, EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
+use async_trait::async_trait;
+use etcd_client::{Event, EventType, GetOptions, WatchOptions, WatchResponse, WatchStream};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::{Mutex, Notify};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-const MIN_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// A server that has been idle for this long is probed, and abandoned if the probe times out. A watch has no other
-/// way to detect a dead server. Lease renewals are usually frequent enough that no probe is needed.
-const PROBE_AFTER: Duration = Duration::from_secs(12);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-
-struct Open {
-    endpoint: String,
-    /// The number of the connection that carries the stream.
+pub(super) struct Stream {
+    /// The number of the connection that carries it.
     connection: u64,
-    stream: WatchStream,
+    messages: WatchStream,
     /// Signals that the watch must be reopened with new credentials or certificates.
     access: tokio::sync::watch::Receiver<Arc<Access>>,
 }
 
-/// An event on an open watch.
-enum Turn {
-    Message(Result<Option<WatchResponse>, Error>),
-    /// The state of the connection may have changed.
-    Rung,
-    Idle,
-}
+#[async_trait]
+impl Source for Caller {
+    type Stream = Stream;
 
-#[derive(Default)]
-struct State {
-    open: Option<Open>,
-    alarm: Option<Alarm>,
-    /// The first unseen revision, or 0 before the first event.
-    next: u64,
-    /// The value of `Seen::replaced` to which `next` belongs.
-    replaced: u64,
-    broken: bool,
-    pause: Duration,
-}
-
-pub(super) struct Watcher {
-    prefix: String,
-    state: Mutex<State>,
-    lost: Notify,
-}
-
-impl Watcher {
-    pub(super) fn new(prefix: String) -> Self {
-        Self { prefix, state: Mutex::default(), lost: Notify::new() }
+    fn clock(&self) -> &Clock {
+        self.clock()
     }
 
-    /// Returns when an open watch breaks.
-    pub(super) async fn lost(&self) {
-        self.lost.notified().await;
+    fn endpoint(&self) -> String {
+        self.rotation().current().map(str::to_owned).unwrap_or_default()
     }
 
-    /// Returns on a relevant change. Dropping the future loses nothing: the stream stays open for the next call.
-    pub(super) async fn changed(
-        &self,
-        caller: &Caller,
-        seen: &parking_lot::Mutex<Revisions>,
-        should_wake: ShouldWake<'_>,
-    ) {
-        let mut state = self.state.lock().await;
-        loop {
-            let replaced = seen.lock().replaced();
-            if state.replaced != replaced {
-                // etcd was recreated or restored, so the old revisions are meaningless.
-                state.open = None;
-                (state.next, state.replaced) = (0, replaced);
-                caller.cache().reset();
-            }
-            let alarm = state.alarm.get_or_insert_with(|| Alarm::new(caller.clock().clone())).clone();
-            let Some(open) = state.open.as_mut() else {
-                if self.open(&mut state, caller, seen).await {
-                    return;
-                }
-                continue;
-            };
-            let rung = caller.rung();
-            let connection = caller.connection(&open.endpoint);
-            if connection.number != open.connection {
-                tracing::debug!("watch: requests to {} fail", open.endpoint);
-                // The watch is reopened at the same revision, so no event is missed.
-                state.open = None;
-                continue;
-            }
-            let turn = tokio::select! {
-                message = open.stream.message() => Turn::Message(message),
-                // The sender belongs to `caller`, so it cannot have been dropped.
-                _ = open.access.changed() => {
-                    state.open = None;
-                    continue;
-                }
-                () = rung => Turn::Rung,
-                () = alarm.until(connection.last_response + PROBE_AFTER) => Turn::Idle,
-            };
-            let broken = match turn {
-                Turn::Rung => false,
-                Turn::Idle => !self.is_alive(caller, &open.endpoint).await,
-                Turn::Message(Ok(Some(message))) if message.canceled() => {
-                    tracing::debug!("watch canceled: {}", message.cancel_reason());
-                    // The next read covers the compacted revisions.
-                    state.next = state.next.max(version(message.compact_revision()).0);
-                    true
-                }
-                Turn::Message(Ok(Some(message))) => {
-                    caller.note_response(&open.endpoint);
-                    let events: Vec<_> = message.events().iter().filter_map(change_of).collect();
-                    let changed = take(&mut state, &events, &seen.lock(), should_wake);
-                    caller.cache().apply(events);
-                    if changed {
-                        return;
-                    }
-                    false
-                }
-                Turn::Message(Ok(None)) => true,
-                Turn::Message(Err(error)) => {
-                    tracing::debug!("watch: {error}");
-                    true
-                }
-            };
-            if broken {
-                self.close(&mut state, caller);
-            }
-        }
+    fn abandon(&self, endpoint: &str) {
+        self.leave(endpoint);
     }
 
-    /// Probes the server. Any response counts, even an error.
-    async fn is_alive(&self, caller: &Caller, endpoint: &str) -> bool {
-        let asking = async {
-            let mut client = caller.client(endpoint, PROBE_TIMEOUT).await?;
-            let options = GetOptions::new().with_serializable().with_count_only();
-            client.get(self.prefix.clone(), Some(options)).await.map_err(|e| Failure::of(&e))
-        };
-        let failure = match timeout(PROBE_TIMEOUT, asking).await {
-            Ok(Ok(_)) => None,
-            Ok(Err(failure)) => Some(failure),
-            Err(_) => Some(Failure::Lost("timed out".to_owned())),
-        };
-        if let Some(failure @ (Failure::NotDone(_) | Failure::Lost(_))) = failure {
-            tracing::debug!("watch: {endpoint} does not respond: {}", failure.text());
-            return false;
-        }
-        caller.note_response(endpoint);
-        true
+    fn unwatched(&self, is_replaced: bool) {
+        if is_replaced { self.cache().reset() } else { self.cache().set_watched(false) }
     }
 
-    /// Opens the watch. Returns `true` if it recovered from a failure, so that there may be changes.
-    async fn open(&self, state: &mut State, caller: &Caller, seen: &parking_lot::Mutex<Revisions>) -> bool {
-        caller.cache().set_watched(false);
-        if state.broken {
-            sleep(state.pause.max(MIN_PAUSE)).await;
-        }
-        let endpoint = caller.rotation().current().map(str::to_owned).unwrap_or_default();
-        let loaded = seen.lock().revision();
+    async fn open(&self, endpoint: &str, prefix: &str, start: Option<u64>) -> Result<Stream, String> {
         let mut options = WatchOptions::new().with_prefix();
-        let start = state.next.max(if loaded > 0 { loaded + 1 } else { 0 });
-        if start > 0 {
+        if let Some(start) = start {
             options = options.with_start_revision(i64::try_from(start).unwrap_or(i64::MAX));
         }
-        let access = caller.accesses().subscribe();
-        let connection = caller.connection(&endpoint).number;
-        let opening = async {
-            let client = caller.client(&endpoint, OPEN_TIMEOUT).await?;
-            let mut client = client.watch_client().max_decoding_message_size(super::channel::MAX_RESPONSE);
-            client.watch(self.prefix.clone(), Some(options)).await.map_err(|e| Failure::of(&e))
-        };
-        let error = match timeout(OPEN_TIMEOUT, opening).await {
-            Ok(Ok(stream)) => {
-                caller.note_response(&endpoint);
-                // Without a start revision, it is unknown from which point the watch reports changes.
-                caller.cache().set_watched(start > 0);
-                state.open = Some(Open { endpoint, connection, stream, access });
-                return std::mem::take(&mut state.broken);
-            }
-            Ok(Err(failure)) => failure.text().to_owned(),
-            Err(_) => "timed out".to_owned(),
-        };
-        tracing::debug!("watch at {endpoint}: {error}");
-        caller.leave(&endpoint);
-        state.broken = true;
-        state.pause = (state.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
-        false
+        let access = self.accesses().subscribe();
+        let connection = self.connection(endpoint).number;
+        let client = self.client(endpoint, OPEN_TIMEOUT).await.map_err(|failure| failure.text().to_owned())?;
+        let mut client = client.watch_client().max_decoding_message_size(super::channel::MAX_RESPONSE);
+        let messages = client.watch(prefix, Some(options)).await.map_err(|e| Failure::of(&e).text().to_owned())?;
+        self.note_response(endpoint);
+        // Without a start revision, it is unknown from which point the watch reports changes.
+        self.cache().set_watched(start.is_some());
+        Ok(Stream { connection, messages, access })
     }
 
-    fn close(&self, state: &mut State, caller: &Caller) {
-        if let Some(open) = state.open.take() {
-            caller.leave(&open.endpoint);
-            self.lost.notify_one();
+    async fn turn(&self, stream: &mut Stream, context: Context<'_>) -> Turn {
+        let endpoint = context.endpoint;
+        let rung = self.rung();
+        let connection = self.connection(endpoint);
+        if connection.number != stream.connection {
+            tracing::debug!("watch: requests to {endpoint} fail");
+            return Turn::Reopen { wakes: false };
         }
-        state.broken = true;
-        state.pause = (state.pause * 2).clamp(MIN_PAUSE, MAX_PAUSE);
+        tokio::select! {
+            message = stream.messages.message() => match message {
+                Ok(Some(message)) => take(self, &message, context),
+                Ok(None) => Turn::Broken,
+                Err(error) => {
+                    tracing::debug!("watch: {error}");
+                    Turn::Broken
+                }
+            },
+            // The sender belongs to this caller, so it cannot have been dropped.
+            _ = stream.access.changed() => Turn::Reopen { wakes: false },
+            // The state of the connection may have changed.
+            () = rung => Turn::Open { wakes: false },
+            () = context.alarm.until(connection.last_response + PROBE_AFTER) => {
+                if is_alive(self, endpoint, context.prefix).await { Turn::Open { wakes: false } } else { Turn::Broken }
+            }
+        }
     }
+}
+
+/// Probes the server. Any response counts, even an error.
+async fn is_alive(caller: &Caller, endpoint: &str, prefix: &str) -> bool {
+    let asking = async {
+        let mut client = caller.client(endpoint, PROBE_TIMEOUT).await?;
+        let options = GetOptions::new().with_serializable().with_count_only();
+        client.get(prefix, Some(options)).await.map_err(|e| Failure::of(&e))
+    };
+    let failure = match timeout(PROBE_TIMEOUT, asking).await {
+        Ok(Ok(_)) => None,
+        Ok(Err(failure)) => Some(failure),
+        Err(_) => Some(Failure::Lost("timed out".to_owned())),
+    };
+    if let Some(failure @ (Failure::NotDone(_) | Failure::Lost(_))) = failure {
+        tracing::debug!("watch: {endpoint} does not respond: {}", failure.text());
+        return false;
+    }
+    caller.note_response(endpoint);
+    true
+}
+
+/// Records the events of a message.
+fn take(caller: &Caller, message: &WatchResponse, context: Context<'_>) -> Turn {
+    if message.canceled() {
+        tracing::debug!("watch canceled: {}", message.cancel_reason());
+        // The next read covers the compacted revisions.
+        context.progress.next = context.progress.next.max(version(message.compact_revision()).0);
+        return Turn::Broken;
+    }
+    caller.note_response(context.endpoint);
+    let events: Vec<_> = message.events().iter().filter_map(change_of).collect();
+    context.progress.received(events.iter().map(|(_, item)| item.revision).max());
+    let wakes = {
+        let seen = context.seen.lock();
+        events.iter().any(|(change, item)| seen.is_new(item.revision) && (context.should_wake)(&item.key, *change))
+    };
+    caller.cache().apply(events);
+    Turn::Open { wakes }
 }
 
 fn change_of(event: &Event) -> Option<(Change, Item)> {
@@ -215,15 +132,4 @@ fn change_of(event: &Event) -> Option<(Change, Item)> {
         EventType::Put => Change::Modified,
     };
     Some((change, item(kv)))
-}
-
-/// Records the events and returns whether any is relevant.
-fn take(state: &mut State, events: &[(Change, Item)], seen: &Revisions, should_wake: ShouldWake<'_>) -> bool {
-    state.pause = Duration::ZERO;
-    let mut changed = false;
-    for (change, item) in events {
-        state.next = state.next.max(item.revision + 1);
-        changed |= seen.is_new(item.revision) && should_wake(&item.key, *change);
-    }
-    changed
 }
