@@ -104,9 +104,19 @@ pub fn check(rules: fn(&View) -> Round, view: &View) -> Round {
             note("the rules report an internal error".to_owned());
         }
     }
-    ROUNDS.with_borrow_mut(|hash| hash.iter_mut().for_each(|hash| hash.write(&serde_json::to_vec(&round).unwrap())));
+    ROUNDS.with_borrow_mut(|hash| hash.iter_mut().for_each(|hash| add_to_hash(hash, &round)));
     check_round(view, &round).iter().for_each(|violation| note(violation.to_string()));
     round
+}
+
+/// Keys, certificates and their digests do not follow from the seed, so they are left out.
+fn add_to_hash(hash: &mut DefaultHasher, round: &Round) {
+    let ends_with_digest = |text: &str| text.bytes().rev().take_while(u8::is_ascii_hexdigit).count() >= 16;
+    for text in serde_json::to_string(round).unwrap().split('"') {
+        if !text.starts_with("-----BEGIN") && !ends_with_digest(text) {
+            hash.write(text.as_bytes());
+        }
+    }
 }
 
 /// What was found since the last call.
