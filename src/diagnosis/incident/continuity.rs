@@ -70,8 +70,7 @@ impl Continuity {
         if self.watched.replace(me.to_owned()).is_some() || view.memory.bootstrap.is_running() {
             return None;
         }
-        let is_mixed = agents(cluster).any(|it| it.name != me && !reserves_timelines(it));
-        let gap = Gap { published, is_mixed };
+        let gap = Gap { published };
         // Members whose promotions fail pass the lock to each other indefinitely, which must not displace other notes.
         let mut last_gaps = notes.iter().rev().take_while(|note| matches!(note.fact, Fact::Gap(_)));
         (!last_gaps.any(|note| matches!(&note.fact, Fact::Gap(known) if *known == gap))).then_some(gap)

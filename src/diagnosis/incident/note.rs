@@ -92,9 +92,6 @@ pub enum Fact {
 pub struct Gap {
     /// The position in the `status` key.
     pub published: Option<Lsn>,
-    /// A member does not reserve timelines. Nothing uses this, but version 0.6 rejects a note without it.
-    #[serde(default)]
-    pub is_mixed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

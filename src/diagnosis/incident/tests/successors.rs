@@ -65,7 +65,7 @@ fn a_reservation_alone_is_no_change_of_leader() {
 
 #[test]
 fn the_loss_is_unknown_after_a_gap() {
-    let gap = |lsn: Option<u64>| note(199, "a", Fact::Gap(Gap { published: lsn.map(Lsn), is_mixed: false }));
+    let gap = |lsn: Option<u64>| note(199, "a", Fact::Gap(Gap { published: lsn.map(Lsn) }));
     for (case, notes, expected) in [
         ("no gap", vec![joined(50, "p", false)], ("none", "", true)),
         ("other members", vec![joined(50, "p", false), gap(Some(880))], ("unknown", "cp", false)),
