@@ -4,6 +4,7 @@ use super::filter::logger_name;
 use super::level::Level;
 use super::queue::Shared;
 use super::record::Record;
+use super::record::source_path;
 use crate::clock::Clock;
 use serde_json::Value;
 use std::fmt::Debug;
@@ -64,7 +65,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
             level,
             message: crate::types::secrets::mask(&content.message()).into_owned(),
             name,
-            pathname: metadata.file().unwrap_or(""),
+            pathname: source_path(metadata.file().unwrap_or("")),
             line: metadata.line().unwrap_or(0),
             thread: i64::from(rustix::thread::gettid().as_raw_nonzero().get()),
             thread_name: thread_name.to_owned(),

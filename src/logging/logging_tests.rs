@@ -96,7 +96,7 @@ fn the_default_format_is_patronis() {
 fn all_attributes_can_be_named() {
     let format = "%(levelname)-8s|%(levelno)d|%(name)s|%(pathname)s|%(filename)s|%(module)s|%(funcName)s|%(message)s";
     let text = logged(&with(|log| log.format = json!(format)), |_| warn!(target: "patroni::ha::race", "x"));
-    let path = file!();
+    let path = "src/logging/logging_tests.rs";
     assert_eq!(text, format!("WARNING |30|patroni.ha.race|{path}|logging_tests.rs|logging_tests|race|x\n"));
     let format =
         "%(process)d|%(processName)s|%(thread)d|%(lineno)d|%(created)f|%(msecs)d|%(relativeCreated)d|%(taskName)s";

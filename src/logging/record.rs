@@ -131,3 +131,8 @@ impl Field {
         }
     }
 }
+
+/// The path of a source file from the root of the repository. The compiler reaches most through `crates/NAME/../../`.
+pub(super) fn source_path(file: &str) -> &str {
+    file.rsplit_once("../").map_or(file, |(_, path)| path)
+}

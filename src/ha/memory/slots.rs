@@ -70,7 +70,6 @@ impl SlotMemory {
     }
 
     /// The name and the position of each local slot.
-    #[must_use]
     pub fn local(&self) -> impl Iterator<Item = (&String, Option<Lsn>)> {
         self.local.iter().map(|(name, position, _)| (name, *position))
     }

@@ -2,7 +2,7 @@
 
 const HEAD: &str = "# The rules in their order\n\nEach HA cycle runs these stages from the top. The first stage that \
 applies ends the cycle. The diagram is\ngenerated from `STAGES` in `src/ha/rules/mod.rs` \
-(`UPDATE_DOCS=1 cargo test rules_page`).\n\n";
+(`UPDATE_DOCS=1 cargo test -p patroni-ha rules_page`).\n\n";
 /// The page is not generated from here on.
 const BY_HAND: &str = "\n## The leader race\n";
 

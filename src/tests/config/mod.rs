@@ -5,6 +5,7 @@ mod controller;
 mod ctl;
 mod layers;
 mod manual;
+mod protection;
 mod store;
 #[path = "../../config/testing/mod.rs"]
 mod testing;
