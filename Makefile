@@ -1,8 +1,10 @@
 # Start with `make demo` and `make test`.
 
 CARGO ?= cargo
+# With the features of the test build, `make test` does not compile the libraries and the programs again.
+AS_IN_TESTS = --features patroni-ha/testing,patroni-host/testing
 
-.PHONY: help demo check test test-full search compare endurance test-image test-kubernetes lint deny fuzz bench docs build release package dist clean
+.PHONY: help demo check test test-all test-full search compare endurance test-image test-kubernetes lint deny fuzz bench docs build release package dist clean
 
 help: ## Show this list
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -10,15 +12,18 @@ help: ## Show this list
 demo: ## Start a three-node cluster and show it until Ctrl-C; DEMO="--mode sync" passes options
 	@scripts/install-deps build postgres
 	@echo "Building (the first time takes a few minutes)"
-	@$(CARGO) build --bins --features testing
+	@$(CARGO) build --bins $(AS_IN_TESTS)
 	@exec "$${CARGO_TARGET_DIR:-target}/debug/patroni" demo $(DEMO)
 
 check: ## Check formatting and clippy, and run the unit tests; do this before each commit
 	@scripts/install-deps build tools
 	@scripts/check
 
-test: ## Also check the documentation, and run the simulation and the tests on real servers; ONLY=NAME selects tests
+test: ## Run the unit tests, the simulation's stories and the main features on real servers; ONLY=NAME selects any tests
 	@scripts/test $(ONLY)
+
+test-all: ## Also run the linters, the rest of the simulation and all other tests on real servers, as CI does
+	@scripts/test --all
 
 test-full: ## Also run 5,000 simulated hours, all faults, and PostgreSQL 13, 17 and 18; PART=NAME runs one part
 	@scripts/install-deps
@@ -65,7 +70,7 @@ docs: ## Build the manual in target/book
 
 build: ## Build debug binaries in target/debug
 	@scripts/install-deps build
-	$(CARGO) build --bins --features testing
+	$(CARGO) build --bins $(AS_IN_TESTS)
 
 release: ## Build optimised binaries in target/release
 	@scripts/install-deps build

@@ -21,4 +21,4 @@ jobs:
         run: |
           curl -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.100
           echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
-      - run: make test
+      - run: make test-all

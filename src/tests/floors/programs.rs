@@ -39,3 +39,16 @@ fn system_tests_are_registered() {
         assert!(!text.lines().any(is_dropped), "{}: use #[apply(system_test)]", file.display());
     }
 }
+
+/// After a renaming, `make test` would otherwise leave the test to `make test-all`.
+#[test]
+fn the_tests_of_the_main_features_exist() {
+    let list = std::fs::read_to_string(tests().join("main-features.txt")).unwrap();
+    for name in list.lines().filter(|line| !line.starts_with('#')) {
+        let (module, function) = name.split('@').next().unwrap().rsplit_once("::").unwrap();
+        let module = tests().join("system").join(module.replace("::", "/"));
+        let text =
+            std::fs::read_to_string(module.with_extension("rs")).or(std::fs::read_to_string(module.join("mod.rs")));
+        assert!(text.is_ok_and(|text| text.contains(&format!("fn {function}()"))), "there is no test {name}");
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! It uses only the [`Clock`] and tokio's timers, so on a paused runtime it runs in virtual time.
 
-#![allow(dead_code, reason = "each of the three test programs uses a part")]
+#![allow(dead_code, reason = "each test program uses a part")]
 
 mod faults;
 mod session;
