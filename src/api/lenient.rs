@@ -74,9 +74,11 @@ fn is_named(header: &[u8], name: &[u8]) -> bool {
     header.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name))
 }
 
-/// Whether `target` is a complete URL, as proxies send it, in which the parser finds this path and query.
+/// Whether `target` is a complete URL, as proxies send it, in which the parser finds this path and query. The
+/// server refuses one with a fragment.
 fn is_url_of(target: &[u8], origin: &str) -> bool {
     !target.starts_with(b"/")
+        && !target.contains(&b'#')
         && Uri::try_from(target).is_ok_and(|uri| uri.path_and_query().is_some_and(|it| it == origin))
 }
 
@@ -144,6 +146,7 @@ mod tests {
             ("HEAD replica?lag=1MB HTTP/1.1", "HEAD /replica/?lag=1MB"),
             (" GET \t/sync;x#y  HTTP/01.2 ", "GET /sync"),
             ("GET http://leader:8008/replica;x HTTP/1.0", "GET /replica"),
+            ("GET http://leader:1/master#leader HTTP/1.0", "GET /master"),
             ("GET http://replica", "GET /"),
             ("GET ?a=<b> HTTP/1.0", "GET /-?a=%3Cb%3E"),
             ("GET /primary", "GET /primary"),

@@ -26,8 +26,8 @@ pub(super) trait Source: Sync {
     /// The server that requests go to.
     fn endpoint(&self) -> String;
 
-    /// The watch has failed at this server.
-    fn abandon(&self, endpoint: &str);
+    /// The watch has failed at this server. The reason for which it could not be opened goes to the back end's logger.
+    fn abandon(&self, endpoint: &str, error: Option<&str>);
 
     /// No stream is open. `is_replaced`: etcd was recreated or restored.
     fn unwatched(&self, _is_replaced: bool) {}
@@ -130,7 +130,7 @@ impl<S: Source> Watcher<S> {
                     wakes
                 }
                 Turn::Broken => {
-                    source.abandon(endpoint);
+                    source.abandon(endpoint, None);
                     state.break_off();
                     self.lost.notify_one();
                     false
@@ -158,8 +158,7 @@ impl<S: Source> Watcher<S> {
                 std::mem::take(&mut state.is_broken)
             }
             Err(error) => {
-                tracing::debug!("watch at {endpoint}: {error}");
-                source.abandon(&endpoint);
+                source.abandon(&endpoint, Some(&error));
                 state.break_off();
                 false
             }

@@ -60,7 +60,7 @@ impl Wakes {
 
 /// Whether the difference between two reads of all keys should start a cycle.
 ///
-/// The same changes count as in [`Wakes::wakes`], except that `status`, `history` and `timeline` wait for the next
+/// The same changes count as in `Wakes::wakes`, except that `status`, `history` and `timeline` wait for the next
 /// cycle.
 #[must_use]
 pub fn should_wake(before: &Cluster, after: &Cluster) -> bool {

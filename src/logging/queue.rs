@@ -181,7 +181,7 @@ fn lost_records(lost: u64, after: &Record) -> Record {
         level: Level::Warning,
         message: format!("QueueHandler has lost {lost} log records"),
         name: "patroni.log".into(),
-        pathname: file!(),
+        pathname: super::record::source_path(file!()),
         line: line!(),
         fields: Vec::new(),
         ..after.clone()

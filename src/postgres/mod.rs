@@ -95,7 +95,7 @@ pub enum RewindEnd {
     Failed(String),
 }
 
-/// What a leader reported about itself (see [`crate::ha::Outcome::LeaderPoint`]).
+/// What a leader reported about itself (see `ha::Outcome::LeaderPoint`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderPoint {
     /// The leader accepts writes.

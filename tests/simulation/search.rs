@@ -176,9 +176,10 @@ fn a_stop_does_not_wait_for_a_standby_that_was_shut_down_before_its_host_was_los
     assert_eq!(run_seed("dense-init", 1_799_423_976_098).failure, None);
 }
 
-/// After a switchover and the loss of a host, commits pause for 23 s.
+/// The new primary is lost right after a switchover, while the former one archives for 20 s before it exits. That is the
+/// only standby left, so commits in strict mode wait for 23 s.
 #[test]
-#[ignore = "it fails, and the cause is not known"]
+#[ignore = "it fails, because the stop does not give way to commits that wait"]
 fn commits_resume_in_time_after_a_switchover_and_a_lost_host() {
     assert_eq!(run_seed("dense-init", 1_799_477_104_521).failure, None);
 }

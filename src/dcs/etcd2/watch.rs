@@ -34,7 +34,10 @@ impl Source for Caller {
         self.rotation().current().map(str::to_owned).unwrap_or_default()
     }
 
-    fn abandon(&self, endpoint: &str) {
+    fn abandon(&self, endpoint: &str, error: Option<&str>) {
+        if let Some(error) = error {
+            tracing::debug!("watch at {endpoint}: {error}");
+        }
         self.leave(endpoint);
     }
 

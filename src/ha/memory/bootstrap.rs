@@ -1,7 +1,7 @@
 //! How far this process has come with the creation of a new cluster.
 //!
-//! The member that creates the `initialize` key makes all others wait, and that key does not expire. So a bootstrap must
-//! end in one of two ways: the keys of the cluster are published, or `initialize` is deleted and the data moved aside.
+//! The member that creates the `initialize` key makes all others wait, and that key does not expire. So a bootstrap
+//! either leads to a cluster, or deletes `initialize` and moves the data aside.
 //!
 //! ```text
 //! Idle --begin--> Running --complete--> Complete --publish--> Idle
@@ -11,7 +11,9 @@
 //! ```
 //!
 //! Nothing leads from `Failed` to `Complete`, so a half-made cluster is never published. The data of `Complete` is not
-//! moved aside when the server or the agent stops: it is recovered like that of any member.
+//! moved aside when the server or the agent stops: it is `Unpublished`, and is recovered like that of any member. A
+//! bootstrap that is still `Running` when the agent stops is cleaned up like a failed one. A new process that has
+//! cleaned up after an earlier one goes from `Idle` to `Abandoned`.
 
 use serde::{Deserialize, Serialize};
 

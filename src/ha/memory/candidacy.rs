@@ -1,7 +1,8 @@
 //! What keeps this member out of the leader race.
 //!
-//! These are reasons that only this member knows, and the others do not wait for it. Each ends by itself: three have a
-//! deadline, and the fourth is found anew in every election. So none can leave the cluster without a leader for good.
+//! These are reasons that only this member knows, and the others do not wait for it. So that the cluster does not stay
+//! without a leader, three of them have a deadline. The fourth is found anew in every election, and lasts only while a
+//! former primary accepts writes.
 
 use crate::types::Mono;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! Signs that the local primary cannot serve clients.
 //!
-//! A failover costs more than a short stall, so no single observation causes one. Each fault has a clock that starts with
-//! its first sign, and one sign of health resets it: a response, free space, or a flush position that has moved. A slow
-//! server that makes any progress therefore never reaches a deadline.
+//! A failover costs more than a short stall, so no single observation causes one. Each fault has a clock that starts
+//! with its first sign, and its own sign of health resets it: a response, free space, or a flush position that has
+//! moved. A server that is only slow therefore reaches no deadline.
 
 use crate::types::{Lsn, Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
 //! The copies of logical slots that `keep_logical_slots` keeps on the standbys.
 //!
 //! A standby may need a restart to get a copy. If several restarted at once, commits could lose their synchronous
-//! standbys, so the leader gives the turn to one at a time, to the one that has waited longest. A switchover waits in a
-//! [`Handover`] until its candidate has all copies. A standby notes its last attempt, so that a copy that fails does not
-//! restart it in a loop.
+//! standbys, so the leader gives the turn to one at a time, to the one that has waited longest or to the candidate of a
+//! switchover. A switchover waits in a [`Handover`] until its candidate has all copies. A standby notes its last
+//! attempt, so that a copy that fails does not restart it in a loop.
 //!
 //! The leader's clocks mean nothing to another leader, so they all [end](LogicalMemory::step_down) with the lock. A new
 //! leader starts them again, which can only delay a restart or the drop of a copy.

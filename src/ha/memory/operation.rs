@@ -5,8 +5,8 @@
 //! clocks again, which can only delay a timeout.
 //!
 //! While an operation stops the server or exchanges its files, no other rule may start it. The operation
-//! [claims](OperationMemory::claim) the server for that. It gives the claim up at the start of each of its cycles, and claims
-//! it again if it still needs it, so an operation that has ended cannot leave the server stopped.
+//! [claims](OperationMemory::claim) the server for that. It gives the claim up in each cycle without a job or a
+//! demotion, and claims it again if it still needs it, so an operation that has ended cannot leave the server stopped.
 
 use crate::types::{Lsn, Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};

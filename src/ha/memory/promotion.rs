@@ -1,12 +1,15 @@
 //! Attempts to promote the server.
 //!
-//! A holder of the lock that never becomes a primary keeps all others from taking over. Each way in which a promotion can
-//! fail to end therefore has a count or a clock here: repeated crashes, a failed `pre_promote`, a timeline that the DCS does
-//! not reserve, and replay that stands still. The rules give up when one of them runs out.
+//! A holder of the lock that never becomes a primary keeps all others from taking over. Each way in which a promotion
+//! can fail to end therefore has a count or a clock here: repeated crashes, a failed `pre_promote`, a timeline that the
+//! DCS does not reserve, and replay that stands still. After a failed `pre_promote` the holder releases the lock. After
+//! crashes or a standstill it does so if another member can take over. Without a reservation it is promoted all the
+//! same, unless a standby would then lose its data.
 //!
 //! Giving up has its own danger. If the server or the agent was down meanwhile, an earlier agent can have signalled the
-//! server without a record. So `was_down` holds until this process has won an election, has begun a promotion itself or has
-//! seen a primary, and until then the server is stopped before the lock is released.
+//! server without a record. So `was_down` holds until this process has won an election, has begun a promotion itself or
+//! has seen a primary, and until then the server is stopped before the lock is released. The exceptions are a pause and
+//! a recovery target, in which the operator is in control.
 
 use crate::types::{Lsn, Mono, UnchangedLsn};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 //! What has been tried to repair this member, and what a repair must not forget about its data.
 //!
-//! A restart or a copy that does not help would be repeated for ever, so each is noted with its occasion, and is not
-//! repeated for the same one. A failed pg_rewind can make the removal of the data directory due. That is cancelled as soon
-//! as the server runs or the operator has had control, because the data may be the only copy by then.
+//! A restart or a copy that does not help would be repeated for ever, so each is noted, and is not repeated at once or
+//! in the same way. A failed pg_rewind can make the removal of the data directory due. That is cancelled as soon as the
+//! server runs or the operator has had control, because the data may be the only copy by then.
 //!
 //! A data directory that has started as a standby no longer shows that it was a primary's, and with that, that it can have
 //! commits of its own. `primary_timeline` keeps this until the server streams on another timeline or the data is replaced.

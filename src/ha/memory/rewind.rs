@@ -12,9 +12,10 @@
 //! ```
 //!
 //! Whatever can have changed the leader or the local history only arms the check. Only [`Rewind::conclude`] leads to
-//! `Need` and `Twin`, which are the states in which `rules::repair::discard` starts a repair. Its caller has compared both
-//! histories, and has shown that the leader lacks no commit that must be kept. `Need` outlasts a new `arm`, because a
-//! pg_rewind that was interrupted can leave nothing to compare. A new copy or a promotion returns to `Initial`.
+//! `Need` and `Twin`, which are the states in which `rules::repair::discard` repairs a divergence. Its caller has
+//! compared both histories, and has shown that the leader lacks no commit that must be kept. `Need` outlasts a new
+//! `arm`, because a pg_rewind that was interrupted can leave nothing to compare. A new copy, a promotion, a start with
+//! the lock, replaced files or the end of a pause returns to `Initial`.
 //!
 //! A primary has no leader to diverge from. It uses `Checkpoint` to tell the others that they can rewind from it.
 

@@ -1,12 +1,14 @@
 //! Attempts to start the server.
 //!
-//! A start is a job that outlasts the cycle, and it can fail without an error: PostgreSQL can exit a moment later. So an
-//! attempt stays unchecked until the first cycle without a job, which [takes](StartMemory::take_attempt) it. If the server
-//! is down then, a leader releases its lock, because another start would only prolong the outage. A demotion, a promotion
-//! or a new copy [abandons](StartMemory::abandon) the attempt, because it is no longer the start that keeps the server down.
+//! A start is a job that outlasts the cycle, and it can fail without an error: PostgreSQL can exit a moment later. So
+//! an attempt stays unchecked until the first cycle without a job, which [takes](StartMemory::take_attempt) it. If the
+//! server is down then, a leader releases its lock, because another start would only prolong the outage. A demotion, a
+//! promotion, a requested copy or an operation [abandons](StartMemory::abandon) the attempt, because it is no longer
+//! the start that keeps the server down.
 //!
-//! Each failure of a job that starts, stops, rewinds or copies the server delays the next one, so that a lasting fault
-//! does not fill the log. Crash recovery in single-user mode runs once in an outage: if it fails, it would fail again.
+//! Each failure of a job that starts, stops, rewinds or copies the server delays the next start, so that a lasting
+//! fault does not fill the log. Crash recovery in single-user mode runs once in an outage: if it fails, it would fail
+//! again.
 
 use crate::types::Mono;
 use serde::{Deserialize, Serialize};

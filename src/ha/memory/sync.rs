@@ -1,8 +1,9 @@
 //! Synchronous replication: whose `synchronous_standby_names` (the list) the server has, and what is being waited for.
 //!
 //! The list and the `sync` key must change in the order that `rules::replicate::standby_names` describes. A write that
-//! was not confirmed can still take effect later, and would break that order. It therefore [unsettles](SyncMemory::unsettle)
-//! the state, and the primary changes nothing else until a later write has ruled the first one out.
+//! was not confirmed can still take effect later, and would break that order. It therefore
+//! [unsettles](SyncMemory::unsettle) the state, and the primary changes nothing else until a later write has ruled the
+//! first one out.
 //!
 //! The list is the user's until the rules set it. A new agent process does not know which it is, so it restores the user's
 //! value once when the mode is off.

@@ -5,11 +5,12 @@
 //! election, because the winner must have as much WAL as those whom it has consulted. The list and the key are in different
 //! places and cannot change together, so each caller of [`set`] keeps the overlap by the order of its steps:
 //!
-//! - A standby leaves the key **before** commits stop waiting for it.
-//! - A standby enters the key only **after** the list that names it is in effect, and it has confirmed all WAL up to then.
-//! - In quorum mode the same holds for the numbers: an election needs more votes before commits need fewer confirmations,
-//!   and fewer only after they need more. [`crate::ha::quorum`] computes those steps.
-//! - A new primary sets its list **before** its promotion. If that fails, it writes a key that names only itself.
+//! - With `synchronous_mode: on`, a commit waits for every standby in the list. A standby leaves the key **before** it
+//!   leaves the list. It enters the key only **after** the list is in effect, and it has confirmed all WAL up to then.
+//! - In quorum mode, whatever strengthens the overlap comes **before** whatever relies on it. Fewer names in the list,
+//!   more confirmations and more votes strengthen it. [`crate::ha::quorum`] computes those steps.
+//! - A promotion keeps in the key only members that have every commit so far. It sets the list **before** the server
+//!   accepts writes. If that fails while the key lets another member take over, it writes a key that names only itself.
 //! - The user's list returns only when the mode is off, in which an election ignores the key.
 //!
 //! "In effect" is what [`set`] returns for a primary. It reads the value back, because `ALTER SYSTEM` can override it, and
@@ -33,7 +34,7 @@ pub enum List<'a> {
     Primary(&'a str),
     /// For a primary without a synchronous mode that has lost the DCS. Commits only wait for more than before.
     AnyStandby,
-    /// A standby acknowledges no commit, and gets another list before its promotion.
+    /// A standby acknowledges no commit. The list matters only for its promotion, by the agent or by hand.
     Standby(&'a str),
     /// The mode is off.
     Users,
