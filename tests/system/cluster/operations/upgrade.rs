@@ -83,10 +83,6 @@ fn an_upgrade_relinks_one_standby_and_keeps_the_other_until_it_is_finished() {
     let since_start = log.split_once("Running pg_upgrade").unwrap().1;
     assert!(!since_start.contains("to ''"), "{since_start}");
     assert!(succeeds(&cluster, &["explain"]).contains("waiting for patronictl upgrade --finish"));
-    let mut browser = Browser::start();
-    browser.open(&page(primary));
-    browser.see(".group", "waiting for patronictl upgrade --finish");
-    drop(browser);
     // On a busy machine, one run does not visit all databases, or a member responds too late.
     let mut findings = String::new();
     cluster.wait("doctor to complete all checks", 60, || {
@@ -157,6 +153,10 @@ fn a_rollback_returns_to_the_kept_standby_in_debians_layout_and_on_a_mount_point
         cluster.key("members/postgres-2").is_some_and(|key| key.contains("nostream"))
     });
     assert_eq!(cluster.nodes[2].postmaster(), None);
+    let mut browser = Browser::start();
+    browser.open(&page(&cluster.nodes[0]));
+    browser.see(".group", "waiting for patronictl upgrade --finish");
+    drop(browser);
 
     fails_with(&cluster, &["upgrade", "--rollback"], &["LOSES EVERY TRANSACTION COMMITTED SINCE THEN"]);
     assert!(succeeds(&cluster, &["upgrade", "--rollback", "--force"]).contains("rolled back"));
