@@ -63,7 +63,7 @@ impl Fake {
         let moved = |at: patroni::types::Mono| now + at.since(NOW);
         // No test lasts longer.
         snapshot.lease_until = snapshot.lease_until.map(|at| moved(at) + Duration::from_secs(3600));
-        snapshot.cluster = snapshot.cluster.map(|(c, at)| (c, moved(at)));
+        snapshot.cluster = snapshot.cluster.map(|(c, at)| (c, moved(at) + Duration::from_secs(3600)));
         snapshot.cycle_started = moved(snapshot.cycle_started);
         let state = State {
             snapshot,
