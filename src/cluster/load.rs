@@ -9,7 +9,7 @@ use super::{
 use crate::types::MemberName;
 use indexmap::IndexMap;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The clusters of a Citus cluster by group.
@@ -88,13 +88,49 @@ pub fn groups_from_keys<'a>(keys: &Keys, entries: impl IntoIterator<Item = RawKe
     let mut groups: BTreeMap<u32, Vec<RawKey<'a>>> = BTreeMap::new();
     for entry in entries {
         let folder = entry.key.strip_prefix(&prefix).and_then(|rest| rest.split_once('/')).map(|(folder, _)| folder);
-        // "01" and "+1" are not group numbers.
-        let number = folder.and_then(|folder| folder.parse::<u32>().ok().filter(|n| n.to_string() == folder));
-        if let Some(number) = number {
+        if let Some(number) = folder.and_then(group_number) {
             groups.entry(number).or_default().push(entry);
         }
     }
     groups.into_iter().map(|(number, entries)| (number, Cluster::from_keys(&keys.of_group(number), entries))).collect()
+}
+
+/// "01" and "+1" are not group numbers.
+fn group_number(folder: &str) -> Option<u32> {
+    folder.parse::<u32>().ok().filter(|number| number.to_string() == folder)
+}
+
+/// A cluster of a namespace, or one group of a Citus cluster.
+#[derive(Clone, Debug)]
+pub struct NamedCluster {
+    pub name: String,
+    pub group: Option<u32>,
+    pub cluster: Cluster,
+}
+
+/// Builds the clusters of a namespace, sorted by name and group. A directory is a cluster if it has a member key, `config`
+/// or `initialize`. A name can contain slashes.
+#[must_use]
+pub fn clusters_from_keys<'a>(namespace: &str, entries: impl IntoIterator<Item = RawKey<'a>>) -> Vec<NamedCluster> {
+    let prefix = Keys::new(namespace, "").prefix();
+    let entries: BTreeMap<&str, RawKey<'a>> = entries.into_iter().map(|entry| (entry.key, entry)).collect();
+    let directory = |key: &'a str| match key.strip_prefix(&prefix)?.rsplit_once('/')? {
+        (parent, _) if let Some(directory) = parent.strip_suffix("/members") => Some(directory),
+        (directory, name) => matches!(name, "config" | "initialize").then_some(directory),
+    };
+    let directories: BTreeSet<&str> = entries.values().filter_map(|entry| directory(entry.key)).collect();
+    let named = |directory: &str| {
+        let keys = Keys::new(namespace, directory);
+        let own = keys.prefix();
+        let below = entries.range(own.as_str()..).take_while(|(key, _)| key.starts_with(&own));
+        let cluster = Cluster::from_keys(&keys, below.map(|(_, entry)| *entry));
+        let grouped = directory.rsplit_once('/').and_then(|(name, last)| Some((name, Some(group_number(last)?))));
+        let (name, group) = grouped.unwrap_or((directory, None));
+        NamedCluster { name: name.to_owned(), group, cluster }
+    };
+    let mut clusters: Vec<_> = directories.into_iter().map(named).collect();
+    clusters.sort_by(|a, b| (&a.name, a.group).cmp(&(&b.name, b.group)));
+    clusters
 }
 
 fn config(entry: &RawKey<'_>) -> ClusterConfig {
@@ -213,5 +249,21 @@ mod tests {
             let entries: Vec<(String, Vec<u8>)> = entries.into_iter().map(|(n, v)| (if n.len() > 3 { keys.key(names[known]) } else { keys.key(&n) }, v)).collect();
             let _ = Cluster::from_keys(&keys, entries.iter().map(|(key, value)| RawKey { key, value, revision: Revision(1), own_session: false }));
         }
+    }
+
+    #[test]
+    fn a_namespace_has_clusters_and_groups() {
+        let keys = "a/config a/members/config a/optime/leader ab/members/m citus/10/config citus/2/members/m 7/initialize \
+                    team/prod/config config stray/key";
+        let keys: Vec<String> = keys.split(' ').map(|key| format!("/service/{key}")).collect();
+        let raw = |key| RawKey { key, value: b"{}", revision: Revision(1), own_session: false };
+        let entries = keys.iter().map(String::as_str).chain(["/other/b/config"]).map(raw);
+        let found = clusters_from_keys("service/", entries);
+        let found: Vec<_> = found.iter().map(|it| (it.name.as_str(), it.group, it.cluster.members.len())).collect();
+        let citus = [("citus", Some(2), 1), ("citus", Some(10), 0)];
+        assert_eq!(
+            found,
+            [("7", None, 0), ("a", None, 1), ("ab", None, 1), citus[0], citus[1], ("team/prod", None, 0)]
+        );
     }
 }

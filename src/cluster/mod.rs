@@ -53,7 +53,7 @@ pub use json::compact as compact_json;
 pub use json_text::json_text;
 pub use keys::Keys;
 pub use lineage::{Branch, Fork, Lineage, SenderWal, TimelineOrigin, WalEnd, WalPosition};
-pub use load::{Groups, RawKey, groups_from_keys};
+pub use load::{Groups, NamedCluster, RawKey, clusters_from_keys, groups_from_keys};
 pub use logical_slots::{
     CopyState, LogicalPlan, LogicalSlot, SlotCopies, SlotDefinition, SlotEntry, SlotRecord, SlotState,
 };

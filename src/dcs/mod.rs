@@ -27,7 +27,10 @@ pub use wake::should_wake;
 use crate::clock::Clock;
 use crate::cluster::backup::BackupState;
 use crate::cluster::membership::Membership;
-use crate::cluster::{Cluster, History, Keys, MemberData, Operation, Revision, Status, SyncState, TimelineState};
+use crate::cluster::{
+    Cluster, History, Keys, MemberData, NamedCluster, Operation, Revision, Status, SyncState, TimelineState,
+    clusters_from_keys,
+};
 use crate::config::{Settings, Store, StoreKind};
 use crate::types::{Mono, SystemId, Wall};
 use async_trait::async_trait;
@@ -333,6 +336,23 @@ pub fn connect_to_groups(
 ) -> Result<AllGroups, ConnectError> {
     let place = Scope::for_reading(namespace, scope, None);
     Ok(AllGroups::new(connect_store(store, &place, ClientRole::Guest, clock)?, place.keys()))
+}
+
+/// Reads the clusters of a namespace in one request: those named `scope`, or all if that is empty.
+///
+/// # Errors
+/// As [`Dcs::load`]. An invalid configuration is [`DcsError::Refused`].
+pub async fn read_clusters(
+    store: &Store,
+    namespace: &str,
+    scope: &str,
+    time_limit: Duration,
+) -> Result<Vec<NamedCluster>, DcsError> {
+    let store = connect_store(store, &Scope::for_reading(namespace, scope, None), ClientRole::Guest, &Clock::system());
+    let entries = store.map_err(|error| DcsError::Refused(error.to_string()))?.read_groups(time_limit).await?;
+    let mut clusters = clusters_from_keys(namespace, entries.iter().map(key_value::Entry::raw));
+    clusters.retain(|it| scope.is_empty() || it.name == scope.trim_matches('/'));
+    Ok(clusters)
 }
 
 /// Whether an agent with these settings runs a node of the embedded store.

@@ -72,7 +72,7 @@ pub trait KeyValueStore: Send + Sync {
         self.read_all(time_limit).await
     }
 
-    /// Reads the keys of all groups. The client must have been opened on their parent directory.
+    /// Reads the keys of all groups, or of all clusters. The client must have been opened on their parent directory.
     async fn read_groups(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         self.read_all(time_limit).await
     }

@@ -18,22 +18,31 @@ fn group(object: &Object) -> Option<u32> {
 }
 
 impl KubernetesStore {
-    /// Lists the keys of all groups, named like `0/leader`. Nothing is cached.
+    /// The name of the cluster that an object belongs to, and the directory of its keys below this client's prefix.
+    fn place_of<'a>(&self, object: &'a Object) -> Option<(&'a str, String)> {
+        let scope = object.metadata.labels.get(&self.scope_label)?;
+        let outer = if self.scope.is_empty() { format!("{scope}/") } else { String::new() };
+        Some((scope, outer + &group(object).map(|group| format!("{group}/")).unwrap_or_default()))
+    }
+
+    /// Lists the keys of all groups, named like `0/leader`. A client without a scope lists those of all clusters, named
+    /// like `prod/leader`. Nothing is cached.
     pub(super) async fn list_groups(&self, time_limit: Duration) -> Result<Vec<Entry>, DcsError> {
         let list = async |resource| self.caller.list(&self.path(resource), Retries::UntilTimeout, time_limit).await;
         let (pods, objects) = tokio::try_join!(list(Resource::Pods), list(Resource::Objects))?;
         let mut entries = Vec::new();
         for object in &objects.items {
-            let Some(group) = group(object) else { continue };
-            let prefix = object_prefix(&self.scope, Some(group));
+            let Some((scope, directory)) = self.place_of(object) else { continue };
+            let prefix = object_prefix(scope, group(object));
             let is_named = |place: &ObjectKind| place.object(&prefix, self.use_endpoints) == object.metadata.name;
             for name in ObjectKind::ALL.iter().filter(|place| is_named(place)).flat_map(|place| place.keys()) {
-                entries.extend(value(name, object).map(|value| self.entry(&format!("{group}/{name}"), value, object)));
+                entries
+                    .extend(value(name, object).map(|value| self.entry(&format!("{directory}{name}"), value, object)));
             }
         }
         for pod in &pods.items {
-            if let Some((group, status)) = group(pod).zip(pod.annotation("status")) {
-                let name = format!("{group}/members/{}", pod.metadata.name);
+            if let Some(((_, directory), status)) = self.place_of(pod).zip(pod.annotation("status")) {
+                let name = format!("{directory}members/{}", pod.metadata.name);
                 entries.push(self.entry(&name, status.to_owned(), pod));
             }
         }

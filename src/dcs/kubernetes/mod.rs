@@ -55,7 +55,9 @@ use watch::{Bells, Watch};
 
 struct KubernetesStore {
     keys: Keys,
+    /// Empty for a client that lists all clusters.
     scope: String,
+    scope_label: String,
     /// `None` for a one-off client, which has no watches.
     member: Option<String>,
     namespace: String,
@@ -91,7 +93,7 @@ pub(super) fn connect(
 ) -> Result<Box<dyn KeyValueStore>, ConnectError> {
     let options = Options::of(store);
     let mut labels = options.labels.clone();
-    labels.insert(options.scope_label.clone(), place.scope.to_owned());
+    labels.extend((!place.scope.is_empty()).then(|| (options.scope_label.clone(), place.scope.to_owned())));
     labels.extend(place.group.map(|group| (GROUP_LABEL.to_owned(), group.to_string())));
     let cluster = &groups::object_prefix(place.scope, place.group);
     let caller = Arc::new(Caller::new(options.clone(), clock.clone()));
@@ -103,6 +105,7 @@ pub(super) fn connect(
         expiry: expiry::Expiry::default(),
         keys: place.keys(),
         scope: place.scope.to_owned(),
+        scope_label: options.scope_label.clone(),
         member: match role {
             ClientRole::Member(name) => Some(name.to_owned()),
             ClientRole::OnBehalfOf(_) | ClientRole::Guest => None,
@@ -165,7 +168,9 @@ impl KubernetesStore {
 
     /// The query string that selects the cluster's objects.
     fn selector(&self) -> String {
-        let labels: Vec<String> = self.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let mut labels: Vec<String> = self.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        // A label without a value selects the objects that have it.
+        labels.extend(self.scope.is_empty().then(|| self.scope_label.clone()));
         format!("labelSelector={}", segment(&labels.join(",")))
     }
 

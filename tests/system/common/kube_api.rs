@@ -305,9 +305,9 @@ fn refuse(Refusal(code, reason, message): &Refusal) -> HttpResponse {
 
 fn matches(object: &Value, selector: &str) -> bool {
     let label = |name: &str| object.pointer("/metadata/labels").and_then(|labels| labels.get(name)?.as_str());
-    selector.split(',').filter(|part| !part.is_empty()).all(|part| {
-        let (name, value) = part.split_once('=').unwrap();
-        label(name) == Some(value)
+    selector.split(',').filter(|part| !part.is_empty()).all(|part| match part.split_once('=') {
+        Some((name, value)) => label(name) == Some(value),
+        None => label(part).is_some(),
     })
 }
 
