@@ -398,6 +398,7 @@ paths:
                       authid_grant: {type: array, items: {type: string}, description: The rewind role and the database in which it may read pg_authid}
                       restart_seconds: {type: integer, nullable: true, description: RestartSec of the agent's systemd unit}
                       reached_limits: {type: array, items: {type: string}, description: The roles and databases that have reached their CONNECTION LIMIT}
+                      asynchronous_defaults: {type: array, items: {type: string}, description: The roles and databases that set synchronous_commit to off or local}
                       primary_only_rule: {type: string, nullable: true, description: A pg_hba rule of the primary that admits logins which a replica rejects}
                       commits_stall: {type: boolean, description: Commits wait for standbys that confirm nothing}
                   host:
@@ -417,6 +418,12 @@ paths:
                       running_agent: {type: string, nullable: true}
                       installed_agent: {type: string, nullable: true, description: Null unless the agent's file has been replaced}
                   proxy_unlisted_clients: {type: string, enum: [Auto, Admit, Refuse, Strict], description: Absent without a proxy}
+                  protections:
+                    type: object
+                    description: For `patronictl harden`
+                    properties:
+                      in_force: {type: array, items: {type: string}, description: The steps whose settings this member uses}
+                      local: {type: array, items: {type: string}, description: Their keys and parameters that its own configuration sets}
                   api_is_private: {type: boolean, description: Every request needs a client certificate}
                   startup:
                     type: object
@@ -493,7 +500,7 @@ paths:
         '408': {$ref: '#/components/responses/SlowBody'}
         '411': {$ref: '#/components/responses/NoLength'}
         '413': {$ref: '#/components/responses/LargeBody'}
-        '200': {description: '`Accepted`; the `lsn` header holds the WAL position of this member'}
+        '200': {description: '`Accepted`; the `lsn` header holds the WAL position of this member. With the query `rehearsal=true`: `Admitted`, in any mode and without any effect'}
         '421': {$ref: '#/components/responses/OtherMember'}
         '500': {description: 'The call is rejected; the body gives the reason'}
         '502': {description: 'Failsafe mode is off'}
@@ -901,7 +908,7 @@ paths:
   /probe:
     post:
       tags: [operations]
-      summary: Logs in to servers of another cluster as the replication user and the rewind user
+      summary: Logs in to servers of another cluster, or to the other members, as the replication user and the rewind user
       requestBody:
         required: true
         content:
@@ -912,6 +919,8 @@ paths:
                 host: {type: string, description: 'One host, or up to 32 separated by commas'}
                 port: {type: integer}
                 configured: {type: boolean, description: 'Probe the servers of `standby_cluster` instead'}
+                members: {type: boolean, description: 'Probe the other members instead, and rehearse a failsafe call. The response then has only `members`'}
+                standbys: {type: boolean, description: 'On a primary, write a WAL record instead, and wait up to 2 s for the standbys. The response then has only `standbys`'}
             example: {host: 10.0.1.1, port: 5432}
       responses:
         '401': {$ref: '#/components/responses/NoPassword'}
@@ -926,8 +935,21 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [position, servers]
                 properties:
+                  standbys:
+                    type: object
+                    properties:
+                      confirmed: {type: array, items: {type: string}, description: By application_name}
+                      commits_hang: {type: boolean}
+                  members:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        name: {type: string}
+                        round_trip_seconds: {type: number, nullable: true}
+                        failsafe_error: {type: string, nullable: true, description: Why the member would not admit a failsafe call}
+                        rewind_error: {type: string, nullable: true, description: Why pg_rewind could not use its server}
                   position: {type: integer, nullable: true, description: The WAL position of this member}
                   servers:
                     type: array
@@ -937,7 +959,7 @@ paths:
                         host: {type: string}
                         port: {type: integer}
                         identity: {description: '`system_id`, `timeline` and `lsn`, or null if the replication user cannot log in'}
-                        state: {description: '`accepts_writes`, `physical_slots` and `logical_slots`, or null if the rewind user cannot log in'}
+                        state: {description: '`accepts_writes`, `physical_slots`, `logical_slots` and `may_rewind`, or null if the rewind user cannot log in'}
                         error: {type: string, nullable: true}
         default: {description: The agent did not respond in time}
   /join:

@@ -130,6 +130,7 @@ data:
         retry_timeout: 4
         failsafe_mode: true
         strict_failover: true
+        maximum_wal_on_crash_recovery: 256MB
         synchronous_mode: quorum
         synchronous_mode_strict: true
         synchronous_mode_strict_placeholder: true
@@ -139,7 +140,7 @@ data:
           use_pg_rewind: true
           use_slots: true
           # A quarter of the volume. A standby that falls further behind is copied again.
-          parameters: {max_slot_wal_keep_size: 2560MB}
+          parameters: {max_slot_wal_keep_size: 2560MB, tcp_keepalives_idle: 5, tcp_keepalives_interval: 2, tcp_keepalives_count: 3}
           remove_data_directory_on_missing_wal: true
       initdb:
       - encoding: UTF8

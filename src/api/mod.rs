@@ -114,6 +114,9 @@ pub trait Gateway: Send + Sync {
     /// Logs in to servers of another cluster, by host and port. `None` if the agent does not respond.
     async fn probe_servers(&self, servers: Vec<(String, u16)>) -> Option<Vec<ServerProbe>>;
 
+    /// Asks members, by name and API URL, whether they would admit a failsafe call. `None` if the agent does not respond.
+    async fn rehearse_failsafe(&self, members: Vec<(String, String)>) -> Option<Vec<crate::reports::MemberProbe>>;
+
     /// Writes the `failover` key.
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError>;
 
@@ -140,6 +143,9 @@ pub trait Gateway: Send + Sync {
 
     /// Deletes a kept backup.
     async fn release_backup(&self, name: String, repository: Option<String>) -> Result<(), String>;
+
+    /// Writes a WAL record on this primary, and waits a moment for the standbys.
+    async fn test_standbys(&self) -> Result<crate::reports::Receipts, String>;
 
     /// Commits a marker on this primary, and waits until it is archived.
     async fn mark_archive(&self) -> Result<ArchiveMark, String>;

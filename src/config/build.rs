@@ -71,6 +71,7 @@ pub(super) fn settings(
         pgbouncer: clients::pgbouncer(&root.section("pgbouncer")),
         webhook: clients::webhook(&root.section("webhook")),
         backup: super::backup::Backup::default(),
+        local_names: super::settings::LocalNames(effective::local_names(&local.tree)),
         tags,
     };
     if settings.membership.dir.is_some() {

@@ -3,6 +3,7 @@
 use super::keys::{Key, Layer, ROOT, dynamic, postgresql};
 use super::parameters::{self, Parameters};
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 
 /// Whether this layer may set a key of `postgresql`.
 fn counts_in(layer: Layer, key: &str) -> bool {
@@ -63,6 +64,16 @@ pub(super) fn merge(dynamic: &Map<String, Value>, local: &Map<String, Value>, wa
     }
     root.insert("postgresql".into(), Value::Object(postgresql));
     Effective { root, parameters }
+}
+
+/// See [`super::settings::LocalNames`].
+pub(super) fn local_names(local: &Map<String, Value>) -> BTreeSet<String> {
+    let Some(postgresql) = mapping(local, "postgresql") else { return BTreeSet::new() };
+    let sections = parameters::SECTIONS.iter().filter_map(|section| mapping(postgresql, section));
+    let names = sections.chain([postgresql]).flat_map(Map::keys).map(|name| name.to_ascii_lowercase());
+    // The legacy layout decides that.
+    let is_legacy = postgresql.get("authentication").is_none_or(Value::is_null);
+    names.chain(is_legacy.then(|| "use_pg_rewind".to_owned())).collect()
 }
 
 /// Supports the legacy layout with users outside `authentication`.

@@ -2,6 +2,7 @@
 
 use super::backup_args::{Backup, Restore};
 use super::complete::Completion;
+use super::harden_args::Harden;
 use super::member_args::{Member, Rotate, Token};
 use super::operation_args::{Operation, SwitchCluster, Upgrade};
 use super::output::{Format, ReportFormat};
@@ -119,6 +120,8 @@ pub enum Command {
     Failover(Failover),
     /// Cancel scheduled restarts or a scheduled switchover
     Flush(Flush),
+    /// Give a migrated or older cluster the guarantees and the fast failover of a new one
+    Harden(Harden),
     /// List past timeline changes with their position, time and new leader
     History(History),
     /// List changes of leader and outages with their cause, downtime and data loss
@@ -227,6 +230,9 @@ pub struct EditConfig {
     /// Replace the whole configuration with this YAML file; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub replace: Option<PathBuf>,
+    /// Only compare the configuration with the file of --replace; exits with 1 if they differ
+    #[arg(long, requires = "replace")]
+    pub check: bool,
     /// Only show and check the change; exits with 1 if it has a problem
     #[arg(long)]
     pub dry_run: bool,

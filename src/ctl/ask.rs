@@ -19,7 +19,7 @@ pub async fn all(context: &Context<'_>, members: &[&Member], path: &str, time_li
     join_all(members.iter().copied().map(ask)).await
 }
 
-async fn one(context: &Context<'_>, member: &Member, path: &str, time_limit: Duration) -> Response {
+pub async fn one(context: &Context<'_>, member: &Member, path: &str, time_limit: Duration) -> Response {
     let asked = context.clock.wall();
     let result = match member.data.api_url {
         Some(_) => {

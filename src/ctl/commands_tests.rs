@@ -2,7 +2,7 @@ use super::*;
 use crate::api::ServerHandle;
 use crate::api_fixture as fixture;
 use crate::clock::Clock;
-use crate::cluster::{Keys, PeerStatus, RawKey, Revision, groups_from_keys};
+use crate::cluster::{Keys, PeerStatus, RawKey, Revision, clusters_from_keys, groups_from_keys};
 use crate::config::settings::Ctl;
 use crate::ctl::args::Cli;
 use crate::ctl::console::Console;
@@ -21,7 +21,7 @@ pub(super) mod gateway;
 
 /// A cluster in memory whose two members share one REST server.
 pub(super) struct World {
-    store: MemoryStore,
+    pub(super) store: MemoryStore,
     pub(super) fake: Arc<Fake>,
     /// The output of the last command.
     shown: Output,
@@ -29,6 +29,7 @@ pub(super) struct World {
     errors: Output,
     /// `citus.group` of the configuration.
     pub(super) citus: Option<u32>,
+    pub(super) refuses_listing: bool,
     _server: ServerHandle,
 }
 
@@ -51,8 +52,15 @@ impl World {
         let settings = fake.with(|s| Arc::clone(&s.snapshot.settings));
         let server = crate::api::server::start(&settings, fake.clone()).unwrap();
         let store = MemoryStore::new(Clock::system());
-        let world =
-            Self { store, fake, shown: Output::default(), errors: Output::default(), citus: None, _server: server };
+        let world = Self {
+            store,
+            fake,
+            shown: Output::default(),
+            errors: Output::default(),
+            citus: None,
+            refuses_listing: false,
+            _server: server,
+        };
         world.put("initialize", "7123456789012345678");
         world.put("leader", "a");
         world.put("config", r#"{"loop_wait":10,"ttl":30,"postgresql":{"parameters":{"max_connections":100}}}"#);
@@ -85,7 +93,9 @@ impl World {
     fn run_on(&self, arguments: &str, mut console: Console) -> Option<String> {
         let arguments = std::iter::once("patronictl").chain(arguments.split(' '));
         let cli = Cli::read(&mut Cli::definition(), arguments).unwrap();
-        let (store, all) = (self.store.clone(), self.store.clone());
+        console.is_strict = cli.strict;
+        let (store, all, namespace) = (self.store.clone(), self.store.clone(), self.store.clone());
+        let refuses_listing = self.refuses_listing;
         let setup = Setup {
             file: None,
             is_recoverable: false,
@@ -107,6 +117,17 @@ impl World {
                 let groups = groups_from_keys(&Keys::new("service", scope), raw);
                 Box::pin(async move { Ok(groups) })
             }),
+            clusters: Box::new(move |scope| {
+                let entries = namespace.entries();
+                let raw = |(key, value)| RawKey { key, value, revision: Revision(1), own_session: false };
+                let raw = entries.iter().map(|(key, value)| raw((key.as_str(), value.as_bytes())));
+                let mut found = clusters_from_keys("service", raw);
+                found.retain(|it| scope.is_empty() || it.name == scope);
+                let is_refused = refuses_listing && scope.is_empty();
+                Box::pin(
+                    async move { if is_refused { Err(CtlError::message("permission denied")) } else { Ok(found) } },
+                )
+            }),
             nodes: Box::new(|| Err(CtlError::message("no nodes"))),
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -119,6 +140,11 @@ impl World {
         let (text, error) = self.run(arguments, answers);
         assert_eq!(error, None, "{arguments}: {text}");
         text.lines().last().unwrap_or_default().to_owned()
+    }
+
+    /// The standard error since the last call.
+    pub(super) fn complaints(&self) -> String {
+        String::from_utf8(std::mem::take(&mut self.errors.0.lock().unwrap())).unwrap()
     }
 
     fn error(&self, arguments: &str, answers: &'static str) -> String {

@@ -50,6 +50,41 @@ pub fn problems(before: &Map<String, Value>, after: &Map<String, Value>, version
     found
 }
 
+/// What a change ends that another command has begun, each with its key. A file from Git knows nothing of these.
+#[must_use]
+pub fn losses(before: &Map<String, Value>, after: &Map<String, Value>) -> Vec<(&'static str, String)> {
+    use config::backup::Policy;
+    let mut found = Vec::new();
+    if Policy::section(before, None).is_some() && Policy::section(after, None).is_none() {
+        let text = "this removes the repository in the section backup, which stops the backups and the WAL archiving. \
+                    Keep the section, or run patronictl backup disable";
+        found.push(("backup", text.to_owned()));
+    } else {
+        found.extend(Policy::names(before).difference(&Policy::names(after)).map(|name| {
+            let remedy = format!("Keep its section, or run patronictl backup disable --name {name}");
+            ("backup", format!("this stops the backups to the repository {name}. {remedy}"))
+        }));
+    }
+    if archives(before) && !archives(after) && Policy::section(after, None).is_none() {
+        let text = "this stops the WAL archiving. Keep archive_mode and its command, or turn them off with -p first";
+        found.push(("archive_mode", text.to_owned()));
+    }
+    let is_paused = |data| DynamicConfig::of_dynamic(data).0.pause;
+    if is_paused(before) && !is_paused(after) {
+        found.push(("pause", "this ends the maintenance mode. Keep pause, or run patronictl resume first".to_owned()));
+    }
+    found
+}
+
+/// Whether the dynamic configuration has a command or a library that keeps the WAL, and turns `archive_mode` on.
+fn archives(dynamic: &Map<String, Value>) -> bool {
+    let value =
+        |name: &str| parameters::spelled(&crate::cluster::defaults::stored(dynamic, "postgresql.parameters")[name]);
+    let keeps = |name| value(name).is_some_and(|command| !config::backup::discards(&command));
+    let is_on = |mode: String| crate::types::quantity::parse_bool(&mode) != Some(false);
+    value("archive_mode").is_some_and(is_on) && (keeps("archive_command") || keeps("archive_library"))
+}
+
 /// A mistake would fail every restore. One that is stored already does not prevent other changes.
 pub fn check_scratch_parameters(before: &Map<String, Value>, after: &Map<String, Value>) -> Result<(), String> {
     let error = |data| config::backup::Policy::of_dynamic(data, "")?.scratch_parameters.err();

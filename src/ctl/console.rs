@@ -67,8 +67,13 @@ impl Console {
 
     /// Prints the command's result if its format is JSON.
     pub fn result(&mut self, result: &serde_json::Value) {
+        self.document(&(crate::cluster::json_text(result) + "\n"));
+    }
+
+    /// Prints the command's result if standard output is reserved for it.
+    pub fn document(&mut self, text: &str) {
         if std::mem::take(&mut self.is_json) {
-            self.line(&crate::cluster::json_text(result));
+            self.write(text);
             self.is_json = true;
         }
     }

@@ -4,7 +4,7 @@ use super::CtlError;
 use super::console::Console;
 use super::groups::{Clusters, Extent};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, Groups, Member, MemberId, ScheduleTime};
+use crate::cluster::{Cluster, Groups, Member, MemberId, NamedCluster, ScheduleTime};
 use crate::config::settings::Ctl;
 use crate::dcs::raft::Nodes;
 use crate::dcs::{Dcs, DcsError};
@@ -30,6 +30,9 @@ pub type OpenStore = Box<dyn Fn(&str, Option<u32>) -> Result<Arc<dyn Dcs>, CtlEr
 /// Reads all groups of a cluster.
 pub type ReadGroups = Box<dyn Fn(&str) -> LocalBoxFuture<'static, Result<Groups, CtlError>>>;
 
+/// Reads the clusters of this name, or all of the namespace for an empty one.
+pub type ReadClusters = Box<dyn Fn(&str) -> LocalBoxFuture<'static, Result<Vec<NamedCluster>, CtlError>>>;
+
 /// Connects to the nodes of the embedded store.
 pub type OpenNodes = Box<dyn Fn() -> Result<Nodes, CtlError>>;
 
@@ -53,6 +56,7 @@ pub struct Setup {
     pub loop_wait: Duration,
     pub open: OpenStore,
     pub groups: ReadGroups,
+    pub clusters: ReadClusters,
     pub nodes: OpenNodes,
 }
 
@@ -104,6 +108,19 @@ impl<'a> Context<'a> {
     /// Drops the DCS connections. The next ones read the certificate files again.
     pub fn disconnect(&mut self) {
         self.stores.clear();
+    }
+
+    /// For requests to several clusters. The login belongs to one, and idle connections would use up the descriptors.
+    pub fn drop_login(&mut self) {
+        self.http = HttpClient::new(HttpOptions { basic_auth: None, ..http_options(&self.setup.ctl) });
+    }
+
+    /// See [`ReadClusters`].
+    ///
+    /// # Errors
+    /// The DCS request failed.
+    pub async fn read_clusters(&self, name: &str) -> Result<Vec<NamedCluster>, CtlError> {
+        (self.setup.clusters)(name).await
     }
 
     #[must_use]

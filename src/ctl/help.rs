@@ -5,7 +5,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Inspect the cluster", &["list", "topology", "doctor", "explain", "incidents", "history", "wait", "version"]),
     ("Connect to it", &["dsn", "query", "sessions"]),
-    ("Change the configuration", &["show-config", "edit-config", "reload"]),
+    ("Change the configuration", &["show-config", "edit-config", "harden", "reload"]),
     ("Move the leader, or the primary to another cluster", LEADER),
     ("Maintain the servers", &["restart", "reinit", "upgrade", "pause", "resume", "flush", "operation"]),
     ("Back up and restore", &["backup", "restore"]),

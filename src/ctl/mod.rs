@@ -13,6 +13,7 @@ mod diff;
 mod edit;
 mod error;
 mod groups;
+mod harden_args;
 mod hba_check;
 mod help;
 mod log;

@@ -104,7 +104,13 @@ pub struct Explain {
 pub struct Doctor {
     /// Cluster name. Default: the configured scope
     pub cluster_name: Option<String>,
-    /// Also list the checks that have passed. This is the default unless the output is a terminal
+    /// Further cluster names, with --all-clusters
+    #[arg(requires = "all_clusters")]
+    pub more_names: Vec<String>,
+    /// Check every cluster in the namespace, or those that are named, and exit with the worst result
+    #[arg(long, conflicts_with = "group")]
+    pub all_clusters: bool,
+    /// Also list the checks that have passed. This is the default for one cluster unless the output is a terminal
     #[arg(long)]
     pub all: bool,
     /// Warn when the cluster has fewer members
@@ -128,6 +134,9 @@ pub struct History {
 pub struct List {
     /// Cluster names. Default: the configured scope
     pub cluster_names: Vec<String>,
+    /// Print one line for every cluster in the namespace, or for those that are named
+    #[arg(long, conflicts_with_all = ["extended", "site", "group"])]
+    pub all_clusters: bool,
     /// Show the optional columns even if they are empty: pending restart, scheduled restart and tags
     #[arg(short, long)]
     pub extended: bool,

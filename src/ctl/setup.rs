@@ -61,7 +61,7 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
     ctl.insecure |= insecure;
     let (time_limit, loop_wait) = (seconds("retry_timeout"), seconds("loop_wait"));
     let config = Rc::new(config);
-    let (of_groups, of_nodes) = (Rc::clone(&config), Rc::clone(&config));
+    let (of_groups, of_clusters, of_nodes) = (Rc::clone(&config), Rc::clone(&config), Rc::clone(&config));
     Setup {
         file: None,
         extent,
@@ -78,6 +78,12 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
             opened.map_err(|e| CtlError::message(e.to_string()))
         }),
         groups: read_groups(of_groups, time_limit),
+        clusters: Box::new(move |scope| {
+            let (config, scope) = (Rc::clone(&of_clusters), scope.to_owned());
+            Box::pin(async move {
+                dcs::read_clusters(store(&config)?, &config.namespace, &scope, time_limit).await.map_err(store_error)
+            })
+        }),
         nodes: Box::new(move || match store(&of_nodes)? {
             raft if raft.name() == "raft" => {
                 Nodes::new(&RaftSettings::of(raft), &Clock::system()).map_err(|e| CtlError::message(e.to_string()))

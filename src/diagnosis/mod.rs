@@ -4,6 +4,7 @@ pub mod backups;
 pub mod doctor;
 pub mod explain;
 pub mod handover;
+pub mod harden;
 pub mod incident;
 pub mod probes;
 pub mod response;

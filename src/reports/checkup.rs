@@ -1,6 +1,8 @@
 //! The response to `GET /doctor`: facts about the host and the server that only the local agent can collect.
 
 use super::host::StartupCheckup;
+use crate::cluster::defaults::{Protection, ttl_on};
+use crate::config::DynamicConfig;
 use crate::types::{PgVersion, Wall};
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
@@ -112,8 +114,44 @@ pub struct ServerCheckup {
     /// The indexes that a major upgrade has yet to rebuild, each with its database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stale_indexes: Vec<String>,
+    /// `None` from an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protections: Option<Protections>,
     /// What could not be checked, and why.
     pub missing: Vec<String>,
+}
+
+/// What `patronictl harden` needs to know of the values that a member really uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Protections {
+    /// The names of those that are in force.
+    pub in_force: BTreeSet<String>,
+    /// The keys and parameters of any protection that its own configuration sets.
+    pub local: BTreeSet<String>,
+}
+
+impl Protections {
+    /// `local_names` is [`crate::config::Settings::local_names`], and `server` is [`ServerCheckup::settings`].
+    #[must_use]
+    pub fn of(
+        global: &DynamicConfig,
+        store: &str,
+        local_names: &BTreeSet<String>,
+        server: &IndexMap<String, String>,
+    ) -> Self {
+        let ttl = ttl_on(store);
+        let is_on = |it: &Protection| it.is_on(global, ttl, |name| server.get(name)?.parse().ok());
+        let paths = Protection::all().flat_map(|it| it.settings(ttl)).map(|(path, _)| path);
+        let names = paths.filter_map(|path| Some(path.rsplit_once('.')?.1.to_owned()));
+        Self {
+            in_force: Protection::all().filter(is_on).map(|it| it.to_string()).collect(),
+            local: names
+                .chain(["synchronous_standby_names".to_owned()])
+                .filter(|it| local_names.contains(it))
+                .collect(),
+        }
+    }
 }
 
 /// Whether applications can log in and commit.
@@ -134,6 +172,8 @@ pub struct ServiceCheckup {
     pub changed_passwords: Vec<String>,
     /// What has reached its `CONNECTION LIMIT`, such as "role app".
     pub reached_limits: Vec<String>,
+    /// What sets `synchronous_commit` to `off` or `local` for its sessions, such as "database app".
+    pub asynchronous_defaults: Vec<String>,
     /// A pg_hba rule of the primary that admits logins which a replica rejects.
     pub primary_only_rule: Option<String>,
     /// The quoted rewind role and the database, if that role was granted access to `pg_authid` there.

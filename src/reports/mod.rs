@@ -15,13 +15,13 @@ mod wal_sender;
 
 pub use bulletin::connect_command;
 pub use checkup::{
-    CertificateFile, Checkup, Disk, HostCheckup, HostProblem, HostProblemKind, ServerCheckup, ServiceCheckup, SlotUse,
-    SubscriptionUse, Versions, VipCheckup,
+    CertificateFile, Checkup, Disk, HostCheckup, HostProblem, HostProblemKind, Protections, ServerCheckup,
+    ServiceCheckup, SlotUse, SubscriptionUse, Versions, VipCheckup,
 };
 pub use citus::{NodeAddress, NodeRow, NodeStep, WorkerChange, WorkerEvent};
 pub use failsafe::{FailsafeAnswer, FailsafeCall, FailsafeCallError};
 pub use member_status::{AgentInfo, MemberStatus, PageStatus, ReplicationRow, Xlog};
-pub use probe::{ServerIdentity, ServerProbe, ServerState};
+pub use probe::{MemberProbe, Receipts, ServerIdentity, ServerProbe, ServerState};
 pub use progress::{Progress, Work};
 pub use promote_signal::PromoteSignal;
 pub use wal_sender::{SenderProcess, SenderProgress, WalSender};

@@ -1,4 +1,4 @@
-//! What a member finds when it logs in to a server of another cluster (POST /probe).
+//! What a member finds when it contacts a server of another cluster, or the other members (POST /probe).
 
 use crate::types::{Lsn, Timeline, address};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,9 @@ pub struct ServerIdentity {
     pub system_id: String,
     pub timeline: Timeline,
     pub lsn: Lsn,
+    /// How long the fastest of a few such commands took.
+    #[serde(skip)]
+    pub round_trip: Option<std::time::Duration>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +31,40 @@ pub struct ServerState {
     pub accepts_writes: bool,
     pub physical_slots: Vec<String>,
     pub logical_slots: Vec<String>,
+    /// The user may call the functions that pg_rewind needs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_rewind: bool,
+}
+
+/// Who has confirmed a WAL record that the primary has just written, within 2 s.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipts {
+    /// By `application_name`.
+    pub confirmed: Vec<String>,
+    /// A synchronous commit would have waited all the time.
+    pub commits_hang: bool,
+}
+
+/// Whether another member would admit this one's failsafe call and its pg_rewind.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct MemberProbe {
+    pub name: String,
+    /// The fastest of a few requests to its server and its REST API.
+    pub round_trip_seconds: Option<f64>,
+    pub failsafe_error: Option<String>,
+    pub rewind_error: Option<String>,
+}
+
+impl MemberProbe {
+    /// A POST /failsafe with this query parameter only asks whether a call would be admitted. It binds nobody.
+    pub const REHEARSAL: &str = "rehearsal";
+    /// The response to it.
+    pub const ADMITTED: &str = "Admitted";
+
+    pub fn note_round_trip(&mut self, took: Option<std::time::Duration>) {
+        let seconds = took.map(|took| took.as_secs_f64());
+        self.round_trip_seconds = self.round_trip_seconds.into_iter().chain(seconds).reduce(f64::min);
+    }
 }
 
 impl ServerProbe {
@@ -42,6 +79,15 @@ impl ServerProbe {
     #[must_use]
     pub fn address(&self) -> String {
         address::join(&self.host, self.port)
+    }
+
+    /// Why pg_rewind could not use this server as its source.
+    #[must_use]
+    pub fn rewind_error(&self) -> Option<String> {
+        match &self.state {
+            Some(state) => (!state.may_rewind).then(|| "the user may not call the functions of pg_rewind".to_owned()),
+            None => Some(self.error.clone().unwrap_or_default()),
+        }
     }
 
     #[must_use]

@@ -75,7 +75,7 @@ impl Cluster {
     }
 
     /// One to three faults at once or after each other.
-    async fn harm(&self) {
+    pub(super) async fn harm(&self) {
         self.world.lock().faults = true;
         let mut faults = Vec::new();
         let many = self.world.lock().rng.usize(1..=3);
@@ -196,7 +196,7 @@ impl Cluster {
             .await;
     }
 
-    async fn harm_in_switchover(&self) {
+    pub(super) async fn harm_in_switchover(&self) {
         self.world.lock().faults = true;
         self.ask_for_switchover(None).await;
         self.wait(0, 5_000).await;

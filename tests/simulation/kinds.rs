@@ -18,7 +18,7 @@ pub struct Kind {
     pub minutes: u64,
 }
 
-pub const KINDS: [Kind; 15] = [
+pub const KINDS: [Kind; 16] = [
     Kind { name: "random", options: drawn, minutes: 120 },
     Kind { name: "init", options: initialized, minutes: 120 },
     Kind { name: "witness", options: with_witness, minutes: 30 },
@@ -38,6 +38,7 @@ pub const KINDS: [Kind; 15] = [
     Kind { name: "planned", options: super::planned_at_random, minutes: 0 },
     Kind { name: "embedded", options: on_real_store, minutes: 15 },
     Kind { name: "slots", options: consuming, minutes: 30 },
+    Kind { name: "harden", options: hardening, minutes: 30 },
 ];
 
 /// Every feature is switched on or off by the seed, so that all of them meet.
@@ -76,6 +77,12 @@ pub fn initialized(seed: u64, length: Duration) -> Options {
 /// The same with the consumer of a logical slot.
 pub fn consuming(seed: u64, length: Duration) -> Options {
     Options { story: Some(Story::Slots(SlotStory::Random)), ..initialized(seed, length) }
+}
+
+/// A cluster with Patroni's defaults and guards, as after a migration.
+pub fn hardening(seed: u64, length: Duration) -> Options {
+    let story = Some(Story::Hardening);
+    Options { story, guard: GuardSetup::There, synchronous: true, wipes: false, ..options(seed, length) }
 }
 
 pub fn with_witness(seed: u64, length: Duration) -> Options {

@@ -15,6 +15,7 @@ mod episodes;
 mod events;
 mod faults;
 mod faulty_dcs;
+mod hardening;
 mod incidents;
 mod kinds;
 mod maintenance;
@@ -179,6 +180,11 @@ fn clusters_with_the_settings_of_init_survive_random_faults() {
 #[test]
 fn clusters_with_their_store_on_the_members_survive_dense_faults() {
     assert!(survive(0, 15, dense_after_init).promotions > 0, "hardly anything happened");
+}
+
+#[test]
+fn a_cluster_is_hardened_at_any_moment_of_its_faults() {
+    assert!(survive(0, 30, kinds::hardening).promises > 0, "no commit was acknowledged");
 }
 
 #[test]

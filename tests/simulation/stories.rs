@@ -97,6 +97,7 @@ pub enum Story {
     Planned(Action, Delay),
     DefectOfPrimary(Defect),
     Slots(SlotStory),
+    Hardening,
 }
 
 impl Cluster {
@@ -156,6 +157,7 @@ impl Cluster {
             Story::Planned(action, delay) => self.planned_action(action, delay).await,
             Story::DefectOfPrimary(defect) => self.defect_of_primary(defect).await,
             Story::Slots(story) => self.consume_through(story).await,
+            Story::Hardening => self.harden_again_and_again().await,
             Story::ArchiveDown => self.failover_without_archive().await,
         };
         if ended.is_none() {

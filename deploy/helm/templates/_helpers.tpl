@@ -120,9 +120,14 @@ env:
 {{- if not (or (hasKey $config "durable_subscriptions") (include "patroni.origin" . | fromJson)) }}
 {{- $_ := set $config "durable_subscriptions" true }}
 {{- end }}
+{{- if not (hasKey $config "maximum_wal_on_crash_recovery") }}
+{{- $_ := set $config "maximum_wal_on_crash_recovery" "256MB" }}
+{{- end }}
 {{- $parameters := $config.postgresql.parameters | default dict }}
-{{- if not (hasKey $parameters "max_slot_wal_keep_size") }}
-{{- $_ := set $config.postgresql "parameters" (set $parameters "max_slot_wal_keep_size" (include "patroni.slotLimit" .)) }}
+{{- range $name, $value := dict "max_slot_wal_keep_size" (include "patroni.slotLimit" .) "tcp_keepalives_idle" 5 "tcp_keepalives_interval" 2 "tcp_keepalives_count" 3 }}
+{{- if not (hasKey $parameters $name) }}
+{{- $_ := set $config.postgresql "parameters" (set $parameters $name $value) }}
+{{- end }}
 {{- end }}
 {{- if not (hasKey $config.postgresql "remove_data_directory_on_missing_wal") }}
 {{- $_ := set $config.postgresql "remove_data_directory_on_missing_wal" true }}

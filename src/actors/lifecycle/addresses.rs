@@ -192,6 +192,7 @@ impl Addresses {
             journal: coordinator.clone().recipient(),
             checkup: helpers.monitor.clone().recipient(),
             peers: helpers.peers.clone().recipient(),
+            rehearse: helpers.peers.clone().recipient(),
             pools: clients.clone().recipient(),
             loaded_rules: clients.clone().recipient(),
             try_login: clients.clone().recipient(),

@@ -6,10 +6,10 @@ use super::messages::{Execute, Executed};
 use crate::clock::Clock;
 use crate::cluster::{MemberId, Operation, PeerStatus};
 use crate::ha::{Command, Outcome};
-use crate::reports::FailsafeAnswer;
+use crate::reports::{FailsafeAnswer, MemberProbe};
 use crate::types::Lsn;
 use crate::types::address::api_endpoint;
-use actix::{Actor, Context, Handler, Message};
+use actix::{Actor, Context, Handler, Message, ResponseFuture};
 use async_trait::async_trait;
 use futures_util::future::{Either, join_all, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -68,6 +68,11 @@ pub struct AskPeers {
     /// Receives the statuses in the order of `members`.
     pub response: oneshot::Sender<Vec<PeerStatus>>,
 }
+
+/// Asks members, by name and API URL, whether they would admit a failsafe call.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<MemberProbe>")]
+pub struct RehearseFailsafe(pub Vec<(String, String)>);
 
 /// Replaces the transport after its certificates or settings have changed.
 #[derive(Clone, Message)]
@@ -139,6 +144,17 @@ impl Handler<AskPeers> for Peers {
                 tracing::debug!("the request for the members' statuses was abandoned");
             }
         });
+    }
+}
+
+impl Handler<RehearseFailsafe> for Peers {
+    type Result = ResponseFuture<Vec<MemberProbe>>;
+
+    fn handle(&mut self, msg: RehearseFailsafe, _ctx: &mut Self::Context) -> Self::Result {
+        let (transport, clock) = (self.transport.clone(), self.clock.clone());
+        Box::pin(async move {
+            join_all(msg.0.iter().map(|(name, url)| rehearse(transport.as_ref(), &clock, name, url))).await
+        })
     }
 }
 
@@ -271,6 +287,24 @@ async fn call(
         }
     };
     FailsafeAnswer { name: name.to_owned(), accepted, refused, position: position.filter(|lsn| lsn.0 > 0) }
+}
+
+/// The first request includes the connection and its handshake, so it is repeated for the round trip.
+async fn rehearse(transport: &dyn PeerTransport, clock: &Clock, name: &str, url: &str) -> MemberProbe {
+    let url = format!("{}?{}=true", api_endpoint(url, "failsafe"), MemberProbe::REHEARSAL);
+    let mut probe = MemberProbe { name: name.to_owned(), ..MemberProbe::default() };
+    for _ in 0..3 {
+        let started = clock.mono();
+        let response = transport.post_to(name, &url, &serde_json::json!({}), POLL_TIMEOUT).await;
+        probe.note_round_trip(response.is_ok().then(|| clock.mono().since(started)));
+        probe.failsafe_error = match response {
+            Ok(PeerResponse { status: 200, body, .. }) if body == MemberProbe::ADMITTED => continue,
+            Ok(PeerResponse { status, .. }) => Some(format!("status code {status}")),
+            Err(error) => Some(error),
+        };
+        break;
+    }
+    probe
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::actors::dcs_session::{CheckStore, ReadStore, StoreWrite, WriteStore};
 use crate::actors::journal::recorder::Recorder;
 use crate::actors::messages::{Ask, AskStatus, HearPrimary, ProbeServers, TimedStatus};
 use crate::actors::monitor::checkup::AskCheckup;
-use crate::actors::peers::{AGENT_TIMED_OUT, AskPeers, POLL_TIMEOUT};
+use crate::actors::peers::{AGENT_TIMED_OUT, AskPeers, POLL_TIMEOUT, RehearseFailsafe};
 use crate::api::ui::history::{Event, History, Latest};
 use crate::api::{Freshness, Gateway, MemberRequest, ParcelKind, Snapshot, Verdict};
 use crate::clients;
@@ -32,8 +32,11 @@ use crate::net::HttpResponse;
 use crate::postgres::PgError;
 use crate::postgres::backup::{Repository, jobs, kept};
 use crate::postgres::instance::Instance;
+use crate::postgres::monitoring::receipts;
 use crate::reports::sessions::{Listing, SessionInfo};
-use crate::reports::{Checkup, FailsafeCall, Progress, ServerCheckup, ServerProbe, WorkerChange, WorkerEvent};
+use crate::reports::{
+    Checkup, FailsafeCall, MemberProbe, Progress, Protections, ServerCheckup, ServerProbe, WorkerChange, WorkerEvent,
+};
 use crate::sys::watchdog::Standing;
 use crate::types::Mono;
 use actix::Recipient;
@@ -81,6 +84,7 @@ pub struct Lines {
     /// Monitor: checkups of the machine and the server.
     pub checkup: Recipient<AskCheckup>,
     pub peers: Recipient<AskPeers>,
+    pub rehearse: Recipient<RehearseFailsafe>,
     pub reload: Recipient<ReloadLocal>,
     pub pools: Recipient<PausePools>,
     pub hba_gaps: Recipient<AskHbaGaps>,
@@ -307,6 +311,9 @@ impl Gateway for RestGateway {
         let mut server = server.unwrap_or_else(|| ServerCheckup { missing: late(), ..ServerCheckup::default() });
         let snapshot = self.snapshot();
         server.service.connection_wait_seconds = snapshot.server.connection_wait.as_secs();
+        let settings = &snapshot.settings;
+        server.protections =
+            Some(Protections::of(&settings.global, settings.store.name(), &settings.local_names.0, &server.settings));
         Checkup {
             store_seconds,
             store: Some(snapshot.settings.store.name().to_owned()),
@@ -378,6 +385,10 @@ impl Gateway for RestGateway {
         tokio::time::timeout(PROBE_TIMEOUT, self.lines().probe.send(ProbeServers(servers))).await.ok()?.ok()
     }
 
+    async fn rehearse_failsafe(&self, members: Vec<(String, String)>) -> Option<Vec<MemberProbe>> {
+        tokio::time::timeout(PROBE_TIMEOUT, self.lines().rehearse.send(RehearseFailsafe(members))).await.ok()?.ok()
+    }
+
     async fn write_failover(&self, request: FailoverRequest, expect: Option<Revision>) -> Result<(), DcsError> {
         self.write(StoreWrite::Failover(request, expect)).await
     }
@@ -422,6 +433,11 @@ impl Gateway for RestGateway {
             kept::release(&Instance::new(settings, clock), &repository, &name).await
         }))
         .await
+    }
+
+    async fn test_standbys(&self) -> Result<crate::reports::Receipts, String> {
+        let (settings, clock) = (Arc::clone(&self.snapshot().settings), self.clock.clone());
+        joined(actix::spawn(async move { receipts::test(&Instance::new(settings, clock)).await })).await
     }
 
     async fn mark_archive(&self) -> Result<ArchiveMark, String> {

@@ -118,6 +118,12 @@ impl Gateway for Nobody {
     async fn probe_servers(&self, _: Vec<(String, u16)>) -> Option<Vec<ServerProbe>> {
         unreachable!()
     }
+    async fn rehearse_failsafe(&self, _: Vec<(String, String)>) -> Option<Vec<crate::reports::MemberProbe>> {
+        unreachable!()
+    }
+    async fn test_standbys(&self) -> Result<crate::reports::Receipts, String> {
+        unreachable!()
+    }
     async fn write_membership(&self, _: Membership) -> Result<(), DcsError> {
         unreachable!()
     }

@@ -4,7 +4,7 @@ use super::{Call, Refusal};
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::{Reply, Verdict};
-use crate::reports::FailsafeCall;
+use crate::reports::{FailsafeCall, MemberProbe};
 use actix_web::web::Payload;
 
 /// GET: the members that a primary without DCS access must call, as last read from the DCS. 502 without a `failsafe`
@@ -19,6 +19,10 @@ pub fn get(call: &Call<'_>) -> Reply {
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     // `allowlist_include_members` does not apply here. Members send the password like any other client.
     call.authorize(MembersCount::Never).await?;
+    if call.target.parameter(MemberProbe::REHEARSAL).is_some() {
+        call.json(payload, Body::Optional).await?;
+        return Ok(Reply::text(200, MemberProbe::ADMITTED));
+    }
     if !call.snapshot.settings.global.failsafe_mode {
         return Ok(Reply::error(502));
     }

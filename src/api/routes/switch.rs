@@ -1,12 +1,12 @@
-//! Requests that concern another cluster: POST /probe, and the checks before a switch to or from it.
+//! Requests that contact other servers: POST /probe, and the checks before a switch to or from another cluster.
 
 use super::{Call, Refusal, refusal};
 use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
 use crate::api::{Freshness, Reply};
-use crate::cluster::Cluster;
 use crate::cluster::operation::{OtherCluster, Side, abridged};
+use crate::cluster::{Cluster, host_and_port};
 use crate::config::StandbyCluster;
 use crate::config::loose::parse_int;
 use crate::ha::operation::switch::{SwitchFacts, SwitchRequest, lost_slots, obstacles};
@@ -79,10 +79,36 @@ pub(super) async fn check(
     }
 }
 
-/// POST /probe: logs in to the given servers, or to those of `standby_cluster`.
+/// Contacts the other members as this one would in failsafe mode, and for a rewind.
+async fn probe_members(call: &Call<'_>) -> Result<Reply, Refusal> {
+    let cluster = call.app.gateway.load_cluster().await.map_err(|error| refusal(503, error.to_string()))?;
+    let others = cluster.members.iter().filter(|member| member.name != call.snapshot.settings.name.as_str());
+    let addresses = others.map(|member| {
+        let (host, port) = host_and_port(member.data.conn_url.as_deref().unwrap_or_default());
+        let api = (member.name.as_str().to_owned(), member.data.api_url.clone().unwrap_or_default());
+        (api, (host.unwrap_or_default(), port.unwrap_or_default()))
+    });
+    let (agents, servers): (Vec<_>, Vec<_>) = addresses.unzip();
+    let (members, servers) = tokio::join!(call.app.gateway.rehearse_failsafe(agents), probe_all(call, servers));
+    let mut members = members.ok_or_else(|| refusal(503, "the agent did not respond in time"))?;
+    for (member, server) in members.iter_mut().zip(servers?) {
+        member.rewind_error = server.rewind_error();
+        member.note_round_trip(server.identity.and_then(|identity| identity.round_trip));
+    }
+    Ok(Reply::json(200, &json!({"members": members})))
+}
+
+/// POST /probe: logs in to the given servers, to those of `standby_cluster`, or to the other members.
 pub async fn probe(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
     call.authorize(MembersCount::AsConfigured).await?;
     let body = call.json(payload, Body::Required).await?;
+    if body.get("members") == Some(&Value::Bool(true)) {
+        return probe_members(call).await;
+    }
+    if body.get("standbys") == Some(&Value::Bool(true)) {
+        let receipts = call.app.gateway.test_standbys().await.map_err(|error| refusal(503, error))?;
+        return Ok(Reply::json(200, &json!({"standbys": receipts})));
+    }
     let given = |key: &str| body.get(key).filter(|value| !value.is_null());
     let host = given("host").map(|host| host.as_str().map(str::to_owned).ok_or("host must be a string"));
     let number = |port| parse_int(port, None).filter(|port| (1..=65_535).contains(port));

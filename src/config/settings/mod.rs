@@ -47,6 +47,19 @@ pub struct Settings {
     pub backup: super::backup::Backup,
     pub log: Log,
     pub membership: MembershipSettings,
+    pub local_names: LocalNames,
+}
+
+/// The keys of `postgresql` and the server parameters that the local configuration sets, in lower case. The dynamic
+/// configuration cannot change them.
+#[derive(Clone, Debug, Default)]
+pub struct LocalNames(pub std::collections::BTreeSet<String>);
+
+/// Settings with the same values are equal, wherever these come from.
+impl PartialEq for LocalNames {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -45,6 +45,9 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     if data != given {
         after = edit::text(&data);
     }
+    if args.check {
+        return compare(context, args.quiet, (&before, &after), data == *stored.data);
+    }
     // Key order is irrelevant.
     if data == *stored.data {
         if !args.quiet {
@@ -57,12 +60,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     if !args.quiet {
         show_diff(context, &before, &after)?;
     }
-    if stored.data.contains_key("backup") && !data.contains_key("backup") {
-        context.console.complain(
-            "WARNING: this removes the section backup, which stops the backups and the WAL archiving. Keep the section, \
-             or run patronictl backup disable",
-        );
-    }
+    let losses = refused_losses(context, args, &stored.data, &data);
     let concerns_server =
         !config_check::changed_parameters(&stored.data, &data).is_empty() || Change::is_in(&stored.data, &data);
     let version = if concerns_server { server_version(context, &cluster).await } else { None };
@@ -71,6 +69,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
         access.effects.iter().for_each(|effect| context.console.complain(effect));
     }
     let mut problems = check(&name, &stored.data, &data, version);
+    problems.extend(losses);
     problems.extend(access.gaps.into_iter().map(|gap| match gap.advice {
         Some(advice) => format!("pg_hba: {}. {advice}", gap.text),
         None => format!("pg_hba: {}", gap.text),
@@ -101,6 +100,34 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
         context.console.fail();
     }
     Ok(())
+}
+
+/// With `--strict`, a file may neither stop backups nor end a pause, because it may only be older than these. An option
+/// or an edit names the key, so that gets at most a warning.
+fn refused_losses(
+    context: &mut Context<'_>,
+    args: &EditConfig,
+    before: &Map<String, Value>,
+    after: &Map<String, Value>,
+) -> Vec<String> {
+    let (losses, has_file) = (config_check::losses(before, after), args.apply.is_some() || args.replace.is_some());
+    if context.console.is_strict && has_file {
+        return losses.into_iter().map(|(_, loss)| loss).collect();
+    }
+    for (_, loss) in losses.iter().filter(|(key, _)| has_file || *key == "backup") {
+        context.console.complain(&format!("WARNING: {loss}"));
+    }
+    Vec::new()
+}
+
+/// `--check`.
+fn compare(context: &mut Context<'_>, quiet: bool, texts: (&str, &str), is_same: bool) -> Result<(), CtlError> {
+    if !quiet && is_same {
+        context.console.line("The configuration matches the file");
+    } else if !quiet {
+        show_diff(context, texts.0, texts.1)?;
+    }
+    if is_same { Ok(()) } else { Err(CtlError::Verdict(1)) }
 }
 
 pub(super) async fn server_version(context: &Context<'_>, cluster: &Cluster) -> Option<PgVersion> {

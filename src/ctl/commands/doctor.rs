@@ -1,6 +1,6 @@
 //! `patronictl doctor`.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Member};
 use crate::ctl::CtlError;
 use crate::ctl::ask::{self, LOOK_TIMEOUT, TIMEOUT};
 use crate::ctl::console::Console;
@@ -30,9 +30,7 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     let mut store = context.clock.mono().since(started);
     // The first read includes the wait for a server that is down.
     if store > Duration::from_millis(250) {
-        let started = context.clock.mono();
-        context.store(&name)?.load_now(context.time_limit()).await.map_err(crate::ctl::context::store_error)?;
-        store = context.clock.mono().since(started);
+        store = time_read(context, &name).await?;
     }
     if clusters.members().next().is_none() {
         // The members may be using another server, or refusing to start.
@@ -47,7 +45,14 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     for ((group, cluster), responses) in clusters.iter().zip(responses) {
         let mut report =
             ClusterReport { expected: args.expect, ..gather(context, &name, cluster, responses, store, &dcs) };
-        check_remaining_databases(context, &mut report.members).await;
+        let mut remaining = RemainingDatabases::of(&mut report.members);
+        while let Some(left) = remaining.count() {
+            // Monitoring expects the summary in the first line.
+            if context.console.is_terminal() {
+                context.console.complain(&format!("Checking the databases: {left} left"));
+            }
+            remaining.check(context).await;
+        }
         examined.push((group, examine(&report)));
     }
     let severity = worst(examined.iter().flat_map(|(_, findings)| findings));
@@ -69,6 +74,12 @@ pub async fn run(context: &mut Context<'_>, args: &Doctor) -> Result<(), CtlErro
     }
 }
 
+pub(super) async fn time_read(context: &mut Context<'_>, name: &str) -> Result<Duration, CtlError> {
+    let started = context.clock.mono();
+    context.store(name)?.load_now(context.time_limit()).await.map_err(crate::ctl::context::store_error)?;
+    Ok(context.clock.mono().since(started))
+}
+
 /// Prints why the cluster could not be examined and returns the exit code.
 pub fn unexamined(console: &mut Console, args: &Doctor, error: &CtlError) -> u8 {
     let name = args.cluster_name.as_deref();
@@ -79,7 +90,10 @@ pub fn unexamined(console: &mut Console, args: &Doctor, error: &CtlError) -> u8 
     Severity::Unknown.code()
 }
 
-fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<impl Future<Output = DcsReport> + use<>, CtlError> {
+pub(super) fn check_dcs(
+    context: &mut Context<'_>,
+    cluster: &str,
+) -> Result<impl Future<Output = DcsReport> + use<>, CtlError> {
     // Only the embedded store has nodes.
     let (dcs, nodes, time_limit) = (context.store(cluster)?, context.nodes().ok(), context.time_limit());
     Ok(async move {
@@ -92,7 +106,7 @@ fn check_dcs(context: &mut Context<'_>, cluster: &str) -> Result<impl Future<Out
 /// The status, the checkup and the certificate of each member.
 type Responses = (Vec<Response>, Vec<Response>, Vec<Option<CertificateFile>>);
 
-async fn ask_members(context: &Context<'_>, cluster: &Cluster) -> Responses {
+pub(super) async fn ask_members(context: &Context<'_>, cluster: &Cluster) -> Responses {
     let members: Vec<_> = cluster.members.iter().collect();
     tokio::join!(
         ask::all(context, &members, "patroni", TIMEOUT),
@@ -101,7 +115,7 @@ async fn ask_members(context: &Context<'_>, cluster: &Cluster) -> Responses {
     )
 }
 
-fn gather<'c>(
+pub(super) fn gather<'c>(
     context: &Context<'_>,
     name: &'c str,
     cluster: &'c Cluster,
@@ -134,18 +148,24 @@ fn gather<'c>(
 }
 
 /// An agent visits only some databases for each request, so it is asked again as long as that makes progress.
-async fn check_remaining_databases(context: &mut Context<'_>, reports: &mut [MemberReport<'_>]) {
-    let hosts = reports.iter_mut().filter_map(|it| Some((it.member, it.checkup.as_mut()?.server.host.as_mut()?)));
-    let mut open: Vec<_> = hosts.map(|(member, host)| (member, Visits { host, idle_rounds: 0 })).collect();
-    loop {
-        open.retain(|(_, visits)| visits.continues());
-        let Some(left) = open.iter().map(|(_, visits)| visits.host.unchecked_databases).max() else { return };
-        // Monitoring expects the summary in the first line.
-        if context.console.is_terminal() {
-            context.console.complain(&format!("Checking the databases: {left} left"));
-        }
-        let members: Vec<_> = open.iter().map(|(member, _)| *member).collect();
-        for ((_, visits), response) in open.iter_mut().zip(ask::all(context, &members, "doctor", LOOK_TIMEOUT).await) {
+pub(super) struct RemainingDatabases<'r>(Vec<(&'r Member, Visits<'r>)>);
+
+impl<'r> RemainingDatabases<'r> {
+    pub(super) fn of(reports: &'r mut [MemberReport<'_>]) -> Self {
+        let hosts = reports.iter_mut().filter_map(|it| Some((it.member, it.checkup.as_mut()?.server.host.as_mut()?)));
+        Self(hosts.map(|(member, host)| (member, Visits { host, idle_rounds: 0 })).collect())
+    }
+
+    /// `None` when no further request would help.
+    pub(super) fn count(&mut self) -> Option<usize> {
+        self.0.retain(|(_, visits)| visits.continues());
+        self.0.iter().map(|(_, visits)| visits.host.unchecked_databases).max()
+    }
+
+    pub(super) async fn check(&mut self, context: &Context<'_>) {
+        let members: Vec<_> = self.0.iter().map(|(member, _)| *member).collect();
+        for ((_, visits), response) in self.0.iter_mut().zip(ask::all(context, &members, "doctor", LOOK_TIMEOUT).await)
+        {
             visits.update(response.read::<Checkup>().and_then(|checkup| checkup.server.host));
         }
     }

@@ -17,7 +17,7 @@ struct Show<'a> {
 }
 
 pub async fn list(context: &mut Context<'_>, args: &List) -> Result<(), CtlError> {
-    let List { cluster_names: names, extended, site, timestamp, format, watch } = args;
+    let List { cluster_names: names, extended, site, timestamp, format, watch, .. } = args;
     let site = site.as_deref();
     let show = Show { names, extended: *extended, site, timestamp: *timestamp, format: *format, watch: *watch };
     repeat(context, &show).await

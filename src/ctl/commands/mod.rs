@@ -1,5 +1,6 @@
 //! One file per command.
 
+mod all_clusters;
 mod backup;
 mod candidate;
 mod cluster_role;
@@ -9,6 +10,7 @@ mod dry_run;
 mod dsn;
 mod explain;
 mod flush;
+mod harden;
 mod incidents;
 mod list;
 mod member;
@@ -47,10 +49,12 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Backup(args) => backup::run(context, args).await,
         Command::Dsn(args) => dsn::run(context, args).await,
         Command::EditConfig(args) => config::edit(context, args).await,
+        Command::Doctor(args) if args.all_clusters => all_clusters::doctor(context, args).await,
         Command::Doctor(args) => doctor::run(context, args).await,
         Command::Explain(args) => explain::run(context, args).await,
         Command::Failover(args) => switchover::failover(context, args).await,
         Command::Flush(args) => flush::run(context, args).await,
+        Command::Harden(args) => harden::run(context, args).await,
         Command::History(args) => {
             let name = context.cluster_name(args.cluster_name.as_ref())?;
             let text = rows::history(&context.load(&name).await?, args.format);
@@ -58,6 +62,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
             Ok(())
         }
         Command::Incidents(args) => incidents::run(context, args).await,
+        Command::List(args) if args.all_clusters => all_clusters::list(context, args).await,
         Command::List(args) => list::list(context, args).await,
         Command::Member(args) => member::run(context, args).await,
         Command::Rotate(args) => member::rotate(context, args).await,
@@ -116,3 +121,7 @@ mod insight_tests;
 #[cfg(test)]
 #[path = "../groups_tests.rs"]
 mod groups_tests;
+
+#[cfg(test)]
+#[path = "../fleet_tests.rs"]
+mod fleet_tests;

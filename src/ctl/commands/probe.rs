@@ -88,7 +88,12 @@ mod tests {
     #[test]
     fn a_promotion_learns_what_the_source_still_has() {
         let server = |lsn: u64| ServerProbe {
-            identity: Some(ServerIdentity { system_id: "7".to_owned(), timeline: Timeline(1), lsn: Lsn(lsn) }),
+            identity: Some(ServerIdentity {
+                system_id: "7".to_owned(),
+                timeline: Timeline(1),
+                lsn: Lsn(lsn),
+                round_trip: None,
+            }),
             state: Some(ServerState::default()),
             ..ServerProbe::failed("far", 5432, "refused".to_owned())
         };

@@ -32,7 +32,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
 }
 
 /// The missing members, each with the evidence for it. A missing leader is reported by the `leader` check.
-fn absent(cluster: &Cluster) -> BTreeMap<String, &'static str> {
+pub fn absent(cluster: &Cluster) -> BTreeMap<String, &'static str> {
     let leader = cluster.leader_name().map(|name| name.as_str());
     let is_there = |name: &str| cluster.member(name).is_some() || leader == Some(name);
     let synchronous: Vec<&str> = cluster

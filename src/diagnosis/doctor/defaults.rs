@@ -2,10 +2,10 @@
 //! is the operator's choice.
 
 use super::{Check, ClusterReport, Findings};
-use crate::cluster::defaults::{KEEPALIVES, RECOVERY_LIMIT, SHORT_TTL, memory_sizes, timing, wal_sizes};
+use crate::cluster::defaults::{KEEPALIVES, Protection, REGULAR_TTL, memory_sizes, ttl_on, wal_sizes};
 use crate::cluster::membership::{Membership, WAL_LIMIT, wal_limit};
-use crate::ha::{WatchdogReport, short_leases};
 use crate::reports::ServerCheckup;
+use serde_json::Value;
 
 pub(super) fn examine(report: &ClusterReport<'_>, membership: &Membership, out: &mut Findings) {
     let Some(config) = report.cluster.config.as_ref() else { return };
@@ -23,15 +23,16 @@ pub(super) fn examine(report: &ClusterReport<'_>, membership: &Membership, out: 
         let note = "The limit applies to your own slots too; -1 accepts the risk.";
         advise("the WAL for an absent standby can fill the disks", vec![options], note);
     }
-    let mut options = Vec::new();
     let store = report.members.iter().find_map(|member| member.checkup.as_ref()?.store.as_deref()).unwrap_or_default();
-    if lacks("short_leases") && short_leases::own_obstacle(store, &WatchdogReport::default()).is_none() {
-        options.extend(timing(SHORT_TTL).map(|(key, value)| format!("-s {key}={value}")));
-    }
-    let keys = [("failsafe_mode", "true"), RECOVERY_LIMIT].into_iter().filter(|(key, _)| lacks(key));
-    options.extend(keys.map(|(key, value)| format!("-s {key}={value}")));
+    let ttl = ttl_on(store);
+    let lease = (ttl < REGULAR_TTL).then_some(Protection::ShortLease);
+    let wanted = lease.into_iter().chain([Protection::Failsafe, Protection::CrashRecovery]).map(|it| it.settings(ttl));
+    let lacking = wanted.filter(|settings| settings.first().is_some_and(|(key, _)| lacks(key))).flatten();
+    let spelled = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let options: Vec<String> = lacking.map(|(key, value)| format!("-s {key}={}", spelled(value))).collect();
     if !options.is_empty() {
-        let note = "To keep the present behaviour, set the new keys to false or 0.";
+        let note = "`patronictl harden` also checks that it is safe. To keep the present behaviour, set the new keys to \
+                    false or 0.";
         advise("a failure blocks writes for longer than in a new cluster", options, note);
     }
     if KEEPALIVES.iter().all(|(name, _)| lacks_parameter(name)) {

@@ -6,6 +6,11 @@ use super::{Check, ClusterReport, Findings};
 const TTL_PER_REQUEST: f64 = 4.0;
 const SHORTEST_TTL: f64 = 3.0;
 
+/// The lowest `ttl` that a DCS request of this many seconds allows.
+pub fn least_ttl(request: f64) -> f64 {
+    (request * TTL_PER_REQUEST).ceil().max(SHORTEST_TTL)
+}
+
 pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     let short = report.global.short_leases;
     for member in report.members.iter().filter(|m| short.is_some() && m.member.data.short_leases.is_none()) {
@@ -26,7 +31,7 @@ pub(super) fn examine(report: &ClusterReport<'_>, out: &mut Findings) {
     }
     let requests = report.members.iter().filter_map(|m| m.checkup.as_ref()?.store_slowest_seconds);
     let Some(slowest) = requests.reduce(f64::max) else { return };
-    let least = (slowest * TTL_PER_REQUEST).ceil().max(SHORTEST_TTL);
+    let least = least_ttl(slowest);
     let text = format!("the slowest recent DCS request took {slowest:.3} s, which allows a ttl of {least} or more");
     if short.is_some_and(|timing| timing.ttl.as_secs_f64() < least) {
         if report.global.failsafe_mode {

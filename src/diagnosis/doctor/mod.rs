@@ -23,10 +23,12 @@ mod startup;
 mod subscriptions;
 mod vip;
 
+pub(super) use absent::absent;
 pub use adoption::{CLIENT_CA_REMEDY, until_restart, wal_limit_for};
 pub use check::Check;
 pub use dcs::DcsReport;
 pub use host::takeover_warnings;
+pub(super) use leases::least_ttl;
 pub use service::Commits;
 
 use super::response::{Response, by_date, exact};
@@ -66,7 +68,8 @@ impl Severity {
         }
     }
 
-    fn name(self) -> &'static str {
+    #[must_use]
+    pub fn name(self) -> &'static str {
         match self {
             Self::Ok => "OK",
             Self::Warning => "WARNING",
@@ -155,7 +158,7 @@ impl<'a> MemberReport<'a> {
         }
     }
 
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         self.member.name.as_str()
     }
 
@@ -163,7 +166,7 @@ impl<'a> MemberReport<'a> {
         self.member.runs_python()
     }
 
-    fn state(&self) -> Option<&str> {
+    pub(super) fn state(&self) -> Option<&str> {
         self.status.as_ref().ok()?.state.as_deref()
     }
 
@@ -177,7 +180,7 @@ impl<'a> MemberReport<'a> {
         rows.filter_map(|row| row.application_name.as_deref())
     }
 
-    fn setting(&self, name: &str) -> Option<&str> {
+    pub(super) fn setting(&self, name: &str) -> Option<&str> {
         self.checkup.as_ref()?.server.settings.get(name).map(String::as_str)
     }
 }
@@ -294,7 +297,7 @@ pub fn text(cluster: &str, parts: &[(String, Vec<Finding>)], listed: Listed) -> 
     );
     for (heading, findings) in parts {
         let mut findings = grouped(findings);
-        findings.retain(|finding| listed == Listed::All || finding.severity != Severity::Ok);
+        findings.retain(|it| listed == Listed::All || it.severity != Severity::Ok || it.text == service::ASYNCHRONOUS);
         if !findings.is_empty() {
             out += heading;
         }
@@ -318,12 +321,19 @@ pub fn report(cluster: &str, findings: &[Finding]) -> Value {
     json!({"cluster": cluster, "grade": severity, "code": severity.code(), "checks": findings})
 }
 
-/// The JSON report for a cluster that could not be examined.
+/// The findings for a cluster that could not be examined.
 #[must_use]
-pub fn no_report(cluster: Option<&str>, reason: &str) -> Value {
+pub fn unexamined(reason: &str) -> Vec<Finding> {
     let mut findings = Findings::default();
     findings.add(Severity::Unknown, Check::Examination, None, reason, "");
-    json!({"cluster": cluster, "grade": Severity::Unknown, "code": Severity::Unknown.code(), "checks": findings.0})
+    findings.0
+}
+
+/// Its JSON report.
+#[must_use]
+pub fn no_report(cluster: Option<&str>, reason: &str) -> Value {
+    let severity = Severity::Unknown;
+    json!({"cluster": cluster, "grade": severity, "code": severity.code(), "checks": unexamined(reason)})
 }
 
 #[cfg(test)]

@@ -9,6 +9,12 @@ use serde::Serialize;
 const BLOCKS_DIRECT_CLIENTS: &str =
     "; with the direct URI, libpq and asyncpg stop at this standby if it is listed before the primary";
 
+/// Not a warning, because it may be the operator's choice, but listed even among the problems.
+pub(super) const ASYNCHRONOUS: &str =
+    "Commits wait for no standby, so a failover can lose some. `patronictl harden` prevents that.";
+
+const WAITS_FOR_NOBODY: &str = "Asynchronous";
+
 /// A shorter wait can be a burst of logins.
 const HUNG_AFTER_SECONDS: u64 = 10;
 
@@ -22,6 +28,10 @@ pub struct Commits {
 }
 
 impl Commits {
+    fn is_asynchronous(&self) -> bool {
+        self.title == WAITS_FOR_NOBODY || self.severity == Severity::Unknown
+    }
+
     /// Takes the leader's status, and its `synchronous_standby_names` and `synchronous_commit` if they are known.
     #[must_use]
     pub fn of(leader: &MemberStatus, standby_names: Option<&str>, level: Option<&str>) -> Self {
@@ -42,10 +52,10 @@ impl Commits {
         let (present, list) = (synchronous.len(), synchronous.join(", "));
         let listed = standby_names.and_then(|text| names::parse(text).ok());
         match (listed.map(|listed| listed.num), level.filter(|level| matches!(*level, "off" | "local"))) {
-            (Some(0), _) => verdict(Severity::Ok, "Asynchronous", "Commits wait for no standby."),
+            (Some(0), _) => verdict(Severity::Ok, WAITS_FOR_NOBODY, "Commits wait for no standby."),
             (_, Some(level)) => verdict(
                 Severity::Warning,
-                "Asynchronous",
+                WAITS_FOR_NOBODY,
                 &format!("Commits wait for no standby: synchronous_commit is {level}."),
             ),
             (Some(needed), _) if present < needed => {
@@ -184,6 +194,10 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
                           unless synchronous_mode_strict is false.";
             out.warning(Check::Commits, None, text, advice);
         }
+        // Python Patroni does not report its list.
+        _ if report.global.synchronous_mode == SynchronousMode::Off && commits.is_asynchronous() => {
+            out.ok(Check::Commits, None, ASYNCHRONOUS);
+        }
         Severity::Ok => out.ok(Check::Commits, None, commits.text),
         // The checks `settings` and `machine` report these.
         Severity::Warning | Severity::Unknown => {}
@@ -227,6 +241,21 @@ mod tests {
             let is_reported =
                 found.iter().any(|it| it.starts_with("WARNING commits") && it.contains("without a standby"));
             assert_eq!(is_reported, mode != super::SynchronousMode::Off, "{found:?}");
+        }
+    }
+
+    #[test]
+    fn an_asynchronous_cluster_is_told_of_harden_without_a_warning() {
+        use super::super::{Listed, examine, text};
+        for (names, state, is_told) in [(Some(""), "async", true), (None, "async", true), (Some("b"), "sync", false)] {
+            let found = sick(|report| {
+                set_status(report, 0, json!({"xlog": {"location": 1}}));
+                set_status(report, 0, json!({"replication": [{"application_name": "b", "sync_state": state}]}));
+                server(report, 0).settings.extend(names.map(|it| ("synchronous_standby_names".into(), it.into())));
+                let shown = text("c", &[(String::new(), examine(report))], Listed::Problems);
+                assert_eq!(shown.contains("OK        commits: Commits wait for no standby, so"), is_told, "{shown}");
+            });
+            assert_eq!(found, [""; 0]);
         }
     }
 

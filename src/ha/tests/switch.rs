@@ -244,7 +244,12 @@ fn the_record_is_read_as_it_was_written() {
 #[test]
 fn obstacles_name_the_server_and_the_cause() {
     let probe = |system_id: &str, lsn: u64, accepts_writes: bool| ServerProbe {
-        identity: Some(ServerIdentity { system_id: system_id.to_owned(), timeline: Timeline(1), lsn: Lsn(lsn) }),
+        identity: Some(ServerIdentity {
+            system_id: system_id.to_owned(),
+            timeline: Timeline(1),
+            lsn: Lsn(lsn),
+            round_trip: None,
+        }),
         state: Some(ServerState { accepts_writes, ..ServerState::default() }),
         ..ServerProbe::failed("far", 5433, "denied".to_owned())
     };

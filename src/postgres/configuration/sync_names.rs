@@ -14,7 +14,8 @@ use crate::types::{Lsn, PgVersion};
 const NAME: &str = "synchronous_standby_names";
 
 /// A transaction that gets an ID writes a commit record. This one must not wait for standbys.
-const PRODUCE_WAL: &str = "DO $$BEGIN SET LOCAL synchronous_commit = 'off'; PERFORM pg_catalog.txid_current(); END$$";
+pub(crate) const PRODUCE_WAL: &str =
+    "DO $$BEGIN SET LOCAL synchronous_commit = 'off'; PERFORM pg_catalog.txid_current(); END$$";
 
 /// A checkpoint that is its own redo point ended a shutdown or a crash recovery, when only prepared transactions can be
 /// open. An age of 0 means that no transaction has got an ID since.

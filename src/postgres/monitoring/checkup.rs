@@ -33,7 +33,7 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(3);
 const FILES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parameters that are compared with each other and with the cluster's settings.
-const PARAMETERS: [&str; 15] = [
+const PARAMETERS: [&str; 18] = [
     "archive_mode",
     "fsync",
     "full_page_writes",
@@ -47,6 +47,9 @@ const PARAMETERS: [&str; 15] = [
     "synchronized_standby_slots",
     "synchronous_commit",
     "synchronous_standby_names",
+    "tcp_keepalives_count",
+    "tcp_keepalives_idle",
+    "tcp_keepalives_interval",
     "wal_level",
     "wal_log_hints",
 ];
@@ -208,7 +211,9 @@ async fn ask(instance: &Instance, logins: &Logins, found: &mut ServerCheckup) ->
     found.service.login_error = session.as_ref().err().filter(|error| error.code.is_some()).map(host::reason);
     let session = session?;
     let names: Vec<String> = PARAMETERS.iter().chain(&ARCHIVERS).map(|name| format!("'{name}'")).collect();
-    let sql = format!("SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN ({})", names.join(","));
+    // The current value of a keepalive parameter is that of this session's socket.
+    let value = "CASE WHEN name LIKE 'tcp%' THEN reset_val ELSE setting END";
+    let sql = format!("SELECT name, {value} FROM pg_catalog.pg_settings WHERE name IN ({})", names.join(","));
     let rows = session.query(&sql).await?;
     let pair =
         |row: &crate::postgres::connection::session::Row| Some((row.text(0)?.to_owned(), row.text(1)?.to_owned()));

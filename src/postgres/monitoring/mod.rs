@@ -6,6 +6,7 @@ pub(super) mod host;
 mod last_record;
 mod logins;
 mod outage_probe;
+pub mod receipts;
 pub mod service;
 mod startup;
 pub mod status;

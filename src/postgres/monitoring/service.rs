@@ -28,6 +28,12 @@ const REACHED_LIMITS: &str = "WITH clients AS (SELECT usesysid, datid FROM pg_ca
         AND rolconnlimit <= (SELECT pg_catalog.count(*) FROM clients WHERE usesysid = r.oid) \
     UNION SELECT pg_catalog.concat('database ', datname) FROM pg_catalog.pg_database d WHERE datconnlimit > 0 \
         AND datconnlimit <= (SELECT pg_catalog.count(*) FROM clients WHERE datid = d.oid) ORDER BY 1";
+/// ALTER ROLE and ALTER DATABASE store a value as it was spelled.
+const ASYNCHRONOUS_DEFAULTS: &str = "SELECT CASE WHEN setrole = 0 AND setdatabase = 0 THEN 'all roles' ELSE \
+        pg_catalog.concat_ws(' in ', 'role ' || rolname::text, 'database ' || datname::text) END \
+    FROM pg_catalog.pg_db_role_setting LEFT JOIN pg_catalog.pg_roles r ON r.oid = setrole \
+        LEFT JOIN pg_catalog.pg_database d ON d.oid = setdatabase, pg_catalog.unnest(setconfig) setting \
+    WHERE setting ~* '^synchronous_commit=(off|local|false|no|0)$' ORDER BY 1";
 /// The oldest statement that waits for a standby, with the standbys' positions; null if there is none.
 const WAITING: &str = "SELECT pg_catalog.min(query_start)::text || \
         (SELECT COALESCE(pg_catalog.sum((write_lsn - '0/0') + (replay_lsn - '0/0')), 0)::text \
@@ -57,7 +63,9 @@ pub(super) async fn look(session: &Session, postgresql: &Postgresql) -> Result<S
     let changed_passwords = changed_passwords(session, postgresql).await?;
     let authid_grant = authid_grant(session, postgresql).await?;
     let reached_limits = session.query(REACHED_LIMITS).await?.iter().filter_map(|row| row.parse(0)).collect();
+    let defaults = session.query(ASYNCHRONOUS_DEFAULTS).await?;
     Ok(ServiceCheckup {
+        asynchronous_defaults: defaults.iter().filter_map(|row| row.parse(0)).collect(),
         connections,
         commits_stall,
         restart_seconds,

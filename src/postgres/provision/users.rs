@@ -5,6 +5,7 @@ use crate::config::settings::PgUser;
 use crate::postgres::PgError;
 use crate::postgres::connection::local;
 use crate::postgres::connection::options::SessionOptions;
+use crate::postgres::connection::remote_probe::REWIND_FUNCTIONS;
 use crate::postgres::connection::session::{Session, identifier, literal};
 use crate::postgres::connection::sql_error::SqlError;
 use crate::postgres::instance::Instance;
@@ -41,14 +42,6 @@ BEGIN
     GRANT EXECUTE ON function pg_catalog.{function} TO {name};
     UPDATE pg_catalog.pg_event_trigger SET evtenabled = states ->> oid::text WHERE states ->> oid::text <> 'D';
 END;$patroni$";
-
-/// The functions needed by pg_rewind and for copying logical slots.
-const REWIND_FUNCTIONS: [&str; 4] = [
-    "pg_ls_dir(text, boolean, boolean)",
-    "pg_stat_file(text, boolean)",
-    "pg_read_binary_file(text)",
-    "pg_read_binary_file(text, bigint, bigint, boolean)",
-];
 
 /// Creating roles is quick, but the disk may be busy.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -16,7 +16,7 @@ use super::{
 use crate::client_config::{Target, client_uri};
 use crate::clock::Clock;
 use crate::cluster::Cluster;
-use crate::cluster::defaults::{self, EMBEDDED_TTL, REGULAR_TTL, SHORT_TTL, sizes_in};
+use crate::cluster::defaults::{self, Protection, REGULAR_TTL, sizes_in};
 use crate::cluster::membership::{Certificate, Enrolled, Membership};
 use crate::config::backup::DISCARD;
 use crate::config::hba::Unlisted;
@@ -113,7 +113,7 @@ fn create(args: &InitArguments, machine: &Machine<'_>, service: &Service) -> Res
     if adopted.is_none() && source.is_none() {
         capacity.size(&mut dynamic);
         // It slows a subscription down, so one that already runs could fall behind for good.
-        merge(&mut dynamic, &json!({"durable_subscriptions": true}));
+        merge(&mut dynamic, &defaults::tree(&Protection::Subscriptions.settings(ttl)).into());
     }
     let lifted_wal_limit = capacity.limit_wal(&mut dynamic);
     adopted.iter().for_each(|server| old_service::warn(server, service));
@@ -183,9 +183,7 @@ fn ttl(ttl: Option<u32>, store: &str) -> Result<u32> {
             Err(anyhow!("--ttl {ttl} needs short leases, and {reason:#}; choose {REGULAR_TTL} or more"))
         }
         (Some(ttl), _) => Ok(ttl),
-        (None, Some(_)) => Ok(REGULAR_TTL),
-        (None, None) if store == "raft" => Ok(EMBEDDED_TTL),
-        (None, None) => Ok(SHORT_TTL),
+        (None, _) => Ok(defaults::ttl_on(store)),
     }
 }
 

@@ -92,7 +92,7 @@ fn needed(before: &Settings, after: &Settings) -> Words {
         "agent": scope namespace name site citus;
         "new": bootstrap;
         "reload": reload_certificates ctl tags watchdog log proxy vip pgbouncer webhook membership backup;
-        "done above": restapi global store postgresql;
+        "done above": restapi global store postgresql local_names;
     });
     words
 }

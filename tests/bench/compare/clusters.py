@@ -309,6 +309,26 @@ class Python(Patroni):
         }
 
 
+class Hardened(Python):
+    """A migrated cluster: this agent with Python Patroni's files."""
+
+    def program(self) -> Path:
+        return self.agent
+
+    def set_up(self) -> None:
+        super().set_up()
+        first = self.members[0]
+        self.control(first, 'wait')
+        self.control(first, '--strict', 'harden', '--force')
+
+    def configuration(self, host: Host) -> dict[str, Any]:
+        config = super().configuration(host)
+        server = config['bootstrap']['dcs']['postgresql']
+        parameters = {key: value for key, value in server['parameters'].items() if 'keepalives' not in key}
+        config['bootstrap']['dcs'] = {'postgresql': {'parameters': parameters}}
+        return config
+
+
 class AutoFailover(Cluster):
     def set_up(self) -> None:
         self.create(self.arbiter, 'monitor')
@@ -404,5 +424,6 @@ CLUSTERS: dict[str, type[Cluster]] = {
     'by_hand': ByHand,
     'rust': Rust,
     'python': Python,
+    'hardened': Hardened,
     'pg_auto_failover': AutoFailover,
 }

@@ -46,7 +46,7 @@ NUMBERS = [
     ('window', 20, 'seconds over which idle CPU time is measured'),
 ]
 EPILOG = """words for --only, such as --only rust,switchover,pgbench:
-  contenders    rust, python, pg_auto_failover, by_hand (only the switchover)
+  contenders    rust, python, pg_auto_failover, by_hand (only the switchover), hardened (only the lost host)
   measurements  setup, resources (idle CPU and memory), switchover, stop (the primary's service stops),
                 crash (postmaster killed), host (host lost)
   loads         idle, pgbench
@@ -188,7 +188,7 @@ def describe(args: argparse.Namespace, base: Path) -> Record:
     skipped = [name for name in args.contenders if name == 'pg_auto_failover' and not has_auto_failover()]
     contenders = [name for name in args.contenders if name not in skipped]
     programs: list[str | Path] = ['postgres']
-    programs += [args.venv / 'bin/patroni', 'etcd'] if 'python' in contenders else []
+    programs += [args.venv / 'bin/patroni', 'etcd'] if {'python', 'hardened'} & {*contenders} else []
     programs += ['pg_autoctl'] if 'pg_auto_failover' in contenders else []
     programs += ['minio'] if args.profile == 'production' else []
     if args.profile == 'large' and needs_backups(args):
@@ -311,6 +311,8 @@ class Benchmark:
             steps = [step for step in steps if not step.startswith('stop')]
         if contender == 'by_hand':
             steps = [step for step in steps if step.startswith('switchover')]
+        if contender == 'hardened':
+            steps = [step for step in steps if step.startswith('host')]
         self.measure(contender, rep, steps)
 
     def measure(self, contender: str, rep: int, steps: list[str]) -> None:

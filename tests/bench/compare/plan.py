@@ -8,6 +8,7 @@ CONTENDERS = {
     'by_hand': 'PostgreSQL by hand',
     'python': 'Python Patroni',
     'pg_auto_failover': 'pg_auto_failover',
+    'hardened': 'this agent on etcd, hardened',
     'rust': 'this agent',
 }
 EVENTS = {'switchover': 'switchover', 'stop': 'service stopped', 'crash': 'postmaster killed', 'host': 'host lost'}
@@ -55,6 +56,8 @@ def select(words: list[str], profile: str) -> tuple[list[str], list[str]]:
     steps = [step for step in steps if set(step.split('/')) <= {*kinds, *loads}]
     if profile == 'production':
         contenders = [name for name in contenders if name in AGENTS]
+    if profile != 'small' or not any(step.startswith('host') for step in steps):
+        contenders = [name for name in contenders if name != 'hardened']
     if profile == 'large':
         contenders = [name for name in contenders if name != 'pg_auto_failover' and large_steps(name, steps, 1)]
     if not (contenders and steps):

@@ -13,6 +13,8 @@ SETUPS = {
     'takes one of its nodes with it. The store, the REST API and replication use TLS.',
     'python': 'the `bootstrap` section from `patroni init`, with the lowest `ttl` that Patroni allows. Each host runs '
     'an etcd member. Replication uses TLS and a password; etcd and the REST API use no TLS.',
+    'hardened': "the files and the etcd of Python Patroni, with Patroni's default settings, and then "
+    '`patronictl harden`.',
     'pg_auto_failover': 'the initdb options and PostgreSQL parameters from `patroni init`, and the highest rate for '
     'base backups. Its timeouts are the defaults, and can be lowered. The monitor runs on a fourth host that never '
     'fails. The nodes use TLS and `trust`.',

@@ -285,8 +285,16 @@ impl Gateway for Fake {
         Some(Vec::new())
     }
 
+    async fn rehearse_failsafe(&self, _: Vec<(String, String)>) -> Option<Vec<patroni::reports::MemberProbe>> {
+        Some(Vec::new())
+    }
+
     async fn write_backup(&self, _: BackupState) -> Result<(), DcsError> {
         Err(DcsError::Refused("this gateway has no DCS".to_owned()))
+    }
+
+    async fn test_standbys(&self) -> Result<patroni::reports::Receipts, String> {
+        Err("this member has no server".to_owned())
     }
 
     async fn mark_archive(&self) -> Result<ArchiveMark, String> {

@@ -16,6 +16,7 @@ mod etcd_login;
 mod failover_slots;
 mod failsafe;
 mod guard;
+mod harden;
 pub mod harness;
 mod histories;
 mod idle_api;

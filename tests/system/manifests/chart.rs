@@ -274,6 +274,19 @@ fn only_a_new_cluster_gets_a_short_lease_and_a_limit_for_slots() {
 
 #[apply(system_test)]
 #[needs(Helm)]
+fn a_new_cluster_has_the_settings_that_harden_would_give_it() {
+    use patroni::cluster::defaults::{Protection, stored, ttl_on};
+    let file = comparable(of_kind(&render(&[]), "ConfigMap").clone());
+    let dcs = file["data"]["patroni.yml"]["bootstrap"]["dcs"].as_object().unwrap();
+    for (key, value) in
+        Protection::all().filter(|it| !it.is_optional()).flat_map(|it| it.settings(ttl_on("kubernetes")))
+    {
+        assert_eq!(stored(dcs, &key), &value, "{key}");
+    }
+}
+
+#[apply(system_test)]
+#[needs(Helm)]
 fn services_keep_the_state_or_need_no_special_rights() {
     let service = |all: &[Value], name: &str| {
         all.iter().find(|it| it["kind"] == "Service" && it["metadata"]["name"] == name).unwrap().clone()
