@@ -129,6 +129,25 @@ impl Groups {
 }
 
 #[apply(system_test)]
+#[needs(Citus)]
+fn the_groups_are_hardened_and_listed_one_by_one() {
+    let cluster = Groups::start("citus-harden", &[0, 1]).cluster;
+    let says = |arguments: &[&str], text: &str| {
+        cluster.wait(text, 60, || {
+            let (code, output) = cluster.ctl(arguments);
+            eprintln!("{output}");
+            code == 0 && output.contains(text)
+        });
+    };
+    let is_hardened = |group: u32| cluster.key(&format!("{group}/config")).unwrap().contains("strict_failover");
+    says(&["harden", "--group", "1", "--skip", "short-lease", "--force"], "What holds for batman, Citus group 1");
+    assert!(!is_hardened(0) && is_hardened(1));
+    says(&["harden", "--skip", "short-lease", "--force"], "What holds for batman, Citus group 1");
+    assert!(is_hardened(0));
+    says(&["list", "--all-clusters", "-f", "tsv"], "\nbatman\t1\tpostgres-1\t1\t1\t");
+}
+
+#[apply(system_test)]
 #[needs(Citus, NotKubernetes)]
 fn clients_do_not_notice_the_switchover_of_a_worker() {
     let groups = Groups::start("citus", &[0, 1, 0, 1]);
