@@ -89,9 +89,13 @@ fn the_api_of_a_primary_that_steps_down_reports_it_at_once() {
 #[apply(system_test)]
 fn a_primary_whose_agent_comes_back_gives_way_to_a_newer_timeline_on_a_disk() {
     let mut cluster = Cluster::new("newer");
+    // With WAL after the fork, the old primary would keep its data. The background writer logs a record within 15 s of the
+    // last commit, but only this delay keeps it from sleeping until after the promotion.
+    let parameters = json!({"bgwriter_delay": "10ms", "autovacuum": "off"});
     for number in 0..2 {
         // The guard would stop a primary whose agent has died.
-        cluster.add(NodeOptions::new(number).with(json!({"watchdog": {"mode": "off"}})));
+        let config = json!({"watchdog": {"mode": "off"}, "postgresql": {"parameters": parameters}});
+        cluster.add(NodeOptions::new(number).with(config));
         if number == 0 {
             cluster.wait_leader(40);
         }
