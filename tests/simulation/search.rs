@@ -184,6 +184,13 @@ fn commits_resume_in_time_after_a_switchover_and_a_lost_host() {
     assert_eq!(run_seed("dense-init", 1_799_477_104_521).failure, None);
 }
 
+/// The other standby is lost in a switchover, while the former primary needs more than 12 s to stop.
+#[test]
+#[ignore = "it fails, because the stop does not give way to commits that wait"]
+fn commits_resume_in_time_after_a_switchover_with_a_logical_slot_and_a_lost_host() {
+    assert_eq!(run_seed("slots", 1_799_557_923_114).failure, None);
+}
+
 /// The lock of a frozen primary expires in maintenance mode. A requested restart then starts it as the primary again,
 /// which the rules allow for a primary that runs. No other member is promoted.
 #[test]
