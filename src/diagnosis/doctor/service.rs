@@ -1,6 +1,9 @@
 //! Checks whether applications can log in and commit.
 
 use super::{Check, ClusterReport, Findings, MemberReport, Severity};
+use crate::cluster::Cluster;
+use crate::cluster::defaults::stored;
+use crate::config::python;
 use crate::config::settings::{STRICT_REMEDY, SynchronousMode};
 use crate::ha::sync::names;
 use crate::reports::MemberStatus;
@@ -28,8 +31,11 @@ pub struct Commits {
 }
 
 impl Commits {
-    fn is_asynchronous(&self) -> bool {
-        self.title == WAITS_FOR_NOBODY || self.severity == Severity::Unknown
+    /// Python Patroni does not report its list, so the dynamic configuration must have none.
+    fn is_asynchronous(&self, cluster: &Cluster) -> bool {
+        let list =
+            cluster.config.as_ref().map(|it| stored(&it.data, "postgresql.parameters.synchronous_standby_names"));
+        self.title == WAITS_FOR_NOBODY || self.severity == Severity::Unknown && !list.is_some_and(python::truth)
     }
 
     /// Takes the leader's status, and its `synchronous_standby_names` and `synchronous_commit` if they are known.
@@ -194,8 +200,7 @@ fn commits(report: &ClusterReport<'_>, leader: &MemberReport<'_>, out: &mut Find
                           unless synchronous_mode_strict is false.";
             out.warning(Check::Commits, None, text, advice);
         }
-        // Python Patroni does not report its list.
-        _ if report.global.synchronous_mode == SynchronousMode::Off && commits.is_asynchronous() => {
+        _ if report.global.synchronous_mode == SynchronousMode::Off && commits.is_asynchronous(report.cluster) => {
             out.ok(Check::Commits, None, ASYNCHRONOUS);
         }
         Severity::Ok => out.ok(Check::Commits, None, commits.text),
@@ -256,6 +261,18 @@ mod tests {
                 assert_eq!(shown.contains("OK        commits: Commits wait for no standby, so"), is_told, "{shown}");
             });
             assert_eq!(found, [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_python_leader_with_a_list_of_its_own_is_not_called_asynchronous() {
+        use crate::cluster::{Cluster, ClusterConfig, Revision};
+        let object = |value: serde_json::Value| value.as_object().cloned().unwrap();
+        let commits = super::Commits::of(&object(json!({"xlog": {"location": 1}})).into(), None, None);
+        for (list, expected) in [("", true), ("barman", false)] {
+            let data = object(json!({"postgresql": {"parameters": {"synchronous_standby_names": list}}})).into();
+            let cluster = Cluster { config: Some(ClusterConfig { revision: Revision(1), data }), ..Cluster::default() };
+            assert_eq!(commits.is_asynchronous(&cluster), expected, "{list}");
         }
     }
 
