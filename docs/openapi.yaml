@@ -6,6 +6,7 @@ info:
     The API of one agent. Methods other than GET, HEAD and OPTIONS require the password, client certificate and client
     address configured in `restapi`. HTTP/1.1 connections stay open; `Connection: close` and HTTP/1.0 close them.
     Those methods also accept the headers `X-Patroni-Member` and `X-Patroni-Scope`, and get 421 if one names another member.
+    A named login gets 403 for a request or a field that its role does not cover; see docs/operating/logins.md.
   license:
     name: MIT
     url: https://opensource.org/license/mit
@@ -175,6 +176,80 @@ paths:
             application/json:
               schema: {$ref: '#/components/schemas/Cluster'}
         '503': {$ref: '#/components/responses/NoStore'}
+  /state:
+    get:
+      tags: [status]
+      summary: The keys of the DCS with their secrets masked, for `patronictl --url`
+      responses:
+        '200':
+          description: The format of `cluster` and `groups` can change between releases
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [scope, group, cluster, groups]
+                properties:
+                  scope: {type: string}
+                  group: {type: integer, nullable: true, description: The Citus group of this member}
+                  cluster: {type: object}
+                  groups: {type: object, description: 'The other Citus groups, by number'}
+        '503': {$ref: '#/components/responses/NoStore'}
+  /audit:
+    get:
+      tags: [status]
+      summary: The audit record, oldest first; needs a login
+      responses:
+        '200':
+          description: The entries that this member has
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [scope, entries]
+                properties:
+                  scope: {type: string}
+                  entries:
+                    type: array
+                    items:
+                      type: object
+                      required: [id, at, kind, who, member, action, detail, result, count]
+                      properties:
+                        id: {type: string}
+                        at: {type: string, format: date-time}
+                        kind: {type: string, enum: [change, refusal, failed_login]}
+                        who: {type: string, description: For people}
+                        login: {type: string, nullable: true, description: The login that the member has verified}
+                        address: {type: string, nullable: true}
+                        member: {type: string, description: The member that has recorded it}
+                        action: {type: string}
+                        detail: {type: string}
+                        result: {type: string}
+                        count: {type: integer, description: How often it has happened within that minute}
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+    post:
+      tags: [operations]
+      summary: Exchanges entries with another member, or records the `report` of a command
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                scope: {type: string}
+                known: {type: object}
+                entries: {type: array, items: {type: object}}
+                report: {type: object}
+            example: {scope: batman, known: {}, entries: []}
+      responses:
+        '200': {description: The entries that the sender lacks}
+        '400': {$ref: '#/components/responses/BadBody'}
+        '401': {$ref: '#/components/responses/NoPassword'}
+        '403': {$ref: '#/components/responses/NotAllowed'}
+        '408': {$ref: '#/components/responses/SlowBody'}
+        '411': {$ref: '#/components/responses/NoLength'}
+        '413': {$ref: '#/components/responses/LargeBody'}
   /history:
     get:
       tags: [status]
@@ -864,7 +939,7 @@ paths:
         '503': {$ref: '#/components/responses/NoStore'}
     post:
       tags: [operations]
-      summary: Lists a repository, deletes a kept backup, or commits a marker on the primary and waits until it is archived
+      summary: Lists a repository, requests a backup or a verification, deletes a kept backup, or commits a marker on the primary and waits until it is archived
       requestBody:
         required: true
         content:
@@ -873,8 +948,11 @@ paths:
               type: object
               required: [action]
               properties:
-                action: {type: string, enum: [list, archive, release]}
-                repository: {type: string, description: 'list, release: a further repository instead of the first'}
+                action: {type: string, enum: [list, now, verify, archive, release]}
+                repository: {type: string, description: A further repository instead of the first}
+                full: {type: boolean, description: 'now: a full backup instead of a differential one'}
+                keep: {type: string, description: 'now: a kept backup with this name'}
+                backup: {type: string, description: 'verify: a label, or the name of a kept backup'}
                 kept: {type: string, description: 'release: the name of the backup'}
             example: {action: list}
       responses:
@@ -903,7 +981,9 @@ paths:
                   windows: {type: array, items: {$ref: '#/components/schemas/Window'}}
                   earlier: {type: array, items: {$ref: '#/components/schemas/Backup'}, description: Those from before the last major upgrade or its rollback}
                   lacks_tablespace: {type: boolean, description: A tablespace was created after the last backup}
-        '412': {description: 'That repository is not enabled, the kept backup is in use, or `archive` was not sent to the leader'}
+        '202': {description: '`now` and `verify`: the `request` with its `id`, by which GET /backup reports it'}
+        '409': {description: The state of the backups was changed concurrently}
+        '412': {description: 'That repository is not enabled, another request has not ended, the named backup is unknown or in use, or `archive` was not sent to the leader'}
         '503': {description: 'The DCS or the repository is unreachable, or the primary cannot commit'}
   /probe:
     post:
@@ -1105,7 +1185,7 @@ paths:
       parameters:
         - &ui_header {name: X-Patroni-UI, in: header, required: true, schema: {type: string}}
       responses:
-        '200': {description: The client is authorized}
+        '200': {description: 'The login, its role, the buttons that it may use and the newest audit entries'}
         '403': &ui_refused {description: 'No login is configured, or the origin, address or certificate is rejected'}
         default: {description: '401, without a challenge: wrong password'}
   /ui/action:
@@ -1196,7 +1276,7 @@ components:
       description: The password is missing or wrong
       headers:
         WWW-Authenticate: {schema: {type: string}}
-    NotAllowed: {description: 'The client address or the origin is not allowed, or a client certificate is required'}
+    NotAllowed: {description: 'The client address or the origin is not allowed, a client certificate is required, or the role of the login is too low'}
     SlowBody: {description: 'The body did not arrive in time, or before newer bodies needed its memory'}
     NoLength: {description: 'Content-Length is missing'}
     LargeBody: {description: 'The body is larger than restapi.max_request_body_size (4 MiB), or has more than 100,000 values'}

@@ -68,6 +68,8 @@ pub enum StoreWrite {
     Membership(Box<Membership>),
     /// The `backup` key, by compare-and-swap.
     Backup(Box<BackupState>),
+    /// The `logins` key, by compare-and-swap.
+    Logins(crate::cluster::logins::Logins),
 }
 
 impl StoreWrite {
@@ -83,6 +85,7 @@ impl StoreWrite {
                 within(time_limit, dcs.write_operation(operation, time_limit)).await.map(drop)
             }
             Self::Backup(backup) => within(time_limit, dcs.write_backup(backup, time_limit)).await.map(drop),
+            Self::Logins(logins) => within(time_limit, dcs.write_logins(logins, time_limit)).await.map(drop),
             Self::Membership(membership) => {
                 within(time_limit, dcs.write_membership(membership, time_limit)).await.map(drop)
             }

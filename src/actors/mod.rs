@@ -2,6 +2,7 @@
 //! hold handles and timers, never rules.
 
 mod archive;
+pub mod audit;
 mod backup;
 pub mod callback_runner;
 mod certificates;
@@ -14,11 +15,13 @@ pub mod incidents;
 mod initialized;
 pub mod journal;
 pub mod lifecycle;
+mod logins;
 pub mod membership;
 pub mod messages;
 pub mod monitor;
 pub mod peers;
 pub mod rest;
+mod side_file;
 pub mod slot_manager;
 pub mod supervisor;
 pub mod sync_manager;

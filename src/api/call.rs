@@ -105,7 +105,7 @@ pub fn parse_object(bytes: &[u8], body: Body) -> Result<Map<String, Value>, Stri
         Ok(Value::Object(_)) => Err("The JSON object in the body is empty".to_owned()),
         Ok(_) => Err("The body is not a JSON object".to_owned()),
         Err(error) => {
-            tracing::warn!("Bad request: {error}");
+            tracing::debug!("Bad request: {error}");
             Err(format!("The body is not valid JSON: {error}"))
         }
     }

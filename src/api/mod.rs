@@ -3,6 +3,7 @@
 
 mod access;
 mod allowlist;
+pub mod audit;
 mod bulletin;
 pub mod call;
 mod connections;
@@ -11,6 +12,7 @@ mod freshness;
 pub mod health;
 mod lenient;
 mod listen;
+pub mod logins;
 pub mod metrics;
 pub mod own_metrics;
 mod reply;
@@ -28,7 +30,7 @@ pub use facts::{Facts, ForElection};
 pub use freshness::Freshness;
 pub use listen::{bind_all, same_port};
 pub use reply::Reply;
-pub use routes::{ROUTES, bodies};
+pub use routes::{ROUTES, bodies, rights};
 pub use server::ServerHandle;
 pub use snapshot::Snapshot;
 
@@ -170,6 +172,12 @@ pub trait Gateway: Send + Sync {
 
     /// Adds notes. This member's own are passed on to the others.
     fn add_notes(&self, notes: Vec<Note>, are_own: bool);
+
+    /// The audit record. Never blocks.
+    fn audit(&self) -> &audit::AuditLog;
+
+    /// This member's copy of the named logins. Never blocks.
+    fn logins(&self) -> &logins::KnownLogins;
 
     /// Reads all groups of a Citus cluster. `None` without Citus or if the DCS does not respond.
     async fn load_groups(&self) -> Option<Groups>;

@@ -77,7 +77,9 @@ const HISTOGRAMS: [(&str, &str, &[f64]); 3] = [
 
 /// The path segments that are used as label values. Any other becomes `other`, so that clients cannot create an
 /// unbounded number of series.
-const ENDPOINTS: [&str; 50] = [
+const ENDPOINTS: [&str; 52] = [
+    "audit",
+    "state",
     "targets",
     "wake",
     "wakeup",

@@ -1,6 +1,7 @@
 //! Builds a [`Cluster`] from DCS entries. Shared by all DCS back ends.
 
 use super::backup::BackupState;
+use super::logins::Logins;
 use super::membership::Membership;
 use super::{
     Cluster, ClusterConfig, Failover, History, Keys, Leader, Member, MemberData, Operation, Revision, Status,
@@ -65,6 +66,7 @@ impl Cluster {
                     cluster.backup = Some(Arc::new(state));
                 }
                 "membership" => cluster.membership = Some(Arc::new(Membership::parse(entry.revision, entry.value))),
+                "logins" => cluster.logins = Some(Arc::new(Logins::parse(entry.revision, entry.value))),
                 other => {
                     if let Some(member) = member(other, &entry) {
                         cluster.members.retain(|known| known.name != member.name);

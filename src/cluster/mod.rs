@@ -20,6 +20,7 @@ mod lineage;
 mod load;
 pub mod local_slots;
 mod logical_slots;
+pub mod logins;
 mod member;
 mod member_id;
 mod member_json;
@@ -144,6 +145,9 @@ pub struct Cluster {
     /// Backups are enabled, and `backup` lists one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_backup: bool,
+    /// Neither the journal nor GET /state may have the digests.
+    #[serde(skip)]
+    pub logins: Option<Arc<logins::Logins>>,
 }
 
 impl Cluster {

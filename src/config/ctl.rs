@@ -23,12 +23,32 @@ pub struct CtlConfig {
     pub namespace: String,
     /// `ctl`, with defaults from `restapi`.
     pub ctl: Ctl,
+    pub remote: Remote,
     pub citus: Option<Citus>,
     /// An error here affects only the commands that use the DCS.
     pub store: Result<Store, ConfigError>,
     /// The complete local configuration.
     pub tree: Map<String, Value>,
     pub warnings: Vec<String>,
+}
+
+/// The keys of `ctl` with which `patronictl` works without the DCS.
+#[derive(Clone, Debug, Default)]
+pub struct Remote {
+    /// Empty: it uses the DCS. An entry can be a comma-separated list.
+    pub urls: Vec<String>,
+    pub login: Option<String>,
+    pub password_file: Option<PathBuf>,
+}
+
+impl Remote {
+    fn read(section: &Section<'_>) -> Self {
+        let urls = match section.raw("url") {
+            Some(Value::Array(items)) => items.iter().map(super::python::text).collect(),
+            _ => section.text("url").into_iter().collect(),
+        };
+        Self { urls, login: section.text("login"), password_file: section.path("password_file") }
+    }
 }
 
 /// Omits the values, which include passwords.
@@ -86,7 +106,7 @@ impl CtlConfig {
         let root = Section::root(&local.tree, local, &problems).with_written(&local.written);
         let store = store::read(&root, stores);
         let ctl = sections::ctl(&root.section("ctl"), &root.section("restapi"));
-        let scope = root.text("scope");
+        let (scope, remote) = (root.text("scope"), Remote::read(&root.section("ctl")));
         let namespace = root.text_or_default("namespace");
         let ignore = |remedy: &&str| root.warn(format!("citus is ignored: {remedy}"));
         let citus = sections::citus(&root.section("citus")).inspect_err(ignore).unwrap_or_default();
@@ -95,7 +115,7 @@ impl CtlConfig {
             return Err(ConfigError::Invalid(errors));
         }
         warnings.extend(problems.warnings.into_inner());
-        Ok(Self { scope, namespace, ctl, citus, store, tree: local.tree.clone(), warnings })
+        Ok(Self { scope, namespace, ctl, remote, citus, store, tree: local.tree.clone(), warnings })
     }
 }
 

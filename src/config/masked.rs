@@ -11,6 +11,12 @@ pub fn masked(data: &Map<String, Value>) -> Map<String, Value> {
     data.iter().map(|(key, value)| (key.clone(), mask(key, value))).collect()
 }
 
+/// Like [`masked`], for any JSON.
+#[must_use]
+pub fn masked_value(value: &Value) -> Value {
+    mask("", value)
+}
+
 /// The name by which an entry of the mapping `parent` is judged.
 fn name_in<'a>(parent: &'a str, key: &'a str) -> &'a str {
     if SCRIPTS.contains(&parent) { parent } else { key }

@@ -43,7 +43,7 @@ pub mod yaml;
 pub use agent::{Config, Warnings};
 pub use build::complaints;
 pub use controller::ControllerConfig;
-pub use ctl::{CtlConfig, for_editing};
+pub use ctl::{CtlConfig, Remote, for_editing};
 pub use decode::{decode, read_text};
 pub use error::ConfigError;
 pub use global::permanent_slots_key;

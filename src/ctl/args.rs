@@ -3,6 +3,7 @@
 use super::backup_args::{Backup, Restore};
 use super::complete::Completion;
 use super::harden_args::Harden;
+use super::login_args::{Audit, Login};
 use super::member_args::{Member, Rotate, Token};
 use super::operation_args::{Operation, SwitchCluster, Upgrade};
 use super::output::{Format, ReportFormat};
@@ -34,7 +35,20 @@ pub struct Cli {
     /// DCS to use, such as etcd3://host:port/namespace or raft://host:port. Default: DCS_URL, then the configuration
     #[arg(short, long, visible_alias = "dcs", value_name = "URL")]
     pub dcs_url: Option<String>,
-    /// Do not verify the TLS certificates of the members' REST APIs
+    /// Use these members instead of the DCS: HOST, HOST:PORT or URLs of their REST APIs, separated by commas. Default:
+    /// ctl.url
+    #[arg(long, value_name = "MEMBERS")]
+    pub url: Option<String>,
+    /// The CA of the REST APIs' certificates. With it, HOST in --url means https://HOST. Default: ctl.cacert
+    #[arg(long, value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
+    /// With --url: the login for commands that need one. Default: ctl.login
+    #[arg(long, value_name = "NAME")]
+    pub login: Option<String>,
+    /// With --url: the file with its password. Default: ctl.password_file, then PATRONICTL_PASSWORD, then a prompt
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Do not verify the TLS certificates of the members' REST APIs. With --url, also send the password without TLS
     #[arg(short = 'k', long)]
     pub insecure: bool,
     /// Exit with 1 if an action is refused or fails. Default: PATRONICTL_STRICT
@@ -106,6 +120,8 @@ fn with_group(command: clap::Command) -> clap::Command {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Show who has changed what, and who was refused
+    Audit(Audit),
     /// Enable, list, take and verify backups
     Backup(Box<Backup>),
     /// Print the host and port of the leader, or of another member, as a connection string
@@ -128,6 +144,8 @@ pub enum Command {
     Incidents(Incidents),
     /// Show each member's role, state, timeline and lag
     List(List),
+    /// List, create or revoke the named logins of the REST API
+    Login(Login),
     /// List the members of a cluster that `patroni init` created, set the role of one, or remove one
     Member(Member),
     /// Show, wait for or abort the current rolling restart, upgrade, switch, rotation or change of members

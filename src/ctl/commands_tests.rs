@@ -98,6 +98,8 @@ impl World {
         let refuses_listing = self.refuses_listing;
         let setup = Setup {
             file: None,
+            is_remote: false,
+            started: Clock::system().mono(),
             is_recoverable: false,
             has_proxy: false,
             name: None,

@@ -3,18 +3,21 @@
 use super::CtlError;
 use super::console::Console;
 use super::groups::{Clusters, Extent};
+use crate::api::{audit, rights};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Groups, Member, MemberId, NamedCluster, ScheduleTime};
 use crate::config::settings::Ctl;
 use crate::dcs::raft::Nodes;
 use crate::dcs::{Dcs, DcsError};
 use crate::net::http::{HttpClient, HttpError, HttpOptions, HttpRequest, HttpResponse};
-use crate::net::tls::{ClientTls, KeyPair, Verify};
+use crate::net::member_http::command_options;
+use crate::reports::audit::{ConfigChange, Entry, Report, USER_HEADER, encode_user};
+use crate::types::Mono;
 use crate::types::address::api_endpoint;
 use futures_util::future::LocalBoxFuture;
 use hyper::Method;
 use jiff::tz::TimeZone;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +47,10 @@ pub struct Setup {
     pub scope: Option<String>,
     /// The member whose configuration this is.
     pub name: Option<String>,
+    /// The members stand in for the DCS (`--url`).
+    pub is_remote: bool,
+    /// When the command began.
+    pub started: Mono,
     /// `patroni init` or `patroni join` wrote it, for the embedded store, so `patroni recover` applies.
     pub is_recoverable: bool,
     /// The configuration has the section `proxy`.
@@ -66,14 +73,16 @@ pub struct Context<'a> {
     pub clock: Clock,
     http: HttpClient,
     stores: HashMap<(String, Option<u32>), Arc<dyn Dcs>>,
+    /// The cluster that was read last.
+    loaded: Arc<Cluster>,
 }
 
 impl<'a> Context<'a> {
     /// Does not connect yet.
     #[must_use]
     pub fn new(setup: Setup, console: &'a mut Console) -> Self {
-        let http = HttpClient::new(http_options(&setup.ctl)).keeping_connections();
-        Self { setup, console, clock: Clock::system(), http, stores: HashMap::new() }
+        let http = HttpClient::new(command_options(&setup.ctl)).keeping_connections();
+        Self { setup, console, clock: Clock::system(), http, stores: HashMap::new(), loaded: Arc::default() }
     }
 
     /// The given cluster name, or else the configured scope.
@@ -100,6 +109,22 @@ impl<'a> Context<'a> {
         self.setup.name.as_deref()
     }
 
+    /// Who runs the command, and where.
+    #[must_use]
+    pub fn user(&self) -> String {
+        audit::user(self.own_name())
+    }
+
+    #[must_use]
+    pub fn is_remote(&self) -> bool {
+        self.setup.is_remote
+    }
+
+    #[must_use]
+    pub fn started(&self) -> Mono {
+        self.setup.started
+    }
+
     #[must_use]
     pub fn config_file(&self) -> Option<&std::path::Path> {
         self.setup.file.as_deref()
@@ -112,7 +137,7 @@ impl<'a> Context<'a> {
 
     /// For requests to several clusters. The login belongs to one, and idle connections would use up the descriptors.
     pub fn drop_login(&mut self) {
-        self.http = HttpClient::new(HttpOptions { basic_auth: None, ..http_options(&self.setup.ctl) });
+        self.http = HttpClient::new(HttpOptions { basic_auth: None, ..command_options(&self.setup.ctl) });
     }
 
     /// See [`ReadClusters`].
@@ -184,7 +209,11 @@ impl<'a> Context<'a> {
     /// The DCS request failed.
     pub async fn load_all(&mut self, cluster: &str) -> Result<Clusters, CtlError> {
         match self.setup.extent {
-            Extent::All => Ok(Clusters::all((self.setup.groups)(cluster).await?)),
+            Extent::All => {
+                let clusters = Clusters::all((self.setup.groups)(cluster).await?);
+                self.loaded = Arc::new(clusters.main.clone());
+                Ok(clusters)
+            }
             extent => Ok(Clusters::only(extent, self.load(cluster).await?)),
         }
     }
@@ -195,7 +224,97 @@ impl<'a> Context<'a> {
     /// The DCS request failed.
     pub async fn load(&mut self, cluster: &str) -> Result<Cluster, CtlError> {
         let store = self.store(cluster)?;
-        store.load(self.setup.time_limit).await.map(Arc::unwrap_or_clone).map_err(store_error)
+        self.loaded = store.load(self.setup.time_limit).await.map_err(store_error)?;
+        Ok(Cluster::clone(&self.loaded))
+    }
+
+    /// Enters a change that this command has made in the DCS into the audit record. It takes 2 s at most.
+    pub async fn record(&self, cluster: &Cluster, report: Report) {
+        audit::report(&self.http, cluster, self.own_name(), report).await;
+    }
+
+    /// Like [`Self::record`], for the cluster that was read last.
+    pub async fn record_done(&self, action: &str, detail: &str) {
+        self.record(&self.loaded, Report::done(action, detail)).await;
+    }
+
+    /// Replaces the configuration that `cluster` has, and records that under this action.
+    ///
+    /// # Errors
+    /// `Conflict` if it has changed since.
+    pub async fn write_config(
+        &self,
+        action: &str,
+        (store, cluster): (&dyn Dcs, &Cluster),
+        data: &Map<String, Value>,
+    ) -> Result<(), DcsError> {
+        let config =
+            cluster.config.as_ref().ok_or_else(|| DcsError::Refused("the config key is missing".to_owned()))?;
+        store.write_config(data, Some(config.revision), self.time_limit()).await?;
+        if *data != *config.data {
+            self.record(cluster, Report::of_config(action, ConfigChange::between(&config.data, data))).await;
+        }
+        Ok(())
+    }
+
+    /// Whether the member's agent accepts named logins. `None` if it does not respond.
+    pub async fn knows_logins(&self, member: &Member) -> Option<bool> {
+        if member.runs_python() {
+            return Some(false);
+        }
+        let url = api_endpoint(member.data.api_url.as_deref()?, "state");
+        let request = HttpRequest { method: Method::GET, url: &url, body: None, timeout: Duration::from_secs(5) };
+        // An older agent responds as to a health check.
+        Some(self.http.send(request).await.ok()?.json().is_none_or(|body| body.get("patroni").is_none()))
+    }
+
+    async fn send(
+        &self,
+        member: &Member,
+        (method, endpoint): (Method, &str),
+        body: Option<&Value>,
+        timeout: Duration,
+        mut headers: Vec<(&'static str, String)>,
+    ) -> Result<HttpResponse, HttpError> {
+        let url = api_endpoint(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
+        tracing::debug!("{method} {url}");
+        let has_login = self.ctl().authentication.is_some();
+        // This address comes from the cluster, not from the user.
+        if self.is_remote() && has_login && !self.ctl().insecure && !url.starts_with("https:") {
+            return Err(HttpError::Tls(super::error::unencrypted(&url)));
+        }
+        headers
+            .extend((method != Method::GET && !member.runs_python()).then(|| (USER_HEADER, encode_user(&self.user()))));
+        let request = HttpRequest { method: method.clone(), url: &url, body, timeout };
+        let mut response = self.http.send_adding(request, headers).await?;
+        if response.status == 401 && self.is_remote() {
+            if !has_login {
+                response.body.extend(b"; give --login");
+            } else if self.knows_logins(member).await == Some(false) {
+                response.body.extend(format!("; {}", refuses_logins(member)).bytes());
+            }
+        }
+        if member.runs_python() && response.status != 401 {
+            self.record_for_python(member, (method.as_str(), endpoint), body, &response).await;
+        }
+        Ok(response)
+    }
+
+    /// Python Patroni keeps no audit record, so another member gets the entry.
+    async fn record_for_python(
+        &self,
+        member: &Member,
+        (method, endpoint): (&str, &str),
+        body: Option<&Value>,
+        response: &HttpResponse,
+    ) {
+        let body = body.and_then(Value::as_object).cloned().unwrap_or_default();
+        let Some((action, detail)) = rights::describe(method, endpoint, &body, member.name.as_str()) else { return };
+        let Entry { kind, result, .. } = Entry::default().answered(response.status, &response.text());
+        let after = response.json().filter(|_| endpoint == "config");
+        let versions = self.loaded.config.as_ref().zip(after.as_ref().and_then(Value::as_object));
+        let config = versions.map(|(before, after)| ConfigChange::between(&before.data, after).transition);
+        self.record(&self.loaded, Report { kind, result, config, ..Report::done(action.name(), detail) }).await;
     }
 
     /// Sends a request to a member.
@@ -210,9 +329,7 @@ impl<'a> Context<'a> {
         body: Option<&Value>,
         timeout: Duration,
     ) -> Result<HttpResponse, HttpError> {
-        let url = api_endpoint(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
-        tracing::debug!("{method} {url}");
-        self.http.send(HttpRequest { method, url: &url, body, timeout }).await
+        self.send(member, (method, endpoint), body, timeout, Vec::new()).await
     }
 
     /// Like [`Context::request`], for commands that fail if a member is unreachable.
@@ -244,10 +361,8 @@ impl<'a> Context<'a> {
         body: Option<&Value>,
         timeout: Duration,
     ) -> Result<HttpResponse, CtlError> {
-        let url = api_endpoint(member.data.api_url.as_deref().unwrap_or_default(), endpoint);
-        tracing::debug!("{method} {url}");
         let headers = MemberId::new(member.name.as_str(), Some(cluster)).headers();
-        let response = self.http.send_adding(HttpRequest { method, url: &url, body, timeout }, headers).await;
+        let response = self.send(member, (method, endpoint), body, timeout, headers).await;
         response.map_err(|e| CtlError::message(format!("member {}: {e}", member.name)))
     }
 
@@ -287,6 +402,13 @@ impl<'a> Context<'a> {
     }
 }
 
+/// Says why this member refuses named logins.
+#[must_use]
+pub fn refuses_logins(member: &Member) -> String {
+    let agent = if member.runs_python() { "Python Patroni" } else { "an agent before 0.8" };
+    format!("{} runs {agent}, which accepts only the cluster's own login", member.name)
+}
+
 #[must_use]
 pub fn store_error(error: DcsError) -> CtlError {
     match error {
@@ -301,37 +423,4 @@ pub fn sudo_hint() -> String {
     let file = crate::config::membership::CONFIG_FILE;
     let is_closed = std::fs::File::open(file).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
     if is_closed { format!("\n{file} is not readable; try sudo") } else { String::new() }
-}
-
-fn http_options(ctl: &Ctl) -> HttpOptions {
-    let key_pair = ctl.certfile.as_ref().map(|certificate| KeyPair {
-        cert: certificate.clone(),
-        key: ctl.keyfile.clone(),
-        password: ctl.keyfile_password.as_ref().map(|p| p.reveal().to_owned()),
-    });
-    // With a client certificate, `insecure` skips only the host name check.
-    let verify = match (ctl.insecure, &key_pair) {
-        (false, _) => Verify::Full,
-        (true, Some(_)) => Verify::Chain,
-        (true, None) => Verify::None,
-    };
-    let tls = ClientTls { ca_file: ctl.cacert.clone(), key_pair, ciphers: None, verify };
-    let basic_auth = ctl.authentication.as_ref().map(|a| (a.username.clone(), a.password.reveal().to_owned()));
-    HttpOptions { tls, basic_auth }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn endpoints_replace_the_path_of_api_url() {
-        for (api_url, url) in [
-            ("http://127.0.0.1:8008/patroni", "http://127.0.0.1:8008/restart"),
-            ("https://[::1]:8008/patroni", "https://[::1]:8008/restart"),
-            ("http://h", "http://h/restart"),
-        ] {
-            assert_eq!(api_endpoint(api_url, "restart"), url);
-        }
-    }
 }

@@ -1,5 +1,14 @@
 //! Command errors and exit codes.
 
+/// Completes a sentence about what cannot be done with `--url`.
+pub const ON_A_MEMBER: &str = "needs the DCS, so it must run on a member, without --url or ctl.url";
+
+/// Why the password is not sent to this URL.
+#[must_use]
+pub fn unencrypted(url: &str) -> String {
+    format!("the password is not sent to {url}, which has no TLS; give --ca-file, or --insecure to send it unencrypted")
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CtlError {
     /// The command failed or was refused.

@@ -3,13 +3,16 @@
 use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Inspect the cluster", &["list", "topology", "doctor", "explain", "incidents", "history", "wait", "version"]),
+    (
+        "Inspect the cluster",
+        &["list", "topology", "doctor", "explain", "incidents", "history", "audit", "wait", "version"],
+    ),
     ("Connect to it", &["dsn", "query", "sessions"]),
     ("Change the configuration", &["show-config", "edit-config", "harden", "reload"]),
     ("Move the leader, or the primary to another cluster", LEADER),
     ("Maintain the servers", &["restart", "reinit", "upgrade", "pause", "resume", "flush", "operation"]),
     ("Back up and restore", &["backup", "restore"]),
-    ("Manage hosts, secrets and the DCS", &["member", "token", "rotate", "raft", "remove"]),
+    ("Manage hosts, logins, secrets and the DCS", &["member", "token", "login", "rotate", "raft", "remove"]),
 ];
 const LEADER: &[&str] = &["switchover", "failover", "switch-cluster", "demote-cluster", "promote-cluster"];
 

@@ -1,4 +1,4 @@
-//! `patronictl`: the administration tool. It uses only the DCS and the members' REST APIs. Each command has a file in
+//! `patronictl`: the administration tool. It uses the members' REST APIs and, without `--url`, the DCS. Each command has a file in
 //! `commands`; the other modules render the results.
 
 mod args;
@@ -17,12 +17,14 @@ mod harden_args;
 mod hba_check;
 mod help;
 mod log;
+mod login_args;
 mod member_args;
 mod operation_args;
 mod output;
 mod pairs;
 mod progress;
 mod query_args;
+mod remote;
 mod report_args;
 mod rows;
 mod select;
@@ -103,9 +105,13 @@ fn run(cli: &Cli, console: &mut Console) -> Result<(), CtlError> {
         return Ok(());
     }
     console.is_strict = cli.strict || strict_by_default()?;
-    let setup = setup::load(cli)?;
+    let (setup, remote) = setup::load(cli)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| CtlError::message(format!("the runtime cannot be started: {e}")))?;
+    let setup = match remote {
+        Some(remote) => runtime.block_on(remote::connect(cli, setup, &remote, console))?,
+        None => setup,
+    };
     let is_recoverable = setup.is_recoverable;
     let result = runtime.block_on(commands::run(&cli.command, &mut Context::new(setup, console)));
     result.map_err(|error| if is_recoverable { with_recovery_hint(error) } else { error })?;

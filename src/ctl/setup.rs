@@ -5,6 +5,7 @@ use super::args::{Cli, Command};
 use super::context::{ReadGroups, Setup, store_error, sudo_hint};
 use super::groups::Extent;
 use crate::clock::Clock;
+use crate::config::Remote;
 use crate::config::environment::{self, text_variables};
 use crate::config::membership::{self, CONFIG_FILE};
 use crate::config::{CtlConfig, Store, loose};
@@ -17,25 +18,61 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Reads the configuration file and the environment. Command-line options override both.
+/// Reads the configuration file and the environment. Command-line options override both. The second result is set if the
+/// members stand in for the DCS.
 ///
 /// # Errors
 /// The configuration is unreadable or invalid.
-pub fn load(cli: &Cli) -> Result<Setup, CtlError> {
+pub fn load(cli: &Cli) -> Result<(Setup, Option<Remote>), CtlError> {
     let variable = |name| std::env::var_os(name).filter(|text| !text.is_empty());
     let file = cli.config_file.clone().or_else(|| variable("PATRONICTL_CONFIG_FILE"));
     let url = cli.dcs_url.clone().or_else(|| variable("DCS_URL").and_then(|url| url.into_string().ok()));
     let is_configured = url.is_some()
+        || cli.url.is_some()
         || variable(environment::CONFIGURATION).is_some()
         || CtlConfig::default_path(|name| std::env::var(name).ok()).is_some_and(|path| path.exists());
     // Only a file from `init` or `join` is used unasked. Any other could change the meaning of existing scripts.
     let file =
         file.or_else(|| (!is_configured && membership::is_in(Path::new(CONFIG_FILE))).then(|| CONFIG_FILE.into()));
     let config = CtlConfig::load(file.as_deref().map(Path::new), text_variables(), url.as_deref(), dcs::STORES);
-    let config = config.map_err(|e| CtlError::message(e.to_string()))?;
+    let mut config = config.map_err(|e| CtlError::message(e.to_string()))?;
+    config.ctl.cacert = cli.ca_file.clone().or(config.ctl.cacert);
+    let remote = remote(cli, &config.remote)?;
     let extent = extent(cli, config.citus.as_ref().map(|citus| citus.group));
     let file = file.map(Into::into).or_else(|| CtlConfig::default_path(|name| std::env::var(name).ok()));
-    Ok(Setup { file, ..of_config(config, extent, cli.insecure) })
+    Ok((Setup { file, ..of_config(config, extent, cli.insecure) }, remote))
+}
+
+fn remote(cli: &Cli, configured: &Remote) -> Result<Option<Remote>, CtlError> {
+    let usage = |text: &str| Err(CtlError::Usage(text.to_owned()));
+    let urls = match (&cli.url, &cli.dcs_url) {
+        (Some(_), Some(_)) => return usage("--url and --dcs-url exclude each other"),
+        (Some(url), None) => vec![url.clone()],
+        (None, Some(_)) => Vec::new(),
+        (None, None) => configured.urls.clone(),
+    };
+    // The configured password belongs to the configured login.
+    let is_configured_login = cli.login.is_none() || cli.login == configured.login || configured.login.is_none();
+    let password_file = cli.password_file.clone().or(configured.password_file.clone().filter(|_| is_configured_login));
+    let login = cli.login.clone().or(configured.login.clone());
+    if login.as_ref().is_some_and(|login| login.contains(':')) {
+        return usage(
+            "--login takes only the name. The password comes from a prompt, --password-file or PATRONICTL_PASSWORD",
+        );
+    }
+    if urls.is_empty() {
+        let needs_url =
+            cli.login.is_some() || cli.password_file.is_some() || (login.is_some() && cli.dcs_url.is_none());
+        return if needs_url {
+            usage("--login and --password-file need --url, and ctl.login needs ctl.url")
+        } else {
+            Ok(None)
+        };
+    }
+    if login.is_none() && password_file.is_some() {
+        return usage("a password file needs --login");
+    }
+    Ok(Some(Remote { urls, login, password_file }))
 }
 
 /// Reads the configuration of a second cluster. The environment describes the first, so it does not apply.
@@ -64,6 +101,8 @@ fn of_config(config: CtlConfig, extent: Extent, insecure: bool) -> Setup {
     let (of_groups, of_clusters, of_nodes) = (Rc::clone(&config), Rc::clone(&config), Rc::clone(&config));
     Setup {
         file: None,
+        is_remote: false,
+        started: Clock::system().mono(),
         extent,
         is_recoverable: config.tree.contains_key("membership")
             && config.store.as_ref().is_ok_and(|it| it.name() == "raft"),
@@ -106,6 +145,8 @@ pub fn extent(cli: &Cli, configured: Option<u32>) -> Extent {
             | Command::History(_)
             | Command::Incidents(_)
             | Command::Backup(_)
+            | Command::Login(_)
+            | Command::Audit(_)
             | Command::Restore(_)
     );
     match (cli.group, configured) {

@@ -66,6 +66,7 @@ fn command_of<'a>(root: &'a Command, arguments: &[String]) -> &'a Command {
         }
         match argument.as_str() {
             "-c" | "--config-file" | "-d" | "--dcs-url" | "--dcs" => skip = true,
+            "--url" | "--ca-file" | "--login" | "--password-file" => skip = true,
             option if option.starts_with('-') => {}
             name => return root.find_subcommand(name).unwrap_or(root),
         }

@@ -3,6 +3,7 @@
 use super::{Dcs, DcsError, FailoverRequest, Lease, ServerClusters, StoreEvent, StoreServer};
 use crate::clock::Clock;
 use crate::cluster::backup::BackupState;
+use crate::cluster::logins::Logins;
 use crate::cluster::membership::Membership;
 use crate::cluster::{Cluster, History, MemberData, Operation, Revision, Status, SyncState, TimelineState};
 use crate::config::Store;
@@ -164,6 +165,10 @@ impl Dcs for Measured {
 
     async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError> {
         self.time("write_membership", self.inner.write_membership(membership, time_limit)).await
+    }
+
+    async fn write_logins(&self, logins: &Logins, time_limit: Duration) -> Result<Revision, DcsError> {
+        self.time("write_logins", self.inner.write_logins(logins, time_limit)).await
     }
 
     async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {

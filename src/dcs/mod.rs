@@ -26,6 +26,7 @@ pub use wake::should_wake;
 
 use crate::clock::Clock;
 use crate::cluster::backup::BackupState;
+use crate::cluster::logins::Logins;
 use crate::cluster::membership::Membership;
 use crate::cluster::{
     Cluster, History, Keys, MemberData, NamedCluster, Operation, Revision, Status, SyncState, TimelineState,
@@ -181,6 +182,9 @@ pub trait Dcs: Send + Sync {
 
     /// Writes `membership` if it has the version in `membership` (`None`: if it is absent). Returns the new version.
     async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError>;
+
+    /// Writes `logins` if it has the version in `logins` (`None`: if it is absent). Returns the new version.
+    async fn write_logins(&self, logins: &Logins, time_limit: Duration) -> Result<Revision, DcsError>;
 
     /// Deletes `sync` if it has this version.
     async fn delete_sync(&self, expect: Revision, time_limit: Duration) -> Result<(), DcsError>;

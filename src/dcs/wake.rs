@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, Keys};
 
 /// The keys whose changes may start a cycle, besides those of the members.
-pub const WATCHED: [&str; 11] = [
+pub const WATCHED: [&str; 12] = [
     "leader",
     "config",
     "failover",
@@ -14,6 +14,7 @@ pub const WATCHED: [&str; 11] = [
     "operation",
     "membership",
     "backup",
+    "logins",
     "status",
 ];
 
@@ -70,7 +71,8 @@ pub fn should_wake(before: &Cluster, after: &Cluster) -> bool {
         let operation = cluster.operation.as_ref().map(|operation| operation.revision);
         let membership = cluster.membership.as_ref().map(|membership| membership.revision);
         let backup = cluster.backup.as_ref().map(|backup| backup.revision);
-        (config, failover, cluster.sync.revision, operation, membership, backup)
+        let logins = cluster.logins.as_ref().map(|logins| logins.revision);
+        (config, failover, cluster.sync.revision, operation, membership, backup, logins)
     };
     let names = |cluster: &Cluster| cluster.members.iter().map(|member| member.name.clone()).collect::<Vec<_>>();
     before.leader_name() != after.leader_name()

@@ -1,6 +1,7 @@
 //! What a member reports or asks outside the DCS: the bodies of REST requests and responses, and what it observes of its
 //! server and host. No I/O.
 
+pub mod audit;
 pub mod bulletin;
 mod checkup;
 mod citus;
@@ -11,6 +12,7 @@ mod probe;
 mod progress;
 mod promote_signal;
 pub mod sessions;
+pub mod state;
 mod wal_sender;
 
 pub use bulletin::connect_command;

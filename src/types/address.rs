@@ -84,6 +84,24 @@ impl<'a> UrlParts<'a> {
     }
 }
 
+/// Parses the address of a REST API as a user gives it. Returns `HOST:PORT`, with the scheme if one is given.
+///
+/// # Errors
+/// What is expected instead.
+pub fn api_address(text: &str, default_port: u16) -> Result<String, &'static str> {
+    let url = UrlParts::of(text);
+    let (scheme, address) = url.as_ref().map_or(("", text.trim()), |url| (url.scheme.as_str(), url.address));
+    let bare_ipv6 = address.parse::<std::net::IpAddr>().ok().map(|ip| (ip.to_string(), default_port));
+    let place = bare_ipv6.or_else(|| split_host_port(address, default_port));
+    let is_plain =
+        |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c));
+    match (scheme, place.filter(|(host, port)| *port > 0 && is_one_host(host) && is_plain(host))) {
+        ("", Some((host, port))) => Ok(join(&host, port)),
+        ("http" | "https", Some((host, port))) => Ok(format!("{scheme}://{}", join(&host, port))),
+        _ => Err("expected HOST, HOST:PORT or https://HOST:PORT of a member's REST API, such as db1:8008"),
+    }
+}
+
 /// The URL of another endpoint on the server of a member's `api_url`.
 #[must_use]
 pub fn api_endpoint(api_url: &str, endpoint: &str) -> String {

@@ -268,6 +268,14 @@ impl Dcs for FaultyDcs {
         self.send(time_limit, self.inner.write_membership(membership, time_limit), on_success(|_, _, _| ())).await
     }
 
+    async fn write_logins(
+        &self,
+        logins: &patroni::cluster::logins::Logins,
+        time_limit: Duration,
+    ) -> Result<Revision, DcsError> {
+        self.send(time_limit, self.inner.write_logins(logins, time_limit), on_success(|_, _, _| ())).await
+    }
+
     async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {
         self.send(time_limit, self.inner.write_backup(backup, time_limit), on_success(|_, _, _| ())).await
     }

@@ -1,32 +1,20 @@
 //! This member's copy of the notes of all members, in memory and in a file.
 
+use crate::actors::side_file::SideFile;
 use crate::api::own_metrics;
 use crate::diagnosis::incident::{Note, Observer, incidents, merge, parse_notes};
 use crate::ha::{CycleResult, View};
-use crate::sys::durable;
 use parking_lot::{Mutex, MutexGuard};
-use std::fs::File;
-use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
-
-const MAX_FILE_BYTES: u64 = 2 << 20;
-/// The disk can be busy after a shutdown checkpoint.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+use std::path::PathBuf;
+use tokio::sync::watch;
 
 #[derive(Debug)]
 pub struct IncidentLog {
-    path: Option<PathBuf>,
+    pub(super) file: SideFile,
     /// The file had notes when the agent started.
     pub(super) has_earlier_notes: bool,
     /// Never held during I/O.
     state: Mutex<State>,
-    /// Held by the thread that writes the file.
-    writer: Arc<tokio::sync::Mutex<()>>,
     /// Changes with the notes.
     pub(super) changed: watch::Sender<()>,
     /// Changes when other members may lack notes, or may have some.
@@ -41,27 +29,16 @@ struct State {
     leader: Option<Option<String>>,
 }
 
-/// The directory may be shared with other users, so do not follow symbolic links or block on a FIFO.
-fn open(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
-}
-
-fn write(path: &Path, notes: &[Note]) -> io::Result<()> {
-    durable::replace(path, &serde_json::to_vec(notes)?, 0o600)
-}
-
 impl IncidentLog {
-    /// Starts with the notes in this file. One that is damaged counts as empty, and the other members refill it.
+    /// Starts with the notes in this file.
     #[must_use]
     pub fn open(path: Option<PathBuf>) -> Self {
-        let read =
-            |path: &PathBuf| serde_json::from_reader(io::BufReader::new(open(path).ok()?.take(MAX_FILE_BYTES))).ok();
-        let stored = parse_notes(&path.as_ref().and_then(read).unwrap_or_default());
+        let file = SideFile::new("incidents", path);
+        let stored = parse_notes(&file.read().unwrap_or_default());
         let log = Self {
-            path,
+            file,
             has_earlier_notes: !stored.is_empty(),
             state: Mutex::default(),
-            writer: Arc::default(),
             changed: watch::Sender::default(),
             to_exchange: watch::Sender::default(),
         };
@@ -103,24 +80,6 @@ impl IncidentLog {
         }
     }
 
-    /// Writes the file on a separate thread, because the disk may hang. There is at most one such thread.
-    pub(super) async fn save(&self) -> io::Result<()> {
-        let Some(path) = self.path.clone() else { return Ok(()) };
-        let saving = async {
-            let writer = Arc::clone(&self.writer).lock_owned().await;
-            let (notes, (done, result)) = (self.notes(), oneshot::channel());
-            let has_started = crate::sys::shortage::short_lived_thread("incidents", move || {
-                done.send(write(&path, &notes)).ok();
-                drop(writer);
-            });
-            if !has_started {
-                return Err(io::Error::other("no thread or memory is left"));
-            }
-            result.await.map_err(io::Error::other)?
-        };
-        timeout(SAVE_TIMEOUT, saving).await?
-    }
-
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
@@ -133,28 +92,7 @@ mod tests {
     use crate::cluster::{NodeStatus, Postmaster, Role};
     use crate::diagnosis::incident::Fact;
     use crate::ha::{Job, JobEnd, JobId, JobResult, Outcome};
-
-    #[tokio::test]
-    async fn a_save_during_another_one_writes_the_newer_notes() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = Some(dir.path().join("patroni.incidents"));
-        let log = IncidentLog::open(path.clone());
-        let note = Note { at: crate::types::Wall::UNIX_EPOCH, member: "a".to_owned(), fact: Fact::Redundant };
-        let at_exit = async {
-            log.add(vec![note.clone()]);
-            log.save().await
-        };
-        tokio::try_join!(log.save(), at_exit).unwrap();
-        assert_eq!(IncidentLog::open(path).notes(), [note]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_save_does_not_wait_indefinitely_for_a_hung_one() {
-        let dir = tempfile::tempdir().unwrap();
-        let log = IncidentLog::open(Some(dir.path().join("patroni.incidents")));
-        let _hung = log.writer.lock().await;
-        assert_eq!(log.save().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-    }
+    use std::time::Duration;
 
     #[test]
     fn writes_do_not_resume_at_an_earlier_restart_of_the_standby() {

@@ -18,7 +18,6 @@ use crate::diagnosis::incident::parse_notes;
 use crate::types::address::api_endpoint;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -66,24 +65,15 @@ impl IncidentService {
 
     /// Saves the notes and sends them to the other members now.
     async fn flush(&self) {
-        if let (Err(error), _) = tokio::join!(self.log.save(), timeout(FLUSH_TIMEOUT, self.exchange())) {
-            log_unsaved(&error);
+        if let (Err(error), _) =
+            tokio::join!(self.log.file.save(|| self.log.notes()), timeout(FLUSH_TIMEOUT, self.exchange()))
+        {
+            self.log.file.log_unsaved(&error);
         }
     }
 
     async fn keep_saved(self) {
-        let (mut changed, mut has_warned) = (self.log.changed.subscribe(), false);
-        while changed.changed().await.is_ok() {
-            sleep(SETTLE).await;
-            changed.mark_unchanged();
-            let Err(error) = self.log.save().await else { continue };
-            if error.kind() == io::ErrorKind::TimedOut {
-                changed.mark_changed();
-            }
-            if !std::mem::replace(&mut has_warned, true) {
-                log_unsaved(&error);
-            }
-        }
+        self.log.file.keep_saved(self.log.changed.subscribe(), SETTLE, || self.log.notes()).await;
     }
 
     async fn keep_exchanging(self) {
@@ -128,10 +118,4 @@ impl IncidentService {
         let is_complete = results.iter().all(Option::is_some);
         Exchange { is_complete, responders: results.into_iter().flatten().flatten().collect() }
     }
-}
-
-fn log_unsaved(error: &io::Error) {
-    tracing::info!(
-        "incidents are not saved on this member: {error}; check the disk, or set PATRONI_JOURNAL_DIR to a writable directory"
-    );
 }

@@ -4,6 +4,7 @@
 //! are written to `patroni.journal` in that directory (two files of 10 MB). Memory holds only their decisions and the
 //! latest cycle, for GET /explain. The [`recorder`] keeps a summary of the last day for the page at /ui.
 
+mod config_writes;
 mod events;
 mod explain;
 mod file;
@@ -110,9 +111,19 @@ impl Journal {
 
     /// Also keeps the history of the page at /ui, starting with the entries of earlier runs.
     #[must_use]
-    pub fn with_history(self, snapshots: watch::Receiver<Arc<Snapshot>>) -> (Self, Arc<Recorder>) {
-        let recorder = Recorder::open(self.directory.as_deref(), snapshots);
+    pub fn with_history(
+        self,
+        snapshots: watch::Receiver<Arc<Snapshot>>,
+        now: crate::types::Wall,
+    ) -> (Self, Arc<Recorder>) {
+        let recorder = Recorder::open(self.directory.as_deref(), snapshots, now);
         (Self { recorder: Some(Arc::clone(&recorder)), ..self }, recorder)
+    }
+
+    /// See [`Self::disabled`].
+    #[must_use]
+    pub fn is_disabled(&self) -> bool {
+        self.is_disabled
     }
 
     /// Also reports changes of role and failures.

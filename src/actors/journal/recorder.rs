@@ -1,11 +1,16 @@
-//! Keeps the history of the page at /ui. The REST API reads it directly, so it stays available when the HA loop hangs.
+//! Keeps the history of the page at /ui, and opens the files beside it. The REST API reads all of them directly, so they
+//! stay available when the HA loop hangs.
 
 use super::history_file::{self, Line};
-use super::{Record, events};
+use super::{Record, config_writes, events};
 use crate::actors::incidents::IncidentLog;
+use crate::actors::side_file::SideFile;
 use crate::api::Snapshot;
+use crate::api::audit::{AuditLog, Exchange};
+use crate::api::logins::KnownLogins;
 use crate::api::ui::history::{Event, History, Latest};
 use crate::cluster::Cluster;
+use crate::types::Wall;
 use parking_lot::{Mutex, MutexGuard};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -20,6 +25,10 @@ const MAX_UNWRITTEN: usize = 256;
 #[derive(Debug)]
 pub struct Recorder {
     pub incidents: Arc<IncidentLog>,
+    pub audit: AuditLog,
+    pub(in crate::actors) audit_file: SideFile,
+    pub logins: KnownLogins,
+    pub(in crate::actors) logins_file: SideFile,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     path: Option<PathBuf>,
     /// Never held during I/O.
@@ -38,11 +47,21 @@ struct State {
 }
 
 impl Recorder {
-    pub(super) fn open(journal_dir: Option<&Path>, snapshots: watch::Receiver<Arc<Snapshot>>) -> Arc<Self> {
-        let path = history_file::path(journal_dir, &snapshots.borrow().settings.postgresql.data_dir);
+    pub(super) fn open(journal_dir: Option<&Path>, snapshots: watch::Receiver<Arc<Snapshot>>, now: Wall) -> Arc<Self> {
+        let settings = Arc::clone(&snapshots.borrow().settings);
+        let path = history_file::path(journal_dir, &settings.postgresql.data_dir);
         let history = path.as_deref().and_then(|path| history_file::load(path).ok()).unwrap_or_default();
-        let incidents = Arc::new(IncidentLog::open(path.as_ref().map(|path| path.with_extension("incidents"))));
-        Arc::new(Self { incidents, snapshots, path, state: Mutex::new(State { history, ..State::default() }) })
+        let beside = |extension| path.as_ref().map(|path| path.with_extension(extension));
+        let incidents = Arc::new(IncidentLog::open(beside("incidents")));
+        let audit_file = SideFile::new("audit entries", beside("audit"));
+        let stored = audit_file.read::<Exchange>().filter(|stored| stored.scope == settings.scope);
+        let audit = AuditLog::new(stored.unwrap_or_default().entries, now);
+        // A cluster that `init --from-backup` creates on this host has the old system identifier, but a new directory.
+        let own = settings.membership.dir.as_ref().map(|dir| dir.join("logins.json"));
+        let logins_file = SideFile::new("logins", own.or_else(|| beside("logins")));
+        let logins = KnownLogins::new(logins_file.read().unwrap_or_default());
+        let state = Mutex::new(State { history, ..State::default() });
+        Arc::new(Self { incidents, audit, audit_file, logins, logins_file, snapshots, path, state })
     }
 
     /// Events and samples of the last day.
@@ -64,6 +83,7 @@ impl Recorder {
     pub(super) fn cycle(self: &Arc<Self>, before: Option<&Record>, record: &Record) {
         let view = &record.view;
         self.incidents.cycle(view, &record.finish);
+        config_writes::record(&self.audit, view, &record.finish);
         let mut found = Vec::new();
         let mut state = self.state();
         if let Ok(cluster) = &view.cluster
@@ -147,8 +167,11 @@ mod tests {
         for ui in [true, false] {
             let mut snapshot = crate::api_fixture::snapshot();
             Arc::make_mut(&mut snapshot.settings).restapi.ui = ui;
-            let recorder =
-                Recorder::open(Some(&directory.path().join("missing")), watch::channel(Arc::new(snapshot)).1);
+            let recorder = Recorder::open(
+                Some(&directory.path().join("missing")),
+                watch::channel(Arc::new(snapshot)).1,
+                Wall::UNIX_EPOCH,
+            );
             recorder.cycle(None, &record(1, Outcome::Ok));
             assert_eq!(recorder.history() != History::default(), ui);
         }

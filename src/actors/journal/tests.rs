@@ -205,7 +205,8 @@ fn a_removed_host_is_distinguished_from_one_without_the_dcs() {
     let (_publisher, snapshots) = SnapshotPublisher::new(settings, Mono::default(), Arc::new(|| (0, 0)));
     let dir = tempfile::tempdir().unwrap();
     actix::System::new().block_on(async {
-        let recorder = crate::actors::journal::Recorder::open(Some(dir.path()), snapshots);
+        let recorder =
+            crate::actors::journal::Recorder::open(Some(dir.path()), snapshots, crate::types::Wall::UNIX_EPOCH);
         for is_revoked in [false, true] {
             let mut record = record(1, Outcome::Ok);
             record.view.cluster = Err(crate::ha::StoreFailure { reason: String::new(), is_revoked });

@@ -56,6 +56,7 @@ pub(super) struct Addresses {
     pub guard: GuardLine,
     pub lines: watch::Sender<Lines>,
     pub incidents: crate::actors::incidents::IncidentService,
+    pub audit: Option<crate::actors::audit::AuditService>,
     /// Only in a cluster that `patroni init` created.
     pub membership: Option<(Addr<MembershipActor<Agent>>, Agent)>,
 }

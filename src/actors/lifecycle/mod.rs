@@ -25,6 +25,7 @@ use crate::sys::notify;
 use crate::types::Mono;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, ResponseFuture, SpawnHandle, WrapFuture};
 use addresses::Addresses;
+use futures_util::future::OptionFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -262,7 +263,7 @@ impl Handler<AgentDone> for Lifecycle {
         let released = self.addresses.clients.send(ReleaseClients(self.exit));
         let (done, saved) = oneshot::channel();
         self.addresses.config.do_send(Flush(done));
-        let incidents = self.addresses.incidents.clone();
+        let (incidents, audit) = (self.addresses.incidents.clone(), self.addresses.audit.clone());
         let (session, settings) = (self.addresses.session.clone(), Arc::clone(&self.snapshots.borrow().settings));
         let (has_led, is_removed) = (self.has_led, self.is_removed);
         let stopped = async move {
@@ -274,7 +275,7 @@ impl Handler<AgentDone> for Lifecycle {
                     departure::await_successor(&session, &settings).await;
                 }
             };
-            tokio::join!(incidents.finish(), store);
+            tokio::join!(incidents.finish(), OptionFuture::from(audit.as_ref().map(|it| it.finish())), store);
             if let Err(error) = released.await {
                 tracing::warn!("the client manager has failed: {error}");
             }

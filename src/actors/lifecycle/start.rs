@@ -3,18 +3,21 @@
 use super::addresses::{Addresses, BuildTransport, Helpers, StoreFactory, build_session};
 use super::unique_name::{self, NameUse};
 use super::{Lifecycle, Signal};
+use crate::actors::audit::AuditService;
 use crate::actors::client_manager::ClientManager;
 use crate::actors::config_store::{ConfigSource, ConfigStore};
 use crate::actors::coordinator::{Coordinator, Parts};
 use crate::actors::dcs_session::{AwaitStore, DcsSession};
 use crate::actors::incidents::{IncidentService, isolated_until};
 use crate::actors::journal::Journal;
+use crate::actors::journal::recorder::Recorder;
 use crate::actors::peers::PeerTransport;
 use crate::actors::rest::gateway::RestGateway;
 use crate::actors::rest::server::{RestServer, StartRest};
 use crate::actors::rest::snapshot_publisher::{LogQueue, SnapshotPublisher};
 use crate::actors::supervisor::PostgresSupervisor;
 use crate::actors::{archive, initialized, membership};
+use crate::api::Gateway;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, DataDir, ServerFacts};
 use crate::config::Settings;
@@ -280,11 +283,9 @@ fn assemble(
     let helpers = Helpers::build(&control, &clock, fences, peers, &coordinator, &supervisor, &snapshots);
     let (lines, line_ends) =
         watch::channel(Addresses::rest_lines(&session, &supervisor, &helpers, &coordinator, &config, &clients));
-    let (journal, history) = journal.with_history(snapshots.clone());
-    let log = Arc::clone(&history.incidents);
-    let gateway = Arc::new(RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history));
-    crate::actors::backup::start(gateway.clone(), snapshots.clone());
-    let incidents = IncidentService { log, gateway: gateway.clone(), transport }.start();
+    let (journal, history) = journal.with_history(snapshots.clone(), clock.wall());
+    let gateway = RestGateway::new(clock.clone(), snapshots.clone(), line_ends, control.progress(), history.clone());
+    let (gateway, incidents, audit) = start_services(gateway, history, transport, &journal);
     let rest = RestServer::new(rest, gateway, settings.clone(), coordinator.clone().recipient())
         .map_err(StartError::Rest)?
         .start();
@@ -320,6 +321,7 @@ fn assemble(
         guard,
         lines,
         incidents,
+        audit,
         membership: None,
     };
     start_background_work(&mut addresses);
@@ -327,6 +329,22 @@ fn assemble(
     let (end, ended) = oneshot::channel();
     lifecycle_context.run(Lifecycle::new(clock, addresses, local_change, end));
     Ok((lifecycle, ended))
+}
+
+/// Starts the work that uses the agent as the REST API does. Without a journal, there is no audit record either.
+fn start_services(
+    gateway: RestGateway,
+    recorder: Arc<Recorder>,
+    transport: BuildTransport,
+    journal: &Journal,
+) -> (Arc<RestGateway>, IncidentService, Option<AuditService>) {
+    let (snapshots, clock, gateway) = (gateway.snapshots(), gateway.clock().clone(), Arc::new(gateway));
+    crate::actors::backup::start(gateway.clone(), snapshots.clone());
+    let incidents =
+        IncidentService { log: Arc::clone(&recorder.incidents), gateway: gateway.clone(), transport }.start();
+    crate::actors::logins::start(Arc::clone(&recorder), Arc::clone(&gateway));
+    let audit = (!journal.is_disabled()).then(|| AuditService { recorder, snapshots, clock, transport }.start());
+    (gateway, incidents, audit)
 }
 
 fn start_background_work(addresses: &mut Addresses) {

@@ -146,6 +146,11 @@ impl RestGateway {
         self.snapshots.borrow().settings.global.clone()
     }
 
+    /// Writes the `logins` key by compare-and-swap.
+    pub(in crate::actors) async fn write_logins(&self, logins: crate::cluster::logins::Logins) -> Result<(), DcsError> {
+        self.write(StoreWrite::Logins(logins)).await
+    }
+
     async fn write(&self, write: StoreWrite) -> Result<(), DcsError> {
         let time_limit = self.global().retry_timeout;
         let (response, result) = oneshot::channel();
@@ -276,6 +281,14 @@ impl Gateway for RestGateway {
         let (response, groups) = oneshot::channel();
         self.lines().groups?.do_send(ReadGroups { response });
         within(self.global().retry_timeout + SLACK, groups).await
+    }
+
+    fn audit(&self) -> &crate::api::audit::AuditLog {
+        &self.recorder.audit
+    }
+
+    fn logins(&self) -> &crate::api::logins::KnownLogins {
+        &self.recorder.logins
     }
 
     fn notes(&self) -> Vec<Note> {

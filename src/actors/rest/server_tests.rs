@@ -149,6 +149,12 @@ impl Gateway for Nobody {
         unreachable!()
     }
     fn record(&self, _: Event) {}
+    fn audit(&self) -> &crate::api::audit::AuditLog {
+        unreachable!()
+    }
+    fn logins(&self) -> &crate::api::logins::KnownLogins {
+        unreachable!()
+    }
     fn notes(&self) -> Vec<Note> {
         unreachable!()
     }

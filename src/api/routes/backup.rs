@@ -2,18 +2,22 @@
 
 use super::{Call, Refusal, info, refusal};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
-use crate::cluster::backup::{ArchiveMark, TableName, Target};
+use crate::cluster::backup::{ArchiveMark, BackupState, Job, Request, TableName, Target};
 use crate::cluster::operation::abridged;
 use crate::cluster::{Cluster, ScheduleTime};
 use crate::config::backup::names;
+use crate::dcs::DcsError;
 use crate::diagnosis::backups::BackupStatus;
 use crate::ha::operation::RestoreRequest;
 use crate::types::Timeline;
 use actix_web::web::Payload;
 use serde_json::{Map, Value, json};
+use std::sync::Arc;
 
+const ACTIONS: [&str; 5] = ["list", "now", "verify", "archive", "release"];
+/// The members change the key too, so a request is entered again after a conflict.
+const TRIES: usize = 20;
 const TARGETS: [&str; 4] = ["to", "to_lsn", "to_name", "before_drop"];
 pub(super) const RESTORE_KEYS: [&str; 11] = [
     "to",
@@ -29,19 +33,23 @@ pub(super) const RESTORE_KEYS: [&str; 11] = [
     "commit_alone",
 ];
 
-pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    if call.request.method().as_str() == "GET" {
-        let status = BackupStatus::of(&*info::latest(call).await?, call.app.gateway.clock().wall());
-        return Ok(Reply::json(200, &json!(status)));
-    }
-    call.authorize(MembersCount::AsConfigured).await?;
-    let body = call.json(payload, Body::Required).await?;
-    let action = body.get("action").and_then(Value::as_str).filter(|it| ["list", "archive", "release"].contains(it));
-    let action = action.ok_or_else(|| refusal(400, "action must be list, archive or release"))?;
+pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
+    let status = BackupStatus::of(&*info::latest(call).await?, call.app.gateway.clock().wall());
+    Ok(Reply::json(200, &json!(status)))
+}
+
+pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+    let body = call.authorized_json(payload, Body::Required).await?;
+    let action = body.get("action").and_then(Value::as_str).filter(|it| ACTIONS.contains(it));
+    let action = action.ok_or_else(|| refusal(400, "action must be list, now, verify, archive or release"))?;
     let named = |key| name(&body, key).map_err(|reason| refusal(400, reason));
     let (repository, kept, cluster) = (named("repository")?, named("kept")?, info::load(call).await?);
     require_repository(call, repository.as_deref())?;
     match (action, kept) {
+        ("now" | "verify", _) => {
+            let request = job(action, &body).map_err(|reason| refusal(400, reason))?;
+            submit(call, cluster, repository, request).await
+        }
         ("archive", _) => {
             let marker = mark(call, &cluster).await?.filter(|it| it.is_archived).map(|it| it.marker);
             Ok(Reply::json(200, &json!({"archived": marker.is_some(), "marker": marker})))
@@ -59,6 +67,62 @@ pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal>
             Ok(Reply::json(200, &json!(catalog)))
         }
     }
+}
+
+/// Parses the request for a backup or a verification.
+fn job(action: &str, body: &Map<String, Value>) -> Result<Request, String> {
+    let given = |key: &str| body.get(key).filter(|value| !value.is_null());
+    let own: &[&str] = if action == "now" { &["full", "keep"] } else { &["backup"] };
+    let is_known = |key: &str| ["action", "repository"].contains(&key) || own.contains(&key);
+    if let Some(key) = body.keys().find(|key| given(key).is_some() && !is_known(key)) {
+        return Err(format!("{} is not a parameter of this action; use {}", abridged(key), own.join(", ")));
+    }
+    let is_full = given("full").map_or(Some(false), Value::as_bool).ok_or("full must be a boolean")?;
+    let backup = given("backup").map(|it| it.as_str().map(abridged).ok_or("backup must be a label")).transpose()?;
+    let keep = name(body, "keep")?;
+    let job = match (action, &keep) {
+        ("verify", _) => Job::Verify,
+        (_, Some(_)) => Job::Kept,
+        _ if is_full => Job::Full,
+        _ => Job::Diff,
+    };
+    Ok(Request { id: format!("{:016x}", fastrand::u64(..)), job, keep, backup })
+}
+
+/// Enters the request into the `backup` key, as `patronictl` does on a member.
+async fn submit(
+    call: &Call<'_>,
+    mut cluster: Arc<Cluster>,
+    repository: Option<String>,
+    request: Request,
+) -> Result<Reply, Refusal> {
+    let gateway = &call.app.gateway;
+    if request.keep.is_some() || request.backup.is_some() {
+        let catalog = gateway.read_catalog(Arc::clone(&cluster), repository.clone()).await;
+        let catalog = catalog.map_err(|error| refusal(503, error))?;
+        request.keep.iter().try_for_each(|name| catalog.require_unused(name)).map_err(|it| refusal(412, it))?;
+        request.backup.iter().try_for_each(|label| catalog.require(label)).map_err(|it| refusal(412, it))?;
+    }
+    for _ in 0..TRIES {
+        let primary = cluster.leader_member().filter(|leader| leader.is_primary() && leader.is_running());
+        let primary = primary.ok_or_else(|| refusal(412, "backups need a running primary; see patronictl list"))?;
+        let mut entered = Ok(());
+        let enter = |state: &mut BackupState| entered = state.submit(&request, primary.name.as_str());
+        let next = cluster.backup.clone().unwrap_or_default().changed(repository.as_deref(), enter);
+        entered.map_err(|reason| refusal(412, reason))?;
+        match gateway.write_backup(next).await {
+            Ok(()) => {
+                call.wake();
+                return Ok(Reply::json(202, &json!({"request": request})));
+            }
+            Err(DcsError::Conflict(_)) => cluster = info::load(call).await?,
+            Err(error) => {
+                let text = format!("the DCS has not confirmed the request ({error}); see patronictl backup list");
+                return Err(refusal(503, text));
+            }
+        }
+    }
+    Err(refusal(409, "the backup key keeps changing; try again"))
 }
 
 fn name(body: &Map<String, Value>, key: &str) -> Result<Option<String>, String> {

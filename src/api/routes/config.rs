@@ -1,15 +1,17 @@
 //! The dynamic configuration: GET, PATCH and PUT /config.
 
+use super::rights::Action;
 use super::{Call, Refusal, info, refusal};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
+use crate::cluster::logins::LoginRole;
 use crate::cluster::{Cluster, PgState};
 use crate::config;
 use crate::config::hba::{Change, Unlisted};
 use crate::config::masked::{masked, unmask};
 use crate::dcs::DcsError;
 use crate::ha::backup::keep_secrets;
+use crate::reports::audit::ConfigChange;
 use actix_web::web::Payload;
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -23,16 +25,13 @@ const POLL: Duration = Duration::from_millis(100);
 pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
     let cluster = initialized(call, info::latest(call).await?).await?;
     let Some(config) = &cluster.config else { return Ok(Reply::error(502)) };
-    Ok(match call.check_access(MembersCount::AsConfigured).await {
-        Ok(()) => Reply::json(200, &config.data),
-        Err(_) => Reply::json(200, &masked(&config.data)),
-    })
+    let may_change = call.authenticate().await.is_ok_and(|caller| caller.role == LoginRole::Admin);
+    Ok(if may_change { Reply::json(200, &config.data) } else { Reply::json(200, &masked(&config.data)) })
 }
 
 /// PATCH: merges objects, and null removes a key. 409 on a concurrent change.
 pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let mut request = call.json(payload, Body::Required).await?;
+    let mut request = call.authorized_json(payload, Body::Required).await?;
     let cluster = initialized(call, info::load(call).await?).await?;
     let Some(config) = &cluster.config else { return Ok(Reply::error(503)) };
     unmask(&mut request, &config.data).map_err(|reason| refusal(400, reason))?;
@@ -40,10 +39,13 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
     if config::patch(&mut data, &request) {
         keep_secrets(&cluster, &mut data);
         check_rules(call, &cluster, &data).await?;
+        note_change(call, &config.data, &data);
         let written = call.app.gateway.write_config(data.clone(), Some(config.revision)).await;
         if let Err(error) = written {
             return Ok(not_written(&error, 409));
         }
+    } else {
+        call.drop_entry();
     }
     call.wake();
     Ok(Reply::json(200, &data))
@@ -51,21 +53,34 @@ pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> 
 
 /// PUT: replaces the configuration unconditionally.
 pub async fn put(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let mut request = call.json(payload, Body::Required).await?;
+    let mut request = call.authorized_json(payload, Body::Required).await?;
     let cluster = initialized(call, info::load(call).await?).await?;
     let stored = cluster.config.as_ref().map(|config| Arc::clone(&config.data)).unwrap_or_default();
     unmask(&mut request, &stored).map_err(|reason| refusal(400, reason))?;
     keep_secrets(&cluster, &mut request);
     let same = cluster.config.as_ref().is_some_and(|config| config::same(&request, &config.data));
-    if !same {
+    if same {
+        call.drop_entry();
+    } else {
         check_rules(call, &cluster, &request).await?;
+        note_change(call, &stored, &request);
         if let Err(error) = call.app.gateway.write_config(request.clone(), None).await {
             return Ok(not_written(&error, 502));
         }
         call.wake();
     }
     Ok(Reply::json(200, &request))
+}
+
+fn note_change(call: &Call<'_>, before: &Map<String, Value>, after: &Map<String, Value>) {
+    let ConfigChange { detail, transition } = ConfigChange::between(before, after);
+    call.amend_entry(|pending| {
+        // A pause needs no details.
+        if pending.entry.action == Action::EditConfig.name() {
+            pending.entry.detail = detail;
+        }
+        pending.config = Some(transition);
+    });
 }
 
 /// Refuses invalid parameter names, and pg_hba rules that are invalid or would open this member's proxy to clients

@@ -1,7 +1,6 @@
 //! Failsafe mode: GET and POST /failsafe.
 
 use super::{Call, Refusal};
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::{Reply, Verdict};
 use crate::reports::{FailsafeCall, MemberProbe};
@@ -17,16 +16,15 @@ pub fn get(call: &Call<'_>) -> Reply {
 /// POST: a primary without DCS access asks to remain the leader. 502 if failsafe mode is off, 500 with the reason if
 /// this member rejects the call.
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    // `allowlist_include_members` does not apply here. Members send the password like any other client.
-    call.authorize(MembersCount::Never).await?;
+    call.authorize().await?;
     if call.target.parameter(MemberProbe::REHEARSAL).is_some() {
-        call.json(payload, Body::Optional).await?;
+        call.authorized_json(payload, Body::Optional).await?;
         return Ok(Reply::text(200, MemberProbe::ADMITTED));
     }
     if !call.snapshot.settings.global.failsafe_mode {
         return Ok(Reply::error(502));
     }
-    let body = call.json(payload, Body::Required).await?;
+    let body = call.authorized_json(payload, Body::Required).await?;
     let asked = match FailsafeCall::parse(&body) {
         Ok(asked) => asked,
         Err(error) => return Ok(Reply::text(400, error.to_string())),

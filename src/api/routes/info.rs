@@ -1,8 +1,9 @@
-//! Read-only endpoints: /cluster, /history, /targets, /explain, /doctor and /metrics.
+//! Read-only endpoints: /cluster, /state, /history, /targets, /explain, /doctor and /metrics.
 
-use super::{Call, Refusal};
+use super::{Call, Refusal, refusal};
 use crate::api::{Facts, Reply, metrics, own_metrics};
-use crate::cluster::{Cluster, ClusterView, HistoryLine};
+use crate::cluster::{Cluster, ClusterView, Groups, HistoryLine};
+use crate::reports::state::{ClusterState, MaskedCluster};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -28,6 +29,17 @@ pub async fn cluster(call: &Call<'_>) -> Result<Reply, Refusal> {
         (cluster, Reply::json(200, &view))
     });
     Ok(reply.clone())
+}
+
+/// GET /state: all that `patronictl --url` needs of the DCS, from a fresh read.
+pub async fn state(call: &Call<'_>) -> Result<Reply, Refusal> {
+    let (settings, cluster) = (&call.snapshot.settings, MaskedCluster::of(&*load(call).await?));
+    let group = settings.citus.as_ref().map(|citus| citus.group);
+    let all = if group.is_some() { call.app.gateway.load_groups().await } else { Some(Groups::new()) };
+    let all = all.ok_or_else(|| refusal(503, "DCS is not accessible: the other Citus groups cannot be read"))?;
+    let others = all.iter().filter(|(number, _)| Some(**number) != group);
+    let groups = others.map(|(number, cluster)| (*number, MaskedCluster::of(cluster))).collect();
+    Ok(Reply::json(200, &ClusterState { scope: settings.scope.clone(), group, cluster, groups }))
 }
 
 /// GET /explain: what the last cycle of this member decided, and why.

@@ -2,9 +2,10 @@
 //! the API's login.
 
 use super::operation::can_take_part;
+use super::rights::Action;
 use super::{Call, Refusal, info, refusal};
 use crate::api::Reply;
-use crate::api::call::Body;
+use crate::api::call::{Body, read_json};
 use crate::cluster::Cluster;
 use crate::cluster::defaults::sizes_in;
 use crate::cluster::membership::{Membership, WAL_LIMIT};
@@ -13,6 +14,7 @@ use crate::dcs::DcsError;
 use crate::membership::join::{self, Applicant, Description, Reception, Request, Step};
 use crate::membership::token::JoinToken;
 use crate::membership::{self, MembershipError, State, pki};
+use crate::reports::audit::Entry;
 use crate::types::Mono;
 use actix_web::web::Payload;
 use futures_util::future::join_all;
@@ -87,7 +89,8 @@ pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal>
     if !call.app.join_attempts.begin(address, begun) {
         return Err(refusal(429, "too many failed attempts; try again in a minute"));
     }
-    let request = serde_json::from_value::<Request>(call.json(payload, Body::Required).await?.into());
+    let request = read_json(call.request, payload, &call.app.uploads, Body::Required, &call.snapshot.settings.restapi);
+    let request = serde_json::from_value::<Request>(request.await?.into());
     let request =
         request.map_err(|_| refusal(400, "the body is not a join request; use the same version of patroni"))?;
     let cluster = info::load(call).await.inspect_err(|_| call.app.join_attempts.withdraw(address, begun))?;
@@ -192,6 +195,8 @@ async fn admit(call: &Call<'_>, request: &Request, host: &Applicant, major: u32)
                     host.address,
                     call.address_text()
                 );
+                let entry = call.entry(Action::Join.name(), format!("{} ({})", host.name, host.address));
+                call.begin_entry(Entry { who: format!("token {id} from {}", call.address_text()), ..entry });
                 call.wake();
                 welcome.membership.tokens.clear();
                 welcome.webhook = if host.ports.postgres.is_some() { webhook(call).await } else { None };

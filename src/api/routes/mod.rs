@@ -1,6 +1,8 @@
 //! Dispatches requests to their handlers, which are grouped into one file per topic.
 
+mod audit;
 mod backup;
+mod caller;
 mod config;
 mod failsafe;
 mod incidents;
@@ -11,6 +13,7 @@ mod pg_hba;
 mod pgbouncer;
 mod reinitialize;
 mod restart;
+pub mod rights;
 mod sessions;
 mod switch;
 mod switchover;
@@ -30,13 +33,9 @@ pub mod bodies {
     pub use super::switchover::{Action, SwitchoverRequest};
 }
 
-use super::access::{self, Client};
 use super::allowlist::Allowlist;
-use super::allowlist::MembersCount;
-use super::call::{self, Body, Target};
-use super::tls::Secured;
+use super::call::{Body, Target};
 use super::ui::collect::Collector;
-use super::ui::origin;
 use super::uploads::Uploads;
 use super::{Facts, ForElection, Freshness, Gateway, Reply, Snapshot, facts, health, lenient, own_metrics, status};
 use crate::cluster::{MemberId, NodeStatus, PgState, Role};
@@ -46,7 +45,7 @@ use crate::reports::WorkerEvent;
 use crate::sys::disk_probe::WAL_DISK;
 use actix_web::http::{Method, header};
 use actix_web::{HttpRequest, HttpResponse, web};
-use serde_json::{Map, Value};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 use table::Route;
@@ -100,9 +99,10 @@ pub struct Call<'a> {
     request: &'a HttpRequest,
     target: Target,
     snapshot: Arc<Snapshot>,
-    is_authorized: std::cell::Cell<bool>,
-    /// Whether the caller has been logged.
-    is_logged: std::cell::Cell<bool>,
+    /// The route that is being handled. For an action of the page, that is the route which it names.
+    route: Cell<Route>,
+    caller: OnceCell<caller::Caller>,
+    pending: RefCell<Option<caller::Pending>>,
 }
 
 /// An error reply that ends a handler early.
@@ -122,10 +122,11 @@ pub async fn serve(request: &HttpRequest, payload: web::Payload, app: web::Data<
         request,
         target: Target::new(&lenient::path(request.method().as_str(), request.uri()), request.query_string()),
         snapshot: Arc::clone(&snapshot),
-        is_authorized: false.into(),
-        is_logged: false.into(),
+        route: Route::Status.into(),
+        caller: OnceCell::new(),
+        pending: RefCell::default(),
     };
-    let reply = call.dispatch(payload).await.unwrap_or_else(|refusal| *refusal);
+    let reply = call.conclude(call.dispatch(payload).await.unwrap_or_else(|refusal| *refusal));
     let seconds = app.gateway.clock().mono().since(started).as_secs_f64();
     own_metrics::request(request.method().as_str(), call.target.endpoint(), reply.code, seconds);
     let latency = seconds * 1000.0;
@@ -181,6 +182,7 @@ impl Call<'_> {
 
     async fn handle(&self, route: Route, payload: web::Payload) -> Result<Reply, Refusal> {
         self.check_addressee()?;
+        self.route.set(route);
         let received_at = self.app.gateway.clock().wall();
         let reply = match route {
             Route::Ui(route) => Ok(Box::pin(ui::handle(self, route, payload)).await),
@@ -188,6 +190,7 @@ impl Call<'_> {
             Route::Readiness => Ok(self.readiness().await),
             Route::Status => Ok(self.status().await),
             Route::Cluster => info::cluster(self).await,
+            Route::State => info::state(self).await,
             Route::History => info::history(self).await,
             Route::Config => config::get(self).await,
             Route::Metrics => Ok(info::metrics(self, &self.facts(HEALTH_CHECK).await)),
@@ -204,12 +207,12 @@ impl Call<'_> {
             Route::Failover => switchover::post(self, payload, switchover::Action::Failover).await,
             Route::Reinitialize => reinitialize::post(self, payload).await,
             Route::Reload => {
-                self.authorize(MembersCount::AsConfigured).await?;
+                self.authorize().await?;
                 self.app.gateway.reload();
                 Ok(Reply::text(202, "reload scheduled"))
             }
             Route::Wake | Route::Wakeup => {
-                self.authorize(MembersCount::AsConfigured).await?;
+                self.authorize().await?;
                 self.wake();
                 Ok(if route == Route::Wake { Reply::text(202, "cycle scheduled") } else { Reply::text(200, "OK") })
             }
@@ -217,23 +220,26 @@ impl Call<'_> {
             Route::PgHba => pg_hba::get(self).await,
             Route::Sessions => sessions::get(self).await,
             Route::PausePools => pgbouncer::post(self, payload).await,
-            Route::Operation => Box::pin(operation::handle(self, payload)).await,
+            Route::Operation => operation::get(self).await,
+            Route::BeginOperation => Box::pin(operation::begin(self, payload)).await,
+            Route::ContinueOperation => operation::patch(self, payload).await,
+            Route::AbortOperation => operation::delete(self).await,
             Route::Join => Box::pin(join::handle(self, payload)).await,
-            Route::Backup => Box::pin(backup::handle(self, payload)).await,
+            Route::Backups => backup::get(self).await,
+            Route::Backup => Box::pin(backup::post(self, payload)).await,
             Route::CatalogArchive => operation::catalog_archive(self, payload).await,
-            Route::Incidents => incidents::handle(self, payload).await,
+            Route::Incidents => Ok(incidents::get(self)),
+            Route::AddNotes => incidents::post(self, payload).await,
+            Route::Audit => audit::get(self).await,
+            Route::AddAudit => audit::post(self, payload).await,
             Route::Probe => Box::pin(switch::probe(self, payload)).await,
             // As in Patroni, this has no effect on a platform with signals.
             Route::Sigterm => {
-                self.authorize(MembersCount::AsConfigured).await?;
+                self.authorize().await?;
                 Ok(Reply::text(202, "shutdown scheduled"))
             }
-            Route::WorkerEvent => {
-                self.authorize(MembersCount::AsConfigured).await?;
-                self.worker_event(payload).await
-            }
+            Route::WorkerEvent => self.worker_event(payload).await,
         }?;
-        incidents::log_caller(self);
         ui::record_refusal(self, route, &reply);
         incidents::note_request(self, route, &reply, received_at);
         Ok(reply)
@@ -241,7 +247,7 @@ impl Call<'_> {
 
     /// Handles the event of a Citus worker. It is ignored unless this member leads a Citus coordinator.
     async fn worker_event(&self, payload: web::Payload) -> Result<Reply, Refusal> {
-        let body = self.json(payload, Body::Required).await?;
+        let body = self.authorized_json(payload, Body::Required).await?;
         match WorkerEvent::parse(&body) {
             Ok(event) => self.app.gateway.hear_worker(event).await,
             Err(key) => tracing::warn!("ignoring the event of a Citus worker: '{key}' is missing or invalid"),
@@ -316,21 +322,8 @@ impl Call<'_> {
         }
     }
 
-    async fn json(&self, payload: web::Payload, body: Body) -> Result<Map<String, Value>, Refusal> {
-        call::read_json(self.request, payload, &self.app.uploads, body, &self.snapshot.settings.restapi).await
-    }
-
     fn header(&self, name: &str) -> Option<&str> {
         self.request.headers().get(name)?.to_str().ok()
-    }
-
-    fn client(&self) -> Client {
-        let authorization = self.request.headers().get(header::AUTHORIZATION);
-        Client {
-            address: self.request.peer_addr().map(|a| a.ip()),
-            certificate: self.request.conn_data::<Secured>().is_some_and(|s| s.certificate),
-            authorization: authorization.map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()),
-        }
     }
 
     /// The address of a dead member can have passed to this one. A GET is never refused, because its caller must be able
@@ -346,38 +339,6 @@ impl Call<'_> {
             return Err(refusal(421, format!("this request is for {meant}, but its address now belongs to {own}")));
         }
         Ok(())
-    }
-
-    /// A form on any page can make a browser send a POST, with the browser's address, certificate and stored login.
-    fn check_origin(&self) -> Result<(), Refusal> {
-        let (extra, _) = headers(&self.snapshot.settings.restapi);
-        let allowed = extra.iter().rfind(|(name, _)| name.eq_ignore_ascii_case("access-control-allow-origin"));
-        if !origin::is_foreign_page(|name| self.header(name), allowed.map(|(_, origin)| origin.as_str())) {
-            return Ok(());
-        }
-        let text = "a page of another origin sent this request: to allow that, name the origin as \
-                    Access-Control-Allow-Origin in restapi.http_extra_headers";
-        Err(Box::new(Reply::text(403, text)))
-    }
-
-    async fn authorize(&self, members: MembersCount) -> Result<(), Refusal> {
-        self.check_access(members).await?;
-        self.is_authorized.set(true);
-        // A chunked request is usually malformed, so it is logged only after it has been handled.
-        if self.header("transfer-encoding").is_none() {
-            incidents::log_caller(self);
-        }
-        Ok(())
-    }
-
-    async fn check_access(&self, members: MembersCount) -> Result<(), Refusal> {
-        self.check_origin()?;
-        let client = self.client();
-        access::check(&client, &self.app.allowlist, &self.snapshot, members).await?;
-        let Some(address) = self.header(CLIENT_ADDRESS) else { return Ok(()) };
-        let certificate = self.header(CLIENT_CERTIFICATE) == Some("true");
-        let viewer = Client { address: address.parse().ok(), certificate, ..client };
-        access::check(&viewer, &self.app.allowlist, &self.snapshot, members).await
     }
 
     /// Sends a request to the coordinator.

@@ -1,7 +1,7 @@
 //! The stored operation: GET, POST, PATCH and DELETE /operation, and POST /parcel.
 
-use super::{Call, Refusal, backup, info, refusal, switch};
-use crate::api::allowlist::MembersCount;
+use super::table::Route;
+use super::{Call, Refusal, backup, info, refusal, rights, switch};
 use crate::api::call::Body;
 use crate::api::ui::origin;
 use crate::api::{MemberRequest, ParcelKind, Reply};
@@ -14,6 +14,7 @@ use crate::config::python;
 use crate::dcs::DcsError;
 use crate::dcs::raft::{Nodes, RaftSettings};
 use crate::ha::operation::{self, Action, OperationRequest, RestoreRequest, Situation};
+use crate::reports::state::masked_operation;
 use actix_web::web::Payload;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -33,20 +34,18 @@ fn shown(code: u16, operation: Option<&Operation>) -> Reply {
     )
 }
 
-pub async fn handle(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    let method = call.request.method().as_str();
-    if method == "GET" {
-        return Ok(shown(200, info::latest(call).await?.operation.as_deref()));
-    }
-    call.authorize(MembersCount::AsConfigured).await?;
-    if method == "DELETE" {
-        return act(call, Action::Abort, None, false).await;
-    }
-    let body = call.json(payload, Body::Required).await?;
+pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
+    Ok(shown(200, info::latest(call).await?.operation.as_deref().map(masked_operation).as_ref()))
+}
+
+pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
+    call.authorize().await?;
+    act(call, Action::Abort, None, false).await
+}
+
+pub async fn patch(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+    let body = call.authorized_json(payload, Body::Required).await?;
     let id = body.get("id").and_then(Value::as_str);
-    if method == "POST" {
-        return begin(call, &body).await;
-    }
     let action = match body.get("action").and_then(Value::as_str) {
         Some("finish") => Action::Finish,
         Some("rollback") => Action::Rollback,
@@ -146,7 +145,8 @@ fn purpose_change(body: &Map<String, Value>) -> Result<PurposeChange, &'static s
     })
 }
 
-async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refusal> {
+pub async fn begin(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
+    let body = &call.authorized_json(payload, Body::Required).await?;
     let mut requested = requested(body).map_err(|reason| refusal(400, reason))?;
     if let (OperationRequest::Restore(requested), Some(_)) = (&mut requested, &call.snapshot.settings.backup.policy) {
         backup::require_repository(call, requested.repository.as_deref())?;
@@ -163,15 +163,10 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         standby_names: standby_names.map_or("", |(_, value)| value),
         now: call.app.gateway.clock().wall(),
     };
-    let address = call.address_text();
-    let requested_by = body
-        .get("requested_by")
-        .and_then(Value::as_str)
-        .map_or(address.clone(), |name| format!("{} from {address}", abridged(name)));
     let of_switch = if let OperationRequest::Switch(requested) = &requested { Some(requested) } else { None };
     let id =
         of_switch.and_then(|requested| requested.id.clone()).unwrap_or_else(|| format!("{:016x}", fastrand::u64(..)));
-    let operation = operation::begin(&situation, &requested, id, requested_by)
+    let operation = operation::begin(&situation, &requested, id, requested_by(call, body))
         .map_err(|reason| refusal(412, reason.to_string()))?;
     // A removal must work while members are unreachable.
     // A restore needs only the member that recovers, and those whose agents could ignore it.
@@ -203,6 +198,7 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
     if let Some(requested) = of_switch {
         let lost_slots = switch::check(call, &cluster, requested).await?;
         if requested.check_only {
+            call.drop_entry();
             let backlog = call.app.gateway.checkup().await.server.archive_backlog;
             return Ok(Reply::json(200, &json!({"lost_slots": lost_slots, "archive_backlog": backlog.unwrap_or(0)})));
         }
@@ -211,6 +207,13 @@ async fn begin(call: &Call<'_>, body: &Map<String, Value>) -> Result<Reply, Refu
         Some(reply) => Ok(reply),
         None => Err(refusal(409, "another operation has just begun; see patronictl operation")),
     }
+}
+
+/// A named login cannot claim to be somebody else.
+fn requested_by(call: &Call<'_>, body: &Map<String, Value>) -> String {
+    let login = call.caller.get().filter(|caller| caller.is_named).and_then(|caller| caller.login.as_deref());
+    let (name, address) = (login.or(body.get("requested_by").and_then(Value::as_str)), call.address_text());
+    name.map_or(address.clone(), |name| format!("{} from {address}", abridged(name)))
 }
 
 /// A witness has no member key, and a rotation that waits for it blocks `patroni join`.
@@ -256,7 +259,17 @@ pub(super) async fn can_take_part(call: &Call<'_>, name: &str, api_url: &str, ki
 
 async fn act(call: &Call<'_>, action: Action, id: Option<&str>, commit_alone: bool) -> Result<Reply, Refusal> {
     for _ in 0..TRIES {
-        let next = operation::act(&*info::load(call).await?, action);
+        let cluster = info::load(call).await?;
+        let next = operation::act(&cluster, action);
+        // On the read that the write is compared with, so that no other operation can take its place.
+        let concerned = next.as_ref().ok().and(cluster.operation.as_deref()).or(cluster.running_operation());
+        if let Some(concerned) = concerned.filter(|_| call.route.get() == Route::AbortOperation) {
+            let is_restart = matches!(concerned.kind, OperationKind::Restart(_));
+            let right = if is_restart { rights::Action::AbortRollingRestart } else { rights::Action::AbortOperation };
+            let permitted = call.permit(right, &Map::new());
+            call.amend_entry(|pending| pending.entry.detail = concerned.summary());
+            permitted?;
+        }
         let next = if commit_alone { next.and_then(operation::commit_alone) } else { next };
         let next = next.map_err(|reason| refusal(412, reason.to_string()))?;
         if id.is_some_and(|id| id != next.id) {
@@ -286,8 +299,7 @@ async fn write(call: &Call<'_>, operation: &Operation) -> Result<Option<Reply>, 
 
 /// POST /parcel: a piece of an upgrade's catalog or a restore's WAL, for a member whose token has the digest that it wrote to the DCS.
 pub async fn catalog_archive(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let body = call.json(payload, Body::Required).await?;
+    let body = call.authorized_json(payload, Body::Required).await?;
     let text = |key| body.get(key).and_then(Value::as_str).unwrap_or_default();
     let cluster = info::load(call).await?;
     let operation = cluster.running_operation();

@@ -2,10 +2,9 @@
 
 use super::{Call, Refusal};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 
 pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
+    call.authorize().await?;
     Ok(match call.app.gateway.loaded_rules().await {
         Some(rules) => Reply::json(200, &rules),
         None => Reply::text(504, "pg_hba.conf was not read in time"),

@@ -2,14 +2,12 @@
 
 use super::{Call, Refusal};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use actix_web::web::Payload;
 
 /// 200 when the pools are idle or there are none, else 503 with the reason.
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let body = call.json(payload, Body::Required).await?;
+    let body = call.authorized_json(payload, Body::Required).await?;
     let leader = body.get("leader").and_then(|name| name.as_str());
     let Some(leader) = leader.filter(|name| !name.is_empty() && !name.contains(char::is_control)) else {
         return Ok(Reply::text(400, "leader must be the name of the member that stops"));

@@ -2,7 +2,6 @@
 
 use super::{Call, NOTE_TIMEOUT, Refusal, reply_of};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::config::loose::parse_bool;
 use crate::ha::Request;
@@ -11,8 +10,7 @@ use serde_json::{Map, Value};
 
 /// Forwards the request to the coordinator, which starts the reinitialization or returns the reason why it cannot.
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let body = call.json(payload, Body::Optional).await?;
+    let body = call.authorized_json(payload, Body::Optional).await?;
     tracing::debug!("received reinitialize request: {body:?}");
     Ok(reply_of(call.ask(reinitialization(&body), NOTE_TIMEOUT * 6).await?))
 }

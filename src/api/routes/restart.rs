@@ -2,7 +2,6 @@
 
 use super::{Call, NOTE_TIMEOUT, Refusal, info, reply_of};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::cluster::{Modes, Role, ScheduleTime};
 use crate::config::loose;
@@ -22,8 +21,7 @@ pub type Wrong = (u16, String);
 
 /// Restarts the server now, or schedules a restart.
 pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let body = call.json(payload, Body::Optional).await?;
+    let body = call.authorized_json(payload, Body::Optional).await?;
     if !body.is_empty() {
         tracing::debug!("received restart request: {body:?}");
     }
@@ -39,7 +37,7 @@ pub async fn post(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
 
 /// Cancels the scheduled restart.
 pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
+    call.authorize().await?;
     let response = call.ask(Request::CancelRestart, NOTE_TIMEOUT).await?;
     Ok(match response.kind {
         ResponseKind::Done => Reply::text(200, "scheduled restart deleted"),

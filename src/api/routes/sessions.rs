@@ -2,7 +2,6 @@
 
 use super::{Call, Refusal};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 use crate::reports::sessions::Listing;
 
 /// It needs the login, because it names users and addresses, and a check runs statements in their sessions.
@@ -10,7 +9,7 @@ pub async fn get(call: &Call<'_>) -> Result<Reply, Refusal> {
     if call.snapshot.settings.proxy.session_listen.is_none() {
         return Ok(Reply::text(404, "proxy.session_listen is not set"));
     }
-    call.authorize(MembersCount::AsConfigured).await?;
+    call.authorize().await?;
     let listing = match call.target.parameter("check") {
         None | Some("false") => Listing::Plain,
         Some("true") => Listing::Checked,

@@ -1,7 +1,6 @@
 //! Requests that contact other servers: POST /probe, and the checks before a switch to or from another cluster.
 
 use super::{Call, Refusal, refusal};
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::origin;
 use crate::api::{Freshness, Reply};
@@ -100,8 +99,7 @@ async fn probe_members(call: &Call<'_>) -> Result<Reply, Refusal> {
 
 /// POST /probe: logs in to the given servers, to those of `standby_cluster`, or to the other members.
 pub async fn probe(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let body = call.json(payload, Body::Required).await?;
+    let body = call.authorized_json(payload, Body::Required).await?;
     if body.get("members") == Some(&Value::Bool(true)) {
         return probe_members(call).await;
     }

@@ -3,7 +3,6 @@
 use super::restart::parse_schedule;
 use super::{Call, Refusal, info};
 use crate::api::Reply;
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::cluster::{Cluster, Modes, NewerCommits};
 use crate::config::python::{text, truth};
@@ -114,8 +113,7 @@ impl SwitchoverRequest {
 
 /// Starts a switchover or failover and waits for the result, or schedules it.
 pub async fn post(call: &Call<'_>, payload: Payload, action: Action) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
-    let requested = SwitchoverRequest::read(&call.json(payload, Body::Required).await?);
+    let requested = SwitchoverRequest::read(&call.authorized_json(payload, Body::Required).await?);
     let mut cluster = info::load(call).await?;
     tracing::info!(
         "received {} request with leader={} candidate={} scheduled_at={}",
@@ -202,7 +200,7 @@ async fn write_statement(call: &Call<'_>, statement: PrimaryIsOff, candidate: &s
 
 /// DELETE: cancels a scheduled switchover.
 pub async fn delete(call: &Call<'_>) -> Result<Reply, Refusal> {
-    call.authorize(MembersCount::AsConfigured).await?;
+    call.authorize().await?;
     let cluster = info::load(call).await?;
     let Some(failover) = cluster.failover.as_ref().filter(|f| f.scheduled_at.is_some()) else {
         return Ok(Reply::text(404, "no switchover is scheduled"));
@@ -243,6 +241,9 @@ async fn wait_for_result(call: &Call<'_>, watch: Watch) -> Reply {
             match gateway.load_cluster().await {
                 Ok(cluster) => {
                     if let Some(reply) = watch.result(&cluster) {
+                        if let Some(leader) = cluster.leader_name().filter(|_| reply.code == 200) {
+                            note_successor(call, watch.candidate.as_deref(), leader.as_str());
+                        }
                         return reply;
                     }
                 }
@@ -257,6 +258,13 @@ async fn wait_for_result(call: &Call<'_>, watch: Watch) -> Reply {
             return Reply::text(503, text);
         }
     }
+}
+
+fn note_successor(call: &Call<'_>, candidate: Option<&str>, leader: &str) {
+    let wanted = format!("-> {}", candidate.unwrap_or(super::rights::ANY_STANDBY));
+    let instead =
+        candidate.filter(|name| *name != leader).map(|name| format!(" instead of {name}")).unwrap_or_default();
+    call.amend_entry(|it| it.entry.detail = it.entry.detail.replacen(&wanted, &format!("-> {leader}{instead}"), 1));
 }
 
 impl Watch {

@@ -14,6 +14,8 @@ pub enum Route {
     Status,
     /// GET /cluster
     Cluster,
+    /// GET /state
+    State,
     /// GET /history
     History,
     /// GET /targets
@@ -62,16 +64,30 @@ pub enum Route {
     Sigterm,
     /// POST /citus, POST /mpp
     WorkerEvent,
-    /// GET, POST, PATCH and DELETE /operation
+    /// GET /operation
     Operation,
-    /// GET and POST /backup
+    /// POST /operation
+    BeginOperation,
+    /// PATCH /operation
+    ContinueOperation,
+    /// DELETE /operation
+    AbortOperation,
+    /// GET /backup
+    Backups,
+    /// POST /backup
     Backup,
     /// POST /parcel
     CatalogArchive,
     /// POST /probe
     Probe,
-    /// GET and POST /incidents
+    /// GET /incidents
     Incidents,
+    /// POST /incidents
+    AddNotes,
+    /// GET /audit
+    Audit,
+    /// POST /audit
+    AddAudit,
     /// GET and POST /join
     Join,
     /// The page and its data.
@@ -96,11 +112,12 @@ pub enum Ui {
 }
 
 /// Method, first path segment (the entire path for the page), and handler.
-pub const ROUTES: [(&str, &str, Route); 47] = [
+pub const ROUTES: [(&str, &str, Route); 50] = [
     ("GET", "liveness", Route::Liveness),
     ("GET", "readiness", Route::Readiness),
     ("GET", "patroni", Route::Status),
     ("GET", "cluster", Route::Cluster),
+    ("GET", "state", Route::State),
     ("GET", "history", Route::History),
     ("GET", "targets", Route::Targets),
     ("GET", "config", Route::Config),
@@ -127,15 +144,17 @@ pub const ROUTES: [(&str, &str, Route); 47] = [
     ("POST", "citus", Route::WorkerEvent),
     ("POST", "mpp", Route::WorkerEvent),
     ("GET", "operation", Route::Operation),
-    ("POST", "operation", Route::Operation),
-    ("PATCH", "operation", Route::Operation),
-    ("DELETE", "operation", Route::Operation),
-    ("GET", "backup", Route::Backup),
+    ("POST", "operation", Route::BeginOperation),
+    ("PATCH", "operation", Route::ContinueOperation),
+    ("DELETE", "operation", Route::AbortOperation),
+    ("GET", "backup", Route::Backups),
     ("POST", "backup", Route::Backup),
     ("POST", "parcel", Route::CatalogArchive),
     ("POST", "probe", Route::Probe),
     ("GET", "incidents", Route::Incidents),
-    ("POST", "incidents", Route::Incidents),
+    ("POST", "incidents", Route::AddNotes),
+    ("GET", "audit", Route::Audit),
+    ("POST", "audit", Route::AddAudit),
     ("GET", "join", Route::Join),
     ("POST", "join", Route::Join),
     ("GET", "ui", Route::Ui(Ui::Page)),

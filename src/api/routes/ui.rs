@@ -1,16 +1,18 @@
 //! The page at /ui, its data, and the actions of its buttons.
 
+use super::caller::Caller;
+use super::rights::Action;
 use super::table::{Route, Ui};
 use super::{CLIENT_ADDRESS, CLIENT_CERTIFICATE, Call, Refusal};
-use crate::api::allowlist::MembersCount;
 use crate::api::call::Body;
 use crate::api::ui::collect::{Destination, own_status};
 use crate::api::ui::history::{Event, Kind};
 use crate::api::ui::{origin, page};
 use crate::api::{MemberRequest, Reply};
-use crate::cluster::MemberId;
+use crate::cluster::{Member, MemberId};
+use crate::reports::audit::Entry;
 use actix_web::web::Payload;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 /// After this timeout the other member still continues the action.
@@ -24,6 +26,17 @@ const ACTIONS: [(&str, &str, Route); 4] = [
     ("config", "PATCH", Route::PatchConfig),
 ];
 
+/// The buttons of the page.
+const BUTTONS: [(&str, Action); 5] = [
+    ("switchover", Action::Switchover),
+    ("restart", Action::Restart),
+    ("reinitialize", Action::Reinitialize),
+    ("pause", Action::Pause),
+    ("resume", Action::Resume),
+];
+/// The page shows the newest entries of the audit record.
+const SHOWN_ENTRIES: usize = 100;
+
 /// Handles a request under /ui.
 pub async fn handle(call: &Call<'_>, route: Ui, payload: Payload) -> Reply {
     let result = match route {
@@ -31,7 +44,7 @@ pub async fn handle(call: &Call<'_>, route: Ui, payload: Payload) -> Reply {
         Ui::Member => Ok(Reply::json(200, &own_status(call.app.gateway.as_ref()).await)),
         Ui::State => state(call).await,
         Ui::History => history(call).await,
-        Ui::Login => authorize(call).await.map(|()| Reply::text(200, "logged in")),
+        Ui::Login => login(call).await,
         Ui::Action => action(call, payload).await,
     };
     let mut reply = result.unwrap_or_else(|refusal| *refusal);
@@ -100,25 +113,33 @@ async fn history(call: &Call<'_>) -> Result<Reply, Refusal> {
 async fn destination(call: &Call<'_>) -> Result<Destination, Refusal> {
     let unknown = || refuse(404, "no such member: check the parameters member and group");
     let group = call.target.parameter("group").map(str::parse).transpose().map_err(|_| unknown())?;
-    call.app.ui.find(group, member_name(call)).await.ok_or_else(unknown)
+    call.app.ui.find(group, call.addressee()).await.ok_or_else(unknown)
 }
 
-fn member_name<'c>(call: &'c Call<'_>) -> &'c str {
-    call.target.parameter("member").unwrap_or(&call.snapshot.settings.name)
+/// The page repeats this request while it is logged in, so it has all that depends on the login.
+async fn login(call: &Call<'_>) -> Result<Reply, Refusal> {
+    let caller = authenticate(call).await?;
+    call.authorize().await?;
+    let permitted = BUTTONS.iter().filter(|(_, action)| action.needs(&Map::new()).0 <= caller.role);
+    let entries = call.app.gateway.audit().entries();
+    let shown = |entry: &Entry| json!({"id": entry.id, "at": entry.at, "kind": entry.kind, "who": entry.who, "what": entry.what(), "result": entry.outcome()});
+    let may = Vec::from_iter(permitted.map(|(button, _)| button));
+    let audit = Vec::from_iter(entries.iter().rev().take(SHOWN_ENTRIES).map(shown));
+    Ok(Reply::json(200, &json!({"login": caller.login, "role": caller.role, "may": may, "audit": audit})))
 }
 
-async fn authorize(call: &Call<'_>) -> Result<(), Refusal> {
+async fn authenticate<'c>(call: &'c Call<'_>) -> Result<&'c Caller, Refusal> {
     if call.snapshot.settings.restapi.authentication.is_none() {
         return Err(refuse(403, "the page is read-only: set restapi.authentication to allow actions"));
     }
     if !origin::is_own_page(|name| call.header(name)) {
         return Err(refuse(403, "only this member's own page may send this request; a proxy must pass Host on"));
     }
-    call.authorize(MembersCount::AsConfigured).await
+    call.authenticate().await
 }
 
 async fn action(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
-    authorize(call).await?;
+    authenticate(call).await?;
     let known = ACTIONS.into_iter().find(|(endpoint, ..)| call.target.parameter("endpoint") == Some(endpoint));
     let (endpoint, method, route) =
         known.ok_or_else(|| refuse(400, "endpoint must be switchover, restart, reinitialize or config"))?;
@@ -128,7 +149,13 @@ async fn action(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
             origin.ok_or_else(|| refuse(502, "the DCS has no usable api_url for that member"))?
         }
     };
-    let body = Value::Object(call.json(payload, Body::Optional).await?).to_string();
+    // The other member may need no password, so the role is checked here too.
+    call.route.set(route);
+    let body = Value::Object(call.authorized_json(payload, Body::Optional).await?).to_string();
+    let member = call.snapshot.cluster.as_ref().and_then(|(cluster, _)| cluster.member(call.addressee()));
+    if !member.is_some_and(Member::runs_python) {
+        call.drop_entry();
+    }
     // The other member checks the viewer's password, address and certificate against its own settings.
     let client = call.client();
     let mut headers = vec![
@@ -137,10 +164,19 @@ async fn action(call: &Call<'_>, payload: Payload) -> Result<Reply, Refusal> {
         (CLIENT_ADDRESS, call.address_text()),
         (CLIENT_CERTIFICATE, client.certificate.to_string()),
     ];
-    headers.extend(MemberId::new(member_name(call), Some(&call.snapshot.settings.scope)).headers());
+    headers.extend(MemberId::new(call.addressee(), Some(&call.snapshot.settings.scope)).headers());
     let url = format!("{origin}/{endpoint}");
     tracing::info!("forwarding {method} {url} for {}", call.address_text());
     match call.app.gateway.ask_member(MemberRequest { method, url, headers, body, timeout: ACTION_TIMEOUT }).await {
+        Ok(response) if response.status == 401 && call.caller.get().is_some_and(|caller| caller.is_named) => {
+            let (name, reason) = (call.addressee(), response.text());
+            Err(refuse(
+                403,
+                format!(
+                    "{name} refused this login ({reason}); Python Patroni and agents before 0.8 accept only the cluster's own"
+                ),
+            ))
+        }
         Ok(response) if matches!(response.status, 401 | 403) => {
             Err(refuse(403, format!("that member refused the request ({}): log in at {origin}/ui", response.text())))
         }

@@ -13,6 +13,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/history.js"),
     include_str!("page/incidents.js"),
     include_str!("page/actions.js"),
+    include_str!("page/audit.js"),
     include_str!("page/main.js"),
 );
 

@@ -8,7 +8,7 @@ use crate::config::loose;
 use crate::config::settings::{Balance, Proxy};
 use crate::net::tls::Verify;
 use crate::net::{ClientTls, HttpOptions, KeyPair};
-use crate::types::address::{UrlParts, is_one_host, join, split_host_port};
+use crate::types::address::api_address;
 use anyhow::{Context, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -211,18 +211,8 @@ impl ConnectArguments {
     }
 }
 
-/// `HOST:PORT`, with the scheme if one is given.
-fn seed(text: &str) -> Result<String, String> {
-    let url = UrlParts::of(text);
-    let (scheme, address) = url.as_ref().map_or(("", text.trim()), |url| (url.scheme.as_str(), url.address));
-    let bare_ipv6 = address.parse::<IpAddr>().ok().map(|ip| (ip.to_string(), API_PORT));
-    let place = bare_ipv6.or_else(|| split_host_port(address, API_PORT));
-    let is_valid = |(host, port): &(String, u16)| *port > 0 && is_one_host(host) && is_plain(host, ".-_:");
-    match (scheme, place.filter(is_valid)) {
-        ("", Some((host, port))) => Ok(join(&host, port)),
-        ("http" | "https", Some((host, port))) => Ok(format!("{scheme}://{}", join(&host, port))),
-        _ => Err("expected HOST, HOST:PORT or https://HOST:PORT of a member's REST API, such as db1:8008".to_owned()),
-    }
+fn seed(text: &str) -> Result<String, &'static str> {
+    api_address(text, API_PORT)
 }
 
 fn is_plain(text: &str, others: &str) -> bool {

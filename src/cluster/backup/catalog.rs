@@ -136,6 +136,30 @@ impl Catalog {
         known.into_iter().flat_map(|it| &it.windows).filter(move |it| range.contains(&it.to_lsn))
     }
 
+    /// Checks the label or name of a backup. A typing error must not enter the list as a failed verification.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn require(&self, backup: &str) -> Result<(), String> {
+        let labels = self.backups.iter().chain(&self.earlier).map(|it| &it.label);
+        let is_known = labels.chain(self.kept.iter().map(|kept| &kept.name)).any(|known| known == backup);
+        is_known.then_some(()).ok_or_else(|| format!("there is no backup {backup}; see patronictl backup list"))
+    }
+
+    /// Checks the name for a new kept backup. An attempt that has failed can be completed.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn require_unused(&self, name: &str) -> Result<(), String> {
+        let complete = self.kept.iter().find(|kept| kept.name == name && kept.error.is_none());
+        match complete.and_then(|kept| kept.backup.as_ref()).map(|backup| super::target::utc(backup.ended_at)) {
+            Some(time) => {
+                Err(format!("the kept backup {name} exists since {time}; choose another name, or release it first"))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// The part that the DCS keeps.
     #[must_use]
     pub fn abridged(mut self) -> Self {

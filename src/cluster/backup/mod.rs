@@ -271,6 +271,19 @@ impl BackupState {
         Self { disabled, is_untried, unsaved_verifications, has_inherited, safe_from, ..Self::default() }
     }
 
+    /// Enters a request, unless another one has not ended.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn submit(&mut self, request: &Request, leader: &str) -> Result<(), String> {
+        // The operator may just have repaired the repository, so the leader looks again.
+        self.problems.remove(leader);
+        match self.request.get_or_insert_with(|| request.clone()) {
+            other if other == request => Ok(()),
+            other => Err(format!("a requested {} has not ended; see patronictl backup list", other.job.title())),
+        }
+    }
+
     /// Records the result of a run, and removes its claim and its request.
     pub fn end(&mut self, run: &Run, end: RunEnd) {
         self.run.take_if(|run| run.id == end.id && run.member == end.member);

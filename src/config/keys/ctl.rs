@@ -1,7 +1,7 @@
 //! `ctl`: how `patronictl` and the other members call the REST API.
 
-use super::row::rule::{FLAG, Rule, TEXT};
-use super::row::{Key, key};
+use super::row::rule::{FLAG, Rule, TEXT, TEXTS};
+use super::row::{Change, Key, key};
 
 /// `ctl.authentication`.
 const LOGIN: &[Key] = &[
@@ -21,4 +21,8 @@ pub const KEYS: &[Key] = &[
     key("certfile", TEXT, "client certificate").env().checked().values("a PEM file"),
     key("keyfile", TEXT, "private key of `certfile`").env().checked().values("a PEM file"),
     key("keyfile_password", TEXT, "password of the private key").env().checked(),
+    key("url", TEXTS, "members through which `patronictl` works [without the DCS](../operating/logins.md#patronictl-from-another-machine)")
+        .values("a list of `HOST`, `HOST:PORT` or URLs").takes(Change::Next),
+    key("login", TEXT, "with `url`: the login that `patronictl` uses").takes(Change::Next),
+    key("password_file", TEXT, "with `url`: the file with the password of that login").default_is("a prompt").takes(Change::Next),
 ];

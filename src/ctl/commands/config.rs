@@ -91,7 +91,7 @@ pub async fn edit(context: &mut Context<'_>, args: &EditConfig) -> Result<(), Ct
     }
     if args.force || context.console.confirm("Apply these changes?")? {
         let store = context.store(&name)?;
-        store.write_config(&data, Some(stored.revision), context.time_limit()).await.map_err(|error| match error {
+        context.write_config("edit-config", (&*store, &cluster), &data).await.map_err(|error| match error {
             DcsError::Conflict(_) => CtlError::message("Config modification aborted due to concurrent changes"),
             other => store_error(other),
         })?;

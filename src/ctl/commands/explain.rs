@@ -22,8 +22,13 @@ struct Asked<'a> {
 /// Resolves the arguments. A single argument that matches no cluster is a member of the configured cluster.
 async fn find<'a>(context: &mut Context<'_>, args: &'a Explain) -> Result<Asked<'a>, CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    let clusters = context.load_all(&name).await?;
     let member = args.member_name.as_deref();
+    // The members know only their own cluster.
+    let is_foreign = context.is_remote() && member.is_none() && context.scope() != Some(&name);
+    let clusters = match is_foreign {
+        true => Clusters::only(context.extent(), Cluster::default()),
+        false => context.load_all(&name).await?,
+    };
     let has = |clusters: &Clusters, member: &str| clusters.members().any(|m| m.name == member);
     if clusters.members().next().is_none() {
         if let (Some(only), None, Some(scope)) = (args.cluster_name.as_deref(), member, context.scope().cloned())

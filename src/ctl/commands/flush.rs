@@ -80,5 +80,7 @@ async fn switchover(context: &mut Context<'_>, args: &Flush, cluster: &Cluster) 
     context.console.line(&format!("{now} Could not find any accessible member of cluster {name}"));
     let store = context.store(name)?;
     let empty = FailoverRequest::default();
-    store.write_failover(&empty, Some(failover.revision), context.time_limit()).await.map_err(store_error)
+    store.write_failover(&empty, Some(failover.revision), context.time_limit()).await.map_err(store_error)?;
+    context.record_done("flush switchover", "").await;
+    Ok(())
 }

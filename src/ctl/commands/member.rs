@@ -130,7 +130,15 @@ pub async fn rotate(context: &mut Context<'_>, args: &Rotate) -> Result<(), CtlE
             "Give clients the new ca.crt from membership.dir. The old one keeps working, but trusts the replaced authority.",
         ),
     };
-    context.load(&scope).await?.require_enrolled().map_err(CtlError::message)?;
+    let cluster = context.load(&scope).await?;
+    cluster.require_enrolled().map_err(CtlError::message)?;
+    let logins = Vec::from_iter(cluster.logins.iter().flat_map(|it| it.logins.keys()).map(String::as_str)).join(", ");
+    if what == Rotated::Authority && !logins.is_empty() {
+        context.console.line(&format!(
+            "This revokes all named logins ({logins}), because an intruder can have created or copied them. Create them \
+             again afterwards with patronictl login create."
+        ));
+    }
     if !args.force {
         context.console.line(effect);
     }

@@ -1,6 +1,7 @@
 //! One file per command.
 
 mod all_clusters;
+mod audit;
 mod backup;
 mod candidate;
 mod cluster_role;
@@ -13,6 +14,7 @@ mod flush;
 mod harden;
 mod incidents;
 mod list;
+mod login;
 mod member;
 mod member_set;
 mod operation;
@@ -46,6 +48,7 @@ use crate::net::http::HttpResponse;
 /// The command failed.
 pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), CtlError> {
     match command {
+        Command::Audit(args) => audit::run(context, args).await,
         Command::Backup(args) => backup::run(context, args).await,
         Command::Dsn(args) => dsn::run(context, args).await,
         Command::EditConfig(args) => config::edit(context, args).await,
@@ -64,6 +67,7 @@ pub async fn run(command: &Command, context: &mut Context<'_>) -> Result<(), Ctl
         Command::Incidents(args) => incidents::run(context, args).await,
         Command::List(args) if args.all_clusters => all_clusters::list(context, args).await,
         Command::List(args) => list::list(context, args).await,
+        Command::Login(args) => login::run(context, args).await,
         Command::Member(args) => member::run(context, args).await,
         Command::Rotate(args) => member::rotate(context, args).await,
         Command::Token(args) => token::run(context, args).await,

@@ -28,6 +28,7 @@ pub async fn resume(context: &mut Context<'_>, args: &Resume) -> Result<(), CtlE
         context.store(&name)?.write_timeline(&state, context.time_limit()).await.map_err(store_error)?;
         let primaries = Vec::from_iter(cluster.timeline_state.unfenced.keys().map(String::as_str)).join(", ");
         context.console.line(&format!("The cluster no longer waits for {primaries}"));
+        context.record_done("resume --primary-is-off", &primaries).await;
         // An earlier `resume` has asked for the option.
         if !Modes::of(&cluster).paused {
             return Ok(());

@@ -40,6 +40,12 @@ async fn remove(context: &mut Context<'_>, nodes: &Nodes, address: &str, force: 
     let failed = |error| if has_leader { store_error(error) } else { CtlError::StoreSilent(format!("{error}")) };
     nodes.remove(address, context.time_limit()).await.map_err(failed)?;
     context.console.line(&format!("Success: {address} is no longer a member of the store"));
+    // The store may be unreadable for a moment, and a controller's configuration has no scope.
+    if let Some(scope) = context.scope().cloned()
+        && tokio::time::timeout(TIMEOUT / 2, context.load(&scope)).await.is_ok_and(|read| read.is_ok())
+    {
+        context.record_done("raft remove", address).await;
+    }
     Ok(())
 }
 

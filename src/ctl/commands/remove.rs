@@ -28,5 +28,7 @@ pub async fn run(context: &mut Context<'_>, args: &Remove) -> Result<(), CtlErro
         }
     }
     let store = context.store(name)?;
-    store.delete_cluster(context.time_limit()).await.map_err(store_error)
+    store.delete_cluster(context.time_limit()).await.map_err(store_error)?;
+    context.record_done("remove", name).await;
+    Ok(())
 }

@@ -2,6 +2,7 @@
 
 use super::switchover_result::{self, Response};
 use super::{candidate, promotion};
+use crate::api::rights;
 use crate::cluster::{Cluster, Member, Modes, NewerCommits};
 use crate::ctl::args::{Failover, Switchover};
 use crate::ctl::context::{Context, LONG, store_error};
@@ -12,6 +13,7 @@ use crate::dcs::FailoverRequest;
 use crate::diagnosis::handover::PrimaryIsOff;
 use crate::ha::failsafe::unfenced_primary_advice;
 use crate::net::http::{HttpError, HttpResponse};
+use crate::reports::audit::Report;
 use hyper::Method;
 use serde_json::{Map, Value, json};
 
@@ -143,12 +145,18 @@ async fn run(context: &mut Context<'_>, requested: &SwitchoverRequest<'_>) -> Re
             context.console.result(&result(outcome, former.as_deref(), leader, &text));
             after
         }
+        Err(reason) if context.is_remote() => {
+            return Err(CtlError::message(format!(
+                "{reason}. Check patronictl list before you try the {action} again"
+            )));
+        }
         Err(reason) => {
             tracing::error!("{reason}");
             tracing::warn!("Failing over to DCS");
             let now = context.timestamp(true);
             context.console.line(&format!("{now} Could not {action} using Patroni api, falling back to DCS"));
             write_request(context, (name, &clusters.main), statement, &request).await?;
+            record_request(context, &clusters.main, requested, &request).await;
             context.console.result(&result("requested", former.as_deref(), None, &reason));
             clusters
         }
@@ -183,6 +191,18 @@ async fn write_request(
         context.console.line(text);
     }
     Ok(())
+}
+
+async fn record_request(
+    context: &Context<'_>,
+    cluster: &Cluster,
+    requested: &SwitchoverRequest<'_>,
+    request: &FailoverRequest,
+) {
+    if let Some((action, detail)) = rights::describe("POST", requested.action(), &body(requested, request), "") {
+        let result = "written to the DCS".to_owned();
+        context.record(cluster, Report { result, ..Report::done(action.name(), detail) }).await;
+    }
 }
 
 fn result(result: &str, former_leader: Option<&str>, leader: Option<&str>, message: &str) -> Value {
@@ -331,6 +351,25 @@ async fn send(
         None => request.candidate.as_deref().and_then(|c| cluster.member(c)),
     };
     let member = member.ok_or("there is no member to send the request to")?;
+    let body = Value::Object(body(requested, request));
+    let shown = |e: HttpError| e.to_string();
+    let mut reply = context.request(member, Method::POST, action, Some(&body), LONG).await;
+    // Without the DCS to fall back on, another member writes the request, if the first has certainly not got it.
+    for other in cluster.members.iter().filter(|other| context.is_remote() && other.name != member.name) {
+        if matches!(reply, Err(HttpError::Connect { .. })) {
+            reply = context.request(other, Method::POST, action, Some(&body), LONG).await;
+        }
+    }
+    let reply = reply.map_err(shown)?;
+    // Very old members support only `/failover`.
+    let unknown = reply.status == 501 && reply.text().contains("Server does not support this operation");
+    if unknown && action == "switchover" {
+        return context.request(member, Method::POST, "failover", Some(&body), LONG).await.map_err(shown);
+    }
+    Ok(reply)
+}
+
+fn body(requested: &SwitchoverRequest<'_>, request: &FailoverRequest) -> Map<String, Value> {
     let mut body = Map::new();
     // As in Patroni, an empty answer to the prompt is sent as an empty string.
     let nobody = if requested.force && requested.candidate.is_none() { Value::Null } else { json!("") };
@@ -347,13 +386,5 @@ async fn send(
     if request.newer_commits == NewerCommits::Discard {
         body.insert(NewerCommits::FLAG.to_owned(), true.into());
     }
-    let body = Value::Object(body);
-    let shown = |e: HttpError| e.to_string();
-    let reply = context.request(member, Method::POST, action, Some(&body), LONG).await.map_err(shown)?;
-    // Very old members support only `/failover`.
-    let unknown = reply.status == 501 && reply.text().contains("Server does not support this operation");
-    if unknown && action == "switchover" {
-        return context.request(member, Method::POST, "failover", Some(&body), LONG).await.map_err(shown);
-    }
-    Ok(reply)
+    body
 }

@@ -53,6 +53,7 @@ async fn create(context: &mut Context<'_>, scope: &str, ttl: Option<&str>, forma
     let (store, now, user) = (context.store(scope)?, context.clock.wall(), operation::user());
     let enter = |membership: &mut _| token.enter(membership, ttl, &user, now);
     token::change(store.as_ref(), context.time_limit(), enter).await.map_err(CtlError::message)?;
+    context.record_done("token create", &format!("{} until {}", token.id, time(now + ttl))).await;
     // The fingerprint is that of this host's CA file.
     let own = membership.servers().find(|(name, _)| Some(name.as_str()) == context.own_name());
     let leader = || membership.members.get(cluster.leader_name()?.as_str());
@@ -75,6 +76,7 @@ async fn create(context: &mut Context<'_>, scope: &str, ttl: Option<&str>, forma
 
 async fn revoke(context: &mut Context<'_>, scope: &str, given: &str) -> Result<(), CtlError> {
     let id = given.split('.').next().unwrap_or_default().trim().to_ascii_lowercase();
+    context.load(scope).await?;
     let store = context.store(scope)?;
     let revoked = token::change(store.as_ref(), context.time_limit(), |membership| {
         let at = membership.tokens.iter().position(|token| token.id == id);
@@ -83,5 +85,6 @@ async fn revoke(context: &mut Context<'_>, scope: &str, given: &str) -> Result<(
     });
     revoked.await.map_err(CtlError::message)?;
     context.console.line(&format!("Token {id} was revoked"));
+    context.record_done("token revoke", &id).await;
     Ok(())
 }

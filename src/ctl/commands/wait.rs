@@ -26,7 +26,7 @@ struct Findings {
 
 pub async fn run(context: &mut Context<'_>, args: &Wait) -> Result<(), CtlError> {
     let name = context.cluster_name(args.cluster_name.as_ref())?;
-    let deadline = context.clock.mono() + Duration::from_secs(args.timeout.into());
+    let deadline = context.started() + Duration::from_secs(args.timeout.into());
     let mut shown = Vec::new();
     loop {
         // Failed requests are expected while the cluster starts, and the findings name those that last.
@@ -62,23 +62,25 @@ async fn look(context: &mut Context<'_>, name: &str) -> Findings {
         // Only the embedded store has nodes.
         let quorum = async { context.nodes().ok()?.quorum(TIMEOUT).await };
         let (responses, quorum) = tokio::join!(ask::all(context, &members, "patroni", TIMEOUT), quorum);
-        let found = examine(cluster, &members, &responses, &quorum.unwrap_or_default());
+        let found =
+            examine(cluster, &members, &responses, (!context.is_remote()).then(|| quorum.unwrap_or_default()).as_ref());
         all.missing.extend(found.missing);
         all.is_too_small |= found.is_too_small;
     }
     all
 }
 
-/// `members` are the running members that are not reporting ones.
-fn examine(cluster: &Cluster, members: &[&Member], responses: &[Response], quorum: &Quorum) -> Findings {
+/// `members` are the running members that are not reporting ones. Without `quorum`, the voters of the embedded store are
+/// left out.
+fn examine(cluster: &Cluster, members: &[&Member], responses: &[Response], quorum: Option<&Quorum>) -> Findings {
+    let voters = quorum.map(Quorum::states).unwrap_or_default();
     let mut missing = Vec::new();
     missing.extend(cluster.leader_member().is_none().then(|| "no member is the leader".to_owned()));
     let operation = cluster.running_operation().filter(|operation| !operation.awaits_operator());
     missing.extend(operation.map(|operation| format!("an operation is under way ({})", operation.summary())));
     let hosts = cluster.enrolled().into_iter().flat_map(|membership| &membership.members);
     for (name, host) in hosts.filter(|(_, host)| !host.is_reporting()) {
-        let is_down =
-            host.raft_address().is_some_and(|own| quorum.states().iter().all(|it| *it != (own.clone(), true)));
+        let is_down = quorum.and(host.raft_address()).is_some_and(|own| !voters.contains(&(own, true)));
         if !host.is_witness() && cluster.member(name).is_none() {
             missing.push(format!("the agent of {name} is not running"));
         } else if is_down {
@@ -91,7 +93,7 @@ fn examine(cluster: &Cluster, members: &[&Member], responses: &[Response], quoru
     if missing.is_empty() && has_successor {
         let peers: Vec<_> =
             members.iter().zip(responses).map(|(it, response)| response.peer(it.name.as_str())).collect();
-        let forecast = succession(cluster, &cluster.global().0, None, &peers).with_voters(cluster, &quorum.states());
+        let forecast = succession(cluster, &cluster.global().0, None, &peers).with_voters(cluster, &voters);
         match forecast.standstill {
             None => {}
             Some(Standstill::DcsLosesMajority { total: ..3, .. }) => is_too_small = true,

@@ -6,6 +6,7 @@ use super::written::Written;
 use super::{Entry, Expect, KeyValueStore, Release, WRITE_CHECK, held_by};
 use crate::clock::Clock;
 use crate::cluster::backup::BackupState;
+use crate::cluster::logins::Logins;
 use crate::cluster::membership::Membership;
 use crate::cluster::{
     Cluster, Failover, History, Keys, MemberData, Operation, Revision, Status, SyncState, TimelineState, compact_json,
@@ -235,6 +236,11 @@ impl Dcs for KeyValueDcs {
     async fn write_membership(&self, membership: &Membership, time_limit: Duration) -> Result<Revision, DcsError> {
         let expect = membership.revision.map_or(Expect::Absent, Expect::Version);
         self.put("membership", &membership.to_json(), expect, Retries::UntilTimeout, time_limit).await
+    }
+
+    async fn write_logins(&self, logins: &Logins, time_limit: Duration) -> Result<Revision, DcsError> {
+        let expect = logins.revision.map_or(Expect::Absent, Expect::Version);
+        self.put("logins", &logins.to_json(), expect, Retries::UntilTimeout, time_limit).await
     }
 
     async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {

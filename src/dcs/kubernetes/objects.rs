@@ -164,7 +164,9 @@ impl ObjectKind {
     pub(super) const fn keys(self) -> &'static [&'static str] {
         match self {
             Self::Leader => &["leader", "status", "failsafe"],
-            Self::Config => &["initialize", "config", "history", "timeline", "operation", "membership", "backup"],
+            Self::Config => {
+                &["initialize", "config", "history", "timeline", "operation", "membership", "backup", "logins"]
+            }
             Self::Failover => &["failover"],
             Self::Sync => &["sync"],
             Self::WriteCheck => &[WRITE_CHECK],

@@ -135,8 +135,9 @@ pub fn forget_old_slot(machine: &Machine<'_>) -> Result<()> {
     let file = machine.dir.join(OLD_SLOT);
     let old = machine.as_user(|| membership::read(&file).map_err(Error::from))?;
     let result = block_on(retry(async || {
-        let dcs = Observer::new(&machine.args.config)?.dcs;
-        let config = dcs.load_now(TIME_LIMIT).await?.config.clone().context("the config key is missing")?;
+        let observer = Observer::new(&machine.args.config)?;
+        let cluster = observer.dcs.load_now(TIME_LIMIT).await?;
+        let config = cluster.config.as_ref().context("the config key is missing")?;
         let mut data = Map::clone(&config.data);
         if let Some(Value::Array(ignored)) = data.get_mut("ignore_slots") {
             ignored.retain(|slot| slot["name"] != old);
@@ -144,7 +145,7 @@ pub fn forget_old_slot(machine: &Machine<'_>) -> Result<()> {
         if data == *config.data {
             return Ok(());
         }
-        dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await.map_err(Error::from)
+        observer.write_config("patroni join", &cluster, &data).await
     }));
     result.map_err(|error| anyhow!("ignore_slots cannot be updated: {error:#}; run this command again"))?;
     machine.as_user(|| crate::postgres::files::remove(&file).map_err(Error::from))

@@ -11,9 +11,11 @@ use crate::diagnosis::units;
 use crate::ha::membership::{lagging, orders};
 use crate::ha::operation::is_in_service;
 use crate::net::{ClientTls, HttpClient, HttpOptions, HttpRequest};
+use crate::reports::audit::{ConfigChange, Report};
 use crate::reports::{Checkup, Progress, ServerCheckup, Work};
 use crate::types::Lsn;
 use anyhow::{Context as _, Error, Result, anyhow, bail};
+use serde_json::{Map, Value};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +76,9 @@ pub struct Observer {
     pub dcs: Arc<dyn Dcs>,
     store: Store,
     pub http: HttpClient,
+    /// It has the cluster's login.
+    reporter: HttpClient,
+    name: Option<String>,
     clock: Clock,
 }
 
@@ -117,9 +122,20 @@ impl Observer {
         let config = CtlConfig::load(Some(config), [], None, dcs::STORES)?;
         let (store, scope, clock) = (config.store?, config.scope.unwrap_or_default(), Clock::system());
         let dcs = dcs::connect_for_ctl(&store, &config.namespace, &scope, None, clock.clone())?;
+        let reporter = HttpClient::new(crate::net::member_http::command_options(&config.ctl));
+        let name = config.tree.get("name").map(crate::config::python::text);
         let tls = ClientTls { ca_file: config.ctl.cacert, ..ClientTls::default() };
         let http = HttpClient::new(HttpOptions { tls, basic_auth: None }).keeping_connections();
-        Ok(Self { dcs, store, http, clock })
+        Ok(Self { dcs, store, http, reporter, name, clock })
+    }
+
+    /// Replaces the configuration that `cluster` has, and enters that into the audit record under this command.
+    pub async fn write_config(&self, command: &str, cluster: &Cluster, data: &Map<String, Value>) -> Result<()> {
+        let config = cluster.config.as_ref().ok_or_else(|| anyhow!("the config key is missing"))?;
+        self.dcs.write_config(data, Some(config.revision), TIME_LIMIT).await?;
+        let report = Report::of_config(command, ConfigChange::between(&config.data, data));
+        crate::api::audit::report(&self.reporter, cluster, self.name.as_deref(), report).await;
+        Ok(())
     }
 
     /// Returns the cluster once this member is in service and the others have accepted it.

@@ -18,7 +18,8 @@ pub async fn restore(config: &Path) {
 }
 
 async fn try_to_restore(config: &Path) -> Result<Option<String>> {
-    let Observer { dcs, http, .. } = Observer::new(config)?;
+    let observer = Observer::new(config)?;
+    let Observer { dcs, http, .. } = &observer;
     let cluster = dcs.load_now(TIME_LIMIT).await?;
     let (membership, config) = (
         cluster.require_enrolled().map_err(Error::msg)?,
@@ -29,7 +30,7 @@ async fn try_to_restore(config: &Path) -> Result<Option<String>> {
     let Some(value) = value.filter(|value| membership.lifted_wal_limit && value.as_i64() == Some(-1)) else {
         return Ok(None);
     };
-    let asked = membership.servers().map(|(_, it)| checkup(&http, &it.address, it.ports.api.unwrap_or_default()));
+    let asked = membership.servers().map(|(_, it)| checkup(http, &it.address, it.ports.api.unwrap_or_default()));
     let servers = futures_util::future::join_all(asked).await;
     let Some(limit) = wal_limit_for(membership, &Vec::from_iter(servers.iter().flatten())) else {
         return Ok(Some(format!(
@@ -38,7 +39,7 @@ async fn try_to_restore(config: &Path) -> Result<Option<String>> {
         )));
     };
     *value = json!(format!("{limit}MB"));
-    dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await?;
+    observer.write_config("patroni join", &cluster, &data).await?;
     // From now on, -1 is the operator's choice.
     let forget = |membership: &mut Membership| {
         membership.lifted_wal_limit = false;

@@ -285,6 +285,10 @@ fn the_column_change_of_the_manual_reports_what_a_change_takes() {
         if before == after && fixed::is_fixed(&key) {
             words.insert("agent");
         }
+        // Only `patronictl` reads these.
+        if before == after && ["ctl.url", "ctl.login", "ctl.password_file"].contains(&key.as_str()) {
+            words.insert("next");
+        }
         // PostgreSQL decides which parameters a reload can apply.
         let parameters = key.contains(".parameters");
         if words.remove("by role") {

@@ -2,6 +2,8 @@
 
 use super::fixture::{NOW, cluster, primary_status, standby_status};
 use async_trait::async_trait;
+use patroni::api::audit::AuditLog;
+use patroni::api::logins::KnownLogins;
 use patroni::api::ui::history::{Event, History, Latest};
 use patroni::api::{Freshness, Gateway, MemberRequest, Snapshot, Verdict};
 use patroni::clock::Clock;
@@ -23,6 +25,8 @@ use std::time::Duration;
 pub struct Fake {
     clock: Clock,
     state: Mutex<State>,
+    audit: AuditLog,
+    logins: KnownLogins,
     /// What the watchers see.
     pub published: tokio::sync::watch::Sender<Arc<Snapshot>>,
 }
@@ -97,7 +101,8 @@ impl Fake {
             },
         };
         let published = tokio::sync::watch::Sender::new(Arc::new(state.snapshot.clone()));
-        Arc::new(Self { clock, state: Mutex::new(state), published })
+        let (audit, logins) = (AuditLog::new(Vec::new(), clock.wall()), KnownLogins::default());
+        Arc::new(Self { clock, audit, logins, state: Mutex::new(state), published })
     }
 
     pub fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
@@ -289,8 +294,14 @@ impl Gateway for Fake {
         Some(Vec::new())
     }
 
-    async fn write_backup(&self, _: BackupState) -> Result<(), DcsError> {
-        Err(DcsError::Refused("this gateway has no DCS".to_owned()))
+    async fn write_backup(&self, backup: BackupState) -> Result<(), DcsError> {
+        self.with(|s| {
+            if s.write_fails {
+                return Err(DcsError::Conflict("changed".into()));
+            }
+            s.cluster.as_mut().map_err(|e| e.clone())?.backup = Some(Arc::new(backup));
+            Ok(())
+        })
     }
 
     async fn test_standbys(&self) -> Result<patroni::reports::Receipts, String> {
@@ -303,6 +314,14 @@ impl Gateway for Fake {
 
     fn history(&self) -> History {
         History::default()
+    }
+
+    fn audit(&self) -> &AuditLog {
+        &self.audit
+    }
+
+    fn logins(&self) -> &KnownLogins {
+        &self.logins
     }
 
     fn notes(&self) -> Vec<Note> {

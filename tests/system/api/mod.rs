@@ -9,6 +9,7 @@ mod openapi;
 mod operation;
 mod request_lines;
 mod requests;
+mod rights;
 mod strangers;
 mod tls;
 mod ui;

@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-fn document() -> Value {
+pub fn document() -> Value {
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.yaml");
     yaml::load(&std::fs::read_to_string(file).unwrap(), file).unwrap()
 }
 
 /// Resolves a `$ref`.
-fn resolved<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
+pub fn resolved<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     value["$ref"].as_str().map_or(value, |path| document.pointer(path.trim_start_matches('#')).unwrap())
 }
 
@@ -114,10 +114,13 @@ fn agents() -> Vec<Arc<Fake>> {
         agents.push(with(&|s| s.response = response(kind, "text")));
     }
     agents.push(with(&|s| s.write_fails = true));
-    agents.push(with(&|s| {
-        let policy = patroni::config::backup::Policy::parse(&object(json!({"repo": "/backups"})), "batman");
-        Arc::make_mut(&mut s.snapshot.settings).backup.policy = Some(policy);
-    }));
+    for changed in [false, true] {
+        agents.push(with(&|s| {
+            let policy = patroni::config::backup::Policy::parse(&object(json!({"repo": "/backups"})), "batman");
+            Arc::make_mut(&mut s.snapshot.settings).backup.policy = Some(policy);
+            s.write_fails = changed;
+        }));
+    }
     agents.push(with(&|s| {
         s.snapshot.guard = Some("armed");
         s.progress = Some(Progress { work: Work::BaseBackup, bytes: 1, total_bytes: Some(2) });
@@ -208,6 +211,9 @@ fn bodies(operation: &Operation, document: &Value) -> Vec<Option<String>> {
     }
     if operation.name() == "POST /operation" {
         bodies.push(Some(super::operation::switch(&json!({})).to_string()));
+    }
+    if operation.name() == "POST /backup" {
+        bodies.push(Some(json!({"action": "now"}).to_string()));
     }
     if operation.name() == "POST /join" {
         let requests = [("", 15), ("", 16), ("x", 15), ("x", 15), ("x", 15), ("x", 15)];

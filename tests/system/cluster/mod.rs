@@ -23,6 +23,7 @@ mod idle_api;
 mod incidents;
 mod insight;
 mod logical;
+mod logins;
 mod lost_store;
 mod maintenance;
 mod metrics;

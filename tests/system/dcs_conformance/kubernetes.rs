@@ -535,6 +535,14 @@ impl Dcs for InPod {
         self.dcs.write_membership(membership, time_limit).await
     }
 
+    async fn write_logins(
+        &self,
+        logins: &patroni::cluster::logins::Logins,
+        time_limit: Duration,
+    ) -> Result<Revision, DcsError> {
+        self.dcs.write_logins(logins, time_limit).await
+    }
+
     async fn write_backup(&self, backup: &BackupState, time_limit: Duration) -> Result<Revision, DcsError> {
         self.dcs.write_backup(backup, time_limit).await
     }

@@ -169,4 +169,9 @@ async fn an_operation_is_changed_over_its_version_only_and_wakes(case: &Case<'_>
     for stale in [&first, &read] {
         assert!(matches!(b.write_backup(stale, TIME_LIMIT).await, Err(DcsError::Conflict(_))));
     }
+
+    let first = patroni::cluster::logins::Logins { counter: 1, ..Default::default() };
+    wakes(&*b, async { assert!(a.write_logins(&first, TIME_LIMIT).await.is_ok()) }).await;
+    assert!(b.load_now(TIME_LIMIT).await.unwrap().logins.as_ref().unwrap().is_same(&first));
+    assert!(matches!(b.write_logins(&first, TIME_LIMIT).await, Err(DcsError::Conflict(_))));
 }

@@ -13,6 +13,7 @@ mod drivers;
 mod first_week;
 mod haproxy;
 mod lease;
+mod logins;
 mod membership;
 mod page;
 mod red_hat;

@@ -1,5 +1,7 @@
 // Login and actions. The password stays in this variable: a browser adds no cookie or cached login to a foreign request.
 let authorization = null;
+// The response to the login: its name and role, the buttons that it may use, and the audit record.
+let session = null;
 let pendingAction = null;
 
 // Each request names the role that its confirmation assumes, so that it is refused if the roles have changed.
@@ -42,6 +44,7 @@ function effectOnWrites(member) {
 }
 
 function actionButton(name, group, member) {
+  if (!session.may.includes(name)) return null;
   const { label, title } = ACTIONS[name](group, member);
   return button('ask', label, { 'data-key': name, 'data-group': String(group.group), 'data-member': member?.name, 'aria-label': title });
 }
@@ -49,8 +52,8 @@ function actionButton(name, group, member) {
 function memberButtons(group, member) {
   if (!authorization || !member.reachable) return null;
   const follows = group.leader && member.name !== group.leader;
-  return present([follows && !member.obstacle && 'switchover', 'restart', follows && 'reinitialize'])
-    .map(name => actionButton(name, group, member));
+  const names = present([follows && !member.obstacle && 'switchover', 'restart', follows && 'reinitialize']);
+  return present(names.map(name => actionButton(name, group, member)));
 }
 
 const groupButtons = group => authorization && actionButton(group.paused ? 'resume' : 'pause', group);
@@ -67,7 +70,8 @@ async function logIn() {
   patch($('login-error'));
   try {
     const response = await post('login', {}, login, undefined, 10_000);
-    if (!response.ok) throw new Error(response.status === 401 ? 'wrong user name or password' : await response.text());
+    if (!response.ok) throw new Error((await response.text()).replace(/^not authenticated$/, 'wrong user name or password'));
+    session = await response.json();
     authorization = login;
     $('login').close();
   } catch (error) {

@@ -39,8 +39,9 @@ function renderState() {
   if (!state) return;
   document.title = `${failure ? 'Disconnected' : verdict(state)[1]} · ${state.scope} · Patroni`;
   patch($('scope'), state.scope);
-  patch($('session'), state.login ? button('session', authorization ? 'Log out' : 'Log in') : h('span.badge', {}, 'Read-only'));
+  patch($('session'), authorization && h('span.badge', {}, `${session.login} (${session.role})`), authorization && ' ', state.login ? button('session', authorization ? 'Log out' : 'Log in') : h('span.badge', {}, 'Read-only'));
   renderCluster(state);
+  renderAudit();
 }
 
 function render() {
@@ -78,6 +79,7 @@ async function refresh() {
   }
   [state, failure] = [fresh, null];
   if (!state.login) authorization = null;
+  refreshSession();
   for (const group of state.groups) {
     refineLag(group, state.time);
     trackLease(group, state.time);

@@ -26,12 +26,10 @@ pub(super) async fn take(
     name: &str,
 ) -> Result<(), CtlError> {
     require_agents(context, cluster, "repositories").await?;
-    if let Some(KeptBackup { backup: Some(backup), error, .. }) = find(context, place, cluster, name).await? {
+    let catalog = list::read(context, place, cluster).await.map_err(CtlError::Message)?;
+    catalog.require_unused(name).map_err(CtlError::Message)?;
+    if let Some(backup) = catalog.kept.iter().find(|kept| kept.name == name).and_then(|kept| kept.backup.as_ref()) {
         let time = utc(backup.ended_at);
-        if error.is_none() {
-            let text = format!("the kept backup {name} exists since {time}; choose another name, or release it first");
-            return Err(CtlError::message(text));
-        }
         context.console.line(&format!(
             "WARNING: completing an earlier attempt, so {name} will have the data of {time}. For the present data, \
              release it and take it again."

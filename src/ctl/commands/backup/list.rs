@@ -119,6 +119,13 @@ pub(super) async fn read(context: &Context<'_>, place: Place<'_>, cluster: &Clus
     for member in members {
         let response = context.request(member, Method::POST, "backup", Some(&body), LONG).await;
         let has_tried = response.as_ref().is_ok_and(|response| response.status == 503);
+        // The others would refuse it too, and each would record that.
+        if let Ok(response) = &response
+            && response.status == 403
+            && context.is_remote()
+        {
+            return Err(format!("{}: {}", member.name, response.text()));
+        }
         let catalog = response.map_err(|error| error.to_string()).and_then(|response| {
             let parsed = response
                 .json()

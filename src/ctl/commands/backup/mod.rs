@@ -11,10 +11,11 @@ use crate::cluster::Cluster;
 use crate::cluster::backup::{self, BackupState, Job, Request, RunEnd, WalPoint};
 use crate::config::backup::{DISCARD, Policy};
 use crate::ctl::backup_args::{Backup, BackupAction, Enable};
-use crate::ctl::context::{Context, QUICK, store_error};
+use crate::ctl::context::{Context, LONG, QUICK, store_error};
 use crate::ctl::{CtlError, ask};
 use crate::dcs::DcsError;
 use crate::diagnosis::backups::{BackupStatus, STOPPED, STOPPED_ADVICE, addressed, foreign_timeline};
+use crate::reports::audit::{Report, fields};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -183,10 +184,11 @@ async fn write_section(
     section: Option<&Map<String, Value>>,
 ) -> Result<(), CtlError> {
     for _ in 0..TRIES {
-        let config = context.load(place.cluster).await?.config;
-        let config = config.ok_or_else(|| CtlError::message("the config key is missing"))?;
+        let (cluster, store) = (context.load(place.cluster).await?, context.store(place.cluster)?);
+        let config = cluster.config.as_ref().ok_or_else(|| CtlError::message("the config key is missing"))?;
         let data = with_section(&config.data, place.repository, section);
-        match context.store(place.cluster)?.write_config(&data, Some(config.revision), context.time_limit()).await {
+        let action = if section.is_some() { "backup enable" } else { "backup disable" };
+        match context.write_config(action, (&*store, &cluster), &data).await {
             Err(DcsError::Conflict(_)) => {}
             result => return result.map(drop).map_err(store_error),
         }
@@ -288,12 +290,7 @@ async fn verify(
 ) -> Result<(), CtlError> {
     if let Some(backup) = backup {
         require_agents(context, cluster, "expiry_suspended").await?;
-        // A typing error must not enter the list as a failed verification.
-        let catalog = list::read(context, place, cluster).await.map_err(CtlError::Message)?;
-        let labels = catalog.backups.iter().chain(&catalog.earlier).map(|it| &it.label);
-        if labels.chain(catalog.kept.iter().map(|kept| &kept.name)).all(|known| known != backup) {
-            return Err(CtlError::message(format!("there is no backup {backup}; see patronictl backup list")));
-        }
+        list::read(context, place, cluster).await.and_then(|it| it.require(backup)).map_err(CtlError::Message)?;
     }
     let request = Request { backup: backup.map(str::to_owned), ..Request::new(new_id(), Job::Verify) };
     let request = submit(context, place, cluster, request).await?;
@@ -315,18 +312,26 @@ async fn submit(
     request: Request,
 ) -> Result<Request, CtlError> {
     let leader = primary(cluster)?;
-    let add = |state: &mut BackupState| {
-        state.request.get_or_insert_with(|| request.clone());
-        // The operator may just have repaired it, so the leader looks again.
-        state.problems.remove(&leader);
-    };
-    match update(context, place, add).await?.request {
-        Some(other) if other != request => Err(CtlError::message(format!(
-            "a requested {} has not ended; see patronictl backup list",
-            other.job.title()
-        ))),
-        _ => Ok(request),
+    let action = if request.job == Job::Verify { "verify" } else { "now" };
+    let body = json!({"action": action, "repository": place.repository, "full": (request.job == Job::Full).then_some(true),
+        "keep": request.keep, "backup": request.backup});
+    if context.is_remote() {
+        return send(context, cluster, &body).await;
     }
+    let mut entered = update(context, place, |state| drop(state.submit(&request, &leader))).await?;
+    entered.submit(&request, &leader).map_err(CtlError::Message)?;
+    let detail = body.as_object().map(|body| fields(body, &["action"])).unwrap_or_default().join(" ");
+    let report = Report { result: "accepted".to_owned(), ..Report::done(&format!("backup {action}"), detail) };
+    context.record(cluster, report).await;
+    Ok(request)
+}
+
+/// Lets the leader enter the request, and returns it with the ID that it has got.
+async fn send(context: &Context<'_>, cluster: &Cluster, body: &Value) -> Result<Request, CtlError> {
+    let leader = cluster.leader_member().ok_or_else(|| CtlError::message("the cluster has no leader"))?;
+    let response = context.call(leader, Method::POST, "backup", Some(body), LONG).await?;
+    let request = response.json().and_then(|reply| serde_json::from_value(reply["request"].clone()).ok());
+    request.ok_or_else(|| CtlError::message(format!("{}: {}", leader.name, response.text())))
 }
 
 /// Prints the progress of a request until it has ended. Returns its success, and the repository's state at that time.

@@ -68,7 +68,7 @@ async fn write(
     let Some(config) = cluster.config.as_ref().filter(|_| !settings.is_empty()) else { return Ok(()) };
     let mut data = (*config.data).clone();
     ctl::pairs::apply(&mut data, pairs(settings).iter().map(String::as_str))?;
-    let result = subject.store.write_config(&data, Some(config.revision), context.time_limit()).await;
+    let result = context.write_config("harden", (&*subject.store, cluster), &data).await;
     result.map_err(|error| match error {
         DcsError::Conflict(_) => CtlError::message("somebody else has changed the configuration"),
         other => store_error(other),

@@ -115,13 +115,13 @@ fn check_agent(host: &Host<'_>, cached: &DynamicConfig) -> Result<bool> {
 
 /// Returns when the agent has confirmed maintenance mode, in which no host can join.
 async fn pause(host: &Host<'_>) -> Result<()> {
-    let dcs = Observer::new(&host.options.config)?.dcs;
+    let observer = Observer::new(&host.options.config)?;
     let paused = retry(async || {
-        let cluster = dcs.load_now(TIME_LIMIT).await?;
+        let cluster = observer.dcs.load_now(TIME_LIMIT).await?;
         let config = cluster.config.as_ref().context("the config key is missing")?;
         let mut data = Map::clone(&config.data);
         if data.insert("pause".to_owned(), json!(true)) != Some(json!(true)) {
-            dcs.write_config(&data, Some(config.revision), TIME_LIMIT).await?;
+            observer.write_config("patroni leave", &cluster, &data).await?;
         } else if cluster.member(&host.state.name).is_some_and(|member| member.data.pause == Some(true)) {
             return Ok(cluster);
         }

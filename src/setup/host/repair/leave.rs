@@ -68,8 +68,8 @@ fn reset(host: &Host<'_>, suffix: &str) -> Result<()> {
 /// The agent's files outside its directories.
 pub(super) fn remove_traces(host: &Host<'_>, suffix: &str) -> Result<()> {
     let (machine, config) = (&host.machine, &host.options.config);
-    // The incidents of the old cluster would spread to the next one.
-    for kind in ["history", "incidents"] {
+    // The incidents and audit entries of the old cluster would spread to the next one.
+    for kind in ["history", "incidents", "audit"] {
         let beside = |dir: &Path| Some(dir.with_file_name(format!(".{}.patroni.{kind}", dir.file_name()?.display())));
         if let Some(file) = host.data_dir().and_then(beside).filter(|file| file.exists()) {
             machine.as_user(|| set_aside(&file, suffix))?;

@@ -120,6 +120,7 @@ impl Browser {
     #[track_caller]
     pub fn fill(&mut self, selector: &str, text: &str) {
         self.focus(selector);
+        self.eval("document.activeElement.select()");
         self.call("Input.insertText", json!({"text": text}));
     }
 

@@ -198,6 +198,7 @@ fn actions_need_the_login_and_names_stay_text() {
     browser.see(".incident", "admin from 127.0.0.1");
     browser.press(".incident summary");
     browser.see(".incident .events", "postgres-0 is handing over to another member");
+    browser.see("#audit", &format!("admin from 127.0.0.1 switchover postgres-0 -> {name}: done"));
     assert_eq!(browser.count("img, b"), 0);
     browser.check_layout("actions", "light");
 
@@ -206,8 +207,24 @@ fn actions_need_the_login_and_names_stay_text() {
         |node: &&Value| ["button", "link", "image", "combobox"].iter().any(|role| node["role"]["value"] == *role);
     let controls: Vec<_> = tree["nodes"].as_array().unwrap().iter().filter(needs_name).collect();
     assert!(controls.len() > 10 && controls.iter().all(|node| node["name"]["value"] != ""), "{controls:?}");
+    a_named_login_gets_its_own_buttons(&cluster, &mut browser);
     assert_eq!(browser.errors, [""; 0]);
     another_origin_can_neither_read_nor_act(&cluster, &mut browser);
+}
+
+fn a_named_login_gets_its_own_buttons(cluster: &Cluster, browser: &mut Browser) {
+    for (role, restarts) in [("viewer", 0), ("operator", 2)] {
+        browser.press("#session button");
+        assert_eq!(browser.count("#audit *"), 0);
+        browser.press("#session button");
+        browser.fill("#username", role);
+        browser.fill("#password", &super::logins::create(cluster, role, role));
+        browser.press("#login .primary");
+        browser.see("#audit", &format!("login create {role} as {role}"));
+        assert_eq!(["restart", "reinitialize"].map(|key| browser.count(&format!("[data-key={key}]"))), [restarts, 0]);
+    }
+    assert_eq!(cluster.ctl(&["login", "revoke", "operator"]).0, 0);
+    browser.see("#session", "Log in");
 }
 
 /// The other member's status stands for a foreign page: it has another origin and no policy.
