@@ -6,7 +6,7 @@ use super::peers::{POLL_TIMEOUT, PeerTransport};
 use crate::api::Snapshot;
 use crate::api::audit::{AuditLog, Exchange};
 use crate::clock::Clock;
-use crate::cluster::Member;
+use crate::cluster::{Member, Revision};
 use crate::config::Settings;
 use crate::reports::audit::{ConfigChange, Entry, Known};
 use crate::types::address::api_endpoint;
@@ -144,12 +144,12 @@ impl AuditService {
                 && before != now.data
             {
                 let turn = members.iter().take_while(|name| **name != snapshot.settings.name.as_str()).count();
-                actix::spawn(self.clone().attribute(ConfigChange::between(&before, &now.data), turn));
+                actix::spawn(self.clone().attribute(ConfigChange::between(&before, &now.data), now.revision, turn));
             }
         }
     }
 
-    async fn attribute(self, change: ConfigChange, turn: usize) {
+    async fn attribute(self, change: ConfigChange, revision: Revision, turn: usize) {
         let at = self.clock.wall();
         sleep(GRACE + TURN * u32::try_from(turn).unwrap_or_default()).await;
         if change.detail.is_empty() || self.log().accounts_for(&change.transition) {
@@ -158,7 +158,9 @@ impl AuditService {
         self.exchange().await;
         if !self.log().accounts_for(&change.transition) {
             let entry = Entry::of_config("unknown".to_owned(), &self.snapshot().settings.name, change.detail);
-            self.log().add_seen(Entry { at, ..entry }, change.transition);
+            // Members that cannot reach each other each record it, and their entries merge later.
+            let id = format!("config-{}-{}", revision.0, change.transition.to);
+            self.log().add_seen(Entry { id, at, ..entry }, change.transition);
         }
     }
 }

@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const MAX_LOGINS: usize = 200;
 /// With so much entropy, a password needs neither a salt nor a slow hash.
 const PASSWORD_BYTES: usize = 24;
+/// Far more changes than a host can have missed.
+const MAX_MISSED: u64 = 1 << 20;
 /// A higher counter is forged, and could not be raised for long.
 const MAX_COUNTER: u64 = 1 << 53;
 
@@ -136,6 +138,12 @@ impl Logins {
 
     fn revoke_all(&mut self) {
         self.counter += u64::from(!std::mem::take(&mut self.logins).is_empty());
+    }
+
+    /// Revokes all logins, also those of versions that this one has missed.
+    #[must_use]
+    pub fn after_recovery(&self) -> Self {
+        Self { counter: self.counter + MAX_MISSED, ..Self::default() }
     }
 
     /// Ignores the revision.

@@ -40,6 +40,16 @@ fn a_copy_outlasts_an_older_or_empty_dcs_and_an_upgrade() {
 }
 
 #[test]
+fn a_recovered_store_revokes_the_logins_of_older_and_newer_copies() {
+    for copy in [with(&["a"]), with(&["a", "b", "c"])] {
+        let mut saved = SavedLogins::default();
+        names(&mut saved, "prod", &cluster("1", Some(&copy)));
+        let recovered = with(&["a", "b"]).after_recovery();
+        assert_eq!(names(&mut saved, "prod", &cluster("1", Some(&recovered))).unwrap(), "");
+    }
+}
+
+#[test]
 fn another_cluster_on_the_same_host_inherits_nothing() {
     for (place, system_id) in [("prod", "2"), ("test", "1")] {
         let mut saved = SavedLogins::default();

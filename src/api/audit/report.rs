@@ -43,6 +43,10 @@ pub async fn report(http: &HttpClient, cluster: &Cluster, host: Option<&str>, re
                 tracing::info!("the change is not in the audit record: the REST API has refused the password");
                 Ok(())
             }
+            Ok(403) => {
+                tracing::warn!("the change is not in the audit record: restapi.allowlist must admit this host");
+                Ok(())
+            }
             other => Err(format!("{}: {other:?}", member.name)),
         }
     };

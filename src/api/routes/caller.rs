@@ -28,6 +28,17 @@ const ONLY_READ_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_DCS: &str = "this member has not read the DCS for longer than ttl, so it accepts only the cluster's own \
                       password; try another member";
 
+const MAX_VALUE_BYTES: usize = 500;
+
+/// The values of a request reach the log, the DCS and other people's terminals. Only an admin could write there anyway.
+fn is_plain(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.len() <= MAX_VALUE_BYTES && !text.contains(char::is_control),
+        Value::Array(_) | Value::Object(_) => false,
+        Value::Null | Value::Bool(_) | Value::Number(_) => true,
+    }
+}
+
 /// A client that has passed the checks of the address, the certificate and the password.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
@@ -150,7 +161,15 @@ impl Call<'_> {
             }
         }
         if is_permitted {
-            return Ok(());
+            return match body.iter().find(|(_, value)| caller.role < LoginRole::Admin && !is_plain(value)) {
+                Some((name, _)) => Err(refusal(
+                    400,
+                    format!(
+                        "{name} must be a single value of up to {MAX_VALUE_BYTES} bytes, without control characters"
+                    ),
+                )),
+                None => Ok(()),
+            };
         }
         let field = field.map(|name| format!(" with {}", abridged(name))).unwrap_or_default();
         let (login, role) = (caller.login.as_deref().unwrap_or_default(), caller.role.name());

@@ -161,7 +161,8 @@ async fn check_members(context: &Context<'_>, cluster: &Cluster, without_tls: bo
     if checked == 0 {
         let reasons: String = warnings.iter().map(|warning| format!("\n{warning}")).collect();
         return Err(format!(
-            "no member has confirmed that its REST API needs a password; see patronictl list{reasons}"
+            "no member has confirmed that its REST API needs a password; see patronictl list, and check that \
+             restapi.allowlist admits this host{reasons}"
         ));
     }
     if !plain.is_empty() && !without_tls {

@@ -156,8 +156,27 @@ impl Record {
         self.held.sort_by(|a, b| (a.entry.at, &a.entry.id).cmp(&(b.entry.at, &b.entry.id)));
         for kind in [Kind::Change, Kind::Refusal, Kind::FailedLogin] {
             let excess = self.entries().filter(|entry| entry.kind == kind).count().saturating_sub(kind.room());
-            self.held.extract_if(.., |it| it.entry.kind == kind).take(excess).for_each(drop);
+            if excess > 0 {
+                self.evict(kind, excess);
+            }
         }
         new
+    }
+
+    /// Removes the oldest entries of whichever login has the most, so that no login can push out those of the others.
+    fn evict(&mut self, kind: Kind, excess: usize) {
+        let mut shares = BTreeMap::<Option<String>, usize>::new();
+        for entry in self.entries().filter(|entry| entry.kind == kind) {
+            *shares.entry(entry.login.clone()).or_default() += 1;
+        }
+        for _ in 0..excess {
+            shares.values_mut().max().into_iter().for_each(|largest| *largest -= 1);
+        }
+        self.held.reverse();
+        self.held.retain(|it| {
+            let Some(share) = shares.get_mut(&it.entry.login).filter(|_| it.entry.kind == kind) else { return true };
+            share.checked_sub(1).map(|rest| *share = rest).is_some()
+        });
+        self.held.reverse();
     }
 }

@@ -19,6 +19,17 @@ fn send(from: &Record, to: &mut Record) -> usize {
 }
 
 #[test]
+fn a_login_pushes_out_only_its_own_changes() {
+    let mut record = Record::new("a".to_owned());
+    for second in 0..1100 {
+        let login = if second < 40 { "admin" } else { "ci" };
+        record.add(Entry { login: Some(login.to_owned()), ..entry(Kind::Change, second, login) }, None).unwrap();
+    }
+    let seconds = Vec::from_iter(record.entries().map(|entry| entry.at.as_second()));
+    assert_eq!(seconds, Vec::from_iter((0..40).chain(140..1100)));
+}
+
+#[test]
 fn floods_are_counted_and_push_no_change_out() {
     let mut record = Record::new("a".to_owned());
     for second in 0..1005 {

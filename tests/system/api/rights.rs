@@ -182,6 +182,18 @@ fn every_request_and_field_needs_the_role_in_the_manual() {
 }
 
 #[apply(system_test)]
+fn an_operator_cannot_put_lines_or_long_text_into_the_log_or_the_dcs() {
+    let agent = Agent::new();
+    let before = agent.effects();
+    for candidate in [json!("b\nAudit: forged"), json!("\u{1b}[2J"), json!("b".repeat(501)), json!(["b"])] {
+        let body = json!({"leader": "a", "candidate": candidate, "scheduled_at": "2099-01-01T00:00:00+00:00"});
+        let reply = agent.send("operator", "POST /switchover", Some(&body));
+        assert!(reply.code == 400 && reply.body.starts_with("candidate must be"), "{}", reply.body);
+    }
+    assert_eq!(agent.effects(), before);
+}
+
+#[apply(system_test)]
 fn the_page_checks_the_role_before_it_forwards_an_action() {
     let agent = Agent::new();
     for member in ["a", "b"] {

@@ -49,11 +49,15 @@ pub(super) fn run(host: &Host<'_>) -> Result<()> {
          form a second cluster. Before one returns to the network, run `patroni leave` on it or erase it.");
     let is_reporting = host.state.entry().is_ok_and(Enrolled::is_reporting);
     let role = if is_reporting { ". Its role reporting ends, and it replays all WAL without a delay" } else { "" };
-    let steps = [
+    let mut steps = vec![
         "stop the agent and PostgreSQL".to_owned(),
         format!("remove the other hosts ({lost}), revoke their keys, and give the embedded store a new password"),
         format!("start {name} as the only voter and the leader of {scope}, with its data and configuration{role}"),
     ];
+    if let Some(known) = remains.cluster.logins.as_ref().filter(|it| !it.logins.is_empty()) {
+        let names = Vec::from_iter(known.logins.keys().map(String::as_str)).join(", ");
+        steps.push(format!("revoke all named logins ({names}), because this host may have missed a revocation"));
+    }
     if !host.options.confirm(&steps)? {
         return Ok(());
     }
@@ -209,6 +213,7 @@ impl Remains {
         }
         let mut set = |name: &str, value: String| all.insert(self.keys.key(name), value);
         set("membership", state.membership.to_json());
+        set("logins", self.cluster.logins.as_deref().cloned().unwrap_or_default().after_recovery().to_json());
         set("failover", Failover::to_json(None, Some(&state.name), None, None, crate::cluster::NewerCommits::Keep));
         if let Some(timeline) = self.cluster.timeline_key_without_unfenced() {
             set("timeline", timeline.to_json());
