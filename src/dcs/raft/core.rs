@@ -3,12 +3,13 @@
 use super::machine::{Machine, Replica};
 use super::network::Network;
 use super::options::NodeOptions;
-use super::protocol::{Envelope, LogEnd, NodeId, NodeStatus, Request, StoreMember};
+use super::protocol::{Envelope, LogEnd, NodeId, NodeStatus, Request, SessionLease, StoreMember};
 use super::storage::Storage;
 use super::touch::Touch;
 use super::types::{LogId, StoredMembership, Types};
 use super::{Transport, protocol::Response};
 use crate::clock::Clock;
+use crate::types::Mono;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy};
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ pub(super) struct Core {
     pub membership_turn: tokio::sync::Mutex<()>,
     /// For each command in progress, the lock that its attempts take in turn.
     pub writing: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<()>>>>,
+    /// The renewals that wait for the next write, by session, each with the time by which it is proposed.
+    pub renewals: tokio::sync::watch::Sender<BTreeMap<u64, (SessionLease, Mono)>>,
     pub storage: Storage,
 }
 
@@ -67,6 +70,7 @@ impl Core {
             touch,
             membership_turn,
             writing: Mutex::default(),
+            renewals: Default::default(),
             storage,
         })
     }

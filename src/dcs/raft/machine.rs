@@ -78,6 +78,11 @@ impl Replica {
         self.held.lock().deadlines.values().map(|deadline| deadline.at).min()
     }
 
+    /// When this session expires unless it is renewed.
+    pub fn deadline(&self, session: u64) -> Option<Mono> {
+        self.held.lock().deadlines.get(&session).map(|deadline| deadline.at)
+    }
+
     /// The expired sessions, each with the log index of its last renewal.
     pub fn overdue(&self) -> Vec<(u64, u64)> {
         let now = self.clock.mono();

@@ -16,6 +16,7 @@ mod options;
 pub mod protocol;
 pub mod quorum;
 pub mod recovery;
+mod renewals;
 mod security;
 mod serving;
 mod settings;

@@ -88,8 +88,8 @@ pub(super) struct Network {
     heartbeat: Duration,
     /// The consecutive failures of each address.
     timeouts: Arc<Mutex<BTreeMap<String, u32>>>,
-    /// The duration of the last successful append to each address.
-    delays: Arc<Mutex<BTreeMap<String, Duration>>>,
+    /// The start and the duration of the last successful append to each address.
+    appends: Arc<Mutex<BTreeMap<String, (Mono, Duration)>>>,
     moves: Arc<Mutex<BTreeMap<NodeId, Move>>>,
     faults: Arc<Notify>,
     clock: Clock,
@@ -101,7 +101,7 @@ impl Network {
             transport,
             heartbeat,
             timeouts: Arc::default(),
-            delays: Arc::default(),
+            appends: Arc::default(),
             moves: Arc::default(),
             faults: Arc::default(),
             clock,
@@ -114,7 +114,12 @@ impl Network {
         if self.timeouts.lock().get(address).is_some_and(|times| *times >= MAX_TIMEOUTS) {
             return most;
         }
-        self.delays.lock().get(address).map_or(least, |delay| (*delay * 2).clamp(least, most))
+        self.appends.lock().get(address).map_or(least, |(_, delay)| (*delay * 2).clamp(least, most))
+    }
+
+    /// When the last successful append or heartbeat was sent to this address.
+    pub fn last_append(&self, address: &str) -> Option<Mono> {
+        self.appends.lock().get(address).map(|(sent, _)| *sent)
     }
 
     pub fn note_move(&self, node: NodeId, from: String, to: String) {
@@ -220,7 +225,7 @@ impl RaftNetworkV2<Types> for Line {
     ) -> Result<AppendResult<Types>, RpcError> {
         let (network, sent) = (&self.network, self.network.clock.mono());
         let response: Appended = self.ask(APPEND, &rpc, network.append_timeout(&self.address)).await?;
-        network.delays.lock().insert(self.address.clone(), network.clock.mono().since(sent));
+        network.appends.lock().insert(self.address.clone(), (sent, network.clock.mono().since(sent)));
         response.into_result(rpc.prev_log_id, rpc.last_log_id())
     }
 

@@ -134,13 +134,18 @@ pub struct Envelope {
     /// A forwarded request is not forwarded again.
     #[serde(default)]
     pub forwarded: bool,
+    /// With a forwarded read, the revision of the forwarding node's own copy. If the store is still at that revision,
+    /// the response is [`Response::Done`] instead of the keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_revision: Option<u64>,
     pub request: Request,
 }
 
 impl Envelope {
     #[must_use]
     pub fn new(time_limit: Duration, request: Request) -> Self {
-        Self { budget_ms: u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX), forwarded: false, request }
+        let budget_ms = u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX);
+        Self { budget_ms, forwarded: false, has_revision: None, request }
     }
 
     #[must_use]

@@ -431,6 +431,9 @@ fn by_password(key: Key) -> Result<Contexts, ErrorStack> {
 fn modern(client: &mut SslContextBuilder, server: &mut SslContextBuilder) -> Result<(), ErrorStack> {
     client.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     server.set_min_proto_version(Some(SslVersion::TLS1_3))?;
+    // One system call then reads the header of a record together with its body.
+    client.set_read_ahead(true);
+    server.set_read_ahead(true);
     // Disable session resumption.
     server.set_num_tickets(0)
 }

@@ -5,6 +5,7 @@ use super::core::Core;
 use super::join_or_create::{NOT_JOINED, is_deferred};
 use super::network::{APPEND, Appended, SNAPSHOT, SentSnapshot, TRANSFER, VOTE};
 use super::protocol::{Applied, Command, Envelope, Failure, NodeId, Request, Response};
+use super::state::State;
 use super::types::Types;
 use crate::types::Mono;
 use openraft::ReadPolicy;
@@ -39,7 +40,7 @@ impl Core {
             }
             _ if is_deferred(self) => Response::Failed(Failure::NotDone(NOT_JOINED.to_owned())),
             Request::Watch { prefix, after } => self.watch(&prefix, after, deadline).await,
-            request => self.lead(request, envelope.forwarded, deadline).await.unwrap_or_else(Response::Failed),
+            _ => self.lead(&envelope, deadline).await.unwrap_or_else(Response::Failed),
         }
     }
 
@@ -113,7 +114,8 @@ impl Core {
 
     /// Runs the request here or forwards it to the leader, and retries until it succeeds or the deadline passes. A
     /// retried command keeps its ID, so it is applied once.
-    async fn lead(&self, request: Request, forwarded: bool, deadline: Mono) -> Result<Response, Failure> {
+    async fn lead(&self, envelope: &Envelope, deadline: Mono) -> Result<Response, Failure> {
+        let Envelope { request, forwarded, .. } = envelope;
         let mut updates = self.raft.server_metrics();
         let mut reason = "the store has no leader".to_owned();
         let is_read = matches!(request, Request::Read { .. });
@@ -124,10 +126,10 @@ impl Core {
         while !self.left(deadline).is_zero() {
             let leader = updates.borrow_and_update().current_leader;
             let result = match leader {
-                Some(leader) if leader == self.node => self.carry_out(&request, deadline).await,
+                Some(leader) if leader == self.node => self.carry_out(envelope, deadline).await,
                 // The forwarding node finds the new leader itself.
-                _ if forwarded => return Err(bad_end(is_unclear, "this node is not the Raft leader".to_owned())),
-                Some(leader) => self.pass_on(&request, leader, deadline).await,
+                _ if *forwarded => return Err(bad_end(is_unclear, "this node is not the Raft leader".to_owned())),
+                Some(leader) => self.pass_on(request, leader, deadline).await,
                 None => Err(Failure::NotDone(reason.clone())),
             };
             match result {
@@ -147,7 +149,11 @@ impl Core {
         let Some(address) = self.address_of(leader) else {
             return Err(Failure::NotDone("the Raft leader's address is unknown".to_owned()));
         };
-        let envelope = Envelope { forwarded: true, ..Envelope::new(self.left(deadline), request.clone()) };
+        let prefix = if let Request::Read { prefix } = request { Some(prefix) } else { None };
+        // Without contact, the leader's address may now belong to another store, whose revisions mean something else.
+        let has_revision = prefix.filter(|_| self.touch.is_held()).map(|_| self.replica.look(State::revision));
+        let envelope =
+            Envelope { forwarded: true, has_revision, ..Envelope::new(self.left(deadline), request.clone()) };
         let mut updates = self.raft.server_metrics();
         let response = tokio::select! {
             response = self.transport.ask(&address, &envelope) => response,
@@ -157,21 +163,26 @@ impl Core {
         };
         match response {
             Ok(Response::Failed(failure)) => Err(failure),
+            // The leader has confirmed with a majority that this copy was current, and it has only got newer since.
+            Ok(Response::Done) if let Some(prefix) = prefix => Ok(self.items(prefix)),
             Ok(response) => Ok(response),
             Err(TransportError::NotSent(reason)) => Err(Failure::NotDone(reason)),
             Err(TransportError::Lost(reason)) => Err(Failure::Unknown(reason)),
         }
     }
 
+    fn items(&self, prefix: &str) -> Response {
+        self.replica.look(|state| Response::Items { revision: state.revision(), items: state.items(prefix) })
+    }
+
     /// Runs the request as the leader.
-    async fn carry_out(&self, request: &Request, deadline: Mono) -> Result<Response, Failure> {
-        let left = self.left(deadline);
+    async fn carry_out(&self, envelope: &Envelope, deadline: Mono) -> Result<Response, Failure> {
+        let (request, left) = (&envelope.request, self.left(deadline));
         let no_majority = || "the majority of the Raft nodes does not respond".to_owned();
         if let Request::Read { prefix } = request {
             return match timeout(left, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
-                Ok(Ok(_)) => Ok(self
-                    .replica
-                    .look(|state| Response::Items { revision: state.revision(), items: state.items(prefix) })),
+                Ok(Ok(_)) if envelope.has_revision == Some(self.replica.look(State::revision)) => Ok(Response::Done),
+                Ok(Ok(_)) => Ok(self.items(prefix)),
                 Ok(Err(error)) => Err(Failure::NotDone(error.to_string())),
                 Err(_) => Err(Failure::NotDone(no_majority())),
             };
@@ -194,6 +205,9 @@ impl Core {
     /// A retry waits for the entry of the first attempt. Each further entry would cost a sync on every node, and make
     /// a slow store slower still.
     async fn write_once(&self, command: &Command) -> Result<Applied, Failure> {
+        if let Some(version) = self.defer_renewal(command) {
+            return Ok(Ok(version));
+        }
         let turn = {
             let mut writing = self.writing.lock();
             writing.retain(|_, turn| Arc::strong_count(turn) > 1);
@@ -203,6 +217,7 @@ impl Core {
         if let Some(outcome) = self.replica.look(|state| state.outcome_of(command.id)) {
             return Ok(outcome);
         }
+        self.propose_renewals().await;
         // Unknown even if another node is now the leader: the entry may have reached a future leader.
         let written = self.raft.client_write(command.clone()).await;
         written.map(|response| response.data).map_err(|error| Failure::Unknown(error.to_string()))

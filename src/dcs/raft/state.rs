@@ -171,6 +171,14 @@ impl State {
         .collect()
     }
 
+    /// The version of a key, if it has this value and is the only one that is bound to the session.
+    #[must_use]
+    pub fn only_key_of(&self, session: u64, key: &str, value: &str) -> Option<u64> {
+        let mut bound = self.entries.iter().filter(|(_, entry)| entry.session == session);
+        let (name, entry) = bound.next()?;
+        (name == key && entry.value == value && bound.next().is_none()).then_some(entry.version)
+    }
+
     /// The changes after a revision to keys with this prefix. `None` if some are no longer kept.
     #[must_use]
     pub fn changes_after(&self, revision: u64, prefix: &str) -> Option<Vec<Change>> {

@@ -36,6 +36,8 @@ const KEPT: usize = 4;
 struct Sent<'a> {
     budget_ms: u64,
     forwarded: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    has_revision: Option<u64>,
     request: &'a Request,
 }
 
@@ -170,8 +172,8 @@ impl Transport for Wire {
             },
         };
         let budget_ms = u64::try_from(left().as_millis()).unwrap_or(u64::MAX);
-        let Envelope { forwarded, request, .. } = envelope;
-        let sent = serde_json::to_vec(&Sent { budget_ms, forwarded: *forwarded, request });
+        let Envelope { forwarded, has_revision, request, .. } = envelope;
+        let sent = serde_json::to_vec(&Sent { budget_ms, forwarded: *forwarded, has_revision: *has_revision, request });
         let sent = sent.map_err(|error| not_sent(error.to_string()))?;
         let (wire, peer) = (self.clone(), address.to_owned());
         let mut talk = Box::pin(async move {

@@ -5,14 +5,17 @@ use super::election::elections;
 use super::expiry::expiries;
 use super::join_or_create::join_or_create;
 use super::membership::membership_changes;
+use super::renewals::late_renewals;
 use super::spares::spare_votes;
 use super::watch_leader::watch_leader;
 use crate::sys::Alarm;
+use crate::types::Mono;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use openraft::Instant;
 use openraft::async_runtime::WatchReceiver;
 use std::convert::Infallible;
+use std::time::Duration;
 
 /// Runs until openraft stops, and returns the reason.
 pub(super) async fn work(core: &Core) -> String {
@@ -23,6 +26,7 @@ pub(super) async fn work(core: &Core) -> String {
         elections(core).boxed(),
         watch_leader(core).boxed(),
         expiries(core).boxed(),
+        late_renewals(core).boxed(),
         membership_changes(core).boxed(),
         spare_votes(core).boxed(),
         join_or_create(core).boxed(),
@@ -43,7 +47,7 @@ async fn heartbeats(core: &Core) -> Infallible {
         applied.mark_unchanged();
         let (now, interval) = (core.clock.mono(), core.touch.paced(core.options.heartbeat));
         has_failed = tokio::select! {
-            () = alarm.until(now + interval + core.touch.slack()) => false,
+            () = silence(core, &alarm, now, interval + core.touch.slack()) => false,
             // A follower that missed a heartbeat needs the next one without the slack. After the second miss, a whole
             // interval would reach its election timeout.
             () = core.network.fault() => {
@@ -56,6 +60,19 @@ async fn heartbeats(core: &Core) -> Infallible {
         // This fails only when openraft has stopped, which `Core::end` detects.
         drop(core.raft.trigger().heartbeat().await);
         core.feel_self();
+    }
+}
+
+/// Returns when some node has got no message for this time. The round of a read counts as a heartbeat.
+async fn silence(core: &Core, alarm: &Alarm, mut since: Mono, time: Duration) {
+    loop {
+        alarm.until(since + time).await;
+        let membership = core.membership();
+        let others = membership.nodes().filter(|(id, _)| **id != core.node);
+        match others.map(|(_, node)| core.network.last_append(&node.addr)).min().flatten() {
+            Some(sent) if sent > since => since = sent,
+            _ => return,
+        }
     }
 }
 

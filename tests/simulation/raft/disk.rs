@@ -19,6 +19,7 @@ struct Platter {
     /// The number of calls until the power fails.
     calls_left: Option<u64>,
     is_full: bool,
+    syncs: u64,
 }
 
 #[derive(Debug)]
@@ -37,6 +38,11 @@ fn write(content: &mut Vec<u8>, offset: usize, data: &[u8]) {
 impl Disk {
     fn platter(&self) -> MutexGuard<'_, Platter> {
         self.0.lock().unwrap()
+    }
+
+    /// The number of syncs since the last call.
+    pub fn take_syncs(&self) -> u64 {
+        std::mem::take(&mut self.platter().syncs)
     }
 
     /// A copy of the current content.
@@ -153,6 +159,7 @@ impl StorageBackend for Opened {
     fn sync_data(&self) -> Result<(), BackendError> {
         let mut platter = self.reach()?;
         let platter = &mut *platter;
+        platter.syncs += 1;
         for change in platter.unsynced.drain(..) {
             match change {
                 Change::Length(length) => platter.synced.resize(length, 0),

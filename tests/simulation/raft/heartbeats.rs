@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::runs::{repetitions, run};
 use super::world::{World, address};
-use patroni::dcs::raft::protocol::{Action, NodeStatus, SessionLease};
+use patroni::dcs::raft::protocol::{Action, Envelope, Expect, NodeStatus, Request, Response, SessionLease};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -92,4 +92,28 @@ fn an_unreachable_leader_is_replaced_within_half_of_a_very_short_lease() {
             assert!(successor.is_some_and(|node| node != leader.node), "seed {seed}");
         });
     }
+}
+
+#[test]
+fn a_read_takes_the_place_of_a_heartbeat_and_fetches_no_keys_that_the_node_has() {
+    run(1, async |world| {
+        let (leader, others) = quiet_store(&world, 30_000).await;
+        let (client, limit) = (Client::new(&world, &others[..1], 0), Duration::from_secs(10));
+        let put = Action::Put { key: "/a".to_owned(), value: "x".to_owned(), expect: Expect::Anything, bound: false };
+        let revision = client.act(None, put, limit).await.unwrap().unwrap();
+        sleep(Duration::from_millis(700)).await;
+        world.take_raft_calls();
+        for _ in 0..10 {
+            assert_eq!(client.read(limit).await.unwrap().1.len(), 1);
+            sleep(Duration::from_millis(700)).await;
+        }
+        assert_eq!(world.take_raft_calls(), 20);
+
+        for (has, gets_keys) in [(Some(revision), false), (Some(revision - 1), true), (None, true)] {
+            let read = Envelope::new(limit, Request::Read { prefix: "/".to_owned() });
+            let read = Envelope { forwarded: true, has_revision: has, ..read };
+            let response = world.ask(&others[0], &leader.address, &read).await.unwrap();
+            assert_eq!(matches!(response, Response::Items { .. }), gets_keys, "{response:?}");
+        }
+    });
 }
