@@ -4,8 +4,8 @@ use super::{Command, Job, JobId, Outcome};
 use crate::cluster::membership::Membership;
 use crate::cluster::operation::{RestoreReport, RestoreTask, TaskState, UpgradeTask};
 use crate::cluster::{
-    ArchiveAccess, Cluster, History, NodeStatus, Operation, PeerStatus, PendingRestart, Revision, SenderWal, SlotPlan,
-    SlotReport, Status, SyncNames, SyncState, TimelineStart, TimelineState, Upstream,
+    ArchiveAccess, Cluster, History, MemberData, NodeStatus, Operation, PeerStatus, PendingRestart, Revision,
+    SenderWal, SlotPlan, SlotReport, Status, SyncNames, SyncState, TimelineStart, TimelineState, Upstream,
 };
 use crate::reports::FailsafeCall;
 use crate::reports::host::HostTask;
@@ -129,6 +129,7 @@ calls! {
         = C::CallFailsafe { call, ttl, members }, it @ O::Failsafe { .. } => it;
 
     release_leader(optime: Option<Lsn>) -> () = C::ReleaseLeader { optime }, O::Ok => ();
+    touch_member(data: Box<MemberData>) -> () = C::TouchMember(data), O::Ok => ();
     reload_cluster() -> Arc<Cluster> = C::ReloadCluster, O::Cluster(it) => it;
     initialize(system_id: Option<SystemId>, create_only: bool) -> ()
         = C::Initialize { system_id, create_only }, O::Ok => ();

@@ -471,7 +471,7 @@ impl Coordinator {
         self.plan(due.at, wake_in.is_some(), ctx);
         self.actor_check.do_send(CheckActors);
         if let Some(at) = self.timers.woken.take() {
-            self.plan(at.max(now + super::schedule::MIN_GAP), true, ctx);
+            self.plan(at.max(now + super::schedule::WOKEN_GAP), true, ctx);
         }
     }
 }

@@ -8,8 +8,10 @@ use std::time::Duration;
 const REPLICA_OFFSET: Duration = Duration::from_millis(500);
 /// Interval between wake-ups once the burst allowance is used up.
 const REFILL: Duration = Duration::from_millis(500);
-/// Minimum pause between two cycles.
-pub(super) const MIN_GAP: Duration = Duration::from_millis(20);
+/// Minimum pause before a cycle that the rules or the period ask for.
+const MIN_GAP: Duration = Duration::from_millis(20);
+/// The same for a wake-up during a cycle. The allowances limit those, and each step of a handover is one.
+pub(super) const WOKEN_GAP: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 pub(super) struct Schedule {

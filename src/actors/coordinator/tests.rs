@@ -343,7 +343,7 @@ fn wake_ups_coalesce_and_those_of_an_open_cycle_lead_to_one_more() {
         status.reply.do_send(StatusResponse { ticket: status.ticket, status: None });
         let before = fixture.clock.mono();
         assert_eq!(fixture.gather().await, 2);
-        assert_eq!(fixture.clock.mono().since(before), Duration::from_millis(20));
+        assert_eq!(fixture.clock.mono().since(before), Duration::from_millis(2));
         fixture.quiet(Duration::from_secs(10)).await;
         assert_eq!(fixture.gather().await, 3, "on schedule, half a second late as no leader");
         fixture.quiet(Duration::from_secs(1)).await;

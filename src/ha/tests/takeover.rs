@@ -30,6 +30,12 @@ fn a_vote_counts_when_the_voter_has_detached_for_this_takeover() {
     let asked = run(&view(), &voter(Some(0), 1000));
     assert_eq!((&asked.finish.rule, asked.job(), written(&asked)), (&Decision::AwaitingVotes, None, None));
     let ballot = asked.member_key().unwrap().ballot.unwrap();
+    assert!(asked.asked.iter().any(|it| matches!(it, Command::TouchMember(key) if key.ballot == Some(ballot))));
+    let Some(Command::SetSyncNames(prepared)) = asked.finish.commands.first() else {
+        panic!("the standby list is set while the voters detach: {:?}", asked.finish.commands);
+    };
+    let promoted = run(&later(view(), &asked, 1), &voter(Some(ballot), 1000));
+    assert!(promoted.asked.contains(&Command::SetSyncNames(prepared.clone())));
     let next = |cast, lsn, seconds| run(&later(view(), &asked, seconds), &voter(Some(cast), lsn));
     assert_eq!(next(ballot - 1, 1000, 1).finish.rule, Decision::AwaitingVotes, "an earlier takeover");
     assert_eq!(promoted_to(&next(ballot, 1000, 1)), Some(2));

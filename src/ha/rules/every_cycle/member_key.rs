@@ -2,10 +2,10 @@
 
 use crate::PATRONI_VERSION;
 use crate::cluster::{GuardState, MemberData, NodeStatus, PgState, Role};
-use crate::ha::cycle::Cycle;
+use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::memory::{RewindState, ServerClaim};
 use crate::ha::rules::repair::delayed;
-use crate::ha::{Command, Decision, short_leases};
+use crate::ha::{Command, Decision, call, short_leases};
 use crate::types::Timeline;
 
 /// The command that writes it; `None` if the DCS is unreachable.
@@ -15,6 +15,12 @@ pub fn command(cycle: &mut Cycle<'_>, rule: &Decision) -> Option<Command> {
         Decision::StoreSilent | Decision::FailsafeLeader | Decision::LeaseOutlastsStore(_) | Decision::DemotedOffline
     );
     if cycle.view.cluster.is_err() || without_store { None } else { Some(Command::TouchMember(Box::new(data(cycle)))) }
+}
+
+/// Also writes it now, if other members wait for it. After a failure, the write at the end of the cycle remains.
+pub fn publish_early(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
+    let data = Box::new(data(cycle));
+    cycle.ask(call::touch_member(data)).map(drop)
 }
 
 fn data(cycle: &mut Cycle<'_>) -> MemberData {

@@ -3,7 +3,7 @@
 
 use super::standby_names::{self, List};
 use super::sync;
-use crate::cluster::SyncState;
+use crate::cluster::{NodeStatus, SyncState};
 use crate::config::settings::{STRICT_PLACEHOLDER_NAME, SynchronousMode};
 use crate::ha::cycle::{Cycle, EarlyExit};
 use crate::ha::quorum::{Goal, QuorumState, Transition, transitions};
@@ -245,6 +245,16 @@ pub fn set_list_of_standby(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
         standby_names::set(cycle, List::Standby(&text))?;
     }
     Ok(())
+}
+
+/// For the same reason, the holder of the lock sets its list while the voters detach. Returns whether it changes.
+pub fn prepare_list(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<bool, EarlyExit> {
+    let text = plan_promotion(cycle).1;
+    let changes = sync::quorum_is_active(cycle) && status.synchronous_standby_names != text;
+    if changes {
+        standby_names::set(cycle, List::Standby(&text))?;
+    }
+    Ok(changes)
 }
 
 fn plan_promotion(cycle: &Cycle<'_>) -> (SyncState, String) {

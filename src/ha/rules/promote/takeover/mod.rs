@@ -16,7 +16,9 @@ use crate::ha::election::{Candidate, Election, ElectionResult, Occasion, Request
 use crate::ha::failsafe::unfenced_primary_advice;
 use crate::ha::memory::{Evidence, Origin, Stage, Takeover};
 use crate::ha::rules::elect::{election_log, poll};
+use crate::ha::rules::every_cycle::member_key;
 use crate::ha::rules::follow::{archive, replica};
+use crate::ha::rules::replicate::sync_quorum;
 use crate::ha::rules::start::primary;
 use crate::ha::rules::step_down::demote::{Resigned, resign};
 use crate::ha::{Cause, Command, Decision};
@@ -119,7 +121,13 @@ pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
             cycle.memory.promotion.lose_track();
             return release(cycle, origin, &reason).map(Some);
         }
-        NextStep::AwaitVotes => Decision::AwaitingVotes,
+        NextStep::AwaitVotes => {
+            // The voters get the ballot before this member waits for its list.
+            if sync_quorum::prepare_list(cycle, status)? {
+                member_key::publish_early(cycle)?;
+            }
+            Decision::AwaitingVotes
+        }
         NextStep::Wait => Decision::JobInProgress("promote".to_owned()),
         NextStep::CatchUp(source) => {
             let name = source.name.clone();
