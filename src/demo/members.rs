@@ -2,7 +2,7 @@
 
 use super::ending::{CONTROLLER, GUARD};
 use super::error::DemoError;
-use super::plan::{Plan, Store};
+use super::plan::{Member, Plan, Store};
 use super::process::{Process, Standing};
 use super::workspace::Workspace;
 use crate::clock::Clock;
@@ -16,6 +16,7 @@ pub struct Members<'a> {
     agents: Vec<Process>,
     /// An etcd, or an embedded store node without PostgreSQL.
     store: Option<Process>,
+    connect: Option<Process>,
     /// This binary at its original path, next to the other binaries.
     original: PathBuf,
     /// The binary that the agents run, which may be a copy.
@@ -33,7 +34,16 @@ impl<'a> Members<'a> {
             workspace.program(&guard)?;
         }
         let (original, program) = (program.to_owned(), workspace.program(program)?);
-        Ok(Self { workspace, plan, clock: Clock::system(), agents: Vec::new(), store: None, original, program })
+        Ok(Self {
+            workspace,
+            plan,
+            clock: Clock::system(),
+            agents: Vec::new(),
+            store: None,
+            connect: None,
+            original,
+            program,
+        })
     }
 
     /// Writes all configurations and starts all processes. On failure the caller must stop those already started.
@@ -56,6 +66,12 @@ impl<'a> Members<'a> {
             let file = self.workspace.write(&format!("{}.yml", member.name), &config)?;
             self.agents.push(Process::start(&member.name, &self.program, vec![text(&file)], self.workspace)?);
         }
+        if let Some(port) = self.plan.connect_port {
+            let members = Vec::from_iter(self.plan.members.iter().map(Member::api_url)).join(",");
+            let words = ["connect", &members, "--listen", &port.to_string(), "--state-dir", &text(&self.plan.data)];
+            self.connect =
+                Some(Process::start("connect", &self.program, words.map(str::to_owned).into(), self.workspace)?);
+        }
         Ok(())
     }
 
@@ -65,7 +81,7 @@ impl<'a> Members<'a> {
     /// A process has exited unexpectedly.
     pub fn check(&mut self) -> Result<Vec<String>, DemoError> {
         let mut events = Vec::new();
-        for process in self.agents.iter_mut().chain(&mut self.store) {
+        for process in self.agents.iter_mut().chain(&mut self.store).chain(&mut self.connect) {
             if process.check(&self.clock)? {
                 events.push(format!("{} was stopped", process.name));
             }

@@ -13,6 +13,7 @@ mod scene;
 mod screen;
 mod signals;
 mod workspace;
+mod writer;
 
 pub use cleaner::run as keep;
 pub use ending::CLEANER_COMMAND;
@@ -33,11 +34,14 @@ use scene::Scene;
 use screen::Screen;
 use serde_json::json;
 use signals::Signals;
+use std::cell::RefCell;
 use std::io::{self, Write};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use workspace::Workspace;
+use writer::Tally;
 
 /// The demo could not be started, or a member exited unexpectedly.
 const FAILED: u8 = 1;
@@ -117,12 +121,25 @@ async fn show(
     members.start(etcd)?;
     let store = open_store(&workspace.dir.join(format!("{}.yml", first(plan))))?;
     let ctl = patronictl(program, workspace, plan)?;
-    let mut was_healthy = false;
+    let (clock, tally, mut was_healthy) = (Clock::system(), RefCell::new(Tally::default()), false);
+    let mut writer = pin!(async {
+        match plan.connect_port {
+            Some(port) => writer::run(port, &tally, &clock).await,
+            None => std::future::pending().await,
+        }
+    });
     loop {
         for event in members.check()? {
             screen.say(&event)?;
         }
-        let cluster: Option<Cluster> = store.load(STORE_TIMEOUT).await.ok().map(std::sync::Arc::unwrap_or_clone);
+        let read = async {
+            tokio::time::sleep(PERIOD).await;
+            store.load(STORE_TIMEOUT).await
+        };
+        let cluster: Option<Cluster> = tokio::select! {
+            read = read => read.ok().map(Arc::unwrap_or_clone),
+            never = &mut writer, if was_healthy => match never {},
+        };
         let view = cluster.as_ref().map(ClusterView::of);
         let postmasters: Vec<_> = plan.members.iter().map(|member| scene::postmaster(&member.data_dir)).collect();
         let agents = members.agents();
@@ -143,14 +160,16 @@ async fn show(
             screen.say(&connections(plan, workspace, &ctl))?;
         }
         let stage = if was_healthy { None } else { scene.stage() };
-        let table = match &cluster {
+        let mut table = match &cluster {
             Some(cluster) if was_healthy || !cluster.members.is_empty() => ctl::member_table(cluster, SCOPE),
             None if was_healthy => "The DCS does not respond.\n".to_owned(),
             _ => String::new(),
         };
         let hints = if was_healthy { scene.hints() } else { Vec::new() };
-        screen.show(stage, &table, &hints)?;
-        tokio::time::sleep(PERIOD).await;
+        if was_healthy && plan.connect_port.is_some() {
+            table += &tally.borrow().line(clock.mono());
+        }
+        screen.show(stage, &table, &format!("{:?} {}", scene.outline(), tally.borrow().faults()), &hints)?;
     }
 }
 
@@ -186,6 +205,7 @@ fn patronictl(program: &Path, workspace: &Workspace, plan: &Plan) -> Result<Stri
 
 fn connections(plan: &Plan, workspace: &Workspace, ctl: &str) -> String {
     let session = plan.session_url().map(|url| format!("  psql {url}  # survives a switchover\n")).unwrap_or_default();
+    let url = plan.connect_port.map_or(plan.primary_url(), |port| format!("postgresql://postgres@127.0.0.1:{port}"));
     let api = first_api(plan);
     let login = if plan.has_login {
         format!("    (log in as {LOGIN}, password {LOGIN}, for the buttons)")
@@ -195,10 +215,9 @@ fn connections(plan: &Plan, workspace: &Workspace, ctl: &str) -> String {
     let repo = plan.data.join("backups").display().to_string();
     let repo = shlex::try_quote(&repo).unwrap_or_default();
     format!(
-        "\nConnect:\n  {api}/ui{login}\n  psql '{}'\n{session}  {ctl} list\n  curl -s {api}/cluster\n\
+        "\nConnect:\n  {api}/ui{login}\n  psql '{url}'\n{session}  {ctl} list\n  curl -s {api}/cluster\n\
          Enable backups, if pgBackRest is installed:\n  {ctl} backup enable --repo {repo}\n\
          Logs: {}/*.log. Ctrl-C stops everything.\n",
-        plan.primary_url(),
         workspace.dir.display()
     )
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Starts a complete cluster on this machine, displays it, and stops it on exit.
+/// Starts a complete cluster and a small application on this machine, displays them, and stops them on exit.
 ///
 /// Only PostgreSQL has to be installed. All processes run as the caller, or as the user `postgres` if the caller is
 /// root. They listen on 127.0.0.1 only and trust every local user, so do not store secrets in the demo.
@@ -31,9 +31,10 @@ pub struct Options {
     /// The DCS: the embedded store, or an etcd, which must be in PATH
     #[arg(long, value_enum, default_value_t = StoreKind::Raft)]
     pub dcs: StoreKind,
-    /// Replication mode: whether commits wait for a standby, and which standbys may take over
-    #[arg(long, value_enum, default_value_t = Mode::Async)]
-    pub mode: Mode,
+    /// Replication mode: whether commits wait for a standby, and which standbys may take over. Default: quorum, as
+    /// after `patroni init`
+    #[arg(long, value_enum)]
+    pub mode: Option<Mode>,
     /// Print only one line of JSON on standard output, once all members are up: name, api_url, conn_url, agent_pid and
     /// postmaster_pid for each of the `members`
     #[arg(long)]
@@ -49,7 +50,7 @@ impl Options {
     /// # Errors
     /// The message for the user.
     pub fn check(&self) -> Result<(), String> {
-        if self.mode != Mode::Async && self.nodes < 2 {
+        if self.mode.is_some_and(|mode| mode != Mode::Async) && self.nodes < 2 {
             return Err("--mode sync and --mode quorum need a standby: --nodes 2 or more".to_owned());
         }
         Ok(())
@@ -120,10 +121,10 @@ mod tests {
     fn options_are_read() {
         let options = read(&[]).unwrap();
         assert_eq!((options.nodes, options.ports), (3, FirstPorts { postgres: 5432, api: 8008, store: 2222 }));
-        assert_eq!((options.dcs, options.mode), (StoreKind::Raft, Mode::Async));
+        assert_eq!((options.dcs, options.mode), (StoreKind::Raft, None));
         let options = read(&["--ports", "7000", "--mode", "quorum", "--dcs=etcd3", "--seconds", "5"]).unwrap();
         assert_eq!(options.ports, FirstPorts { postgres: 7000, api: 7000, store: 7000 });
-        assert_eq!((options.dcs, options.mode, options.seconds), (StoreKind::Etcd3, Mode::Quorum, Some(5)));
+        assert_eq!((options.dcs, options.mode, options.seconds), (StoreKind::Etcd3, Some(Mode::Quorum), Some(5)));
         assert_eq!(read(&["--ports", "1,2,3"]).unwrap().ports, FirstPorts { postgres: 1, api: 2, store: 3 });
     }
 

@@ -3,6 +3,7 @@
 use super::error::DemoError;
 use super::options::{Mode, Options, StoreKind};
 use super::ports::Ports;
+use crate::cluster::defaults::{self, Protection};
 use crate::config::backup::DISCARD;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -11,8 +12,6 @@ use std::path::PathBuf;
 pub const SCOPE: &str = "demo";
 /// The user name and the password of the REST API.
 pub const LOGIN: &str = "demo";
-/// The leader lease in seconds.
-pub const TTL: u64 = 20;
 
 #[derive(Clone, Debug)]
 pub struct Member {
@@ -45,6 +44,8 @@ pub struct Plan {
     pub store: Store,
     /// The session port of each member. Scripts that read `--json` use none.
     session_ports: Vec<u16>,
+    /// The port of `patroni connect`, behind which the writer runs. Scripts that read `--json` get neither.
+    pub connect_port: Option<u16>,
     mode: Mode,
     /// Whether the REST API has a login. Scripts that read `--json` send none.
     pub has_login: bool,
@@ -77,7 +78,35 @@ impl Plan {
         };
         let session_ports = members.iter().filter(|_| !options.json).map(|_| port(options.ports.postgres));
         let session_ports = session_ports.collect::<Result<_, _>>()?;
-        Ok(Self { data, bin_dir, members, store, session_ports, mode: options.mode, has_login: !options.json })
+        let first = options.ports.postgres;
+        let connect_port =
+            (!options.json).then(|| ports.next_pair(first).ok_or(DemoError::NoPort(first))).transpose()?;
+        let mode = options.mode.unwrap_or(Mode::Quorum);
+        Ok(Self { data, bin_dir, members, store, session_ports, connect_port, mode, has_login: !options.json })
+    }
+
+    /// The leader lease in seconds.
+    #[must_use]
+    pub fn ttl(&self) -> u32 {
+        defaults::ttl_on(self.store(0).0)
+    }
+
+    /// The dynamic configuration of a cluster from `patroni init`, with the chosen mode.
+    fn dynamic(&self) -> Value {
+        let is_strict = self.members.len() >= 3 && self.mode != Mode::Async;
+        let protections = Protection::all().filter(|it| *it != Protection::Strict || is_strict);
+        let settings = Vec::from_iter(protections.flat_map(|it| it.settings(self.ttl())));
+        let mut dynamic = Value::Object(defaults::tree(&settings));
+        dynamic["synchronous_mode"] = match self.mode {
+            Mode::Async => json!(false),
+            Mode::Sync => json!(true),
+            Mode::Quorum => json!("quorum"),
+        };
+        dynamic["postgresql"]["basebackup"] = json!({"checkpoint": "fast"});
+        // Backups can then be enabled without a restart.
+        dynamic["postgresql"]["parameters"]["archive_mode"] = json!("on");
+        dynamic["postgresql"]["parameters"]["archive_command"] = json!(DISCARD);
+        dynamic
     }
 
     /// The configuration of a member.
@@ -95,18 +124,7 @@ impl Plan {
         let (key, section) = self.store(number);
         config[key] = section;
         config["bootstrap"] = json!({
-            "dcs": {
-                "ttl": TTL,
-                "loop_wait": 2,
-                "retry_timeout": 5,
-                "synchronous_mode": match self.mode {
-                    Mode::Async => json!(false),
-                    Mode::Sync => json!(true),
-                    Mode::Quorum => json!("quorum"),
-                },
-                // Backups can then be enabled without a restart.
-                "postgresql": {"use_pg_rewind": true, "parameters": {"archive_mode": "on", "archive_command": DISCARD}},
-            },
+            "dcs": self.dynamic(),
             "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums", {"auth": "trust"}],
         });
         // Never the watchdog device, which would reset the machine.

@@ -25,6 +25,18 @@ impl Ports {
             idle
         })
     }
+
+    /// The first of two consecutive free ports.
+    pub fn next_pair(&mut self, first: u16) -> Option<u16> {
+        let mut lower = self.next(first)?;
+        loop {
+            let upper = self.next(lower)?;
+            if upper - lower == 1 {
+                return Some(lower);
+            }
+            lower = upper;
+        }
+    }
 }
 
 #[cfg(test)]

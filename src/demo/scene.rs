@@ -1,6 +1,6 @@
 //! The current state of the demo cluster: startup progress, and suggested experiments.
 
-use super::plan::{Plan, TTL};
+use super::plan::Plan;
 use super::process::{RESTART_AFTER, Standing};
 use crate::cluster::{ClusterView, MemberView};
 use crate::sys;
@@ -39,6 +39,13 @@ impl Scene<'_> {
     pub fn leader(&self) -> Option<usize> {
         let leader = self.view?.members.iter().find(|member| member.is_leader() && member.state == "running")?;
         self.number(&leader.name)
+    }
+
+    /// The members' names, roles and states. Their positions change with every commit.
+    #[must_use]
+    pub fn outline(&self) -> Option<(bool, Vec<String>)> {
+        let members = self.view?.members.iter().map(|it| format!("{} {} {}", it.name, it.role, it.state));
+        Some((self.view?.pause, members.collect()))
     }
 
     fn number(&self, name: &str) -> Option<usize> {
@@ -94,7 +101,8 @@ impl Scene<'_> {
             hints.push(hint(format!("{} resume", self.ctl), "ends maintenance mode; until then there is no failover"));
         }
         let Some(leader) = self.leader() else {
-            let wait = format!("There is no leader. The lease of a failed leader expires within {TTL} s.");
+            let wait =
+                format!("There is no leader. The lease of a failed leader expires within {} s.", self.plan.ttl());
             hints.push(hint("", wait));
             return hints;
         };
@@ -144,8 +152,10 @@ impl Scene<'_> {
                 "agent and PostgreSQL of {name} crash: another member takes over at once; {name} restarts in {back} s"
             );
             hints.push(hint(format!("kill -KILL {agent} {postmaster}"), then));
-            let then =
-                format!("the agent of {name} freezes: its PostgreSQL is stopped, and failover takes about {TTL} s");
+            let then = format!(
+                "the agent of {name} freezes: its PostgreSQL is stopped, and failover takes about {} s",
+                self.plan.ttl()
+            );
             hints.push(hint(format!("kill -STOP {agent}"), then));
         }
         hints
@@ -203,7 +213,7 @@ mod tests {
 
     #[test]
     fn the_startup_stages_are_reported() {
-        let (asynchronous, synchronous, quorum) = (plan(&[]), plan(&["--mode", "sync"]), plan(&["--mode", "quorum"]));
+        let (asynchronous, synchronous, quorum) = (plan(&["--mode", "async"]), plan(&["--mode", "sync"]), plan(&[]));
         let stage = |plan, members: &[_]| scene(plan, Some(&view(members)), &RUN).stage();
         let reported = |members: &[_]| stage(&asynchronous, members).unwrap();
         assert_eq!(scene(&asynchronous, None, &RUN).stage().unwrap(), "Starting the agents and the DCS");

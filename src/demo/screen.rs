@@ -10,7 +10,7 @@ pub struct Screen {
     /// The current content of the live area.
     live: String,
     /// The last output, when it is not redrawn in place.
-    table: String,
+    outline: String,
     hints: Vec<Hint>,
     stage: Option<String>,
 }
@@ -42,7 +42,7 @@ impl Screen {
     }
 
     fn on(out: Box<dyn Write>, kind: Kind) -> Self {
-        Self { out, kind, live: String::new(), table: String::new(), hints: Vec::new(), stage: None }
+        Self { out, kind, live: String::new(), outline: String::new(), hints: Vec::new(), stage: None }
     }
 
     /// Prints permanent lines above the live area.
@@ -56,18 +56,18 @@ impl Screen {
         self.draw(live)
     }
 
-    /// Shows the startup stage, the member table and the hints.
+    /// Shows the startup stage, the member table and the hints. A log gets the table only when `outline` changes.
     ///
     /// # Errors
     /// The output is closed.
-    pub fn show(&mut self, stage: Option<String>, table: &str, hints: &[Hint]) -> io::Result<()> {
+    pub fn show(&mut self, stage: Option<String>, table: &str, outline: &str, hints: &[Hint]) -> io::Result<()> {
         if self.kind != Kind::Terminal {
             if let Some(text) = stage.as_ref().filter(|_| stage != self.stage) {
                 writeln!(self.out, "{text}")?;
             }
-            if self.kind == Kind::Log && stage.is_none() && table != self.table {
+            if self.kind == Kind::Log && stage.is_none() && outline != self.outline {
                 write!(self.out, "{table}")?;
-                table.clone_into(&mut self.table);
+                outline.clone_into(&mut self.outline);
                 if hints != self.hints {
                     write!(self.out, "{}", listed(hints))?;
                     hints.clone_into(&mut self.hints);
@@ -177,13 +177,13 @@ mod tests {
     fn a_log_gets_each_change_once() {
         let paper = Paper::default();
         let mut screen = Screen::on(Box::new(paper.clone()), Kind::Log);
-        screen.show(Some("Starting".into()), "a\n", &[]).unwrap();
-        screen.show(Some("Starting".into()), "b\n", &[]).unwrap();
+        screen.show(Some("Starting".into()), "a\n", "a\n", &[]).unwrap();
+        screen.show(Some("Starting".into()), "b\n", "b\n", &[]).unwrap();
         assert_eq!(paper.taken(), "Starting\n");
-        screen.show(None, "b\n", &hints()).unwrap();
-        screen.show(None, "b\n", &hints()).unwrap();
+        screen.show(None, "b\n", "b\n", &hints()).unwrap();
+        screen.show(None, "b\n", "b\n", &hints()).unwrap();
         assert_eq!(paper.taken(), format!("b\n{SHOWN}"));
-        screen.show(None, "c\n", &hints()).unwrap();
+        screen.show(None, "c\n", "c\n", &hints()).unwrap();
         assert_eq!(paper.taken(), "c\n");
     }
 
@@ -191,8 +191,8 @@ mod tests {
     fn beside_json_there_are_messages_alone() {
         let paper = Paper::default();
         let mut screen = Screen::on(Box::new(paper.clone()), Kind::Messages);
-        screen.show(Some("Starting".into()), "a\n", &[]).unwrap();
-        screen.show(None, "b\n", &hints()).unwrap();
+        screen.show(Some("Starting".into()), "a\n", "a\n", &[]).unwrap();
+        screen.show(None, "b\n", "b\n", &hints()).unwrap();
         screen.say("news").unwrap();
         assert_eq!(paper.taken(), "Starting\nnews\n");
     }
@@ -202,12 +202,12 @@ mod tests {
         let paper = Paper::default();
         let mut screen = Screen::on(Box::new(paper.clone()), Kind::Terminal);
         let drawn = |lines: &str| format!("\x1b[?7l{lines}\x1b[?7h");
-        screen.show(Some("Starting".into()), "a\n", &[]).unwrap();
+        screen.show(Some("Starting".into()), "a\n", "a\n", &[]).unwrap();
         assert_eq!(paper.taken(), drawn("a\nStarting ...\n"));
-        screen.show(Some("Starting".into()), "a\n", &[]).unwrap();
+        screen.show(Some("Starting".into()), "a\n", "a\n", &[]).unwrap();
         assert_eq!(paper.taken(), "");
         let now = drawn(&format!("b\n{SHOWN}"));
-        screen.show(None, "b\n", &hints()).unwrap();
+        screen.show(None, "b\n", "b\n", &hints()).unwrap();
         assert_eq!(paper.taken(), format!("\x1b[2A\r\x1b[J{now}"));
         screen.say("news").unwrap();
         assert_eq!(paper.taken(), format!("\x1b[4A\r\x1b[Jnews\n{now}"));

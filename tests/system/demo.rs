@@ -26,8 +26,8 @@ fn command(tmp: &Path, options: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_patroni"));
     // The demo also uses the following ports, some of them only later.
     let port = loop {
-        let ports = free_ports(12);
-        if ports[11] == ports[0] + 11 {
+        let ports = free_ports(14);
+        if ports[13] == ports[0] + 13 {
             break ports[0].to_string();
         }
     };
@@ -215,9 +215,9 @@ fn startup_errors_are_reported_at_once() {
 }
 
 #[apply(system_test)]
-fn the_printed_session_port_works_and_is_cleaned_up() {
+fn the_printed_session_port_works_and_the_writer_shows_a_failover_and_lost_rows() {
     let (tmp, mut plain) = (folder("sessions"), Command::new(env!("CARGO_BIN_EXE_patroni")));
-    plain.args(command(&tmp, &["--nodes", "1"]).get_args().filter(|word| *word != "--json"));
+    plain.args(command(&tmp, &[]).get_args().filter(|word| *word != "--json"));
     plain.env("TMPDIR", &tmp).stdin(Stdio::null());
     let mut demo = Demo::spawn(plain, tmp);
     let mut lines = std::iter::from_fn(|| demo.lines.recv_timeout(Duration::from_secs(120)).ok());
@@ -225,5 +225,19 @@ fn the_printed_session_port_works_and_is_cleaned_up() {
     let mut psql = Command::new("psql");
     psql.args(["-XAtc", "SELECT current_user", line.split_whitespace().nth(1).unwrap()]);
     assert_eq!(process::run(psql).1.trim(), "demo");
+
+    let session = Member { conn_url: line.split_whitespace().nth(1).unwrap().to_owned(), agent: 0, postmaster: 0 };
+    let crash = lines.find(|line| line.contains("kill -KILL") && line.split_whitespace().count() == 4).unwrap();
+    let mut rows = Command::new("sh");
+    rows.args([
+        "-c",
+        "until psql -XAtc 'TABLE demo_writes' \"$0\" | grep -qx 9; do sleep 0.1; done",
+        &session.conn_url,
+    ]);
+    assert_eq!(process::run(rows).0, 0);
+    sql(&session, "DELETE FROM demo_writes WHERE id <= 3");
+    crash.split_whitespace().skip(2).for_each(|pid| kill("KILL", pid.parse().unwrap()));
+    let result = lines.find(|line| line.contains(" lost, ") && !line.contains(" 0 lost") && !line.ends_with("none"));
+    assert!(result.as_ref().is_some_and(|line| line.contains(" 3 lost, last pause in commits: ")), "{result:?}");
     demo.stop();
 }

@@ -120,7 +120,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "membership",
         ],
     ),
-    ("demo", &["types", "clock", "sys", "config", "cluster", "dcs", "ctl"]),
+    ("demo", &["types", "clock", "sys", "config", "cluster", "dcs", "postgres", "ctl"]),
 ];
 
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
