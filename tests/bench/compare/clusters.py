@@ -12,6 +12,7 @@ from typing import Any
 import yaml
 
 from hosts import DEADLINE, SUBNET, Host, run, wait_for
+from plan import PATHS
 from repository import BUCKET, PATH, Repository
 
 PASSWORD = 'bench'
@@ -84,8 +85,10 @@ class Cluster(ABC):
         """The contender's own settings."""
 
     def uris(self) -> dict[str, str]:
-        """The connection strings that the contender prints for applications."""
-        return {}
+        """The application's connection strings. Without proxies, it still has as many clients, for an equal load."""
+        hosts = ','.join(host.address for host in self.members)
+        options = 'sslmode=require&target_session_attrs=read-write&connect_timeout=2&tcp_user_timeout=12000'
+        return dict.fromkeys(PATHS, f'postgresql://bench:{PASSWORD}@{hosts}/postgres?{options}')
 
     def initdb(self, host: Host) -> None:
         options = [it if isinstance(it, str) else '='.join(*it.items()) for it in self.bootstrap['initdb']]

@@ -154,6 +154,8 @@ class Usage:
         ended_children = (int(stat[13]) + int(stat[14])) / os.sysconf('SC_CLK_TCK')
         # The clock of clock_getcpuclockid(3). The ticks in /proc are too coarse for an idle process.
         self.seconds = time.clock_gettime(~pid << 3 | 2) + ended_children
+        # As the block layer sees them: whole pages, without the file system's own metadata.
+        self.written = int((entry / 'io').read_text().partition('\nwrite_bytes:')[2].split()[0])
         lines = (entry / 'smaps_rollup').read_text().splitlines()
         self.mebibytes = sum(int(line.split()[1]) for line in lines if line.startswith('Private_')) / 1024
 

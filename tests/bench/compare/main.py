@@ -47,7 +47,7 @@ NUMBERS = [
 ]
 EPILOG = """words for --only, such as --only rust,switchover,pgbench:
   contenders    rust, python, pg_auto_failover, by_hand (only the switchover), hardened (only the lost host)
-  measurements  setup, resources (idle CPU and memory), switchover, stop (the primary's service stops),
+  measurements  setup, resources (idle CPU, writes and memory), switchover, stop (the primary's service stops),
                 crash (postmaster killed), host (host lost)
   loads         idle, pgbench
 

@@ -32,7 +32,7 @@ def is_bad(record: Record) -> bool:
 def brief(record: Record) -> str:
     if 'error' in record:
         return f'failed: {record["error"]}'
-    units = {'seconds': 's', 'cpu': 'ms of CPU per minute', 'memory': 'MiB'}
+    units = {'seconds': 's', 'cpu': 'ms of CPU per minute', 'writes': 'GB per day', 'memory': 'MiB'}
     text = ', '.join(f'{number(record[key])} {unit}' for key, unit in units.items() if key in record)
     return text + (f', {record["lost"]} commits lost' if 'lost' in record else '')
 
@@ -129,7 +129,7 @@ def downtime(results: Record) -> Iterator[str]:
         'The downtime is the longest time between two commits of a probe. It connects directly to every member, '
         f'pauses {PROBE_INTERVAL * 1000:.0f} ms between inserts, and reconnects after '
         f'{RECONNECT_INTERVAL * 1000:.0f} ms. The application does the same with the printed strings, '
-        "and adds to the load of this agent's cluster only.\n"
+        'and the other clusters get as many clients, which connect directly.\n'
         f'pgbench runs its default script at scale {options["scale"]} with {load_of(options)}. '
         f'It starts after a checkpoint, {options["warm_up"]} to {options["warm_up"] + JITTER} s before the event. '
         'Crash recovery takes longer if the last checkpoint is older.\n'
@@ -170,6 +170,7 @@ def costs(results: Record) -> Iterator[str]:
         ('idle CPU time per minute, ms', 'resources', 'cpu'),
         ('of which etcd, ms', 'resources', 'etcd_cpu'),
         ("idle CPU time of the agent's lasting sessions in PostgreSQL", 'resources', 'queries'),
+        ('idle writes to disk, GB per day', 'resources', 'writes'),
         ('idle private memory (USS), MiB', 'resources', 'memory'),
         ('of which etcd, MiB', 'resources', 'etcd_memory'),
     ]

@@ -76,6 +76,7 @@ class Trial:
             **etcd,
             'cpu': sum(after[pid].seconds - before[pid].seconds for pid in lasting) * 1000 / minutes,
             'queries': sum(after[pid].seconds - before[pid].seconds for pid in sessions) * 1000 / minutes,
+            'writes': sum(after[pid].written - before[pid].written for pid in lasting) * 24 * 60 / 1e9 / minutes,
             'memory': sum(after[pid].mebibytes for pid in lasting),
             'processes': sorted((after[pid].name, after[pid].mebibytes) for pid in lasting),
         }
