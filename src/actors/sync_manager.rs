@@ -3,6 +3,7 @@
 
 use super::messages::{Execute, Executed};
 use crate::cluster::{NodeStatus, SyncNames};
+use crate::config::settings::STRICT_PLACEHOLDER_NAME;
 use crate::ha::{Command, Outcome};
 use crate::postgres::{PgError, SyncControl};
 use actix::{Actor, Context, Handler};
@@ -100,19 +101,21 @@ impl Change {
         }
         // An earlier change may have been written but never loaded.
         self.control.reload().await?;
-        let status = self.taken_in(text).await?;
+        let was_blocked = before.in_recovery && before.synchronous_standby_names == STRICT_PLACEHOLDER_NAME;
+        let status = self.taken_in(text, was_blocked).await?;
         Ok(Outcome::Status(Box::new(status)))
     }
 
-    /// Waits until the server shows and enforces this list, and returns the final status.
-    async fn taken_in(&self, text: &str) -> Result<NodeStatus, PgError> {
+    /// Waits until the server shows and enforces this list, and returns the final status. `was_blocked`: it is a standby
+    /// that had the placeholder. A process that still has that confirms no commit, so it need not be waited for.
+    async fn taken_in(&self, text: &str, was_blocked: bool) -> Result<NodeStatus, PgError> {
         let mut shown = false;
         for look in 0..LOOKS {
             sleep(if shown { LOOK } else { LOOK.min(FIRST_LOOK * (1 << look)) }).await;
             let status = self.control.status().await?;
             // After one server process has applied the list, the others get one more polling interval.
             let before = std::mem::replace(&mut shown, status.synchronous_standby_names == text);
-            if before && shown && !status.waits_for_nobody_yet {
+            if (before || was_blocked) && shown && !status.waits_for_nobody_yet {
                 if status.in_recovery {
                     return self.control.status().await;
                 }

@@ -72,6 +72,25 @@ fn a_new_list_is_read_by_the_server_before_it_is_reported() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the runtime's clock is paused")]
+fn only_a_standby_that_had_the_placeholder_does_not_wait_for_its_other_processes() {
+    for (in_recovery, former, waits) in [
+        (true, STRICT_PLACEHOLDER_NAME, false),
+        (true, "", true),
+        (true, "c", true),
+        (false, STRICT_PLACEHOLDER_NAME, true),
+    ] {
+        run(async |mut fixture| {
+            fixture.postgres.status.borrow_mut().as_mut().unwrap().in_recovery = in_recovery;
+            fixture.ask(former).await;
+            let began = tokio::time::Instant::now();
+            assert_eq!(names(&fixture.ask("b").await), "b");
+            assert_eq!(began.elapsed() >= LOOK, waits, "{in_recovery} {former}");
+        });
+    }
+}
+
+#[test]
 fn a_list_that_was_written_and_never_read_is_read_now() {
     run(async |mut fixture| {
         fixture.postgres.sync_names_written.replace(Some("b".to_owned()));

@@ -34,6 +34,10 @@ fn a_vote_counts_when_the_voter_has_detached_for_this_takeover() {
     let Some(Command::SetSyncNames(prepared)) = asked.finish.commands.first() else {
         panic!("the standby list is set while the voters detach: {:?}", asked.finish.commands);
     };
+    let strict = view().change(|v| (v.global.synchronous_mode_strict, v.global.strict_placeholder) = (true, true));
+    let keeps_placeholder = run(&strict, &voter(Some(0), 1000));
+    assert_eq!(keeps_placeholder.finish.rule, Decision::AwaitingVotes);
+    assert!(!keeps_placeholder.all().any(|it| matches!(it, Command::SetSyncNames(_))));
     let promoted = run(&later(view(), &asked, 1), &voter(Some(ballot), 1000));
     assert!(promoted.asked.contains(&Command::SetSyncNames(prepared.clone())));
     let next = |cast, lsn, seconds| run(&later(view(), &asked, seconds), &voter(Some(cast), lsn));

@@ -248,9 +248,11 @@ pub fn set_list_of_standby(cycle: &mut Cycle<'_>) -> Result<(), EarlyExit> {
 }
 
 /// For the same reason, the holder of the lock sets its list while the voters detach. Returns whether it changes.
+/// The placeholder stays until the promotion: replacing it takes no wait.
 pub fn prepare_list(cycle: &mut Cycle<'_>, status: &NodeStatus) -> Result<bool, EarlyExit> {
     let text = plan_promotion(cycle).1;
-    let changes = sync::quorum_is_active(cycle) && status.synchronous_standby_names != text;
+    let is_useful = sync::quorum_is_active(cycle) && !cycle.view.global.keeps_sync_names();
+    let changes = is_useful && status.synchronous_standby_names != text;
     if changes {
         standby_names::set(cycle, List::Standby(&text))?;
     }

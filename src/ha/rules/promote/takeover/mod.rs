@@ -91,6 +91,7 @@ fn found(cycle: &mut Cycle<'_>) -> Takeover {
 /// `None`: the promotion may go ahead, with the `sync` key as it was read in this cycle.
 pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
     let mut takeover = cycle.memory.takeover.take().unwrap_or_else(|| found(cycle));
+    let has_asked_for_votes = takeover.ballot().is_some();
     let is_decided = match takeover.stage() {
         Stage::Checking if takeover.is_manual_failover() => manual::discards_newer_commits(cycle, &takeover),
         // A promotion that an earlier agent has begun.
@@ -123,7 +124,7 @@ pub fn check(cycle: &mut Cycle<'_>, status: &NodeStatus) -> StageResult {
         }
         NextStep::AwaitVotes => {
             // The voters get the ballot before this member waits for its list.
-            if sync_quorum::prepare_list(cycle, status)? {
+            if !has_asked_for_votes && sync_quorum::prepare_list(cycle, status)? {
                 member_key::publish_early(cycle)?;
             }
             Decision::AwaitingVotes
