@@ -148,13 +148,20 @@ pub fn disorderly(view: &View) -> Round {
 /// Rules that let commits proceed without waiting while the `sync` key still names the previous leader.
 pub fn unprepared(view: &View) -> Round {
     let own = |view: &View| view.cluster.as_ref().is_ok_and(|c| c.sync.leader.as_deref() == Some(&*view.me.name));
-    pretending(view, |view, command| match (command, &view.status) {
+    let mut round = pretending(view, |view, command| match (command, &view.status) {
         (Command::SetSyncNames(SyncNames::Own(text)), Some(status)) if !own(view) => {
             let status = NodeStatus { synchronous_standby_names: text.clone(), ..status.clone() };
             Some(Asked::Status(Box::new(status)))
         }
         _ => None,
-    })
+    });
+    // Nor do they set the list while they wait for votes.
+    if let Round::Done(finish) = &mut round
+        && finish.rule == patroni::ha::Decision::AwaitingVotes
+    {
+        finish.commands.retain(|command| !matches!(command, Command::SetSyncNames(_)));
+    }
+    round
 }
 
 /// Rules that ignore other members' data directories and the `sync` key when a primary finds no leader.

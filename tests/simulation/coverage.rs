@@ -45,6 +45,7 @@ fn runs() -> Vec<Options> {
         plain(Story::Planned(Action::SwitchoverAndStop, Delay::SlowBuiltInArchiver)),
         plain(Story::DefectOfPrimary(Defect::LockedCatalog)),
         after_init(Story::FailoverToCutOffMember),
+        Options { failsafe: true, ..in_story(Story::StandbyAheadWithoutDcs(18), 0) },
         after_init(Story::Slots(SlotStory::RepairedCopies)),
         after_init(Story::DefectOfPrimary(Defect::HungPostmaster)),
     ];
