@@ -5,7 +5,7 @@ use crate::config::DynamicConfig;
 use crate::config::settings::SynchronousMode;
 use serde_json::{Map, Value, json};
 
-/// The `ttl` with the embedded store. `docs/reference/performance.md` has the measurements.
+/// The `ttl` with the embedded store.
 pub const EMBEDDED_TTL: u32 = 5;
 /// The `ttl` with etcd, whose own elections take longer.
 pub const SHORT_TTL: u32 = 8;

@@ -186,6 +186,8 @@ async fn publish(link: &Link, facts: &Facts, result: Result<Found, PgError>) -> 
         state.ready.retain(is_other);
         state.problems.retain(|name, _| is_other(name));
         match &result {
+            // `backup enable` has begun anew meanwhile, and this error would refuse its first backup.
+            Err(_) if facts.state.catalog.is_some() && state.catalog.is_none() => {}
             Err(error) => drop(state.problems.insert(me.clone(), error.clone())),
             Ok(_) => drop(state.ready.insert(me.clone())),
         }

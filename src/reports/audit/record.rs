@@ -78,7 +78,7 @@ impl Record {
     pub fn add(&mut self, entry: Entry, config: Option<Transition>) -> Option<Entry> {
         let mut entry = Entry { count: 1, ..entry.cleaned() };
         if entry.kind != Kind::Change {
-            entry = self.to_count(entry);
+            entry = self.counted_entry(entry);
             if let Some(known) = self.held.iter_mut().rfind(|it| it.entry.id == entry.id) {
                 known.entry.count += 1;
                 if !self.repeated.contains(&entry.id) {
@@ -95,7 +95,7 @@ impl Record {
     }
 
     /// Gives the entry the ID that its like have in this minute.
-    fn to_count(&mut self, mut entry: Entry) -> Entry {
+    fn counted_entry(&mut self, mut entry: Entry) -> Entry {
         let minute = entry.at.as_second() / 60;
         // An entry has the time at which its request began, so it can be late.
         if minute > self.counted.0 || minute < self.counted.0 - 60 {
